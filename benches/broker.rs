@@ -81,8 +81,13 @@ fn broker() -> Arc<Broker> {
         limits: Limits::default(),
         vhost_defaults: VhostDefaults::default(),
     };
-    let options =
-        Options { sync: SyncMode::Always, wal_file_bytes: 1 << 20, segment_bytes: 1 << 20, keeping: Keeping::USUAL };
+    let options = Options {
+        sync: SyncMode::Always,
+        wal_file_bytes: 1 << 20,
+        segment_bytes: 1 << 20,
+        stream_bytes: 32 * 1024,
+        keeping: Keeping::USUAL,
+    };
     let broker =
         Broker::open(settings, Arc::new(MemoryDisk::default()), options, NOW).expect("an empty disk can be opened");
     let vhost = VhostName::new("/");

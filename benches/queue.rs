@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use warren::model::entity::QueueOptions;
-use warren::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, Timestamp};
+use warren::model::ids::{ConnectionId, ConsumerId, MessageIndex, Timestamp};
 use warren::model::message::{Envelope, Message, Properties};
 use warren::model::names::ConsumerTag;
 use warren::model::request::SettleOutcome;
@@ -22,8 +22,6 @@ const BATCH: usize = 100;
 fn main() {
     let rounds = if std::env::args().any(|argument| argument == "--test") { 1 } else { 20_000 };
     report("enqueue + deliver, automatic acknowledgement", rounds, automatic(rounds, QueueOptions::default()));
-    let confirmed = automatic_tracked(rounds);
-    report("enqueue + confirm + deliver, automatic acknowledgement", rounds, confirmed);
     let ttl = QueueOptions { message_ttl_ms: Some(60_000), ..QueueOptions::default() };
     report("the same with a queue TTL", rounds, automatic(rounds, ttl));
     report("enqueue + deliver + settle by 100, prefetch 1000", rounds, settled(rounds, 1, 1000));
@@ -49,7 +47,8 @@ fn messages(priorities: u8) -> Vec<Message> {
     (0..BATCH).map(|at| message(u8::try_from(at).unwrap_or(0).checked_rem(priorities).unwrap_or(0))).collect()
 }
 
-fn publish(message: Message, origin: PublishOrigin) -> Command {
+fn publish(message: Message) -> Command {
+    let origin = PublishOrigin::Untracked;
     Command::Enqueue(Publish { message, expiration_ms: None, origin, deaths: None })
 }
 
@@ -72,15 +71,6 @@ fn subscribe(fifo: &mut Fifo, serial: u32, prefetch: u16, no_ack: bool, effects:
 }
 
 fn automatic(rounds: usize, options: QueueOptions) -> u128 {
-    deliver_at_once(rounds, options, |_| PublishOrigin::Untracked)
-}
-
-fn automatic_tracked(rounds: usize) -> u128 {
-    let channel = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
-    deliver_at_once(rounds, QueueOptions::default(), |sequence| PublishOrigin::Channel { channel, sequence })
-}
-
-fn deliver_at_once(rounds: usize, options: QueueOptions, origin: impl Fn(u64) -> PublishOrigin) -> u128 {
     let mut fifo = Fifo::new(Arc::new(options), Durability::Transient, NOW);
     let mut effects = Vec::new();
     subscribe(&mut fifo, 1, 0, true, &mut effects);
@@ -89,8 +79,8 @@ fn deliver_at_once(rounds: usize, options: QueueOptions, origin: impl Fn(u64) ->
     for _ in 0..rounds {
         let batch = batch.clone();
         let start = Instant::now();
-        for (sequence, message) in (0u64..).zip(batch) {
-            fifo.apply(NOW, publish(message, origin(sequence)), &mut OpenGate, &mut effects);
+        for message in batch {
+            fifo.apply(NOW, publish(message), &mut OpenGate, &mut effects);
         }
         elapsed += start.elapsed().as_nanos();
         black_box(&effects);
@@ -112,7 +102,7 @@ fn settled(rounds: usize, consumers: u32, prefetch: u16) -> u128 {
         let batch = batch.clone();
         let start = Instant::now();
         for message in batch {
-            fifo.apply(NOW, publish(message, PublishOrigin::Untracked), &mut OpenGate, &mut effects);
+            fifo.apply(NOW, publish(message), &mut OpenGate, &mut effects);
         }
         for effect in effects.drain(..) {
             let Effect::Deliver(delivery) = effect else { continue };
@@ -142,7 +132,7 @@ fn backlog(rounds: usize, options: QueueOptions, priorities: u8) -> u128 {
             let batch = batch.clone();
             let start = Instant::now();
             for message in batch {
-                fifo.apply(NOW, publish(message, PublishOrigin::Untracked), &mut OpenGate, &mut effects);
+                fifo.apply(NOW, publish(message), &mut OpenGate, &mut effects);
             }
             elapsed += start.elapsed().as_nanos();
         }

@@ -10,7 +10,7 @@ use clap_complete::Shell;
 use crate::broker::definitions;
 use crate::config::{self, Config, ConfigError, Flag, Loaded, Sources, key_help};
 use crate::ctl::{self, Own, Surroundings, Tool};
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskError};
 use crate::log::{self, Severity, Storage, Verified};
 use crate::perf;
 
@@ -76,7 +76,7 @@ pub enum Command {
         program: String,
     },
     Perf(Box<perf::Options>),
-    /// Look at a data directory that no broker uses at the moment. Nothing in it is changed.
+    /// Look at a data directory. Unless a broker uses it, nothing in it is changed.
     #[command(subcommand)]
     Log(LogCommand),
 }
@@ -152,7 +152,7 @@ pub enum DefinitionsCommand {
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
     /// Read everything and check every checksum; exit with 0 if all is well, with 1 if something is
-    /// damaged: what and where is printed.
+    /// damaged: what and where is printed. A broker that uses the directory reads its segments itself.
     Verify(DataDirectory),
     /// Print one line for each record of the segments and the write-ahead log.
     Dump(DataDirectory),
@@ -361,18 +361,25 @@ fn look(command: &LogCommand, data_dir: &Path) -> Result<ExitCode, String> {
     if !data_dir.is_dir() {
         return Err("there is no such directory".to_owned());
     }
-    let disk: Arc<dyn Storage> = Arc::new(Disk::open_to_look(data_dir).map_err(|error| error.to_string())?);
+    let disk: Arc<dyn Storage> = match (Disk::open_to_look(data_dir), command) {
+        (Err(DiskError::InUse { .. }), LogCommand::Verify(_)) => {
+            let words = ["--data-dir".to_owned(), data_dir.display().to_string()];
+            return Ok(ctl::run_own(Own::Verify, &words, &surroundings(Vec::new())));
+        }
+        (opened, _) => Arc::new(opened.map_err(|error| error.to_string())?),
+    };
     let looked = match command {
         LogCommand::Verify(_) => log::verify(&disk),
         LogCommand::Dump(_) => log::dump(&disk, &mut |line| _ = print(&format!("{line}\n"))),
     };
-    let verified = looked.map_err(|error| error.to_string())?;
+    let mut verified = looked.map_err(|error| error.to_string())?;
+    verified.reports.extend(log::missing_wal(&*disk));
     let mut healthy = verified.is_healthy();
     for report in &verified.reports {
         let word = if report.severity == Severity::Loss { "damage" } else { "note" };
         eprintln!("{word}: {}", report.text);
     }
-    for (path, problem) in definitions::verify(&*disk).map_err(|error| error.to_string())? {
+    for (path, problem) in definitions::verify(&*disk, verified.definitions_dead).map_err(|error| error.to_string())? {
         healthy = false;
         eprintln!("damage: {path}: {problem}");
     }

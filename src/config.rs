@@ -43,8 +43,8 @@ pub use origin::{ConfigError, Origin};
 pub use rabbitmq::convert;
 pub use reference::reference;
 pub use schema::{
-    Amqp, Compatibility, Config, Defaults, Definitions, Limits, Log, Management, Memory, Node, OAuth2, Prometheus,
-    Queues, Shutdown, Storage, Tls,
+    Amqp, Cluster, Compatibility, Config, Defaults, Definitions, Limits, Log, Management, Memory, Node, OAuth2,
+    Prometheus, Queues, Shutdown, Storage, Tls,
 };
 pub(crate) use sources::reason;
 pub use sources::{DEFAULT_FILE, Flag, Sources};

@@ -1,7 +1,7 @@
 //! The real data directory: files of this machine behind the log's disk seam.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -111,6 +111,40 @@ impl Disk {
         fs::remove_file(self.path.join(RESERVE)).is_ok()
     }
 
+    fn entries(
+        &self,
+        directory: &str,
+        is_wanted: fn(&FileType) -> bool,
+        visit: &mut dyn FnMut(&str),
+    ) -> io::Result<()> {
+        let entries = match fs::read_dir(self.path.join(directory)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            // A name that is no text is no name that was given here.
+            if is_wanted(&entry.file_type()?)
+                && let Some(name) = entry.file_name().to_str()
+            {
+                visit(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// A directory, open. It stays so; of those in other directories, which may be many, the last one does.
+    fn directory(&self, directory: &str) -> io::Result<Arc<File>> {
+        let mut directories = self.directories.lock();
+        if let Some(open) = directories.get(directory) {
+            return Ok(Arc::clone(open));
+        }
+        directories.retain(|other, _| !(other.contains('/') && directory.contains('/')));
+        let open = Arc::new(File::open(self.path.join(directory))?);
+        directories.insert(directory.to_owned(), Arc::clone(&open));
+        Ok(open)
+    }
+
     fn handle(&self, file: File) -> Arc<dyn storage::File> {
         Arc::new(DiskFile { file, _lock: Arc::clone(&self.lock) })
     }
@@ -118,21 +152,25 @@ impl Disk {
 
 impl storage::Storage for Disk {
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(self.path.join(directory)) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(error),
-        };
         let mut names = Vec::new();
-        for entry in entries {
-            let entry = entry?;
-            if entry.file_type()?.is_file() {
-                // A name that is no text is no name that was given here.
-                names.extend(entry.file_name().into_string().ok());
-            }
-        }
+        self.visit(directory, &mut |name| names.push(name.to_owned()))?;
         names.sort_unstable();
         Ok(names)
+    }
+
+    fn visit(&self, directory: &str, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
+        self.entries(directory, FileType::is_file, visit)
+    }
+
+    fn directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        self.entries(directory, FileType::is_dir, &mut |name| names.push(name.to_owned()))?;
+        Ok(names)
+    }
+
+    fn remove_directory(&self, directory: &str) {
+        self.directories.lock().remove(directory);
+        let _ = fs::remove_dir(self.path.join(directory));
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn storage::File>> {
@@ -166,9 +204,12 @@ impl storage::Storage for Disk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let to = self.path.join(to);
-        to.parent().map_or(Ok(()), make_directory)?;
-        fs::rename(self.path.join(from), to)
+        if let Some((directory, _)) = to.rsplit_once('/') {
+            make_directory(&self.path.join(directory))?;
+            // A want of descriptors is to show now: the sync that follows must not fail.
+            self.directory(directory)?;
+        }
+        fs::rename(self.path.join(from), self.path.join(to))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
@@ -176,17 +217,7 @@ impl storage::Storage for Disk {
     }
 
     fn sync_directory(&self, directory: &str) -> io::Result<()> {
-        let mut directories = self.directories.lock();
-        let open = match directories.get(directory) {
-            Some(open) => Arc::clone(open),
-            None => {
-                let open = Arc::new(File::open(self.path.join(directory))?);
-                directories.insert(directory.to_owned(), Arc::clone(&open));
-                open
-            }
-        };
-        drop(directories);
-        open.sync_all()
+        self.directory(directory)?.sync_all()
     }
 }
 

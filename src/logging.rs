@@ -86,13 +86,13 @@ impl Logging {
     /// From now on only what is at least as important as `level` is logged, of all modules: `error`, `warn`, `info` or
     /// `debug`, or RabbitMQ's names for them.
     pub fn set_level(&self, level: &str) -> Result<(), String> {
-        (self.set_level)(match level {
-            "error" | "critical" => LevelFilter::ERROR,
-            "warn" | "warning" => LevelFilter::WARN,
-            "info" => LevelFilter::INFO,
-            "debug" => LevelFilter::DEBUG,
-            _ => return Err("a level is error, warn, info or debug".to_owned()),
-        })
+        (self.set_level)(level_of(level).ok_or("a level is error, warn, info or debug")?)
+    }
+
+    /// Whether [`Self::set_level`] knows this name.
+    #[must_use]
+    pub fn is_level(level: &str) -> bool {
+        level_of(level).is_some()
     }
 
     /// Begins another file, if the log goes to one. Waits for the disk.
@@ -120,6 +120,16 @@ impl Logging {
     pub fn places(&self) -> Vec<String> {
         let console = self.console.then(|| "<stderr>".to_owned());
         console.into_iter().chain(self.file.iter().map(|(path, _)| path.display().to_string())).collect()
+    }
+}
+
+fn level_of(name: &str) -> Option<LevelFilter> {
+    match name {
+        "error" | "critical" => Some(LevelFilter::ERROR),
+        "warn" | "warning" => Some(LevelFilter::WARN),
+        "info" => Some(LevelFilter::INFO),
+        "debug" => Some(LevelFilter::DEBUG),
+        _ => None,
     }
 }
 

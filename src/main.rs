@@ -12,9 +12,15 @@ use warren::logging::Logging;
 use warren::server::Ended;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: warren_allocator::Allocator = warren_allocator::Allocator;
+/// How long freed memory is kept for what comes next, in milliseconds. With mimalloc's 10 a third of the time of a busy broker went
+/// into giving memory back and getting it again; more than this makes it hardly faster, and larger.
+const KEEP_FREED_MS: u16 = 50;
+/// The variable by which a process that begins anew knows what operators had changed.
+const ADJUSTMENTS: &str = "_WARREN_ADJUSTMENTS";
 
 fn main() -> ExitCode {
+    warren_allocator::keep_freed_memory(KEEP_FREED_MS);
     // A variable or an argument that is not UTF-8 is none of ours.
     let variables = std::env::vars_os();
     let environment = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
@@ -52,6 +58,8 @@ fn main() -> ExitCode {
 
 /// Reads the configuration, starts the log, serves.
 fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
+    let adjustments = environment.iter().find(|(name, _)| name == ADJUSTMENTS);
+    let mut adjustments = adjustments.and_then(|(_, text)| serde_json::from_str(text).ok()).unwrap_or_default();
     let (loaded, errors) = cli::read(&settings.sources(environment), warren::server::check);
     if !errors.is_empty() {
         return cli::refuse(&errors);
@@ -69,24 +77,29 @@ fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let outcome = warren::server::run(&loaded, &logging);
+    let outcome = warren::server::run(&loaded, &logging, &mut adjustments);
     if let Err(error) = &outcome {
         tracing::error!("{error}");
     }
     logging.finish();
     match outcome {
         Ok(Ended::Stopped) => ExitCode::SUCCESS,
-        Ok(Ended::Deposed) => begin_anew(),
+        Ok(Ended::Deposed) => begin_anew(&serde_json::json!(adjustments).to_string()),
         Err(_) => ExitCode::FAILURE,
     }
 }
 
 /// The same program with the same arguments, in this process. It returns only when that is not possible.
-fn begin_anew() -> ExitCode {
+fn begin_anew(adjustments: &str) -> ExitCode {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
-    let program = std::env::current_exe().unwrap_or_else(|_| name.clone().into());
-    let error = std::process::Command::new(program).arg0(name).args(arguments).exec();
+    let program = match std::env::current_exe() {
+        Ok(program) if program.exists() => program,
+        // An update has replaced the file. When the new one runs is for the operator to say.
+        Ok(_) => "/proc/self/exe".into(),
+        Err(_) => name.clone().into(),
+    };
+    let error = std::process::Command::new(program).arg0(name).args(arguments).env(ADJUSTMENTS, adjustments).exec();
     eprintln!("the broker cannot begin anew: {error}");
     ExitCode::FAILURE
 }

@@ -492,6 +492,15 @@ fn nodes_that_know_a_cookie_are_a_cluster() {
     assert_eq!(cluster.secret.expect("the cookie").expose(), "crumbs");
 }
 
+#[test]
+fn nodes_are_found_by_a_name() {
+    let text = "cluster_formation.peer_discovery_backend = dns\ncluster_formation.dns.hostname = nodes.example\n\
+                cluster_formation.target_cluster_size_hint = 5\n";
+    let loaded = load_with(text, &[("RABBITMQ_ERLANG_COOKIE", "crumbs")]).expect("it is a cluster");
+    assert_eq!(loaded.warnings, Vec::<String>::new());
+    assert_eq!((&*loaded.config.cluster.dns, loaded.config.cluster.size), ("nodes.example", 5));
+}
+
 /// Every key of RabbitMQ 4.3 and its plugins, with `*` for free parts, and some that older versions had.
 const ALL_KEYS: &str = include_str!("rabbitmq/keys.txt");
 

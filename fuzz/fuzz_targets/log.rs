@@ -12,8 +12,13 @@ use warren::log::{Batch, Head, Keeping, Log, LogId, Opened, Options, Range, Seve
 
 /// WAL files become parts of segments, and what lies alone in them is copied.
 const KEEPING: Keeping = Keeping { share_min: 1, stretch_min: 400, batch_min: 0 };
-const OPTIONS: Options =
-    Options { sync: SyncMode::Always, wal_file_bytes: 8192, segment_bytes: 64 * 1024, keeping: KEEPING };
+const OPTIONS: Options = Options {
+    sync: SyncMode::Always,
+    wal_file_bytes: 8192,
+    segment_bytes: 64 * 1024,
+    stream_bytes: 32 * 1024,
+    keeping: KEEPING,
+};
 const LOGS: [u64; 3] = [16, 17, 18];
 const ENTRIES: u64 = 30;
 /// Entries of each log up to here are settled.
@@ -52,7 +57,16 @@ fn written() -> MemoryDisk {
     let mut batch = Batch::default();
     for index in 1..=ENTRIES {
         for id in LOGS {
-            let head = Head { log: LogId(id), index, time: 1, deadline: u64::MAX, cost: 1, class: 0, transient: false };
+            let head = Head {
+                log: LogId(id),
+                index,
+                time: 1,
+                deadline: u64::MAX,
+                cost: 1,
+                class: 0,
+                transient: false,
+                of_stream: false,
+            };
             if id == LOGS[0] || !is_shared(index) || !batch.append_again(&head) {
                 batch.append(&head, &[&payload(id, index)], &[]);
             }

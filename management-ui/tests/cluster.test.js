@@ -56,6 +56,30 @@ test('the page of any node has all of them, each with what is its own', async ()
   await visited.close();
 });
 
+test('a node is taken out of service and back, from the page of another one', async () => {
+  const [leader, follower, other] = await parts();
+  for (const name of [other, leader]) {
+    // Requests that are under way end when another node takes the lead.
+    const visited = await visit(browser, cluster.url(follower), { isRefused: name === leader });
+    const { page } = visited;
+    await page.goto(`${cluster.url(follower)}/#/nodes/rabbit%40${name}`);
+    await page.getByRole('button', { name: 'Take it out of service…' }).click();
+    const dialog = page.getByRole('dialog');
+    await dialog.getByText('those of other nodes stay').waitFor();
+    await dialog.getByRole('button', { name: 'Take it out of service' }).click();
+    while ((await parts().catch(() => [name]))[0] === name) await page.waitForTimeout(100);
+    await rowOf(page, name).getByText('In maintenance').waitFor();
+    await page.locator('main:not(.lost)').waitFor();
+    const served = async (asked) =>
+      (await api(cluster.nodes[asked].http, 'GET', 'nodes')).map((node) => node.being_drained);
+    assert.equal((await served(leader)).filter((isDrained) => isDrained).length, 1);
+    assert.deepEqual(await seriousFindings(page), []);
+    await page.getByRole('button', { name: 'Take it back into service' }).click();
+    await rowOf(page, name).getByText('Running').waitFor();
+    await visited.close();
+  }
+});
+
 test('a node that is away is seen at once, and taken out after a word about what follows', async () => {
   const [, follower, lost] = await parts();
   const { http } = cluster.nodes[follower];

@@ -32,9 +32,12 @@ const PACKED: u8 = 1;
 const PREFIX_LENGTH: usize = 16;
 const MESSAGE_PREFIX_LENGTH: usize = 12;
 /// Bytes that are read at once for readers that are behind.
-pub(super) const READ_BYTES: u64 = 256 << 10;
+pub(super) const READ_BYTES: u64 = 1 << 20;
 /// Larger bodies keep the buffer they were read in.
 const SHARED_BODY_MIN: usize = 64 * 1024;
+
+/// Bytes of entries that do: readers are done with all that was read together at about the same time.
+const SHARED_ENTRIES_MIN: usize = 32 * 1024;
 
 /// Why an entry is no chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +64,7 @@ pub(super) fn append(batch: &mut Batch, stream: QueueId, chunk: &Chunk) -> u64 {
         cost: u32::try_from(chunk.bytes()).unwrap_or(u32::MAX),
         class: 0,
         transient: false,
+        of_stream: true,
     };
     let mut prefix = [0; PREFIX_LENGTH];
     prefix[0] = VERSION;
@@ -117,20 +121,23 @@ pub(super) fn read(stored: &Stored, scratch: &mut Vec<u8>) -> Result<Chunk, Chun
     }
     let content = match (version, kind) {
         (VERSION, MESSAGES) => Content::Messages(read_messages(stored, rest, count, scratch)?),
-        (VERSION, PACKED) => Content::Packed(read_packed(rest, count, has_unfiltered != 0)?),
+        (VERSION, PACKED) => Content::Packed(read_packed(stored, rest, count, has_unfiltered != 0)?),
         _ => return Err(ChunkError::Unknown(version, kind)),
     };
     Ok(Chunk::new(first, Timestamp(stored.head.time), content))
 }
 
-fn read_packed(rest: &[u8], messages: u32, has_unfiltered: bool) -> Result<Packed, ChunkError> {
+fn read_packed(stored: &Stored, rest: &[u8], messages: u32, has_unfiltered: bool) -> Result<Packed, ChunkError> {
     let ([c0, c1, _, _, h0, h1, h2, h3], rest) = rest.split_first_chunk::<8>().ok_or(ChunkError::Short)?;
     let length = usize::try_from(u32::from_le_bytes([*h0, *h1, *h2, *h3])).unwrap_or(usize::MAX).saturating_mul(8);
     let (hashes, entries) = rest.split_at_checked(length).ok_or(ChunkError::Short)?;
     let hashes = hashes.as_chunks::<8>().0.iter().map(|hash| u64::from_le_bytes(*hash)).collect();
     Ok(Packed {
-        // A copy: what else was read with it is not to stay in memory for its sake.
-        pieces: vec![Bytes::copy_from_slice(entries)],
+        // What was read with a few is not to stay in memory for their sake.
+        pieces: vec![match entries.len() {
+            SHARED_ENTRIES_MIN.. => stored.payload.slice_ref(entries),
+            _ => Bytes::copy_from_slice(entries),
+        }],
         count: u16::from_le_bytes([*c0, *c1]),
         messages,
         values: FilterValues { hashes, has_unfiltered },
@@ -278,7 +285,7 @@ mod tests {
             first in 0u64..1000,
         ) {
             let options =
-                Options { sync: SyncMode::Always, wal_file_bytes: 1 << 20, segment_bytes: 1 << 22, keeping: Keeping::USUAL };
+                Options { sync: SyncMode::Always, wal_file_bytes: 1 << 20, segment_bytes: 1 << 22, stream_bytes: 32 * 1024, keeping: Keeping::USUAL };
             let opened = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
             let (log, mut writer) = (opened.log, opened.writer);
             let messages: Vec<Message> =
@@ -316,7 +323,16 @@ mod tests {
         append(&mut batch, QueueId(5), &Chunk::new(3, Timestamp(7), Content::Packed(packed.clone())));
         let payload =
             Bytes::from(batch.pieces().collect::<Vec<_>>().concat()).slice(crate::log::entry::HEADER_LENGTH..);
-        let head = Head { log: LogId(5), index: 5, time: 7, deadline: 7, cost: 0, class: 0, transient: false };
+        let head = Head {
+            log: LogId(5),
+            index: 5,
+            time: 7,
+            deadline: 7,
+            cost: 0,
+            class: 0,
+            transient: false,
+            of_stream: true,
+        };
         let chunk = read(&Stored { head, payload }, &mut Vec::new()).unwrap();
         let Content::Packed(found) = chunk.content() else { panic!("{chunk:?}") };
         assert_eq!((chunk.first(), found.pieces.concat()), (3, packed.pieces.concat()));

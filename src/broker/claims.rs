@@ -20,6 +20,8 @@ pub(super) struct Claimed {
     queues: BTreeMap<QueueId, BTreeMap<u64, Holder>>,
     /// Who was served, of those who come back; one who holds something before others.
     readers: BTreeMap<QueueId, ConsumerId>,
+    /// How many each has: several readers of a stream may hold the same message.
+    counts: BTreeMap<QueueId, Vec<(ConsumerId, u64)>>,
     bytes: u64,
 }
 
@@ -27,14 +29,18 @@ impl Claimed {
     pub(super) fn of(claims: &Claims) -> Self {
         let mut queues: BTreeMap<QueueId, BTreeMap<u64, Holder>> = BTreeMap::new();
         let mut readers = BTreeMap::new();
+        let mut counts: BTreeMap<QueueId, Vec<(ConsumerId, u64)>> = BTreeMap::new();
         for Held { queue, consumer, by_get, indexes } in claims.connections.iter().flat_map(|claim| &claim.held) {
             let holder = Holder { consumer: *consumer, by_get: *by_get };
             if !by_get && (!indexes.is_empty() || !readers.contains_key(queue)) {
                 readers.insert(*queue, *consumer);
             }
             queues.entry(*queue).or_default().extend(indexes.iter().map(|MessageIndex(index)| (*index, holder)));
+            if !indexes.is_empty() {
+                counts.entry(*queue).or_default().push((*consumer, indexes.len() as u64));
+            }
         }
-        Self { queues, readers, bytes: 0 }
+        Self { queues, readers, counts, bytes: 0 }
     }
 
     pub(super) fn reader(&self, queue: QueueId) -> Option<ConsumerId> {
@@ -48,11 +54,7 @@ impl Claimed {
 
     /// How many messages of a stream its consumers have, those who come back.
     pub(super) fn counts(&mut self, stream: QueueId) -> Vec<(ConsumerId, u64)> {
-        let mut counts: BTreeMap<ConsumerId, u64> = BTreeMap::new();
-        for holder in self.queues.remove(&stream).unwrap_or_default().into_values() {
-            *counts.entry(holder.consumer).or_default() += 1;
-        }
-        counts.into_iter().collect()
+        self.counts.remove(&stream).unwrap_or_default()
     }
 
     /// Takes out of a queue's chunks what is held of it, and reads it.

@@ -81,6 +81,8 @@ pub(super) enum Envelope {
     ChannelDown(ChannelRef),
     /// Ends everything of the connection and reports `ShardDown`.
     ConnectionDown(ConnectionId),
+    /// The node of the connection is lost; `ConnectionDown` follows.
+    NodeLost(ConnectionId),
     /// A connection that was to go on here does not come back.
     NeverBack(ConnectionId),
     /// Reports `Joined` once all before it is done.

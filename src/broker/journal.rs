@@ -221,6 +221,15 @@ impl Journal {
         self.pending.lock().spare.pop().unwrap_or_default()
     }
 
+    /// An empty batch that is likely to get as much as this one.
+    pub(super) fn spare_like(&self, last: &Batch) -> Batch {
+        let mut batch = self.spare();
+        if batch.capacity() == 0 {
+            batch.reserve_like(last, SPARE_BYTES_MAX);
+        }
+        batch
+    }
+
     /// Takes over what is to be written and what waits for it.
     pub(super) fn submit(&self, submission: Submission, shards: &dyn Shards) {
         let mut pending = self.pending.lock();
@@ -310,36 +319,44 @@ impl Journal {
         letters.into_iter().for_each(|letter| deliver(replica, letter));
         // What there was no room for comes first.
         let mut worked = replica.work(run);
-        let mut any = matches!(worked, Ok(true)) || !taken.is_empty();
+        let mut any = matches!(worked, Ok(true));
         while worked.is_ok() && !taken.is_empty() {
             let count = group(taken);
-            let mut records = Batch::default();
-            for submission in taken.iter().take(count) {
-                records.join(&submission.batch);
-            }
-            if !records.is_empty() && replica.propose(&mut records).is_err() {
-                // It is not known what becomes of what was proposed before, and this is void: nobody is told anything.
-                taken.clear();
+            // What is committed does not wait for the sync of what comes next.
+            any |= self.let_go_committed(proposed, replica.committed(), shards);
+            let batches = taken.iter().take(count).map(|submission| &submission.batch);
+            let records: Vec<&Batch> = batches.filter(|batch| !batch.is_empty()).collect();
+            if !records.is_empty() && replica.propose(&records).is_err() {
+                // Another node leads, or is about to. If nothing comes of that, the broker goes on with all that it has done.
                 break;
             }
+            any = true;
             let number = replica.proposed();
             proposed.extend(taken.drain(..count).map(|submission| (number, submission)));
             worked = replica.work(run);
         }
         self.note(worked.as_ref().map(|_| ()), shards);
         self.tell_standing(replica);
-        let due = proposed.iter().take_while(|(number, _)| *number <= replica.committed()).count();
-        for (_, submission) in proposed.drain(..due) {
-            any = true;
-            self.let_go(submission, shards);
-        }
+        any |= self.let_go_committed(proposed, replica.committed(), shards);
         let mut pending = self.pending.lock();
         pending.writing = worked.is_err();
-        pending.proposed = proposed.len();
+        pending.proposed = proposed.len() + taken.len();
         let is_ending = pending.stopping && matches!(replica.standing(), Standing::Leads(_));
         drop(pending);
         // Whoever stops waits for the others.
         worked.map(|_| any || is_ending && !proposed.is_empty())
+    }
+
+    /// Whether there was anything.
+    fn let_go_committed(
+        &self,
+        proposed: &mut VecDeque<(u64, Submission)>,
+        committed: u64,
+        shards: &dyn Shards,
+    ) -> bool {
+        let due = proposed.iter().take_while(|(number, _)| *number <= committed).count();
+        proposed.drain(..due).for_each(|(_, submission)| self.let_go(submission, shards));
+        due > 0
     }
 
     fn tell_standing(&self, replica: &Replica) {
@@ -429,6 +446,16 @@ impl Journal {
         match &mut self.writing.lock().keeper {
             Keeper::Alone(writer) => writer.end(),
             Keeper::Replica(replica, _) => replica.end(),
+        }
+    }
+
+    /// Lets such events go that should wait: a mistake for the simulation to find.
+    #[cfg(test)]
+    pub(super) fn tell_early(&self, is_such: fn(&Event) -> bool) {
+        for submission in &mut self.pending.lock().submissions {
+            for (outbox, events) in &mut submission.held.events {
+                outbox.push(&mut events.extract_if(.., |event| is_such(event)).collect());
+            }
         }
     }
 

@@ -63,9 +63,16 @@ pub(super) struct Link {
     /// Queues whose consumers the gate refused.
     pub(super) refused: BTreeSet<QueueId>,
     limits: Limits,
+    /// Bytes of delivery credit that are spent, and that the outbox does not know of yet.
+    unbooked: usize,
+    /// Deliveries of streams that it has not settled.
+    pub(super) read: usize,
 }
 
 impl Link {
+    /// Bytes of delivery credit that are booked together: by so much each further shard can overdraw it.
+    const BOOKING: usize = 8 * 1024;
+
     pub(super) fn new(outbox: Arc<Outbox>, record: Arc<ConnectionRecord>) -> Self {
         Self {
             outbox,
@@ -77,6 +84,8 @@ impl Link {
             consumers: IdMap::default(),
             refused: BTreeSet::new(),
             limits: Limits::new(),
+            unbooked: 0,
+            read: 0,
         }
     }
 
@@ -107,7 +116,22 @@ impl Link {
         };
     }
 
-    fn refuse(&mut self, queue: QueueId) -> bool {
+    /// Tells the outbox what was spent. That comes before the connection has the deliveries, whose credit it returns.
+    pub(super) fn book(&mut self) {
+        if self.unbooked > 0 {
+            self.outbox.spend_delivery_credit(std::mem::take(&mut self.unbooked));
+        }
+    }
+
+    fn has_credit(&mut self) -> bool {
+        if self.outbox.has_delivery_credit_beyond(self.unbooked) {
+            return true;
+        }
+        self.book();
+        self.outbox.admits_delivery()
+    }
+
+    pub(super) fn refuse(&mut self, queue: QueueId) -> bool {
         self.refused.insert(queue);
         false
     }
@@ -115,10 +139,10 @@ impl Link {
 
 /// The gate of one queue while a command is applied to it.
 pub(super) struct LinkGate<'a> {
-    links: &'a mut IdMap<ConnectionId, Link>,
-    queue: QueueId,
+    pub(super) links: &'a mut IdMap<ConnectionId, Link>,
+    pub(super) queue: QueueId,
     /// Connections whose channel-wide limits have room again.
-    resumed: &'a mut Vec<ConnectionId>,
+    pub(super) resumed: &'a mut Vec<ConnectionId>,
 }
 
 impl<'a> LinkGate<'a> {
@@ -134,7 +158,7 @@ impl<'a> LinkGate<'a> {
 impl Gate for LinkGate<'_> {
     fn admits(&mut self, consumer: ConsumerId) -> bool {
         let Some(link) = self.links.get_mut(&consumer.connection) else { return false };
-        if !link.outbox.admits_delivery() {
+        if !link.has_credit() {
             return link.refuse(self.queue);
         }
         if !link.limits.is_empty() && link.limits.get(&consumer.channel).is_some_and(|limit| !limit.admits()) {
@@ -145,7 +169,10 @@ impl Gate for LinkGate<'_> {
 
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
         let Some(link) = self.links.get_mut(&consumer.connection) else { return };
-        link.outbox.spend_delivery_credit(cost);
+        link.unbooked += cost;
+        if link.unbooked >= Link::BOOKING {
+            link.book();
+        }
         if mode == AckMode::Manual
             && !link.limits.is_empty()
             && let Some(limit) = link.limits.get(&consumer.channel)

@@ -7,7 +7,9 @@
 
 use std::sync::Arc;
 
-use crate::log::{Batch, Head, Log, LogError, LogId, RecoveredLog, Report, Severity};
+use crate::log::entry::control;
+use crate::log::{Batch, Log, LogError, LogId, RecoveredLog, Report, Severity};
+use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::queue::stream::{Kind, Tracked};
 use crate::queue::{Attempts, Memo};
@@ -20,6 +22,7 @@ const RETURNED: u8 = 2;
 /// Of streams: version u8 | kind u8 | value u64 | name.
 const SEQUENCE: u8 = 3;
 const OFFSET: u8 = 4;
+const CONSUMED: u8 = 5;
 /// Set in the number of a log of memos, and in no queue's.
 const MEMOS: u64 = 1 << 63;
 
@@ -33,10 +36,15 @@ pub(super) fn is_log(log: LogId) -> bool {
     log.0 & MEMOS != 0
 }
 
+/// Whether a queue's only memo is [`Memo::Consumed`]: it is to end with its consumers, also if they end with the node that leads. A
+/// durable one stays then, as it does over a restart.
+pub(super) fn notes_consumers(queue: &Queue) -> bool {
+    queue.options.auto_delete && !queue.durable && queue.exclusive.is_none()
+}
+
 /// Adds a memo with its number.
 pub(super) fn append(batch: &mut Batch, queue: QueueId, number: u64, memo: &Memo) {
-    let head =
-        Head { log: log_of(queue), index: number, time: 0, deadline: u64::MAX, cost: 0, class: 0, transient: false };
+    let head = control(log_of(queue), number);
     batch.append(&head, &[&encode(memo)], &[]);
 }
 
@@ -44,6 +52,10 @@ fn encode(memo: &Memo) -> [u8; LENGTH] {
     let mut bytes = [0; LENGTH];
     bytes[0] = VERSION;
     let index = match memo {
+        Memo::Consumed => {
+            bytes[1] = CONSUMED;
+            return bytes;
+        }
         Memo::Delivered { lane, through } => {
             (bytes[1], bytes[2]) = (DELIVERED, *lane);
             through
@@ -68,6 +80,7 @@ fn decode(bytes: &[u8]) -> Option<Memo> {
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let index = MessageIndex(u64_at(16));
     match bytes[1] {
+        CONSUMED => Some(Memo::Consumed),
         DELIVERED => Some(Memo::Delivered { lane: bytes[2], through: index }),
         RETURNED => {
             let (acquired, failed, not_before) = (u32_at(4), u32_at(8), Timestamp(u64_at(24)));
@@ -81,8 +94,7 @@ fn decode(bytes: &[u8]) -> Option<Memo> {
 /// Adds what a stream keeps under a name.
 pub(super) fn append_tracked(batch: &mut Batch, stream: QueueId, tracked: &Tracked) {
     let Tracked { number, kind, name, value } = tracked;
-    let head =
-        Head { log: log_of(stream), index: *number, time: 0, deadline: u64::MAX, cost: 0, class: 0, transient: false };
+    let head = control(log_of(stream), *number);
     let kind = match kind {
         Kind::Sequence => SEQUENCE,
         Kind::Offset => OFFSET,
@@ -150,6 +162,7 @@ mod tests {
     fn memos_are_read_as_they_were_written() {
         let attempts = Attempts { acquired: 70_000, failed: 3, not_before: Timestamp(1 << 40), is_dead: true };
         let memos = [
+            Memo::Consumed,
             Memo::Delivered { lane: 31, through: MessageIndex(1 << 50) },
             Memo::Returned { index: MessageIndex(7), attempts },
         ];

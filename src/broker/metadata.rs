@@ -336,7 +336,7 @@ impl Metadata {
             snapshot.names.remove_mut(&id);
             snapshot.queues.remove_mut(name);
         });
-        Arc::make_mut(&mut self.topology.removed).add_queue(&queue.statistics);
+        Arc::make_mut(&mut self.topology.removed).add_queue(queue.queue_type(), &queue.statistics);
         Some((queue, sources))
     }
 

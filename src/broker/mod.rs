@@ -29,11 +29,14 @@ mod memos;
 mod metadata;
 pub mod moving;
 mod origins;
+mod orphans;
 mod outbox;
 pub mod policy;
+mod reading;
 mod recovery;
 mod registry;
 mod replies;
+mod resumption;
 mod session;
 mod shard;
 mod stored;
@@ -43,7 +46,7 @@ mod topology;
 pub mod trace_route;
 mod vhost_defaults;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -61,13 +64,12 @@ pub use authority::{
     AuthError, Authenticate, Authority, Authorize, Credentials, Eventually, Identity, Occasion, Question,
 };
 pub use metadata::{Existed, Kept, Outcome, Refusal, is_predeclared};
-pub use outbox::{CreditPool, Outbox};
+pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox};
 pub use registry::{Registered, Registry};
 pub use session::{Pending, Session, Verdict};
 pub use topology::{Topology, VhostTopology};
 pub use vhost_defaults::VhostDefaults;
 
-use crate::queue::Command;
 pub use crate::queue::Loaded;
 pub use crate::queue::stream::Chunk;
 use crate::queue::stream::Wanted;
@@ -98,6 +100,7 @@ use metadata::{Metadata, Operation};
 use origins::Origins;
 use recovery::DefinitionsLog;
 use replies::ReplyRegistry;
+use resumption::Resumption;
 use shard::{Removed, Shard, TurnOutput};
 
 /// Turns a caller runs in a row before it leaves the rest to the shard's own task.
@@ -200,8 +203,7 @@ pub struct Broker {
     per_user: DashMap<UserName, UserCounts>,
     /// Connections.
     per_vhost: DashMap<VhostName, usize>,
-    /// Connections that other nodes have, or had, and that have not come back since this one leads.
-    awaited: Mutex<BTreeSet<ConnectionId>>,
+    resumption: Mutex<Resumption>,
     /// Locked under the shards.
     origins: Mutex<Origins>,
     stopping: AtomicBool,
@@ -250,15 +252,15 @@ impl Broker {
         self.vhost_defaults.store(Arc::new(defaults));
     }
 
+    /// This node, as the numbers of its connections have it.
+    #[must_use]
+    pub fn node_number(&self) -> u16 {
+        self.settings.connections.node()
+    }
+
     /// A number for a new connection.
     pub fn new_connection_id(&self) -> ConnectionId {
         self.settings.connections.next()
-    }
-
-    /// Connections that go on here, whose clients hold what this broker thinks they do.
-    #[must_use]
-    pub fn awaited(&self) -> Vec<ConnectionId> {
-        self.awaited.lock().iter().copied().collect()
     }
 
     /// Waits until all that was submitted to the log is there.
@@ -268,29 +270,6 @@ impl Broker {
         let held = journal::Held { events, ..journal::Held::default() };
         self.submit(Submission { held, ..Submission::default() });
         outbox.changed().await;
-    }
-
-    /// A connection goes on here.
-    fn returned(&self, connection: ConnectionId) {
-        self.awaited.lock().remove(&connection);
-    }
-
-    /// Connections that have not come back by now do not: what they hold is for others.
-    pub fn await_no_more(&self, now: Timestamp) {
-        let gone = mem::take(&mut *self.awaited.lock());
-        for connection in gone {
-            let metadata = self.metadata.lock();
-            let vhosts: Vec<VhostName> = metadata.topology().vhosts.keys().cloned().collect();
-            let exclusive = vhosts.iter().flat_map(|vhost| metadata.exclusive_queues(vhost, connection));
-            let exclusive: Vec<Arc<Queue>> = exclusive.collect();
-            drop(metadata);
-            for queue in exclusive {
-                let command = Command::Delete { if_unused: false, if_empty: false };
-                self.post(self.shard_of(queue.id), Envelope::Command { queue: queue.id, command, ask: None });
-            }
-            (0..self.shard_count()).for_each(|shard| self.post(shard, Envelope::NeverBack(connection)));
-        }
-        self.finish_turns(now);
     }
 
     /// Open connections, and how many there may be; 0 is no limit.
@@ -489,7 +468,7 @@ impl Broker {
             return true;
         }
         if !output.submission.is_empty() {
-            let next = Submission { batch: self.journal.spare(), ..Submission::default() };
+            let next = Submission { batch: self.journal.spare_like(&output.submission.batch), ..Submission::default() };
             let mut submission = mem::replace(&mut output.submission, next);
             if output.origins.is_empty() {
                 self.submit(submission);
@@ -704,6 +683,12 @@ impl Broker {
     #[must_use]
     pub fn log_operations(&self) -> (u64, u64) {
         (self.log_statistics.get(LogNumber::Reads), self.log_statistics.get(LogNumber::Writes))
+    }
+
+    /// The log, for whoever checks what is on the disk.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
     }
 
     /// What the log takes on the disk.

@@ -46,6 +46,14 @@ pub(super) fn note(runs: &mut Vec<Run>, channel: ChannelRef, queue: QueueId, seq
     }
 }
 
+/// A client of another node is gone, perhaps to the next leader with what it holds. Sees to it that there is something to commit
+/// before others get that, which only succeeds if this node still leads: a run of no channel.
+pub(super) fn note_leaving(runs: &mut Vec<Run>, connection: ConnectionId, queue: QueueId) {
+    if runs.is_empty() {
+        runs.push(Run { connection, channel: 0, queue, first: 0, last: 0 });
+    }
+}
+
 /// The log of origins while this node writes it.
 pub(super) struct Origins {
     next_index: u64,
@@ -86,6 +94,7 @@ impl Origins {
             cost: narrow(payload.len(), "a turn has fewer than 4 GiB of them"),
             class: 0,
             transient: false,
+            of_stream: false,
         };
         batch.append(&head, &[payload], &[]);
         let until = now.plus(LIFETIME_MS);

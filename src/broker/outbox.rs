@@ -22,38 +22,65 @@ use crate::model::request::{Delivery, Event};
 const REPLIES_MAX: usize = 1024 * 1024;
 
 /// Bytes of credit that the connections which publish at the same time have together, unless they are so many that each has
-/// the least.
+/// the least. The same for deliveries that are not written to their sockets; there only connections count that have more than the least.
 const POOL_BYTES: i64 = 32 * 1024 * 1024;
 /// The least that each of them has, in bytes; none has more than its own.
 const SHARE_MIN: i64 = 64 * 1024;
+/// As soon as a connection has written so many bytes of deliveries, their credit is to return: however small its share is by then, nobody
+/// waits for credit that nobody gives back.
+pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
 /// Envelopes that shards made themselves and have not handled above which each connection has one publish on the way: what
 /// comes of it is done before the next.
 const OWN_MAX: i64 = 8 * 1024;
 
-/// What connections that publish at the same time share.
+/// What connections share that publish, or get deliveries, at the same time.
 #[derive(Debug)]
 pub struct CreditPool {
     /// Connections of which something published is not taken yet.
     publishing: AtomicI64,
     /// Bytes of publishes that each may have on the way.
     share: AtomicI64,
+    /// Connections to which more than the least is on its way.
+    delivering: AtomicI64,
+    /// Bytes of deliveries that may be on their way to each.
+    delivery_share: AtomicI64,
     /// Envelopes that shards made themselves, for themselves or others, and that are not handled: letters, for the most
     /// part. A shard counts its part once a turn.
     own: AtomicI64,
+    is_memory_short: AtomicBool,
 }
 
 impl Default for CreditPool {
     fn default() -> Self {
-        Self { publishing: AtomicI64::new(0), share: AtomicI64::new(POOL_BYTES), own: AtomicI64::new(0) }
+        Self {
+            publishing: AtomicI64::new(0),
+            share: AtomicI64::new(POOL_BYTES),
+            delivering: AtomicI64::new(0),
+            delivery_share: AtomicI64::new(POOL_BYTES),
+            own: AtomicI64::new(0),
+            is_memory_short: AtomicBool::new(false),
+        }
     }
 }
 
 impl CreditPool {
+    /// Says whether there is a memory alarm, on any node.
+    pub fn set_memory_short(&self, is_short: bool) {
+        self.is_memory_short.store(is_short, Ordering::Relaxed);
+    }
+
     fn change(&self, by: i64) {
         let publishing = self.publishing.fetch_add(by, Ordering::Relaxed) + by;
         assert!(publishing >= 0, "who ends has begun");
         // Of changes at the same time one may be forgotten until the next: it is a bound, not an account.
         self.share.store((POOL_BYTES / publishing.max(1)).max(SHARE_MIN), Ordering::Relaxed);
+    }
+
+    fn change_delivering(&self, by: i64) {
+        let delivering = self.delivering.fetch_add(by, Ordering::Relaxed) + by;
+        assert!(delivering >= 0, "who ends has begun");
+        let share = (POOL_BYTES / delivering.max(1)).max(SHARE_MIN);
+        self.delivery_share.store(share, Ordering::Relaxed);
     }
 
     /// Bytes that a connection may have on the way: never none, since who has nothing there is not told of a change.
@@ -100,9 +127,9 @@ pub struct Outbox {
     pool: Arc<CreditPool>,
     /// The connection was told that it has no credit to publish.
     is_held_back: AtomicBool,
-    /// Bytes of deliveries the connection can take before it has sent some; may go below zero by one message a shard.
-    delivery_credit: AtomicI64,
-    /// What both were at first, and never exceed.
+    /// Bytes of deliveries that the connection has not sent; may exceed its share by one message a shard.
+    delivering: AtomicI64,
+    /// The most of each, in bytes, whatever the share is.
     given: [i64; 2],
     /// Some shard has refused this connection a delivery for want of credit.
     starved: AtomicBool,
@@ -121,17 +148,18 @@ impl Outbox {
             publish_credit: AtomicI64::new(given[0]),
             pool: Arc::default(),
             is_held_back: AtomicBool::new(false),
-            delivery_credit: AtomicI64::new(given[1]),
+            delivering: AtomicI64::new(0),
             given,
             starved: AtomicBool::new(false),
             replies: AtomicUsize::new(0),
         }
     }
 
-    /// The same with a share of what all who publish have together.
+    /// The same with a share of what all have together.
     #[must_use]
-    pub fn sharing(self, pool: &Arc<CreditPool>) -> Self {
-        Self { pool: Arc::clone(pool), ..self }
+    pub fn sharing(mut self, pool: &Arc<CreditPool>) -> Self {
+        self.pool = Arc::clone(pool);
+        self
     }
 
     /// Adds a batch and wakes the connection, once.
@@ -185,7 +213,7 @@ impl Outbox {
     /// Publish and delivery credit left, in bytes.
     #[cfg(test)]
     pub(super) fn credits(&self) -> (i64, i64) {
-        (self.publish_credit.load(Ordering::SeqCst), self.delivery_credit.load(Ordering::SeqCst))
+        (self.publish_credit.load(Ordering::SeqCst), self.given[1] - self.delivering.load(Ordering::SeqCst))
     }
 
     /// Whether the connection may publish more, having published `gathered` bytes that are not spent yet. After a refusal
@@ -228,26 +256,55 @@ impl Outbox {
         }
     }
 
+    pub(super) fn is_memory_short(&self) -> bool {
+        self.pool.is_memory_short.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is credit left beyond so many bytes. Nothing is noted.
+    pub(super) fn has_delivery_credit_beyond(&self, bytes: usize) -> bool {
+        self.delivering.load(Ordering::SeqCst) + signed(bytes) < self.delivery_share()
+    }
+
     /// Whether a delivery may be added. A refusal is noted, so that the return of credit reaches the shard.
     pub(super) fn admits_delivery(&self) -> bool {
-        if self.delivery_credit.load(Ordering::SeqCst) > 0 {
+        if self.has_delivery_credit_beyond(0) {
             return true;
         }
         self.starved.store(true, Ordering::SeqCst);
         // Credit may have returned before the note was there to be seen.
-        self.delivery_credit.load(Ordering::SeqCst) > 0
+        self.has_delivery_credit_beyond(0)
+    }
+
+    /// Bytes of deliveries that may be on their way to the connection.
+    fn delivery_share(&self) -> i64 {
+        self.pool.delivery_share.load(Ordering::Relaxed).min(self.given[1])
     }
 
     pub(super) fn spend_delivery_credit(&self, bytes: usize) {
-        self.delivery_credit.fetch_sub(signed(bytes), Ordering::SeqCst);
+        let bytes = signed(bytes);
+        let before = self.delivering.fetch_add(bytes, Ordering::SeqCst);
+        if before < SHARE_MIN && before + bytes >= SHARE_MIN {
+            self.pool.change_delivering(1);
+        }
     }
 
-    /// Whether shards must be told.
+    /// Whether shards must be told: some have waited, and there is credit for more than a few.
     pub(super) fn return_delivery_credit(&self, bytes: usize) -> bool {
         let bytes = signed(bytes);
-        let before = self.delivery_credit.fetch_add(bytes, Ordering::SeqCst);
-        assert!(bytes <= self.given[1] - before, "no more delivery credit comes back than was spent");
-        self.starved.swap(false, Ordering::SeqCst)
+        let left = self.delivering.fetch_sub(bytes, Ordering::SeqCst) - bytes;
+        assert!(left >= 0, "no more delivery credit comes back than was spent");
+        if left < SHARE_MIN && left + bytes >= SHARE_MIN {
+            self.pool.change_delivering(-1);
+        }
+        left <= self.delivery_share() / 4 * 3 && self.starved.swap(false, Ordering::SeqCst)
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        if *self.delivering.get_mut() >= SHARE_MIN {
+            self.pool.change_delivering(-1);
+        }
     }
 }
 

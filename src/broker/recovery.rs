@@ -34,8 +34,10 @@ use super::mailbox::Mailbox;
 use super::memos;
 use super::metadata::{Metadata, shard_of};
 use super::origins::{Known, ORIGINS, Origins};
+use super::orphans;
 use super::registry::Registry;
 use super::replies::ReplyRegistry;
+use super::resumption::Resumption;
 use super::shard::{Common, Shard};
 use super::topology::Topology;
 use super::{Broker, BrokerSettings, ShardCell, tell};
@@ -115,7 +117,7 @@ impl Broker {
         tell(&stored.reports);
         let opened = Log::open(Arc::clone(&disk), options)?;
         tell(&opened.reports);
-        if opened.log.group(ALL).is_some() {
+        if opened.log.has_peers() || opened.log.group(ALL).is_some() {
             return Err(OpenError::OfCluster);
         }
         let mut metadata = Metadata::new(&settings);
@@ -169,6 +171,9 @@ impl Broker {
         let origins = logs.iter().find(|log| log.log == ORIGINS);
         let (known, led) = origins.map_or(Ok((None, None)), |origins| Known::read(&log, origins, now))?;
         claims.connections.retain(|claim| led.is_none_or(|led| claim.term == led));
+        let streams =
+            queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() == QueueType::Stream);
+        claims.drop_contested(&streams.map(|stream| stream.id).collect());
         metadata.end_transient(&claims);
         let was_alone = definitions.is_due;
         let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known };
@@ -193,7 +198,7 @@ impl Broker {
         found: Found,
         now: Timestamp,
     ) -> Result<Arc<Self>, OpenError> {
-        let Found { metadata, definitions, is_complete, log, logs, journal, claims, known } = found;
+        let Found { mut metadata, definitions, is_complete, log, logs, journal, claims, known } = found;
         let count = settings.shards.max(1);
         let mut logs: BTreeMap<u64, RecoveredLog> = logs.into_iter().map(|log| (log.log.0, log)).collect();
         logs.remove(&METADATA.0);
@@ -205,10 +210,11 @@ impl Broker {
             known: known.map(Arc::new),
             ..Common::default()
         };
-        let mut claimed = Claimed::of(&claims);
+        let (mut claimed, mut consumed) = (Claimed::of(&claims), Vec::new());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
         for queue in queues_of(metadata.topology()) {
             let found = (logs.remove(&queue.id.0), logs.remove(&memos::log_of(queue.id).0));
+            consumed.extend(found.1.as_ref().filter(|_| memos::notes_consumers(&queue)).map(|_| queue.id));
             let shard = usize::from(shard_of(queue.id, count));
             let envelope = adoption(queue, &log, found, &mut claimed, now)?;
             if let Some(shard) = shards.get_mut(shard) {
@@ -217,9 +223,8 @@ impl Broker {
         }
         // What is left are queues whose deletion is in the definitions, and whose records were still there at the end.
         let mut unknown = Batch::default();
-        if !is_complete {
-            tell_kept(&logs);
-        } else if definitions.is_shared {
+        orphans::keep(&*disk, &mut logs, is_complete, &mut metadata)?;
+        if definitions.is_shared {
             logs.keys().for_each(|log| unknown.drop_log(LogId(*log)));
         } else {
             let _ = log.retain(&|log| !logs.contains_key(&log.0));
@@ -247,7 +252,7 @@ impl Broker {
             channels: AtomicUsize::new(0),
             per_user: DashMap::new(),
             per_vhost: DashMap::new(),
-            awaited: Mutex::new(claims.connections.iter().map(|claim| claim.connection).collect()),
+            resumption: Mutex::new(Resumption::new(&claims, consumed)),
             origins: Mutex::new(Origins::open(origins.as_ref(), now)),
             stopping: AtomicBool::new(false),
             authenticator: std::sync::OnceLock::new(),
@@ -365,14 +370,6 @@ impl Broker {
     }
 }
 
-/// When definitions are lost, what has no queue may be messages of one that was: they are kept for whoever can tell.
-fn tell_kept(logs: &BTreeMap<u64, RecoveredLog>) {
-    for (log, _) in logs.iter().filter(|(id, log)| !log.chunks.is_empty() && !memos::is_log(LogId(**id))) {
-        let text = format!("log {log} has messages, and no queue is known for it: they are kept on the disk");
-        tell(&[Report { severity: Severity::Loss, text }]);
-    }
-}
-
 impl ShardCell {
     fn new(shard: Shard) -> Self {
         Self {
@@ -395,6 +392,7 @@ fn head(index: u64, length: usize) -> Head {
         cost: narrow(length, "a definition comes in a frame or a body below 4 GiB"),
         class: 0,
         transient: false,
+        of_stream: false,
     }
 }
 

@@ -22,6 +22,13 @@ use crate::model::ids::Timestamp;
 use crate::model::vhost::VhostMetadata;
 
 const NOW: Timestamp = Timestamp(1_000_000);
+const OPTIONS: Options = Options {
+    sync: SyncMode::Always,
+    wal_file_bytes: 64 * 1024,
+    segment_bytes: 1024 * 1024,
+    stream_bytes: 32 * 1024,
+    keeping: Keeping::USUAL,
+};
 const PEER: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// A broker with the vhost `/` and the user guest, on a disk of its own.
@@ -33,13 +40,7 @@ fn broker(shards: u16, limits: Limits) -> Arc<Broker> {
 
 /// A broker without definitions, on a disk of its own.
 fn empty_broker(settings: BrokerSettings) -> Arc<Broker> {
-    let options = Options {
-        sync: SyncMode::Always,
-        wal_file_bytes: 64 * 1024,
-        segment_bytes: 1024 * 1024,
-        keeping: Keeping::USUAL,
-    };
-    Broker::open(settings, Arc::new(MemoryDisk::default()), options, NOW).unwrap()
+    Broker::open(settings, Arc::new(MemoryDisk::default()), OPTIONS, NOW).unwrap()
 }
 
 pub(super) fn settings(shards: u16) -> BrokerSettings {
@@ -68,4 +69,24 @@ fn define_guest(broker: &Broker) {
         ..User::new("guest".into(), PasswordHash::new([1, 2, 3, 4], b"guest"), Vec::new())
     };
     broker.add_user(user).unwrap();
+}
+
+#[test]
+fn messages_whose_queue_is_lost_stay_until_somebody_lets_them_go() {
+    use crate::log::{Batch, Log, LogId, METADATA, entry};
+    let disk = MemoryDisk::default();
+    let mut batch = Batch::default();
+    batch.append(&entry::control(LogId(16), 1), &[b"orphan"], &[]);
+    // Changes of definitions that only a snapshot had.
+    batch.append(&entry::control(METADATA, 9), &[], &[]);
+    batch.settle(METADATA, &[crate::log::Range { first: 1, last: 9 }]);
+    Log::open(Arc::new(disk.clone()), OPTIONS).unwrap().writer.commit(&[&batch]).unwrap();
+    let kept_by_a_start = || {
+        let broker = Broker::open(settings(1), Arc::new(disk.clone()), OPTIONS, NOW).unwrap();
+        broker.store_definitions().unwrap();
+        broker.log.read(LogId(16), 1, 1).unwrap().entries.len()
+    };
+    assert_eq!([kept_by_a_start(), kept_by_a_start()], [1, 1]);
+    assert!(disk.lose("damaged/log-16"));
+    assert_eq!(kept_by_a_start(), 0);
 }

@@ -205,10 +205,33 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
     let cluster = &config.cluster;
     let key = "cluster.peers";
     let origin = origins.of(key);
-    if cluster.peers.is_empty() {
+    if cluster.peers.is_empty() && cluster.dns.is_empty() {
         return;
     }
-    if !cluster.peers.contains_key(&config.node.name) {
+    if !cluster.peers.is_empty() && !cluster.dns.is_empty() {
+        problems.value(&origin, key, "is set and so is cluster.dns: nodes are found by one of them");
+    }
+    if cluster.dns.contains([':', '/', ' ']) {
+        problems.value(
+            &origins.of("cluster.dns"),
+            "cluster.dns",
+            "has to be a host name alone: the port is that of cluster.listen",
+        );
+    }
+    let files = [
+        ("cluster.certificate_file", &cluster.certificate_file),
+        ("cluster.key_file", &cluster.key_file),
+        ("cluster.ca_file", &cluster.ca_file),
+    ];
+    let has_files = files.iter().any(|(_, file)| file.is_some());
+    for (key, _) in files.into_iter().filter(|(_, file)| has_files && file.is_none()) {
+        problems.value(&origins.of(key), key, "has to be set: certificate_file, key_file and ca_file go together");
+    }
+    if has_files && cluster.secret.is_some() {
+        let key = "cluster.secret";
+        problems.value(&origins.of(key), key, "is set and so are certificates: nodes know each other by one of them");
+    }
+    if cluster.dns.is_empty() && !cluster.peers.contains_key(&config.node.name) {
         problems.value(&origin, key, format!("has no node {:?}, which is the node.name of this one", config.node.name));
     }
     for (name, address) in &cluster.peers {
@@ -219,10 +242,10 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
         }
     }
     for (key, is_missing) in
-        [("cluster.listen", cluster.listen.is_empty()), ("cluster.secret", cluster.secret.is_none())]
+        [("cluster.listen", cluster.listen.is_empty()), ("cluster.secret", cluster.secret.is_none() && !has_files)]
     {
         if is_missing {
-            problems.value(&origins.of(key), key, "has to be set where there are cluster.peers");
+            problems.value(&origins.of(key), key, "has to be set where there are cluster.peers or cluster.dns");
         }
     }
 }

@@ -185,12 +185,18 @@ schema! {
     }
 
     /// Several nodes that are one broker: whatever is durable is on the disks of most of them before it is confirmed, and when the
-    /// node that leads is gone another one goes on. Without cluster.peers the node is alone.
+    /// node that leads is gone another one goes on. Without cluster.peers or cluster.dns the node is alone.
     cluster: Cluster {
         /// Nodes by their names, each with the address where the others reach it:
         /// { a = "10.0.0.1:25672", b = "10.0.0.2:25672", c = "10.0.0.3:25672" }. This one is among them, by its node.name. A cluster
         /// begins when all of them are there for the first time; a node that joins later needs itself and any that is there.
         peers: BTreeMap<String, String> = "", Table(Text::ANY);
+
+        /// Instead of cluster.peers: a name that has the addresses of all nodes, this one among them. All listen on one port.
+        dns: String = "", Text::ANY;
+
+        /// With cluster.dns: how many nodes there are. A cluster begins when so many are there for the first time.
+        size: u32 = "3", Number::between(1_u32, 64);
 
         /// Where this node listens for the others: ["0.0.0.0:25672"].
         listen: Vec<SocketAddr> = "", List::of(Endpoint);
@@ -198,6 +204,16 @@ schema! {
         /// What all nodes know and nobody else, long and random: who does not know it is refused. From it follows the key that
         /// encrypts what nodes tell each other.
         secret: Option<Secret> = "", OptionalPassword;
+
+        /// Instead of cluster.secret: the certificate that this node shows to the others, in PEM, one for servers. It is read
+        /// again when it changes.
+        certificate_file: Option<PathBuf> = "", OptionalFile;
+
+        /// Its private key.
+        key_file: Option<PathBuf> = "", OptionalFile;
+
+        /// The authorities of nodes. Whoever has a server's certificate from one of them is let in, whatever name is in it.
+        ca_file: Option<PathBuf> = "", OptionalFile;
     }
 
     /// AMQP 0-9-1 for clients.
@@ -540,7 +556,7 @@ schema! {
         sync_interval: Duration = "100ms", Time::between(Duration::from_millis(1), 60 * SECOND);
 
         /// The size of a file of the write-ahead log. What these files hold is in memory too:
-        /// there are up to four of them at a time.
+        /// there are up to six of them at a time.
         wal_file_size: u64 = "8MiB", Size::between(MIB, GIB);
 
         /// The size up to which segments, the files behind the write-ahead log, are merged.
@@ -549,6 +565,13 @@ schema! {
         /// The bytes of queued messages in memory above which queues keep on the disk alone what
         /// is there already and not about to be delivered.
         memory_budget: u64 = "16MiB", Size::between(MIB, 1024 * GIB);
+
+        /// How often everything in segments is read and checked, so that damage is found while other
+        /// nodes have what is lost here. "0s": never.
+        scrub_interval: Option<Duration> = "7d", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
+
+        /// How many bytes of it are read in a second, at most.
+        scrub_rate: u64 = "8MiB", Size::between(64 * KIB, 64 * GIB);
 
         /// While the file system of node.data_dir has less free space than this, connections that
         /// publish are blocked. A share is one of the memory of the machine or the container.

@@ -181,11 +181,10 @@ fn check_port_connectivity(call: &Call<'_>) -> Done {
     };
     call.banner(&format!("Testing TCP connections to all active listeners on node {node} {how} ..."));
     needs_app(call)?;
-    let overview = call.client.get("/api/overview?columns=listeners")?;
     let mut ports: Vec<u16> = Vec::new();
-    for listener in overview["listeners"].as_array().into_iter().flatten() {
+    for listener in listeners(call)? {
         let port = listener["port"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
-        let address = given.unwrap_or_else(|| address_of(call, listener));
+        let address = given.unwrap_or_else(|| address_of(call, &listener));
         call.banner(&format!("Will connect to {address}:{port}"));
         connect(address, port, call.client.timeout)
             .map_err(|error| failed(format!("Connection to {address}:{port} of node {node} failed: {error}")))?;
@@ -195,6 +194,14 @@ fn check_port_connectivity(call: &Call<'_>) -> Done {
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
     call.line(&format!("Successfully connected to ports {} on node {node} ({used})", ports.join(", ")));
     Ok(())
+}
+
+/// The sockets that the node itself listens on.
+fn listeners(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+    let overview = call.client.get("/api/overview?columns=node,listeners")?;
+    let mut listeners = overview["listeners"].as_array().cloned().unwrap_or_default();
+    listeners.retain(|listener| listener["node"] == overview["node"]);
+    Ok(listeners)
 }
 
 /// Where to find a listener: on this machine at the address it is bound to, elsewhere at the host that was named.
@@ -255,13 +262,8 @@ fn check_protocol_listener(call: &Call<'_>) -> Done {
         "amqps" => "amqp/ssl",
         other => other,
     };
-    let overview = call.client.get("/api/overview?columns=listeners")?;
-    let mut found: Vec<&str> = overview["listeners"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|listener| listener["protocol"].as_str())
-        .collect();
+    let listeners = listeners(call)?;
+    let mut found: Vec<&str> = listeners.iter().filter_map(|listener| listener["protocol"].as_str()).collect();
     found.sort_unstable();
     found.dedup();
     if found.contains(&protocol) || found.contains(&asked) {

@@ -48,6 +48,7 @@ mod unverified;
 mod upgrade;
 mod users;
 mod verb;
+mod verify;
 mod vhosts;
 
 use std::process::ExitCode;
@@ -82,6 +83,7 @@ pub fn run_own(own: Own, words: &[String], surroundings: &Surroundings) -> ExitC
         Own::Export => &definitions::EXPORT,
         Own::Import => &definitions::IMPORT,
         Own::Diff => &diff::VERB,
+        Own::Verify => &verify::VERB,
     };
     run_verb(Tool::Warren, verb, words, usize::MAX, surroundings)
 }
@@ -93,6 +95,7 @@ pub enum Own {
     Export,
     Import,
     Diff,
+    Verify,
 }
 
 fn without_verb(tool: Tool, words: &[String]) -> ExitCode {
@@ -135,6 +138,14 @@ fn attempt(
     let arguments = Arguments::parse(words, Some(at), shape)?;
     arguments.count(shape)?;
     let call = Call::new(tool, verb, &arguments, surroundings)?;
+    if let (Some(data_dir), Some(node)) = (arguments.option("data-dir"), arguments.option("node"))
+        && target::remote_host(node, &surroundings.node).is_some_and(|host| !call.node().ends_with(&format!("@{host}")))
+    {
+        return Err(CtlError::BadArgument(format!(
+            "{data_dir} is the data directory of {}, not of {node}",
+            call.node()
+        )));
+    }
     (verb.run)(&call)?;
     call.end();
     Ok(())

@@ -11,6 +11,7 @@ use super::client::path;
 use super::error::{CtlError, code};
 use super::format::{Empty, Formatter, Rows};
 use super::health::stopped;
+use super::target::TargetPlace;
 use super::verb::{ALL_TOOLS, BOTH, DIAGNOSTICS, Done, Group, Verb};
 
 /// How long `await_startup` and its kin wait without `--timeout`.
@@ -19,6 +20,13 @@ const STARTUP: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) const VERBS: &[Verb] = &[
+    Verb::new(
+        Group::Nodes,
+        "force_boot",
+        "",
+        "After most nodes are lost for good: has this one go on alone when it starts next",
+        force_boot,
+    ),
     Verb::new(Group::Nodes, "ping", "[--timeout <timeout>]", "Checks that the broker answers", ping).of(BOTH),
     Verb::new(
         Group::Nodes,
@@ -123,6 +131,13 @@ pub(crate) const VERBS: &[Verb] = &[
         "Waits until that many nodes are online",
         await_online_nodes,
     ),
+    Verb::new(
+        Group::Cluster,
+        "join_cluster",
+        "[--disc] [--ram] <node>",
+        "Nodes join by their configuration: checks that this one is in the cluster of that one",
+        join_cluster,
+    ),
     Verb::new(Group::Cluster, "discover_peers", "", "Lists the nodes of the cluster", discover_peers).of(DIAGNOSTICS),
     Verb::new(
         Group::Cluster,
@@ -155,7 +170,36 @@ fn alive(call: &Call<'_>) -> Done {
         call.client.get("/api/whoami")?;
         return Ok(());
     }
+    if reply.status == 503 && reply.reason().starts_with("no node leads") {
+        // This one is there, and waits for the others.
+        return Ok(());
+    }
     reply.success().map(drop)
+}
+
+/// Has the node go on without the others at its next start.
+fn force_boot(call: &Call<'_>) -> Done {
+    let directory = match &call.client.target.place {
+        TargetPlace::Unix(socket) => socket.parent().unwrap_or_else(|| Path::new("/")),
+        TargetPlace::Tcp { .. } | TargetPlace::Tls { .. } => {
+            return Err(CtlError::BadArgument("say which node it is with --data-dir, on its machine".to_owned()));
+        }
+    };
+    if call.client.request(&Method::GET, "/api/warren/ping", None).is_ok_and(|reply| reply.status == 200) {
+        return Err(CtlError::plain(
+            code::UNAVAILABLE,
+            "A node leads and answers: there is nothing to force".to_owned(),
+        ));
+    }
+    let file = directory.join("force_boot");
+    let made = std::fs::File::create(&file).and_then(|file| file.sync_all());
+    made.map_err(|error| CtlError::plain(code::UNAVAILABLE, format!("{}: {error}", file.display())))?;
+    call.line(&format!(
+        "The node of {} goes on alone with what it has when it starts next. The other nodes do not belong to it any more: they join with an \
+         empty node.data_dir",
+        directory.display()
+    ));
+    Ok(())
 }
 
 fn ping(call: &Call<'_>) -> Done {
@@ -475,6 +519,20 @@ fn await_online_nodes(call: &Call<'_>) -> Done {
         }
         call.client.pause(PAUSE);
     }
+    Ok(())
+}
+
+fn join_cluster(call: &Call<'_>) -> Done {
+    let other = call.argument(0);
+    call.node_banner(|node| format!("Clustering node {node} with {other}"));
+    if !online_nodes(call)?.iter().any(|node| node == other || node.strip_prefix("rabbit@") == Some(other)) {
+        let text = format!(
+            "{other} is not among the running nodes of this one's cluster. A node joins those of its cluster.peers or cluster.dns \
+             when it starts with an empty node.data_dir: docs/cluster.md"
+        );
+        return Err(CtlError::failed(code::UNAVAILABLE, text));
+    }
+    call.line("The node is already a member of this cluster");
     Ok(())
 }
 

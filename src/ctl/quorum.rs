@@ -44,6 +44,13 @@ pub(crate) const VERBS: &[Verb] = &[
         "Adds replicas on a node to all quorum queues, or to those with an even number of them",
         grow,
     ),
+    verb(
+        "grow_to_count",
+        "<count> <all|even> [--vhost-pattern <pattern>] [--queue-pattern <pattern>] [--membership <promotable|voter>] \
+         [--errors-only]",
+        "Accepted; every quorum queue has a replica on each node",
+        grow_to_count,
+    ),
     verb("shrink", "<node> [--errors-only]", "Removes the replicas of all quorum queues from a node", shrink),
     verb(
         "rebalance",
@@ -175,17 +182,14 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     let is_member = found["members"].as_array().is_some_and(|members| members.iter().any(|member| member == node));
     let refusal = match found["leader"].as_str().unwrap_or_default() {
         leader if leader == node => "The target node is already the leader of this queue".to_owned(),
-        leader if is_member => format!("{leader} leads all queues: another node does when it is stopped"),
+        leader if is_member => format!("{leader} leads all queues: another node does when it is drained or stopped"),
         _ => "unknown_member".to_owned(),
     };
     Err(CtlError::failed(code::UNAVAILABLE, refusal))
 }
 
 fn grow(call: &Call<'_>) -> Done {
-    let (node, strategy) = (call.argument(0), call.argument(1));
-    if !["all", "even"].contains(&strategy) {
-        return Err(CtlError::Usage(format!("\"strategy '{strategy}' is not recognised.\"")));
-    }
+    let (node, strategy) = (call.argument(0), strategy(call)?);
     call.banner(&format!("Growing {strategy} queues on {node}..."));
     let pattern = |name: &str| call.arguments.option(name).unwrap_or(".*").to_owned();
     let body = json!({
@@ -197,6 +201,23 @@ fn grow(call: &Call<'_>) -> Done {
     call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?.success()?;
     // Every queue has a replica on each node.
     changed(call, &[])
+}
+
+fn grow_to_count(call: &Call<'_>) -> Done {
+    let (count, strategy) = (call.argument(0), strategy(call)?);
+    if count.parse::<u16>().unwrap_or(0) == 0 {
+        return Err(CtlError::BadArgument("count must be a positive number".to_owned()));
+    }
+    call.banner(&format!("Growing {strategy} quorum queues on {count} nodes..."));
+    matching(call)?;
+    changed(call, &[])
+}
+
+fn strategy<'a>(call: &'a Call<'_>) -> Result<&'a str, CtlError> {
+    match call.argument(1) {
+        strategy @ ("all" | "even") => Ok(strategy),
+        other => Err(CtlError::Usage(format!("\"strategy '{other}' is not recognised.\""))),
+    }
 }
 
 fn shrink(call: &Call<'_>) -> Done {

@@ -89,13 +89,7 @@ pub(crate) const VERBS: &[Verb] = &[
     ),
     refused(CTL, "list_ciphers", "Lists ciphers of encode: there is no such encryption here"),
     refused(CTL, "list_hashes", "Lists hashes of encode: there is no such encryption here"),
-    refused(CTL, "force_boot", "A node starts without its peers: there is nothing to force"),
     refused(CTL, "force_standalone_khepri_boot", "There is no Khepri here"),
-    refused(
-        CTL,
-        "join_cluster",
-        "A node joins the nodes of its cluster.peers when it starts with an empty node.data_dir: docs/cluster.md",
-    ),
     refused(CTL, "sync_queue", "There are no mirrored queues, here or in RabbitMQ 4"),
     refused(CTL, "cancel_sync_queue", "There are no mirrored queues, here or in RabbitMQ 4"),
     refused(BOTH, "federation_status", "There is no federation in this version"),

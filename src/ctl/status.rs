@@ -219,7 +219,7 @@ fn forget_cluster_node(call: &Call<'_>) -> Done {
     call.banner(&format!("Removing node {node} from the cluster"));
     let reply = call.client.request(&Method::DELETE, &path(&["nodes", &node]), None)?;
     if reply.status == 404 {
-        return Err(CtlError::failed(code::USAGE, format!("Error: {node} does not belong to the cluster")));
+        return Err(CtlError::failed(code::USAGE, format!("{node} does not belong to the cluster")));
     }
     reply.success().map(drop)
 }

@@ -223,7 +223,7 @@ fn restart_stream(call: &Call<'_>) -> Done {
     let leader = found["leader"].as_str().unwrap_or_default();
     let preferred = call.arguments.option("preferred-leader-node").unwrap_or(leader);
     if preferred != leader {
-        let text = format!("{leader} leads all streams: another node does when it is stopped");
+        let text = format!("{leader} leads all streams: another node does when it is drained or stopped");
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
     call.banner(&format!("Stream {stream} runs, and needs no restart. Its leader is:"));

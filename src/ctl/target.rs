@@ -166,7 +166,7 @@ impl Target {
 }
 
 /// The host of a node name, if it is another machine. `named` is what the configuration calls the node of this one.
-fn remote_host<'a>(node: &'a str, named: &str) -> Option<&'a str> {
+pub(crate) fn remote_host<'a>(node: &'a str, named: &str) -> Option<&'a str> {
     let host = node.split_once('@').map_or("", |(_, host)| host);
     let own = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let own = own.trim();

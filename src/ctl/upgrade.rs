@@ -5,6 +5,8 @@ use super::error::{CtlError, code};
 use super::node::{NodeChange, set_state};
 use super::verb::{Done, Group, Tool, Verb};
 
+/// How long `drain` waits until another node leads.
+const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(30);
 const UPGRADE: &[Tool] = &[Tool::Upgrade];
 
 const fn verb(name: &'static str, usage: &'static str, about: &'static str, run: fn(&Call<'_>) -> Done) -> Verb {
@@ -12,12 +14,17 @@ const fn verb(name: &'static str, usage: &'static str, about: &'static str, run:
 }
 
 pub(crate) const VERBS: &[Verb] = &[
-    verb("drain", "", "Puts the node into maintenance: closes its listeners and all connections of clients", drain),
+    verb(
+        "drain",
+        "",
+        "Puts the node into maintenance: closes its listeners and all connections of clients, and has another node lead",
+        drain,
+    ),
     verb("revive", "", "Ends the maintenance of a node: opens its listeners again", revive),
     verb(
         "await_online_quorum_plus_one",
         "[--timeout <timeout>]",
-        "Waits until every quorum queue has a majority without this node; there are none that have replicas elsewhere yet",
+        "Waits until every quorum queue has a majority without this node",
         await_quorum,
     ),
     verb(
@@ -38,7 +45,32 @@ fn drain(call: &Call<'_>) -> Done {
     call.node_banner(|node| {
         format!("Will put node {node} into maintenance mode. The node will no longer serve any client traffic!")
     });
-    set_state(call, "maintenance", NodeChange::Begin)
+    set_state(call, "maintenance", NodeChange::Begin)?;
+    wait_for_heir(call)
+}
+
+/// A node that leads under maintenance has another one do so, if one can, and says nothing for a moment.
+fn wait_for_heir(call: &Call<'_>) -> Done {
+    let began = std::time::Instant::now();
+    while !call.client.get("/api/nodes").is_ok_and(|nodes| is_settled(nodes.as_array().map_or(&[], Vec::as_slice))) {
+        if began.elapsed() > HAND_OVER {
+            return Err(CtlError::failed(
+                code::UNAVAILABLE,
+                "the node is under maintenance, but no other one leads yet",
+            ));
+        }
+        call.client.pause(std::time::Duration::from_millis(100));
+    }
+    Ok(())
+}
+
+fn is_settled(nodes: &[serde_json::Value]) -> bool {
+    let running = || nodes.iter().filter(|node| node["running"] == true);
+    let drained = || running().filter(|node| node["being_drained"] == true);
+    let has_heir = running().any(|node| {
+        node["cluster_part"] == "voter" && node["being_drained"] == false && node["disk_free_alarm"] == false
+    });
+    drained().next().is_some() && !(has_heir && drained().any(|node| node["cluster_part"] == "leader"))
 }
 
 fn revive(call: &Call<'_>) -> Done {

@@ -2,11 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roaring::{MultiOps as _, RoaringTreemap};
+
+use super::abridged;
 use super::entry::LogId;
 use super::group::Group;
 use super::index::{Index, LogState};
 use super::segment::{self, Checkpoint, ChunkPlace, ChunkSummary, Footer, Load, Part};
 use super::storage::Storage;
+use super::stream::{self, Files};
 use super::wal::{self, WalFile};
 use super::{LogError, Report, Severity};
 
@@ -27,7 +31,10 @@ pub(super) struct Adopted {
 
 /// Reads the segments, and removes files that do not count any more.
 pub(super) fn segments(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<Adopted, LogError> {
+    let mut listing = stream::list(disk)?;
+    listing.finish(disk)?;
     let (mut loads, next_segment) = load(disk, reports)?;
+    let next_segment = next_segment.max(listing.next_segment());
     let mut adopted = Adopted { next_segment, ..Adopted::default() };
     let mut logs: BTreeMap<LogId, Known> = BTreeMap::new();
     for load in &mut loads {
@@ -43,12 +50,28 @@ pub(super) fn segments(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<
             if let Some(checkpoint) = footer.checkpoint.take() {
                 (known.checkpoint, known.segment, known.is_dropped) = (checkpoint, number, false);
             }
+            if !footer.members.is_empty() {
+                known.members.insert(number, std::mem::take(&mut footer.members));
+            }
             known.chunks.extend(footer.chunks.drain(..).map(|chunk| (number, chunk)));
         }
     }
+    for (log, _) in listing.streams.iter().filter(|(_, files)| !files.is_empty()) {
+        logs.entry(*log).or_default();
+    }
     for (log, known) in logs {
+        if known.checkpoint.filed.is_some() {
+            listing.streams.entry(log).or_default();
+        }
         if !known.is_dropped {
             adopted.log(disk, log, known)?;
+        }
+    }
+    for (log, files) in listing.streams {
+        let noted = adopted.index.files(log).map(|files| files.filed);
+        adopted.index.add_files(log, files);
+        if adopted.index.files(log).map(|files| files.filed) != noted {
+            adopted.changed.insert(log);
         }
     }
     Ok(adopted)
@@ -70,17 +93,34 @@ struct Known {
     segment: u64,
     is_dropped: bool,
     chunks: Vec<(u64, ChunkSummary)>,
+    /// By segment.
+    members: BTreeMap<u64, RoaringTreemap>,
 }
 
 impl Adopted {
-    fn log(&mut self, disk: &dyn Storage, log: LogId, known: Known) -> Result<(), LogError> {
-        let Checkpoint { next_index, delivered, through, live, group } = known.checkpoint;
+    fn log(&mut self, disk: &dyn Storage, log: LogId, mut known: Known) -> Result<(), LogError> {
+        let Checkpoint { next_index, delivered, through, listed, .. } = known.checkpoint;
+        let group = known.checkpoint.group.take();
         // A group's own log comes before its others.
         let of_group = self.index.group(log.group()).map(|group| group.known.born);
         let born = group.as_ref().map(|group| group.born).or(of_group).unwrap_or(0);
         let group = group.map(|known| Box::new(Group::recovered(*known)));
         let checkpoint = known.segment;
-        let mut state = LogState { live, runs: Vec::new(), next_index, delivered, through, checkpoint, group };
+        let members = known.members.range(born..).map(|(_, members)| members).union();
+        let live = abridged::complete(&known.checkpoint, members);
+        let files = known.checkpoint.filed.map(|filed| Box::new(Files { filed, ..Files::default() }));
+        let mut state = LogState {
+            live,
+            runs: Vec::new(),
+            ask_from: 0,
+            files,
+            next_index,
+            delivered,
+            through,
+            listed,
+            checkpoint,
+            group,
+        };
         let mut chunks = known.chunks;
         chunks.retain(|(segment, _)| *segment >= born);
         chunks.sort_by_key(|(segment, chunk)| (chunk.place.first, *segment));
@@ -88,6 +128,8 @@ impl Adopted {
         chunks.dedup_by(|(_, chunk), (_, before)| chunk.place.first <= before.place.last);
         for (segment, chunk) in &chunks {
             let place = &chunk.place;
+            // What neither the checkpoint nor the segment names lives as far as it is there.
+            let through = if known.members.contains_key(segment) { through } else { listed };
             let is_new = place.last > through;
             if is_new && place.first > through && is_dense(place) {
                 state.live.insert_range(place.first..=place.last);
@@ -100,6 +142,7 @@ impl Adopted {
                         state.live.insert(head.index);
                     }
                     if head.transient && state.live.remove(head.index) {
+                        state.listed = state.listed.max(head.index);
                         self.changed.insert(log);
                     }
                 }
@@ -107,6 +150,7 @@ impl Adopted {
             if is_new {
                 self.changed.insert(log);
                 state.through = state.through.max(place.last);
+                state.listed = state.listed.max(place.last);
             }
         }
         if known.segment == 0 {

@@ -60,6 +60,12 @@ pub(crate) enum LogChange {
 }
 
 impl LogChange {
+    /// Whether a group's logs get another past by it. That happens to members that follow, and seldom.
+    pub(super) fn rewrites_group(&self) -> bool {
+        matches!(self, Self::Cut { .. } | Self::Installed { .. })
+            || matches!(self, Self::Dropped { log } if log.group() == *log)
+    }
+
     /// The log that it changes, apart from what is known of a group.
     pub(super) fn log(&self) -> Option<LogId> {
         match self {
@@ -130,6 +136,8 @@ pub struct Batch {
     last_entry: Option<u64>,
     /// Somebody waits for it to be on disk; otherwise it may wait for others.
     urgent: bool,
+    /// What it has is likely to be read soon, and again.
+    pub(crate) is_reread: bool,
     /// Of the records that are added.
     term: u64,
     /// Changes that are not added to.
@@ -165,6 +173,11 @@ impl Batch {
         self.bytes.capacity()
     }
 
+    /// Makes room for as much as another batch has, up to so many bytes: one that grows is copied again and again.
+    pub fn reserve_like(&mut self, other: &Self, bytes_max: usize) {
+        self.bytes.reserve_exact((other.bytes.len() + other.bytes.len() / 8).min(bytes_max));
+    }
+
     /// Whether somebody waits for it.
     #[must_use]
     pub fn is_urgent(&self) -> bool {
@@ -176,6 +189,11 @@ impl Batch {
         self.urgent = true;
     }
 
+    /// Leaves what it has in the system's cache of the disk, however much there is: it is likely to be read soon, and again.
+    pub fn set_reread(&mut self) {
+        self.is_reread = true;
+    }
+
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.slices.clear();
@@ -185,7 +203,7 @@ impl Batch {
         self.starts.clear();
         self.has_distances = false;
         self.last_entry = None;
-        self.urgent = false;
+        (self.urgent, self.is_reread) = (false, false);
         (self.term, self.closed) = (0, 0);
     }
 
@@ -259,25 +277,6 @@ impl Batch {
     pub fn drop_log(&mut self, log: LogId) {
         self.plain(RecordKind::Dropped, &control(log, 0), &[], 0);
         self.changes.push(LogChange::Dropped { log });
-    }
-
-    /// Adds all that another batch has.
-    pub fn join(&mut self, other: &Self) {
-        let (bytes, slices, table) = (self.bytes.len(), self.slices.len(), self.table.len());
-        self.bytes.extend_from_slice(&other.bytes);
-        self.slices.extend(other.slices.iter().map(|(at, slice)| (at + bytes, slice.clone())));
-        self.sliced += other.sliced;
-        self.table.extend_from_slice(&other.table);
-        self.changes.extend_from_slice(&other.changes);
-        self.starts.extend(other.starts.iter().map(|start| Start {
-            log: start.log,
-            bytes: start.bytes + bytes,
-            slices: start.slices + slices,
-            table: start.table + table,
-        }));
-        self.has_distances |= other.has_distances;
-        self.urgent |= other.urgent;
-        (self.last_entry, self.closed) = (None, self.changes.len());
     }
 
     /// Adds a proposal of a group, behind all that the group has.

@@ -8,6 +8,7 @@ use super::flush::lost_report;
 use super::index::Extent;
 use super::segment::{self, CHUNK_BYTES, CHUNK_ENTRIES, ChunkPlace, ChunkSummary};
 use super::state::Shared;
+use super::stream::Files;
 use super::{Chunk, LogError, RecoveredLog, Report};
 
 /// Takes entries out of the index that should be in segments and are not. Returns the logs that lost some.
@@ -43,10 +44,10 @@ pub(super) fn lose_missing(shared: &Shared, reports: &mut Vec<Report>) -> Result
                 missing.remove(head.index);
             });
         }
+        reports.push(lost_report(*log, &missing, known.listed));
         lost.insert(*log, missing.into_iter().collect());
     }
     for (log, indexes) in &lost {
-        reports.push(lost_report(*log, indexes.len() as u64));
         indexes.iter().for_each(|entry| index.lose(*log, *entry));
     }
     Ok(lost.into_keys().collect())
@@ -66,7 +67,7 @@ pub(super) fn recovered(
             let Some(known) = state.index.logs.get(&log) else { continue };
             (known.next_index, known.delivered, state.index.extents(log, 0, u64::MAX))
         };
-        let mut chunks = Vec::new();
+        let mut chunks = shared.state.lock().index.files(log).map(Files::chunks).unwrap_or_default();
         for extent in extents {
             let summary = summaries.get(&(extent.segment, extent.place.part, extent.place.offset));
             describe(shared, log, &extent, summary, &mut chunks, reports)?;

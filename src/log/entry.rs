@@ -8,7 +8,7 @@
 //!  9 kind      u8
 //! 10 fields    u16  bytes of the area behind the header: tag u16, length u16, value, over and over; unknown tags are skipped
 //! 12 class     u8   the owner's; a chunk knows whether all its entries have the same
-//! 13 flags     u8   bit 0: transient
+//! 13 flags     u8   bit 0: transient; bit 1: of a stream
 //! 14 reserved  u16  0
 //! 16 log       u64
 //! 24 index     u64
@@ -131,6 +131,8 @@ pub struct Head {
     pub class: u8,
     /// Not to survive a restart.
     pub transient: bool,
+    /// The log is a stream: it is settled from index 1 on only, and its entries share no payloads.
+    pub of_stream: bool,
 }
 
 /// A record's header as read back.
@@ -185,7 +187,7 @@ pub(crate) fn put_header(
     header[8] = kind.version();
     header[9] = kind as u8;
     header[12] = head.class;
-    header[13] = u8::from(head.transient);
+    header[13] = u8::from(head.transient) | u8::from(head.of_stream) << 1;
     header[16..24].copy_from_slice(&head.log.0.to_le_bytes());
     header[24..32].copy_from_slice(&head.index.to_le_bytes());
     header[32..40].copy_from_slice(&term.to_le_bytes());
@@ -214,9 +216,9 @@ pub(crate) fn put_again(out: &mut Vec<u8>, term: u64, head: &Head, back: usize) 
     out[start..start + 4].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// The head of a record that is no entry.
+/// The head of a record that is no entry, or of an entry of which there is nothing to say but its place.
 pub(crate) fn control(log: LogId, index: u64) -> Head {
-    Head { log, index, time: 0, deadline: u64::MAX, cost: 0, class: 0, transient: false }
+    Head { log, index, time: 0, deadline: u64::MAX, cost: 0, class: 0, transient: false, of_stream: false }
 }
 
 /// Reads and checks a record that starts `bytes`, all of it: lengths, checksum, version, kind. The version counts only when
@@ -257,6 +259,7 @@ pub fn read_header(bytes: &[u8]) -> Result<Header, RecordError> {
         cost: u32_at(56),
         class: header[12],
         transient: header[13] & 1 != 0,
+        of_stream: header[13] & 2 != 0,
     };
     Ok(Header { head, kind, term: u64_at(32), length, payload_start: HEADER_LENGTH + fields, back: u32_at(60) })
 }

@@ -11,8 +11,9 @@ use super::entry::{LogId, RecordKind, Stored};
 use super::flush::FlushSource;
 use super::index::{Extent, LogState};
 use super::segment::{self, Reference};
-use super::state::{Full, Maintenance, Shared};
+use super::state::{Full, Maintenance, Shared, WalFiles};
 use super::storage::Storage;
+use super::stream::{Cache, Files};
 use super::tail;
 use super::wal::{PrepareError, WalFile};
 use super::writer::Writer;
@@ -30,6 +31,8 @@ const READ_ATTEMPTS: usize = 100;
 const PREPARED: usize = 2;
 /// WAL files there are at most, unless they are full: the one being written, prepared ones, and one to be recycled.
 const FILES: usize = PREPARED + 2;
+/// So many more while consumers keep up and the writer is fast: what is in a file has time to die before it would be copied.
+const RIPENING_FILES: usize = 2;
 
 /// Durable entries of many owners. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -54,6 +57,13 @@ pub struct Read {
     pub entries: Vec<Stored>,
     /// Damage that was met.
     pub reports: Vec<Report>,
+}
+
+impl Read {
+    fn add(&mut self, mut more: Self) {
+        self.entries.append(&mut more.entries);
+        self.reports.append(&mut more.reports);
+    }
 }
 
 impl Log {
@@ -83,27 +93,45 @@ impl Log {
     ///
     /// When the disk refuses. Damage is no error but a report, and good entries beside it are returned.
     pub fn read(&self, log: LogId, first: u64, last: u64) -> Result<Read, LogError> {
-        let mut attempts = 0;
-        loop {
-            let extents = self.shared.state.lock().index.extents(log, first, last);
-            attempts += 1;
-            match self.shared.read(log, (first, last), &extents) {
-                // The segment was merged with others since the lock was released.
-                Err(LogError::Io { error, .. })
-                    if error.kind() == io::ErrorKind::NotFound && attempts < READ_ATTEMPTS => {}
-                Err(error) => return Err(error),
-                Ok(mut read) => {
-                    self.shared.check(&read.reports)?;
-                    // Flushed meanwhile: they are in a segment now.
-                    let Some(more) = tail::unflushed_of(&self.shared, log, Range { first, last })? else { continue };
-                    let known = read.entries.last().map_or(0, |entry| entry.head.index);
-                    if more.is_empty() || self.shared.state.lock().index.extents(log, first, last) == extents {
-                        read.entries.extend(more.into_iter().filter(|entry| entry.head.index > known));
-                        return Ok(read);
+        let (mut read, mut first, mut attempts) = (Read::default(), first, 0);
+        while first <= last {
+            let (file, extents, through) = {
+                let index = &self.shared.state.lock().index;
+                let through = index.logs.get(&log).filter(|_| index.is_grouped(log)).map(|known| known.through);
+                (index.file_from(log, first), index.extents(log, first, last), through.unwrap_or(u64::MAX))
+            };
+            if let Some(file) = file {
+                read.add(self.shared.read_file((log, file), Range { first, last }, u64::MAX, Cache::Used)?);
+                first = file.last + 1;
+                continue;
+            }
+            let more = match self.shared.read(log, (first, last), &extents) {
+                Err(LogError::Io { error, path, action }) if error.kind() == io::ErrorKind::NotFound => {
+                    // The segment was merged with others, or given to a stream, since the lock was released.
+                    drop(self.shared.renaming.lock());
+                    attempts += 1;
+                    if attempts < READ_ATTEMPTS {
+                        continue;
                     }
+                    let error = LogError::Io { error, path, action };
+                    self.shared.check(&[Report { severity: super::Severity::Loss, text: error.to_string() }])?;
+                    return Err(error);
                 }
+                more => more?,
+            };
+            self.shared.check(&more.reports)?;
+            read.add(more);
+            if last <= through {
+                break;
+            }
+            first = first.max(through + 1);
+            // Otherwise some were flushed meanwhile, and are in a segment now.
+            if let Some(entries) = tail::unflushed_of(&self.shared, log, Range { first, last })? {
+                read.entries.extend(entries);
+                break;
             }
         }
+        Ok(read)
     }
 
     /// The same from `first` on, about so many bytes: at least one entry, if there is any.
@@ -112,8 +140,22 @@ impl Log {
     ///
     /// As `read`.
     pub fn read_from(&self, log: LogId, first: u64, bytes_max: u64) -> Result<Read, LogError> {
-        let last = self.shared.state.lock().index.reach(log, first, bytes_max);
-        self.read(log, first, last)
+        let (mut read, mut first) = (Read::default(), first);
+        while read.entries.is_empty() {
+            let (file, last) = {
+                let index = &self.shared.state.lock().index;
+                (index.file_from(log, first), index.reach(log, first, bytes_max))
+            };
+            let last = file.map_or(last, |file| file.last);
+            read.add(match file {
+                Some(file) => self.shared.read_file((log, file), Range { first, last }, bytes_max, Cache::Used)?,
+                None => self.read(log, first, last)?,
+            });
+            // What is damaged, or has died meanwhile, hides nothing behind it.
+            let Some(next) = self.shared.state.lock().index.readable_above(log, last) else { break };
+            first = next;
+        }
+        Ok(read)
     }
 
     /// Takes one step: flushes a WAL file, prepares one, removes or merges segments. To be called again while it worked.
@@ -123,8 +165,16 @@ impl Log {
     /// `NoSpace`: to be tried again later, nothing half done stays behind. `Failed`: the broker stops.
     pub fn maintain(&self) -> Result<Maintained, CommitError> {
         let mut maintenance = self.shared.maintenance.lock();
-        let steps =
-            [Shared::remove, Shared::prepare_first, Shared::flush, Shared::prepare, Shared::trim, Shared::merge];
+        let steps = [
+            Shared::remove,
+            Shared::prepare_first,
+            Shared::flush,
+            Shared::prepare,
+            Shared::trim,
+            Shared::remove_filed,
+            Shared::file,
+            Shared::merge,
+        ];
         let mut no_space = None;
         for step in steps {
             match step(&self.shared, &mut maintenance) {
@@ -146,6 +196,12 @@ impl Log {
         *self.shared.copies.lock() = copies;
     }
 
+    /// Whether something of a group is lost here.
+    #[must_use]
+    pub fn is_broken(&self, group: LogId) -> bool {
+        self.shared.state.lock().index.group(group).is_some_and(|group| group.known.is_broken)
+    }
+
     /// Makes the writer begin another WAL file with the next commit.
     pub fn seal(&self) {
         self.shared.state.lock().wal.is_sealed = true;
@@ -164,13 +220,24 @@ impl Log {
     pub fn usage(&self) -> Usage {
         let state = self.shared.state.lock();
         let (segments, live) = state.index.usage();
-        Usage { wal: state.wal.bytes(), segments, live }
+        let filed: u64 = state.index.streams.iter().filter_map(|log| state.index.files(*log)).map(Files::bytes).sum();
+        Usage { wal: state.wal.bytes(), segments: segments + filed, live: live + filed }
     }
 
     /// Bytes of memory that it takes to know what lives where.
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.shared.state.lock().index.logs.values().map(LogState::memory).sum()
+    }
+
+    /// Whether the next step of maintenance is a flush that nobody waits for: a WAL file is full, and the writer has another one
+    /// to go on with.
+    #[must_use]
+    pub fn can_flush_later(&self) -> bool {
+        let wal = &self.shared.state.lock().wal;
+        !wal.prepared.is_empty()
+            && !wal.full.is_empty()
+            && (wal.keeps_up || wal.full.len() == 1 && !wal.are_batches_large)
     }
 
     /// Whether a WAL file is full and waits for [`Log::maintain`], or the writer for one to write into.
@@ -182,7 +249,7 @@ impl Log {
 }
 
 /// A step of maintenance: none when there was nothing to do.
-type Step = Result<Option<Maintained>, CommitError>;
+pub(super) type Step = Result<Option<Maintained>, CommitError>;
 
 /// Reading, and the steps of maintenance.
 impl Shared {
@@ -256,9 +323,12 @@ impl Shared {
         if gone.is_empty() {
             return Ok(None);
         }
-        // That it is not needed may follow from what is only written, or from what is committed.
-        self.sync_current()?;
-        self.note_commits(maintenance)?;
+        if self.state.lock().index.have_only_commits(&gone) {
+            // Another such segment for each one that goes would never end while something is committed.
+            self.sync_current()?;
+        } else {
+            self.make_durable(maintenance)?;
+        }
         merge::remove_files(self, &gone)?;
         let mut state = self.state.lock();
         for number in &gone {
@@ -271,7 +341,7 @@ impl Shared {
     fn prepare_first(&self, maintenance: &mut Maintenance) -> Step {
         let is_wanted = {
             let state = self.state.lock();
-            state.wal.prepared.is_empty() && (state.wal.count() < FILES || !state.wal.spare.is_empty())
+            state.wal.prepared.is_empty() && has_room(&state.wal, self.options.wal_file_bytes)
         };
         if is_wanted { self.prepare(maintenance) } else { Ok(None) }
     }
@@ -282,8 +352,7 @@ impl Shared {
             let is_enough = state.wal.prepared.len() >= PREPARED;
             // One more for what keeps the full ones from being flushed: the writer writes that first.
             let is_needed = state.wal.prepared.is_empty() && !state.again.is_empty();
-            let is_room = state.wal.count() < FILES || !state.wal.spare.is_empty();
-            if is_enough || !(is_room || is_needed) {
+            if is_enough || !(has_room(&state.wal, self.options.wal_file_bytes) || is_needed) {
                 return Ok(None);
             }
             (state.wal.spare.pop(), state.wal.fresh())
@@ -349,8 +418,10 @@ impl Shared {
         is_waiting
     }
 
-    /// Writes checkpoints of groups of which more is committed than the disk knows: what is settled by that goes for good.
-    fn note_commits(&self, maintenance: &mut Maintenance) -> Result<(), CommitError> {
+    /// To be called before something goes for good. That it is not needed may follow from what is only written, which is synced; or
+    /// from commits that the disk does not know of, for which checkpoints are written.
+    pub(super) fn make_durable(&self, maintenance: &mut Maintenance) -> Result<(), CommitError> {
+        self.sync_current()?;
         let unnoted = self.state.lock().index.unnoted.clone();
         if unnoted.is_empty() {
             return Ok(());
@@ -393,6 +464,12 @@ impl Shared {
         let reports = merge::merge(self, number, &chosen)?;
         Ok(Some(Maintained { worked: true, flushed: Vec::new(), reports }))
     }
+}
+
+/// Whether one more file of so many bytes can be prepared. Room for ripening is counted in bytes: a large batch makes its file larger.
+fn has_room(wal: &WalFiles, file_bytes: u64) -> bool {
+    let may_ripen = wal.keeps_up && wal.bytes() + file_bytes <= (FILES + RIPENING_FILES) as u64 * file_bytes;
+    !wal.spare.is_empty() || wal.count() < FILES || may_ripen
 }
 
 /// How many of the first extents lie together.

@@ -3,6 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roaring::RoaringTreemap;
+
+use super::abridged;
 use super::batch::Range;
 use super::entry::{LogId, RecordKind};
 use super::gathered::Gathered;
@@ -148,6 +151,8 @@ pub(super) fn flush(
     }
     gathered.sort();
     if !reports.is_empty() {
+        // What other nodes have is not given up: the file stays until they are there.
+        shared.check(&reports)?;
         lose(shared, &gathered);
     }
     let (flushed, keeps_wal) = (flushed.max(sequence), layout.is_some());
@@ -156,6 +161,7 @@ pub(super) fn flush(
     let mut writer = SegmentWriter::new(&*shared.disk, identity, reading)?;
     let is_kept = layout.is_some();
     gathered.write(&mut writer, layout.unwrap_or_default())?;
+    abridged::note_members(shared, writer.footers()?);
     let (logs, noted) = checkpoints(shared, &touched, flushed);
     drop(gathered);
     let path = wal::path(sequence);
@@ -163,7 +169,8 @@ pub(super) fn flush(
     let finished = writer.finish(logs, kept, &mut || shared.sync_current());
     let mut footer = finished.inspect_err(|_| shared.state.lock().index.unnoted.extend(noted))?;
     footer.damaged = is_kept && !reports.is_empty();
-    if let Some(source) = source.filter(|_| is_kept && shared.reading() == Reading::Later) {
+    let is_read_later = |source: &FlushSource<'_>| !source.file().is_reread && shared.reading() == Reading::Later;
+    if let Some(source) = source.filter(|source| is_kept && is_read_later(source)) {
         source.file().file.release_cache();
     }
     let mut state = shared.state.lock();
@@ -262,8 +269,9 @@ fn lose(shared: &Shared, gathered: &Gathered) {
     }
 }
 
-/// What is to be told of entries that are nowhere.
-pub(super) fn lost_report(log: LogId, entries: u64) -> Report {
-    let text = format!("log {}: {entries} entries are in no file", log.0);
+/// What is to be told of entries that are nowhere. Of those above `listed` not all may be known.
+pub(super) fn lost_report(log: LogId, lost: &RoaringTreemap, listed: u64) -> Report {
+    let bound = if lost.max().is_some_and(|last| last > listed) { "at least " } else { "" };
+    let text = format!("log {}: {bound}{} entries are in no file", log.0, lost.len());
     Report { severity: Severity::Loss, text }
 }

@@ -384,6 +384,9 @@ impl Index {
             state.next_index = state.next_index.max(there.through + 1);
             state.delivered = there.delivered;
             self.touched.entry(*other).or_default();
+            if let Some(files) = &mut state.files {
+                files.filed.dead = files.filed.dead.max(there.dead());
+            }
             runs(dead.iter()).for_each(|range| self.settle(*other, range));
         }
         let group = self.group_mut(log);
@@ -425,8 +428,10 @@ impl Index {
             let waiting = group.tail.iter().filter(|placed| placed.position.index > group.known.commit);
             let waiting: Option<Vec<&Proposal>> = waiting.map(|placed| read.get(&(*log, placed.position))).collect();
             let waiting = waiting.unwrap_or_default();
-            group.known.is_broken |= waiting.len() as u64 != group.known.last.saturating_sub(group.known.commit);
-            if !waiting.is_empty() && !group.known.is_broken {
+            let are_all = waiting.len() as u64 == group.known.last.saturating_sub(group.known.commit);
+            group.known.is_broken |= !are_all;
+            // Also where something else is lost: they may have been confirmed, and this node may be the last that has them.
+            if !waiting.is_empty() && are_all && !group.has_gap {
                 batch.cut(*log, group.known.commit + 1);
                 waiting.into_iter().for_each(|proposal| batch.propose(*log, proposal));
             }

@@ -1,14 +1,16 @@
 //! What is live and where it lies, in memory: per log the set of live indexes and its runs in segments, per segment how
 //! much of it lives. Its owner holds a lock around it; nothing here waits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use roaring::RoaringTreemap;
 
+use super::abridged;
 use super::batch::{LogChange, Range};
 use super::entry::LogId;
 use super::group::Group;
-use super::segment::{Checkpoint, ChunkPlace, Footer, LogFooter, Part};
+use super::segment::{Checkpoint, ChunkPlace, Footer, LogFooter, Part, StreamFile};
+use super::stream::Files;
 use crate::model::hash::IdMap;
 
 /// Entries that are in the WAL alone and are read together.
@@ -37,7 +39,7 @@ impl Run {
     }
 
     /// An estimate: entries of a run are taken to be of one size.
-    fn live_bytes(&self) -> u64 {
+    pub(super) fn live_bytes(&self) -> u64 {
         let share = u128::from(self.bytes) * u128::from(self.live) / u128::from(self.entries.max(1));
         u64::try_from(share).unwrap_or(u64::MAX).min(self.bytes)
     }
@@ -53,10 +55,16 @@ pub(super) struct LogState {
     pub(super) delivered: u64,
     /// Entries up to this index are in segments.
     pub(super) through: u64,
+    /// Checkpoints name what lives up to this index. Nothing above it was ever settled.
+    pub(super) listed: u64,
     /// The segment with its newest checkpoint; 0 is none.
     pub(super) checkpoint: u64,
     /// Of a group's own log.
     pub(super) group: Option<Box<Group>>,
+    /// Whether it is a stream is not asked before it has entries in this segment, or a later one.
+    pub(super) ask_from: u64,
+    /// Of a long stream. What is in them is neither in `live` nor in `runs`.
+    pub(super) files: Option<Box<Files>>,
 }
 
 impl LogState {
@@ -65,7 +73,13 @@ impl LogState {
         let places: usize = self.runs.iter().map(|run| run.places.len()).sum();
         let runs = self.runs.capacity() * size_of::<Run>() + places * size_of::<ChunkPlace>();
         let group = self.group.as_ref().map_or(0, |group| group.memory());
-        (size_of::<Self>() + self.live.serialized_size() + runs + group) as u64
+        let files = self.files.as_ref().map_or(0, |files| files.list.len() * size_of::<StreamFile>());
+        (size_of::<Self>() + self.live.serialized_size() + runs + group + files) as u64
+    }
+
+    /// The indexes between which all lives that its own files have.
+    pub(super) fn filed(&self) -> Option<std::ops::RangeInclusive<u64>> {
+        self.files.as_ref()?.live()
     }
 
     fn sort_runs(&mut self, segments: &mut BTreeMap<u64, SegmentState>, mut places: Vec<(u64, ChunkPlace)>) {
@@ -207,6 +221,10 @@ pub(super) struct Index {
     pub(super) with_void: BTreeSet<u64>,
     /// Groups of which more is committed than the disk knows.
     pub(super) unnoted: IdMap<LogId, ()>,
+    /// The logs that have `files`.
+    pub(super) streams: BTreeSet<LogId>,
+    /// What is still there of streams that were dropped.
+    pub(super) dropped_files: BTreeMap<LogId, VecDeque<StreamFile>>,
 }
 
 impl Index {
@@ -249,12 +267,71 @@ impl Index {
     }
 
     pub(super) fn settle(&mut self, log: LogId, range: Range) {
+        if range.first <= 1
+            && let Some(LogState { files: Some(files), next_index, .. }) = self.logs.get_mut(&log)
+        {
+            files.filed.dead = files.filed.dead.max(range.last.min(next_index.saturating_sub(1)));
+        }
+        self.take_out(log, range);
+    }
+
+    /// A stream has more files: segments need not have what is in them.
+    pub(super) fn add_files(&mut self, log: LogId, new: Vec<StreamFile>) {
+        let Some(state) = self.logs.get_mut(&log) else {
+            return self.dropped_files.entry(log).or_default().extend(new);
+        };
+        let files = state.files.get_or_insert_default();
+        files.extend(new);
+        let last = files.filed.through;
+        (state.through, state.next_index) = (state.through.max(last), state.next_index.max(last.saturating_add(1)));
+        self.streams.insert(log);
+        self.take_out(log, Range { first: 1, last });
+    }
+
+    pub(super) fn files(&self, log: LogId) -> Option<&Files> {
+        self.logs.get(&log)?.files.as_deref()
+    }
+
+    /// The first file of a stream that has live entries from an index on.
+    pub(super) fn file_from(&self, log: LogId, first: u64) -> Option<StreamFile> {
+        self.files(log)?.from(first).next()
+    }
+
+    /// Where to read on behind an index, if something lives there that can be read.
+    pub(super) fn readable_above(&self, log: LogId, index: u64) -> Option<u64> {
+        let (state, next) = (self.logs.get(&log)?, index.checked_add(1)?);
+        let mut live = state.live.iter();
+        live.advance_to(next);
+        let live = live.next().filter(|live| *live <= state.through || self.is_grouped(log));
+        self.file_from(log, next).map(|_| next).or(live)
+    }
+
+    /// Whether segments say nothing but how far groups were committed.
+    pub(super) fn have_only_commits(&self, numbers: &[u64]) -> bool {
+        let mut segments = numbers.iter().map(|number| &self.segments[number]);
+        segments.all(|segment| segment.data == 0 && segment.logs.iter().all(|log| LogId(log).group() == LogId(log)))
+    }
+
+    /// Whether a run is most of its segment, and all that anybody needs of it.
+    pub(super) fn has_little_else(&self, run: &Run) -> bool {
+        let segment = &self.segments[&run.segment];
+        segment.live_entries == run.live && self.says_nothing(run.segment) && run.live_bytes() >= segment.length / 4 * 3
+    }
+
+    /// Whether a segment is needed for its entries only. The newest one knows up to where the WAL is flushed.
+    fn says_nothing(&self, number: u64) -> bool {
+        let (segment, newest) = (&self.segments[&number], self.segments.keys().next_back());
+        Some(&number) != newest && segment.current == 0 && segment.dropped.is_empty() && !segment.damaged
+    }
+
+    fn take_out(&mut self, log: LogId, range: Range) {
         let Some(state) = self.logs.get_mut(&log) else { return };
         self.touched.entry(log).or_default();
         let last = range.last.min(state.next_index.saturating_sub(1));
         if range.first > last {
             return;
         }
+        state.listed = state.listed.max(last);
         let start = state.runs.partition_point(|run| run.last < range.first);
         let mut emptied = false;
         for run in &mut state.runs[start..] {
@@ -303,6 +380,10 @@ impl Index {
         if let Some(segment) = self.segments.get_mut(&state.checkpoint) {
             segment.current = segment.current.saturating_sub(1);
         }
+        if let Some(files) = state.files {
+            self.streams.remove(&log);
+            self.dropped_files.entry(log).or_default().extend(files.list);
+        }
         !state.live.is_empty()
     }
 
@@ -321,20 +402,18 @@ impl Index {
     /// it is there.
     pub(super) fn checkpoint(&self, log: LogId, through: u64, file: u64) -> Option<Checkpoint> {
         let state = self.logs.get(&log)?;
-        let mut live = state.live.clone();
-        if let Some(above) = through.checked_add(1) {
-            live.remove_range(above..);
-        }
+        let (listed, live) = abridged::abridge(state, through);
         let group = state.group.as_ref().map(|group| Box::new(group.at(file)));
         // What a group's proposals append comes again with them.
         let next_index = if self.is_grouped(log) { through.saturating_add(1) } else { state.next_index };
-        Some(Checkpoint { next_index, delivered: state.delivered, through, live, group })
+        let filed = state.files.as_ref().map(|files| files.filed);
+        Some(Checkpoint { next_index, delivered: state.delivered, through, listed, live, group, filed })
     }
 
-    /// Whether a segment outside `except` has something of a log.
+    /// Whether a segment outside `except`, or a file of its own, has something of a log that was dropped.
     pub(super) fn is_mentioned(&self, log: LogId, except: &[u64]) -> bool {
         let mut others = self.segments.iter().filter(|(number, _)| !except.contains(number));
-        others.any(|(_, segment)| segment.logs.contains(log.0))
+        self.dropped_files.contains_key(&log) || others.any(|(_, segment)| segment.logs.contains(log.0))
     }
 
     /// Where entries of a log lie, ascending.
@@ -487,18 +566,10 @@ impl Index {
         }
     }
 
-    /// Segments that can be removed: nothing in them is live or says anything that no other does. The newest one stays:
-    /// it knows up to where the WAL is flushed.
+    /// Segments that can be removed: nothing in them is live or says anything that no other does.
     pub(super) fn obsolete(&mut self) -> Vec<u64> {
         self.forget_dropped();
-        let newest = self.segments.keys().next_back().copied();
-        let gone = |(number, segment): &(&u64, &SegmentState)| {
-            Some(**number) != newest
-                && segment.live_entries == 0
-                && segment.current == 0
-                && segment.dropped.is_empty()
-                && !segment.damaged
-        };
+        let gone = |(number, segment): &(&u64, &SegmentState)| segment.live_entries == 0 && self.says_nothing(**number);
         self.segments.iter().filter(gone).map(|(number, _)| *number).collect()
     }
 

@@ -277,6 +277,14 @@ impl Storage for MemoryDisk {
         Ok(names.map(|path| path.rsplit_once('/').map_or(&**path, |(_, name)| name).to_owned()).collect())
     }
 
+    fn directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        let state = self.state.lock();
+        // One whose files are removed is still there.
+        let paths = state.names.keys().chain(state.durable_names.keys());
+        let names = paths.filter_map(|path| parent(path).strip_prefix(directory)?.strip_prefix('/'));
+        Ok(names.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect())
+    }
+
     fn create(&self, path: &str) -> io::Result<Arc<dyn File>> {
         let mut state = self.state.lock();
         state.begin(Operation::Create)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::abridged;
 use super::entry::{Header, LogId, RecordKind, put_record};
 use super::index::{Candidate, Extent, Survivors};
 use super::segment::{self, ChunkPlace, Damage, Identity, Part, Reference, SHARED_MIN, SegmentWriter, Written};
@@ -61,19 +62,16 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
             Identity { number, flushed: state.index.flushed, replaces: inputs.to_vec(), ..Identity::default() };
         (state.index.logs_of(inputs), identity)
     };
-    let mut windows = Vec::with_capacity(inputs.len());
-    for input in inputs {
-        windows.push(Window::new(*input, shared.open_segment(*input, Part::Own)?));
-    }
     let writer = SegmentWriter::new(&*shared.disk, identity, shared.reading())?;
-    let mut copy = Copying { shared, windows, inputs, writer, payloads: IdMap::default(), reports: Vec::new() };
+    let mut copy = Copying::new(shared, inputs, writer)?;
     for log in &logs {
         copy.count_sharers(*log)?;
     }
     for log in &logs {
         copy.log(*log)?;
     }
-    let Copying { writer, reports, .. } = copy;
+    let Copying { mut writer, reports, .. } = copy;
+    abridged::note_members(shared, writer.footers()?);
     let damaged = {
         let state = shared.state.lock();
         let is_damaged = |input: &u64| state.index.segments.get(input).is_some_and(|segment| segment.damaged);
@@ -92,6 +90,20 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
     let gone: Vec<u64> = inputs.iter().copied().filter(|input| !damaged.contains(input)).collect();
     remove_files(shared, &gone)?;
     Ok(reports)
+}
+
+/// Adds what lives in some chunks of one log to a segment; with the damage that was met.
+pub(super) fn copy<'a>(
+    shared: &'a Shared,
+    writer: SegmentWriter<'a>,
+    log: LogId,
+    extents: &[Extent],
+) -> Result<(SegmentWriter<'a>, Vec<Report>), CommitError> {
+    let mut inputs: Vec<u64> = extents.iter().map(|extent| extent.segment).collect();
+    inputs.dedup();
+    let mut copy = Copying::new(shared, &inputs, writer)?;
+    extents.iter().try_for_each(|extent| copy.chunk(log, extent.segment, extent.place))?;
+    Ok((copy.writer, copy.reports))
 }
 
 /// Removes segments' files, durably.
@@ -146,7 +158,7 @@ fn checkpoints(
 struct Copying<'a> {
     shared: &'a Shared,
     windows: Vec<Window>,
-    inputs: &'a [u64],
+    inputs: Vec<u64>,
     writer: SegmentWriter<'a>,
     /// Payloads that live entries share in the old segments.
     payloads: IdMap<PayloadPlace, SharedPayload>,
@@ -176,10 +188,16 @@ struct Found {
     payload: Option<Bytes>,
 }
 
-impl Copying<'_> {
+impl<'a> Copying<'a> {
+    fn new(shared: &'a Shared, inputs: &[u64], writer: SegmentWriter<'a>) -> Result<Self, LogError> {
+        let window = |input: &u64| shared.open_segment(*input, Part::Own).map(|file| Window::new(*input, file));
+        let windows = inputs.iter().map(window).collect::<Result<_, _>>()?;
+        Ok(Self { shared, windows, inputs: inputs.to_vec(), writer, payloads: IdMap::default(), reports: Vec::new() })
+    }
+
     /// Counts the live entries of a log that share payloads with others: only what several have is worth a reference.
     fn count_sharers(&mut self, log: LogId) -> Result<(), CommitError> {
-        let sources = self.shared.state.lock().index.sources(log, self.inputs);
+        let sources = self.shared.state.lock().index.sources(log, &self.inputs);
         for source in sources {
             for place in source.places.into_iter().filter(ChunkPlace::shares) {
                 let Some(alive) = self.alive(log, &place) else { continue };
@@ -194,7 +212,7 @@ impl Copying<'_> {
 
     /// Copies what lives of a log.
     fn log(&mut self, log: LogId) -> Result<(), CommitError> {
-        let sources = self.shared.state.lock().index.sources(log, self.inputs);
+        let sources = self.shared.state.lock().index.sources(log, &self.inputs);
         for source in sources {
             if source.apart {
                 self.writer.end_chunk()?;

@@ -12,6 +12,7 @@
 //! - Recovery reads the segments' footers, replays the WAL and flushes it.
 //! - It touches the disk through `Storage` only, and decides nothing by time or chance.
 
+mod abridged;
 mod adopt;
 pub mod batch;
 mod chunks;
@@ -25,11 +26,14 @@ mod index;
 pub mod memory;
 mod merge;
 mod outcome;
+mod peers;
 mod proposal;
 mod recovery;
+mod scrub;
 mod segment;
 mod state;
 pub mod storage;
+mod stream;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -45,10 +49,13 @@ pub use entry::{Head, LogId, METADATA, Stored};
 pub use facade::{Log, Opened, Read};
 pub use group::{GroupState, Position, Promise, term_of};
 pub use outcome::{NextEntries, Outcome};
+pub use peers::PEERS;
 pub use proposal::Proposal;
+pub use scrub::{Scrub, Scrubbed};
+pub use segment::STREAMS;
 pub use storage::{File, Storage};
 pub use tail::Missing;
-pub use verify::{Verified, dump, verify};
+pub use verify::{Verified, dump, missing_wal, verify};
 pub use writer::{Committed, Writer};
 
 /// When what was written is made durable.
@@ -70,6 +77,8 @@ pub struct Options {
     pub wal_file_bytes: u64,
     /// Bytes that merged segments grow to.
     pub segment_bytes: u64,
+    /// With so many bytes in segments the oldest entries of a stream go to files of its own.
+    pub stream_bytes: u64,
     pub keeping: Keeping,
 }
 
@@ -137,9 +146,10 @@ impl From<LogError> for CommitError {
                 Self::NoSpace { path, error }
             }
             // They come back.
-            LogError::Damaged { text, are_there: false } => {
-                Self::NoSpace { path: text, error: io::Error::other("the nodes that have it are not there") }
-            }
+            LogError::Damaged { text, are_there: false } => Self::NoSpace {
+                path: text,
+                error: io::Error::new(io::ErrorKind::NotConnected, "too few other nodes are there to get it from them"),
+            },
             error => Self::Failed(error),
         }
     }
@@ -166,7 +176,7 @@ pub enum Severity {
 pub struct Chunk {
     pub first: u64,
     pub last: u64,
-    /// The live indexes, when some between first and last are not.
+    /// The live indexes, when some between first and last are not. Not known of what is in a stream's own files.
     pub members: Option<Vec<u64>>,
     /// The sum of the live entries' `cost`.
     pub cost: u64,
@@ -207,6 +217,7 @@ pub struct Maintained {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub wal: u64,
+    /// With the files of streams.
     pub segments: u64,
     /// Of the entries in segments, those that are live.
     pub live: u64,

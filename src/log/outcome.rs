@@ -41,6 +41,13 @@ pub(super) struct LogOutcome {
     pub(super) live: RoaringTreemap,
 }
 
+impl LogOutcome {
+    /// Nothing lives up to this index.
+    pub(super) fn dead(&self) -> u64 {
+        self.live.min().map_or(self.through, |first| first.saturating_sub(1))
+    }
+}
+
 /// Of each log of a group, the first entry that a member does not have. Logs that it does not know are not there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NextEntries(pub(super) BTreeMap<LogId, u64>);

@@ -23,11 +23,11 @@ impl Proposal {
     /// Makes a proposal of records that are all of one group, whose own log is `log`. `commit` is the highest index known to be
     /// committed: the proposal's own in a group of one.
     #[must_use]
-    pub fn new(log: LogId, position: Position, commit: u64, records: &Batch) -> Self {
-        assert!(records.is_of(log), "a proposal has records of one group");
-        let mut bytes = front(log, position, commit, records.records());
-        bytes.reserve(records.record_bytes());
-        records.pieces().for_each(|piece| bytes.extend_from_slice(piece));
+    pub fn new(log: LogId, position: Position, commit: u64, records: &[&Batch]) -> Self {
+        assert!(records.iter().all(|batch| batch.is_of(log)), "a proposal has records of one group");
+        let mut bytes = front(log, position, commit, records.iter().map(|batch| batch.records()).sum());
+        bytes.reserve(records.iter().map(|batch| batch.record_bytes()).sum());
+        records.iter().flat_map(|batch| batch.pieces()).for_each(|piece| bytes.extend_from_slice(piece));
         Self { position, bytes: bytes.into() }
     }
 
@@ -59,15 +59,17 @@ impl Proposal {
     /// Who belongs to the group from here on, if it says so.
     #[must_use]
     pub fn members(&self) -> Option<Bytes> {
-        self.records().find(|(header, _)| header.kind == RecordKind::Members).map(|(_, members)| members)
+        self.records()
+            .find(|(header, _)| header.kind == RecordKind::Members)
+            .map(|(_, members)| self.bytes.slice_ref(members))
     }
 
     /// Its records, the first too, without looking at their checksums, which were checked when they came.
-    pub(super) fn records(&self) -> impl Iterator<Item = (Header, Bytes)> {
+    pub(super) fn records(&self) -> impl Iterator<Item = (Header, &[u8])> {
         let mut at = 0;
         std::iter::from_fn(move || {
             let header = entry::read_header(self.bytes.get(at..)?).ok()?;
-            let payload = self.bytes.slice(at + header.payload_start..at + header.length);
+            let payload = &self.bytes[at + header.payload_start..at + header.length];
             at += header.length;
             Some((header, payload))
         })
@@ -166,16 +168,16 @@ pub(super) fn add_changes(changes: &mut Vec<LogChange>, proposal: &Proposal) {
     let start = changes.len();
     for (header, payload) in proposal.records() {
         if header.kind == RecordKind::Proposal {
-            changes.push(proposed(&header, numbers(&payload).map_or(0, |(_, commit)| commit)));
+            changes.push(proposed(&header, numbers(payload).map_or(0, |(_, commit)| commit)));
         } else {
-            add_change(changes, start + 1, &header, &payload);
+            add_change(changes, start + 1, &header, payload);
         }
     }
     count_changes(changes, start);
 }
 
 /// Adds what a record does; consecutive entries behind `start` are one change.
-pub(super) fn add_change(changes: &mut Vec<LogChange>, start: usize, header: &Header, payload: &Bytes) {
+pub(super) fn add_change(changes: &mut Vec<LogChange>, start: usize, header: &Header, payload: &[u8]) {
     let (log, index) = (header.head.log, header.head.index);
     let change = match header.kind {
         RecordKind::Entry | RecordKind::Again => {

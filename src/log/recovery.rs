@@ -15,6 +15,7 @@ use super::flush::{self, FlushSource};
 use super::group::{Place, Position};
 use super::handles::Handles;
 use super::index::Index;
+use super::peers;
 use super::proposal::{Assembled, Assembly, Proposal, add_change, ranges};
 use super::segment;
 use super::state::{Maintenance, Shared, State, WalFiles};
@@ -49,7 +50,11 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
         let text = format!("log {}: its newest checkpoint is lost: entries that were settled may come back", log.0);
         reports.push(Report { severity: Severity::Loss, text });
     }
+    // The next start may not find the damage any more.
+    let is_broken = |log: &&LogId| adopted.index.group(**log).is_some_and(|group| group.known.is_broken);
+    adopted.changed.extend(adopted.index.logs.keys().filter(is_broken));
     let shared = Shared {
+        has_peers: Mutex::new(peers::are_noted(&*disk)?),
         disk,
         options,
         state: Mutex::new(State { index: adopted.index, wal: WalFiles::default(), again: Vec::new() }),
@@ -57,7 +62,10 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
         maintenance: Mutex::new(Maintenance {
             next_segment: adopted.next_segment,
             next_sequence: replay.next_sequence,
+            unfiled_at: None,
         }),
+        rebuilt: Mutex::default(),
+        renaming: Mutex::default(),
         has_again: AtomicBool::new(false),
         copies: Mutex::default(),
     };
@@ -142,7 +150,15 @@ fn replay(
         }
     })?;
     reports.extend(replay.reports.iter().cloned());
-    index.check_groups(replay.reports.iter().any(|report| report.severity == Severity::Loss));
+    // Those of segments as well: a footer has promises, and what is settled.
+    index.check_groups(reports.iter().any(|report| report.severity == Severity::Loss));
+    for log in index.streams.clone() {
+        let missing = index.files(log).map(|files| files.missing(log)).unwrap_or_default();
+        if !missing.is_empty() && index.is_grouped(log) {
+            index.give_up(log.group());
+        }
+        reports.extend(missing);
+    }
     Ok((replay, touched, index.uncommitted(&waiting)))
 }
 

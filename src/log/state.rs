@@ -11,7 +11,7 @@ use super::batch::Range;
 use super::entry::LogId;
 use super::handles::Handles;
 use super::index::{Extent, Index, SegmentState};
-use super::segment::{self, Damage, Part, Reading, Reference};
+use super::segment::{self, Damage, Load, Name, Part, Reading, Reference};
 use super::storage::{File, Storage};
 use super::wal::{self, BatchPlace, Fresh, WalFile};
 use super::{CommitError, Copies, LogError, Options, Report, Severity, SyncMode};
@@ -29,9 +29,15 @@ pub(super) struct Shared {
     pub(super) handles: Handles,
     /// Held by whoever maintains.
     pub(super) maintenance: Mutex<Maintenance>,
+    /// Held while a segment is not where the index has it.
+    pub(super) renaming: Mutex<()>,
+    /// The last file of a stream whose footer had to be made again: that reads all of it.
+    pub(super) rebuilt: Mutex<Option<(Name, Arc<Load>)>>,
     /// There is something in `State::again`.
     pub(super) has_again: AtomicBool,
     pub(super) copies: Mutex<Copies>,
+    /// See `peers`.
+    pub(super) has_peers: Mutex<bool>,
 }
 
 #[derive(Debug)]
@@ -47,6 +53,8 @@ pub(super) struct State {
 pub(super) struct Maintenance {
     pub(super) next_segment: u64,
     pub(super) next_sequence: u64,
+    /// There was no space to file a stream when this was the last WAL file that was flushed.
+    pub(super) unfiled_at: Option<u64>,
 }
 
 /// A WAL file that waits to be flushed.
@@ -79,6 +87,8 @@ pub(super) struct WalFiles {
     pub(super) spare: Vec<WalFile>,
     /// New files are for large batches: the last one that was full is part of a segment now.
     pub(super) are_batches_large: bool,
+    /// Entries die about as fast as they come: the last file that became full settles half as many as it has records, or more.
+    pub(super) keeps_up: bool,
     /// The writer wanted a file, and there was none.
     pub(super) is_starved: bool,
     pub(super) is_sealed: bool,
@@ -209,15 +219,6 @@ impl Shared {
         if is_known && damage.lost == 0 {
             return None;
         }
-        let place = extent.place;
-        let path = segment::part_path(extent.segment, place.part);
-        let offset = place.offset + damage.offset as u64;
-        let (lost, first, last) = (damage.lost, place.first, place.last);
-        let text = format!(
-            "{path}: damaged at byte {offset}: {lost} of the entries {first} to {last} of log {} cannot be read",
-            log.0
-        );
-        let severity = if lost == 0 { Severity::Notice } else { Severity::Loss };
-        Some(Report { severity, text })
+        Some(segment::damage_report(extent.segment, log, &extent.place, damage))
     }
 }

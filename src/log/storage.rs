@@ -26,6 +26,14 @@ pub fn wants_descriptors(error: &io::Error) -> bool {
 pub trait Storage: fmt::Debug + Send + Sync {
     /// The names of the files in a directory, ascending; none when there is no such directory.
     fn list(&self, directory: &str) -> io::Result<Vec<String>>;
+    /// The same in any order, for directories that have very many.
+    fn visit(&self, directory: &str, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
+        self.list(directory).map(|names| names.iter().for_each(|name| visit(name)))
+    }
+    /// The names of the directories in a directory, in any order.
+    fn directories(&self, directory: &str) -> io::Result<Vec<String>>;
+    /// Removes a directory if it is empty. One that stays does no harm.
+    fn remove_directory(&self, _directory: &str) {}
     /// Makes a file of length 0, in place of one that is there; directories above it are made.
     fn create(&self, path: &str) -> io::Result<Arc<dyn File>>;
     /// The same for a large file that is written from start to end, synced once, and not read for a while: the system

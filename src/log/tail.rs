@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::abridged;
 use super::batch::{Batch, Range};
 use super::chunks::{self, chunks_of};
 use super::entry::{HEADER_LENGTH, Head, Header, LogId, RecordKind, Stored, put_record};
@@ -13,8 +14,9 @@ use super::group::{GroupState, Place, Position, Promise};
 use super::index::Index;
 use super::outcome::{LogOutcome, NextEntries, Outcome};
 use super::proposal::{Assembled, Assembly, Proposal};
-use super::segment::{self, Checkpoint};
+use super::segment::{self, StreamFile};
 use super::state::{Full, Shared, State};
+use super::stream::Cache;
 use super::wal::{self, WalFile};
 use super::{LogError, RecoveredLog, Report, adopt};
 
@@ -64,7 +66,9 @@ impl Log {
         let is_its = |log: &LogId| log.group() == group;
         let is_touched = |full: &Full| full.touched.keys().any(is_its);
         let index = &state.index;
-        !index.logs.keys().any(is_its) && !index.touched.keys().any(is_its) && !state.wal.full.iter().any(is_touched)
+        !index.logs.keys().chain(index.dropped_files.keys()).any(is_its)
+            && !index.touched.keys().any(is_its)
+            && !state.wal.full.iter().any(is_touched)
     }
 
     /// What a member of a group needs that has all proposals up to `after`, and all entries before `next` if that is known: about
@@ -93,16 +97,36 @@ impl Log {
             wanted
         };
         let (mut records, mut next) = (Vec::new(), next.clone());
-        for (log, Range { first, last }) in wanted {
-            let read = self.read(log, first, last)?;
+        for (log, Range { first, mut last }, file) in wanted {
+            let read = match file {
+                Some(file) => {
+                    let read =
+                        self.shared().read_file((log, file), Range { first, last }, bytes_max as u64, Cache::Used)?;
+                    last = read.entries.last().map_or(last, |entry| entry.head.index);
+                    read
+                }
+                None => self.read(log, first, last)?,
+            };
             let state = self.shared().state.lock();
-            let is_live = |index| state.index.logs.get(&log).is_some_and(|known| known.live.contains(index));
+            let is_live = |index| {
+                state.index.logs.get(&log).is_some_and(|known| {
+                    known.live.contains(index) || known.filed().is_some_and(|filed| filed.contains(&index))
+                })
+            };
             for Stored { head, payload } in read.entries.iter().filter(|entry| is_live(entry.head.index)) {
                 put_record(&mut records, RecordKind::Entry, 0, head, payload);
             }
             next.0.insert(log, last + 1);
         }
         Ok(Some(Missing::Entries { records: records.into(), next }))
+    }
+
+    /// Has the WAL file flushed soon if an outcome was installed in it: until then there is nothing to bring others as far.
+    pub fn seal_outcome(&self, group: LogId) {
+        let mut state = self.shared().state.lock();
+        if state.index.group(group).is_some_and(|group| group.complete_from > group.known.base.index + 1) {
+            state.wal.is_sealed = true;
+        }
     }
 
     /// Notes that something of a group is lost here: it is not to take part any more.
@@ -122,6 +146,21 @@ impl Log {
         batch.members(group, members);
         batch.install(group, &outcome);
         batch
+    }
+
+    /// What makes these the members of a group, whatever its others say: all that is here counts as committed. To be committed
+    /// before anything else, once the log is open. None for a group that is not known.
+    #[must_use]
+    pub fn taking_over(&self, group: LogId, members: &Bytes) -> Option<Batch> {
+        let known = self.group(group)?;
+        let term = known.promise.term.max(known.terms.last().map_or(0, |start| start.term)) + 1;
+        let position = Position { term, index: known.last + 1 };
+        let mut records = Batch::default();
+        records.members(group, members);
+        let mut batch = Batch::default();
+        batch.promise(group, Promise { term, candidate: 0 });
+        batch.propose(group, &Proposal::new(group, position, position.index, &[&records]));
+        Some(batch)
     }
 
     /// The logs of a group as they would be found if the log was opened now: what their owner needs who did not have them before.
@@ -144,6 +183,7 @@ impl Log {
             adopt::summarise(&mut summaries, &segment::load(&*shared.disk, number)?.footer);
         }
         let mut recovered = chunks::recovered(shared, &logs, &summaries, &mut reports)?;
+        shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
         unflushed(shared, group, &|_, _| true, &mut |header, payload| {
             let Head { log, index, .. } = header.head;
@@ -162,12 +202,21 @@ impl Log {
 }
 
 impl Index {
-    /// Entries of a group's logs that are in segments and that somebody lacks, `bytes_max` of them or a little more.
-    fn entries_from(&self, group: LogId, next: &NextEntries, bytes_max: u64) -> Vec<(LogId, Range)> {
+    /// Entries of a group's logs that are in segments and that somebody lacks, `bytes_max` of them or a little more; or the next file of
+    /// a stream.
+    fn entries_from(
+        &self,
+        group: LogId,
+        next: &NextEntries,
+        bytes_max: u64,
+    ) -> Vec<(LogId, Range, Option<StreamFile>)> {
         let (mut wanted, mut bytes) = (Vec::new(), 0);
         for log in self.logs_of_group(group) {
             let Some(through) = self.logs.get(&log).map(|known| known.through) else { continue };
             let first = next.0.get(&log).copied().unwrap_or(1);
+            if let Some(file) = self.file_from(log, first) {
+                return vec![(log, Range { first, last: file.last }, Some(file))];
+            }
             let mut last = None;
             for extent in self.extents(log, first, through) {
                 if bytes >= bytes_max {
@@ -176,7 +225,7 @@ impl Index {
                 bytes += u64::from(extent.place.length) + u64::from(extent.place.referred);
                 last = Some(extent.place.last.min(through));
             }
-            wanted.extend(last.map(|last| (log, Range { first, last })));
+            wanted.extend(last.map(|last| (log, Range { first, last }, None)));
         }
         wanted
     }
@@ -194,8 +243,10 @@ impl State {
     fn outcomes(&self, group: LogId) -> Option<BTreeMap<LogId, LogOutcome>> {
         let mut logs = BTreeMap::new();
         for log in self.index.logs_of_group(group) {
-            let through = self.index.logs.get(&log)?.through;
-            let Checkpoint { delivered, live, .. } = self.index.checkpoint(log, through, self.index.flushed)?;
+            let state = self.index.logs.get(&log)?;
+            let (through, delivered, mut live) =
+                (state.through, state.delivered, abridged::up_to(&state.live, state.through));
+            state.filed().into_iter().for_each(|filed| _ = live.insert_range(filed));
             logs.insert(log, LogOutcome { through, delivered, live });
         }
         Some(logs)
@@ -231,7 +282,7 @@ pub(super) fn proposals(
     for same in wanted.chunk_by(|a, b| a.1 == b.1) {
         let [(_, place, file), ..] = same else { continue };
         let mut rest = same.iter().map(|(position, ..)| *position).peekable();
-        visit(file, *place, &mut |assembled, _, _| {
+        visit(shared, file, *place, &mut |assembled, _, _| {
             if let Assembled::Whole(parts) = assembled
                 && parts.log() == log
                 && rest.next_if_eq(&parts.position()).is_some()
@@ -254,15 +305,7 @@ pub(super) fn proposals(
 /// Entries of a log that are in no segment yet, ascending; none when they were flushed meanwhile. Of groups only: what else is
 /// in the WAL alone its owner has in memory.
 pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<Option<Vec<Stored>>, LogError> {
-    let (group, through) = {
-        let index = &shared.state.lock().index;
-        let through = index.logs.get(&log).map_or(u64::MAX, |known| known.through);
-        (log.group(), if index.is_grouped(log) { through } else { u64::MAX })
-    };
-    if range.last <= through {
-        return Ok(Some(Vec::new()));
-    }
-    let first = range.first.max(through + 1);
+    let (group, first) = (log.group(), range.first);
     let mut entries = BTreeMap::new();
     let overlaps = |other: LogId, entries: Range| other == log && entries.first <= range.last && entries.last >= first;
     let is_there = unflushed(shared, group, &overlaps, &mut |header, payload| {
@@ -271,6 +314,7 @@ pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<
             entries.entry(head.index).or_insert_with(|| Stored { head, payload: payload.clone() });
         }
     })?;
+    let is_there = is_there && shared.state.lock().index.logs.get(&log).is_none_or(|known| known.through < first);
     Ok(is_there.then(|| entries.into_values().collect()))
 }
 
@@ -297,7 +341,7 @@ fn unflushed(
     for same in places.chunk_by(|a, b| a.0 == b.0) {
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
-        visit(file, *place, &mut |assembled, header, payload| match assembled {
+        visit(shared, file, *place, &mut |assembled, header, payload| match assembled {
             Assembled::Alone if header.kind == RecordKind::Entry && header.head.log.group() == group => {
                 take(header, payload);
             }
@@ -312,13 +356,21 @@ fn unflushed(
     Ok(places.iter().all(|(place, ..)| place.file > flushed))
 }
 
-fn visit(file: &WalFile, place: Place, visit: &mut dyn FnMut(&Assembled, &Header, &Bytes)) -> Result<(), LogError> {
+fn visit(
+    shared: &Shared,
+    file: &WalFile,
+    place: Place,
+    visit: &mut dyn FnMut(&Assembled, &Header, &Bytes),
+) -> Result<(), LogError> {
     let mut assembly = Assembly::default();
-    // What is damaged is told when the file is flushed.
-    let _ = wal::records_of(file, &[place.batch], &mut |record| {
+    let reports = wal::records_of(file, &[place.batch], &mut |record| {
         visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
     })?;
-    Ok(())
+    // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.
+    if reports.is_empty() || place.file <= shared.state.lock().index.flushed {
+        return Ok(());
+    }
+    shared.check(&reports)
 }
 
 /// The uncommitted proposals of some groups, to be written again, so that the files that have them can be flushed. Whoever
@@ -342,17 +394,21 @@ pub(super) fn uncommitted(shared: &Shared, logs: &[LogId]) -> Result<Batch, LogE
 /// What tests look at.
 #[cfg(test)]
 impl Log {
-    /// What lives of a group's logs, and whether that is so at its last committed proposal: it may be ahead of it.
+    /// Streams that have files of their own, each with the last entry in them.
+    pub(crate) fn filed(&self) -> Vec<(LogId, u64)> {
+        let index = &self.shared().state.lock().index;
+        index.streams.iter().filter_map(|log| Some((*log, *index.files(*log)?.live()?.end()))).collect()
+    }
+
+    /// What lives of a group's logs, and whether that is so at its last committed proposal: it may be ahead of it. Of a stream's
+    /// own files it has the last entry alone.
     pub(crate) fn live(&self, group: LogId) -> Option<(Vec<(LogId, u64)>, bool)> {
         let state = self.shared().state.lock();
         let is_exact = state.index.group(group)?.is_exact();
         let live_of = |log| {
-            state
-                .index
-                .logs
-                .get(&log)
-                .into_iter()
-                .flat_map(move |known| known.live.iter().map(move |index| (log, index)))
+            state.index.logs.get(&log).into_iter().flat_map(move |known| {
+                known.filed().map(|filed| *filed.end()).into_iter().chain(&known.live).map(move |index| (log, index))
+            })
         };
         Some((state.index.logs_of_group(group).into_iter().flat_map(live_of).collect(), is_exact))
     }

@@ -6,11 +6,15 @@ use std::sync::Arc;
 
 use roaring::RoaringTreemap;
 
-use super::entry::{Header, LogId, RecordKind};
+use super::abridged;
+use super::entry::{Header, LogId, METADATA, RecordKind};
+use super::flush::lost_report;
 use super::outcome::Outcome;
-use super::segment::{Part, Reference};
+use super::proposal::ranges;
+use super::segment::{Name, Part, Reference};
 use super::storage::{File, Storage};
-use super::{LogError, Report, Severity, segment, wal};
+use super::stream::{self, Files, Listing};
+use super::{LogError, Report, Severity, peers, segment, wal};
 
 /// What a data directory has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +24,9 @@ pub struct Verified {
     pub segment_entries: u64,
     /// Records in the WAL.
     pub wal_records: u64,
+    /// Changes of definitions up to this one are dead: a snapshot beside the log has to have them. 0 where the log is a group's,
+    /// which has its snapshots in it.
+    pub definitions_dead: u64,
     /// Damage; a WAL that ends in something unfinished is none.
     pub reports: Vec<Report>,
 }
@@ -37,7 +44,19 @@ pub fn verify(disk: &Arc<dyn Storage>) -> Result<Verified, LogError> {
     read(disk, &mut |_, _| {})
 }
 
-/// The same, telling each record as one line: where it is, what it is, its log, index, class and length.
+/// Tells when a log that was in use has no WAL file at all. Segments alone look like a whole log of an earlier time.
+pub fn missing_wal(disk: &dyn Storage) -> Option<Report> {
+    let was_used = || {
+        disk.list(segment::DIRECTORY).is_ok_and(|files| !files.is_empty()) || peers::are_noted(disk).unwrap_or(false)
+    };
+    // What cannot be listed is told when the log is opened.
+    (disk.list(wal::DIRECTORY).is_ok_and(|files| files.is_empty()) && was_used()).then(|| {
+        let text = format!("{}: all its files are missing, and with them what was written last", wal::DIRECTORY);
+        Report { severity: Severity::Loss, text }
+    })
+}
+
+/// The same as [`verify`], telling each record as one line: where it is, what it is, its log, index, class and length.
 pub fn dump(disk: &Arc<dyn Storage>, line: &mut dyn FnMut(&str)) -> Result<Verified, LogError> {
     read(disk, &mut |path, header| {
         let head = &header.head;
@@ -68,25 +87,51 @@ fn read(disk: &Arc<dyn Storage>, visit: &mut dyn FnMut(&str, &Header)) -> Result
     let mut verified = Verified::default();
     let mut contents = BTreeMap::new();
     let listed = |path: &str, error| LogError::Io { path: path.to_owned(), action: "list", error };
-    let names = disk.list(segment::DIRECTORY).map_err(|error| listed(segment::DIRECTORY, error))?;
+    let mut names = disk.list(segment::DIRECTORY).map_err(|error| listed(segment::DIRECTORY, error))?;
+    let Listing { streams, behind: mut put_back } = stream::list(&**disk)?;
+    names.retain(|name| !put_back.iter().any(|(_, path)| path.ends_with(name)));
+    put_back.extend(to_put_back(disk, &names));
+    let disk: &Arc<dyn Storage> = &(Arc::new(Unchanged { disk: Arc::clone(disk), put_back }) as _);
     let mut flushed = 0;
     for number in names.iter().filter_map(|name| segment::number_of(name)) {
-        flushed = flushed.max(read_segment(disk, number, &mut verified, &mut contents, visit)?);
-        verified.segments += 1;
+        flushed = flushed.max(read_segment(disk, number.into(), &mut verified, &mut contents, visit)?);
     }
-    let unchanged = Unchanged { disk: Arc::clone(disk), put_back: to_put_back(disk, &names) };
+    for log in contents.values_mut() {
+        log.expected = abridged::complete(&log.checkpoint, std::mem::take(&mut log.members));
+        log.files.filed = log.checkpoint.filed.unwrap_or_default();
+    }
+    let mut has_groups = contents.values().any(|log| log.checkpoint.group.is_some());
+    let dead_of = |log: &Contents| log.expected.min().map_or(log.checkpoint.through, |first| first.saturating_sub(1));
+    let mut dead = contents.get(&METADATA).map_or(0, dead_of);
     let records = &mut verified.wal_records;
-    let replay = wal::replay(&unchanged, flushed, &mut |sequence, header, payload| {
+    let replay = wal::replay(&**disk, flushed, &mut |sequence, header, payload| {
         *records += 1;
+        if header.kind == RecordKind::Settled && header.head.log == METADATA {
+            dead = ranges(payload).fold(dead, |dead, range| dead.max(range.last));
+        }
+        has_groups |= matches!(header.kind, RecordKind::Proposal | RecordKind::Installed);
         settle(&mut contents, header, payload);
         visit(&wal::path(sequence), header);
     })?;
     verified.reports.extend(replay.reports);
-    for (log, Contents { expected, present }) in contents {
-        let missing = (expected - present).len();
-        if missing > 0 {
-            let text = format!("log {}: {missing} entries are in no file", log.0);
-            verified.reports.push(Report { severity: Severity::Loss, text });
+    verified.definitions_dead = if has_groups { 0 } else { dead };
+    for (log, Contents { checkpoint, mut expected, present, mut files, .. }) in contents {
+        files.extend(streams.get(&log).cloned().unwrap_or_default());
+        for file in files.from(0) {
+            match read_segment(disk, Name::OfStream(log, file), &mut verified, &mut BTreeMap::new(), visit) {
+                Err(LogError::Io { path, error, .. }) if error.kind() == io::ErrorKind::NotFound => {
+                    verified
+                        .reports
+                        .push(Report { severity: Severity::Loss, text: format!("{path}: the file is missing") });
+                }
+                read => _ = read?,
+            }
+        }
+        verified.reports.extend(files.missing(log));
+        expected.remove_range(..=files.filed.through);
+        let missing = expected - present;
+        if !missing.is_empty() {
+            verified.reports.push(lost_report(log, &missing, checkpoint.listed));
         }
     }
     Ok(verified)
@@ -95,9 +140,13 @@ fn read(disk: &Arc<dyn Storage>, visit: &mut dyn FnMut(&str, &Header)) -> Result
 /// What segments have of a log.
 #[derive(Debug, Default)]
 struct Contents {
+    /// The newest one.
+    checkpoint: segment::Checkpoint,
+    members: RoaringTreemap,
     /// Live as of its newest checkpoint, less what the WAL says.
     expected: RoaringTreemap,
     present: RoaringTreemap,
+    files: Files,
 }
 
 fn settle(contents: &mut BTreeMap<LogId, Contents>, header: &Header, payload: &[u8]) {
@@ -112,13 +161,18 @@ fn settle(contents: &mut BTreeMap<LogId, Contents>, header: &Header, payload: &[
                 let number = |half: &[u8]| half.try_into().map_or(0, u64::from_le_bytes);
                 let (first, last) = pair.split_at(8);
                 log.expected.remove_range(number(first)..=number(last));
+                if number(first) <= 1 {
+                    log.files.filed.dead = log.files.filed.dead.max(number(last));
+                }
             }
         }
         RecordKind::Installed => {
             let Some(outcome) = Outcome::read(payload) else { return };
             contents.retain(|log, _| log.group() != header.head.log || outcome.logs.contains_key(log));
             for (log, there) in outcome.logs {
-                contents.entry(log).or_default().expected &= there.live;
+                let known = contents.entry(log).or_default();
+                known.files.filed.dead = known.files.filed.dead.max(there.dead());
+                known.expected &= there.live;
             }
         }
         RecordKind::Entry | RecordKind::Again | RecordKind::Delivered => {}
@@ -130,29 +184,32 @@ fn settle(contents: &mut BTreeMap<LogId, Contents>, header: &Header, payload: &[
 /// Reads a segment; returns up to which WAL file it says that all is flushed.
 fn read_segment(
     disk: &Arc<dyn Storage>,
-    number: u64,
+    name: Name,
     verified: &mut Verified,
     contents: &mut BTreeMap<LogId, Contents>,
     visit: &mut dyn FnMut(&str, &Header),
 ) -> Result<u64, LogError> {
-    let path = segment::path(number);
+    verified.segments += 1;
+    let (path, number) = (segment::path(name), name.number());
     let failed = |error| LogError::Io { path: path.clone(), action: "read", error };
-    let loaded = segment::load(&**disk, number)?;
+    let loaded = segment::load(&**disk, name)?;
     // Nothing of a segment may be damaged, also what can be done without.
     verified.reports.extend(loaded.reports.into_iter().map(|report| Report { severity: Severity::Loss, ..report }));
     let file = disk.open(&path).map_err(failed)?;
-    let wal_path = segment::wal_path(number);
+    let wal_path = segment::wal_path(name);
     let kept = if loaded.footer.wal_length > 0 { Some(disk.open(&wal_path).map_err(failed)?) } else { None };
     let mut shared = SharedPayloads { number, own: &file, wal: kept.as_ref(), checked: BTreeMap::new() };
     let mut referring = Vec::new();
     for log in &loaded.footer.logs {
         if log.dropped {
             contents.remove(&log.log);
+            continue;
         }
         let known = contents.entry(log.log).or_default();
         if let Some(checkpoint) = &log.checkpoint {
-            known.expected.clone_from(&checkpoint.live);
+            known.checkpoint.clone_from(checkpoint);
         }
+        known.members |= &log.members;
         for chunk in &log.chunks {
             let (path, file) = match (chunk.place.part, &kept) {
                 (Part::Wal, Some(kept)) => (&wal_path, kept),
@@ -160,14 +217,13 @@ fn read_segment(
             };
             let bytes = segment::read_up_to(file, chunk.place.offset, chunk.place.length as usize).map_err(failed)?;
             let entries = &mut verified.segment_entries;
-            let damage =
-                segment::chunk_records(&**disk, number, &bytes, log.log, &chunk.place, &mut |header, range| {
-                    *entries += 1;
-                    known.present.insert(header.head.index);
-                    let reference = Reference::of(header, &bytes[range]);
-                    referring.extend(reference.map(|reference| (log.log, header.head.index, reference)));
-                    visit(path, header);
-                })?;
+            let damage = segment::chunk_records(&**disk, name, &bytes, log.log, &chunk.place, &mut |header, range| {
+                *entries += 1;
+                known.present.insert(header.head.index);
+                let reference = Reference::of(header, &bytes[range]);
+                referring.extend(reference.map(|reference| (log.log, header.head.index, reference)));
+                visit(path, header);
+            })?;
             shared.check(&mut referring, &mut verified.reports)?;
             if let Some(damage) = damage {
                 let offset = chunk.place.offset + damage.offset as u64;
@@ -243,6 +299,10 @@ impl Storage for Unchanged {
         names.extend(back.map(str::to_owned));
         names.sort_unstable();
         Ok(names)
+    }
+
+    fn directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.disk.directories(directory)
     }
 
     fn create(&self, _path: &str) -> io::Result<Arc<dyn File>> {

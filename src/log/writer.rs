@@ -31,6 +31,8 @@ pub struct Writer {
     is_unsynced: bool,
     /// Records in the file.
     records: usize,
+    /// Entries that they settle, at most.
+    settled: u64,
     /// What is in the file; none when that is too much to remember.
     appended: Option<Vec<Appended>>,
     /// A write or sync failed: nothing is known about the file any more.
@@ -40,7 +42,16 @@ pub struct Writer {
 impl Writer {
     pub(super) fn new(shared: Arc<Shared>, wal: WalWriter) -> Self {
         let begin = wal.offset();
-        Self { shared, wal, begin, is_unsynced: false, records: 0, appended: Some(Vec::new()), has_failed: false }
+        Self {
+            shared,
+            wal,
+            begin,
+            is_unsynced: false,
+            records: 0,
+            settled: 0,
+            appended: Some(Vec::new()),
+            has_failed: false,
+        }
     }
 
     /// Writes batches, all or none, and in [`SyncMode::Always`] makes them durable. Their changes are known to readers
@@ -50,6 +61,10 @@ impl Writer {
         if batches.iter().all(|batch| batch.is_empty()) {
             return Ok(Committed(()));
         }
+        // Between two steps of maintenance: each writes down a past that has to be the same at its end.
+        let rewrites = batches.iter().flat_map(|batch| &batch.changes).any(LogChange::rewrites_group);
+        let shared = rewrites.then(|| Arc::clone(&self.shared));
+        let _maintenance = shared.as_ref().map(|shared| shared.maintenance.lock());
         match self.again()? {
             Some(again) => {
                 let all: Vec<&Batch> = std::iter::once(&again).chain(batches.iter().copied()).collect();
@@ -151,7 +166,8 @@ impl Writer {
         let full = self.wal.roll(next);
         let touched = std::mem::take(&mut state.index.touched);
         state.wal.push_full(full, touched, self.appended.replace(Vec::new()));
-        self.records = 0;
+        state.wal.keeps_up = self.settled >= self.records as u64 / 2;
+        (self.records, self.settled) = (0, 0);
         Ok(())
     }
 
@@ -161,6 +177,8 @@ impl Writer {
         for change in batches.iter().flat_map(|batch| &batch.changes) {
             if let LogChange::Appended { log, range, bytes } = *change {
                 appended.push(Appended { place, log, range, bytes });
+            } else if let LogChange::Settled { range, .. } = change {
+                self.settled = self.settled.saturating_add(range.last.saturating_sub(range.first)).saturating_add(1);
             }
         }
         if appended.len() > APPENDED_MAX {

@@ -11,14 +11,18 @@ use serde_json::{Map, Value};
 
 use crate::broker::{Topology, VhostTopology};
 use crate::model::names::{UserName, VhostName};
+use crate::model::statistics::ConnectionFacts;
 
 use super::Management;
 use super::answer::Failure;
 use super::identity::Identity;
+use super::node::Target;
 
 /// See the module's documentation.
 pub(crate) struct Call {
     pub management: Arc<Management>,
+    /// The node that was asked.
+    pub target: Target,
     pub identity: Identity,
     /// The caller's address; none on the local socket.
     pub peer: Option<IpAddr>,
@@ -84,6 +88,11 @@ pub(crate) fn decode(text: &str) -> String {
 }
 
 impl Call {
+    /// The node that a client is connected to.
+    pub(super) fn node_of<'a>(&'a self, facts: &'a ConnectionFacts) -> &'a str {
+        facts.node.as_deref().unwrap_or(&self.management.settings.node_name)
+    }
+
     /// What stands for the placeholder at this place; empty when there is none.
     #[must_use]
     pub(crate) fn name(&self, at: usize) -> &str {

@@ -49,6 +49,7 @@ const SUMMARY: HeaderName = HeaderName::from_static("x-import-summary");
 pub async fn import_text(management: &Arc<Management>, text: &[u8]) -> Result<Report, String> {
     let call = Call {
         management: Arc::clone(management),
+        target: management.target(),
         identity: Identity::LocalAdministrator,
         peer: None,
         names: Vec::new(),

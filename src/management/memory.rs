@@ -93,6 +93,11 @@ impl Memory {
         )
     }
 
+    /// Of a node that follows, as far as it tells.
+    pub(crate) fn of_another(facts: &NodeFacts) -> Self {
+        Self::from_parts(facts, &[("code", facts.memory_code)])
+    }
+
     /// Of parts in order of how well they are known: none is more than what the ones before have left.
     fn from_parts(facts: &NodeFacts, parts: &[(&'static str, u64)]) -> Self {
         let used = facts.memory_used.min(facts.memory_resident);

@@ -44,7 +44,10 @@ pub use cors::Browsers;
 pub use definitions::{Report, check_text, import_text};
 pub use identity::RequestOrigin;
 pub use logins::{Form, Logins, TokenLogin};
-pub use node::{Certificate, ClusterNode, Listener, Node, NodeFacts, NodeReport, Part, Reloaded, ServiceState};
+pub use node::{
+    Certificate, ClusterNode, Listener, Node, NodeFacts, NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState,
+    Target, TargetNode,
+};
 pub use passwords::PasswordRules;
 pub use routes::{Scope, serve};
 pub use sampler::Sampler;
@@ -99,6 +102,13 @@ impl Management {
     /// Now, in milliseconds since the epoch.
     fn now(&self) -> Timestamp {
         self.node.now()
+    }
+
+    /// This node, as one that was asked.
+    #[must_use]
+    pub fn target(&self) -> Target {
+        let node = Arc::clone(&self.node) as Arc<dyn TargetNode>;
+        Target { name: self.settings.node_name.as_str().into(), number: self.broker.node_number(), node }
     }
 
     /// The cluster's name, and the one that stays when it is renamed.

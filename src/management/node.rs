@@ -55,6 +55,27 @@ pub struct NodeFacts {
     pub data_directory: String,
     pub config_files: Vec<String>,
     pub log_files: Vec<String>,
+    pub scrub: ScrubFacts,
+}
+
+/// What is known of the health of a node's disk. It outlives the process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScrubFacts {
+    /// Everything in segments is being read.
+    pub is_running: bool,
+    /// How often that was done to the end.
+    pub rounds: u64,
+    /// Milliseconds since the epoch when it was last, or when the node began.
+    pub since_ms: u64,
+    /// Read in the latest round.
+    pub bytes: u64,
+    /// The first places of damage that the latest round has found.
+    pub damage: Vec<String>,
+    /// Places of damage that all rounds have found.
+    pub damaged: u64,
+    /// How often the node has given up its data, to get those of the others.
+    pub repairs: u64,
 }
 
 /// What a node says of itself to the others.
@@ -65,6 +86,8 @@ pub struct NodeReport {
     pub version: String,
     pub facts: NodeFacts,
     pub listeners: Vec<Listener>,
+    pub certificates: Vec<Certificate>,
+    pub service: ServiceState,
     /// The last entry of the common log that it has.
     pub position: u64,
     /// The name of the cluster, and the one that stays when it is renamed; told by the node that leads.
@@ -113,7 +136,7 @@ pub struct ClusterNode {
 }
 
 /// What came of reading the configuration again.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Reloaded {
     /// The keys that have changed.
     pub changed: Vec<&'static str>,
@@ -122,7 +145,7 @@ pub struct Reloaded {
 }
 
 /// Why the node does not serve clients, if it does not. A start begins with none of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceState {
     /// By `suspend_listeners`: no new connections.
     pub suspended: bool,
@@ -152,35 +175,75 @@ impl ServiceState {
 }
 
 /// A certificate that a listener shows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     pub file: String,
     /// Milliseconds since the epoch.
     pub not_after_ms: u64,
 }
 
-/// The process around the API.
-pub trait Node: Send + Sync {
-    /// Milliseconds since the epoch.
-    fn now(&self) -> Timestamp;
+/// What operators want of one node, whichever part it has in its cluster. The answer is JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Order {
+    /// Every configuration key with its value and where it comes from, secrets left out.
+    Configuration,
+    /// Reads the configuration again; answers with [`Reloaded`]. After an error nothing has changed.
+    Reload,
+    /// Logs what is as important as this and more; an error names what is allowed.
+    SetLogLevel(String),
+    /// The last lines of the log, so many at most.
+    LogTail(usize),
+    /// Begins another file of the log, if it goes to one.
+    RotateLogs,
+    /// Moves the memory watermark; an alarm that follows from it is in force with the answer.
+    SetMemoryLimit(u64),
+    /// Moves the limit of free disk space; an alarm that follows from it is in force with the answer.
+    SetDiskLimit(u64),
+    /// Closes the sockets that clients connect to, or opens them again; answers when that is done.
+    SetService(ServiceState),
+    /// Begins to read everything in segments, unless that is being done; answers with [`ScrubFacts`].
+    Scrub,
+    /// Stops the process, soon.
+    Stop,
+}
 
+/// A node as operators look at it and change it.
+pub trait TargetNode: Send + Sync {
     fn facts(&self) -> NodeFacts;
-
-    /// All nodes of the cluster by name, this one as well; none for a node that is alone.
-    fn cluster(&self) -> Vec<ClusterNode>;
-
-    /// Takes a node out of the cluster that is not there any more. Why that cannot be done, else.
-    fn forget(&self, node: &str) -> Eventually<Result<(), String>>;
 
     fn listeners(&self) -> Vec<Listener>;
 
     fn certificates(&self) -> Vec<Certificate>;
 
-    /// Every configuration key with its value and where it comes from, secrets left out.
-    fn configuration(&self) -> Value;
+    fn service(&self) -> ServiceState;
 
-    /// Reads the configuration again. What is wrong with it, else; then nothing has changed.
-    fn reload(&self) -> Eventually<Result<Reloaded, String>>;
+    /// What came of it, or why nothing did.
+    fn order(&self, order: Order) -> Eventually<Result<Value, String>>;
+}
+
+/// The node that a client has asked: this one, or one that follows and has passed the request on.
+#[derive(Clone)]
+pub struct Target {
+    /// As RabbitMQ names nodes.
+    pub name: Arc<str>,
+    /// As the numbers of its clients' connections have it.
+    pub number: u16,
+    pub node: Arc<dyn TargetNode>,
+}
+
+/// The process around the API.
+pub trait Node: TargetNode {
+    /// Milliseconds since the epoch.
+    fn now(&self) -> Timestamp;
+
+    /// All nodes of the cluster by name, this one as well; none for a node that is alone.
+    fn cluster(&self) -> Vec<ClusterNode>;
+
+    /// Another node of the cluster, by its name; none if there is none or it is away.
+    fn other(&self, name: &str) -> Option<Target>;
+
+    /// Takes a node out of the cluster that is not there any more. Why that cannot be done, else.
+    fn forget(&self, node: &str) -> Eventually<Result<(), String>>;
 
     /// Four random bytes.
     fn salt(&self) -> [u8; 4];
@@ -194,29 +257,6 @@ pub trait Node: Send + Sync {
     /// Does something that waits for the disk, where that holds nobody up. An error says why it was not done.
     fn work(&self, work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>>;
 
-    /// Stops the broker, soon.
-    fn stop(&self);
-
-    /// Logs what is as important as this and more; an error names what is allowed.
-    fn set_log_level(&self, level: &str) -> Result<(), String>;
-
-    /// The last lines of the log, `count` at most. Why there are none, else.
-    fn log_tail(&self, count: usize) -> Eventually<Result<Vec<String>, String>>;
-
-    /// Begins another file of the log, if it goes to one.
-    fn rotate_logs(&self) -> Eventually<()>;
-
     /// Defines what a broker begins with, after everything was removed. Why that cannot be done, else.
     fn begin_anew(&self, management: Arc<Management>) -> Eventually<Result<(), String>>;
-
-    fn service(&self) -> ServiceState;
-
-    /// Closes the sockets that clients connect to, or opens them again, and waits until that is done. Why it is not, else.
-    fn set_service(&self, state: ServiceState) -> Eventually<Result<(), String>>;
-
-    /// Moves the memory watermark; an alarm that follows from it is in force when this returns.
-    fn set_memory_limit(&self, bytes: u64);
-
-    /// Moves the limit of free disk space; an alarm that follows from it is in force when this returns.
-    fn set_disk_limit(&self, bytes: u64);
 }

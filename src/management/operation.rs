@@ -21,6 +21,7 @@ const STREAM_QUESTION: u32 = 2;
 
 /// A session of the API, with one channel.
 pub(crate) struct Operation {
+    broker: Arc<Broker>,
     session: Session,
     outbox: Arc<Outbox>,
     channel: ChannelRef,
@@ -62,11 +63,12 @@ impl Operation {
             Identity::LocalAdministrator | Identity::Anonymous => None,
         };
         let session = Session::of_the_broker(broker, &outbox, channel, user, vhost)?;
-        Ok(Self { session, outbox, channel, events: Vec::new(), now })
+        Ok(Self { broker: Arc::clone(broker), session, outbox, channel, events: Vec::new(), now })
     }
 
     /// Asks for one thing and waits for the answer.
     pub(crate) async fn ask(&mut self, ask: Ask) -> Result<Answer, Exception> {
+        self.broker.wait_until_resumed().await;
         self.submit(Request::Ask { channel: self.channel, ask });
         loop {
             for event in self.take().await {
@@ -100,6 +102,7 @@ impl Operation {
 
     /// Publishes a message and waits until its queues have it.
     pub(crate) async fn publish(&mut self, message: Message) -> Result<Published, Exception> {
+        self.broker.wait_until_resumed().await;
         let channel = self.channel;
         self.submit(Request::Publish(PublishRequest {
             channel,

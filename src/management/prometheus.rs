@@ -109,6 +109,7 @@ pub fn of_follower(names: [&str; 3], version: &str, report: &NodeReport, nodes: 
     node::limits_of(&report.facts, &mut text);
     node::info_of(version, [names[0], names[1], names[2], Endpoint::Aggregated.name()], &mut text);
     node::alarms_of(&report.facts, nodes, &mut text);
+    node::scrub_of(&report.facts, &mut text);
     node::cluster_of(nodes, &mut text);
     String::from_utf8_lossy(&text.bytes).into_owned()
 }

@@ -28,6 +28,7 @@ use super::endpoints::{
     vhosts, warren,
 };
 use super::identity::{Guard, Identity, RequestOrigin};
+use super::node::Target;
 use super::ui;
 
 /// Whose answer is a stream of others.
@@ -543,7 +544,7 @@ pub(super) static ROUTES: &[Route] = &[
     ),
     route(
         "/api/health/checks/reached-target-cluster-size",
-        &[endpoint!("GET", OPEN, health::all_are_there, "All nodes are there")],
+        &[endpoint!("GET", OPEN, health::all_belong, "All nodes that are known belong to the cluster")],
     ),
     route("/api/reset", &[endpoint!("DELETE", ADMIN, overview::reset, "Forgets statistics")]),
     route("/api/reset/{node}", &[endpoint!("DELETE", ADMIN, overview::reset, "Forgets a node's statistics")]),
@@ -600,6 +601,13 @@ pub(super) static ROUTES: &[Route] = &[
         &[
             endpoint!("POST", ADMIN, service::suspend_listeners, "Closes the sockets that clients connect to"),
             endpoint!("DELETE", ADMIN, service::resume_listeners, "Opens them again"),
+        ],
+    ),
+    route(
+        "/api/warren/scrub",
+        &[
+            endpoint!("GET", ADMIN, warren::scrub, "What the latest check of the node's segments has found"),
+            endpoint!("POST", ADMIN, warren::begin_scrub, "Begins to read and check all segments of the node"),
         ],
     ),
     route(
@@ -667,8 +675,6 @@ fn allow(route: &Route) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     Everything,
-    /// Everything but what is done to a node: the client has asked another one than this.
-    PassedOn,
     /// Health checks and metrics: there are too many connections for more.
     Essentials,
     /// Metrics alone.
@@ -680,7 +686,7 @@ impl Scope {
     #[must_use]
     pub fn above_the_limit(self) -> Self {
         match self {
-            Self::Everything | Self::PassedOn | Self::Essentials => Self::Essentials,
+            Self::Everything | Self::Essentials => Self::Essentials,
             Self::Metrics => Self::Metrics,
         }
     }
@@ -689,19 +695,15 @@ impl Scope {
         self != Self::Metrics || is_metrics(route)
     }
 
-    /// Whether a request would be carried out on another node than it was sent to.
-    fn misses(self, route: &Route, method: &Method) -> bool {
-        self == Self::PassedOn
-            // Definitions are those of all nodes.
-            && (route.path != "/api/warren/definitions" || *method == Method::DELETE)
-            && route.path.starts_with("/api/warren/")
-            && !matches!(*method, Method::GET | Method::HEAD)
-    }
-
     fn is_too_busy_for(self, route: &Route) -> bool {
         let is_check = route.path.starts_with("/api/health/") || route.path.starts_with("/api/healthchecks/");
         self == Self::Essentials && !is_check && !is_metrics(route)
     }
+}
+
+/// Whether the node counts that is asked, or that the parameter `node` names.
+fn is_about_a_node(route: &Route) -> bool {
+    route.path.starts_with("/api/warren/") || route.path.starts_with("/api/health/")
 }
 
 fn is_metrics(route: &Route) -> bool {
@@ -711,6 +713,7 @@ fn is_metrics(route: &Route) -> bool {
 /// Answers a request.
 pub async fn serve(
     management: Arc<Management>,
+    target: Target,
     request: Request,
     origin: RequestOrigin,
     scope: Scope,
@@ -727,13 +730,8 @@ pub async fn serve(
         Err(Failure::unavailable(
             "too many HTTP connections: limits.http_connections, limits.http_connections_per_source",
         ))
-    } else if scope.misses(route, request.method()) {
-        Err(Failure::unavailable(
-            "this node follows another one, which answers for it and is not to do this in its place: ask that one for itself, \
-             and end this one with SIGTERM",
-        ))
     } else {
-        dispatch(&management, route, names, request, origin).await
+        dispatch((&management, target), route, names, request, origin).await
     };
     let mut answer = answer.unwrap_or_else(Failure::into_answer);
     if is_head {
@@ -755,7 +753,7 @@ pub async fn serve(
 }
 
 async fn dispatch(
-    management: &Arc<Management>,
+    (management, target): (&Arc<Management>, Target),
     route: &'static Route,
     names: Vec<String>,
     request: Request,
@@ -775,6 +773,12 @@ async fn dispatch(
             "this request comes from a web page of another site; management.cors_allow_origins says which pages may",
         ));
     }
+    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    let target = match query.get("node").filter(|_| is_about_a_node(route)) {
+        Some(name) if *name == management.settings.node_name => management.target(),
+        Some(name) => management.node.other(name).ok_or_else(Failure::not_found)?,
+        None => target,
+    };
     let topology = management.broker.topology();
     let identity = match endpoint.guard {
         Guard::Nobody => Identity::Anonymous,
@@ -806,10 +810,11 @@ async fn dispatch(
     };
     let call = Call {
         management: Arc::clone(management),
+        target,
         identity,
         peer,
         names,
-        query: Query::parse(parts.uri.query().unwrap_or_default()),
+        query,
         headers: parts.headers,
         body,
         topology,
@@ -846,6 +851,7 @@ pub(super) async fn ask(
     endpoint.guard.check(identity, &names, &topology).map_err(refused)?;
     let call = Call {
         management: Arc::clone(management),
+        target: management.target(),
         identity: identity.clone(),
         peer,
         names,

@@ -39,12 +39,11 @@ impl Sampler {
         let now = management.now();
         self.round.clear();
         let topology = management.broker.topology();
-        let sums = management.vhost_sums();
+        // One walk for all that is wanted of queues: with many of them, walking is what an idle broker spends its time on.
+        let sums = management.sum_up(|vhost, name, row| self.round.add(Subject::Queue { vhost, name }, row));
+        let mut lengths = [0; 3];
+        sums.values().for_each(|sums| add(&mut lengths, &sums.lengths));
         for (vhost, snapshot) in topology.vhosts() {
-            for queue in snapshot.queues.values() {
-                let subject = Subject::Queue { vhost: vhost.as_str(), name: queue.name.as_str() };
-                self.round.add(subject, &queue_row(&queue.statistics.numbers));
-            }
             for (name, statistics) in &snapshot.exchange_statistics {
                 let subject = Subject::Exchange { vhost: vhost.as_str(), name: name.as_str() };
                 self.round.add(subject, &exchange_row(statistics));
@@ -53,7 +52,7 @@ impl Sampler {
             self.round.add(Subject::Vhost(vhost.as_str()), &vhost_row(&sums));
         }
         self.sample_connections();
-        self.round.add(Subject::Global, &management.global_row());
+        self.round.add(Subject::Global, &management.global_row_with(lengths));
         self.round.add(Subject::Node, &node_row(&management.node.facts(), &management.broker.registry));
         management.history.record(now.0, &self.round);
         management.attention.look(&management);
@@ -85,12 +84,18 @@ pub(super) fn vhost_row(sums: &VhostSums) -> [u64; 17] {
 impl Management {
     /// What queues, channels and connections of each vhost come to. What closed channels had counted is not in it.
     pub(super) fn vhost_sums(&self) -> BTreeMap<VhostName, VhostSums> {
+        self.sum_up(|_, _, _| {})
+    }
+
+    /// The same, telling each queue's vhost, name and values.
+    fn sum_up(&self, mut visit: impl FnMut(&str, &str, &[u64])) -> BTreeMap<VhostName, VhostSums> {
         let mut all: BTreeMap<VhostName, VhostSums> = BTreeMap::new();
         let topology = self.broker.topology();
         for (vhost, snapshot) in topology.vhosts() {
             let sums = all.entry(vhost.clone()).or_default();
             for queue in snapshot.queues.values() {
                 let row = queue_row(&queue.statistics.numbers);
+                visit(vhost.as_str(), queue.name.as_str(), &row);
                 add(&mut sums.lengths, &row[..3]);
                 // What consumers did is counted by queues, which live longer than channels.
                 add(&mut sums.messages[4..], &row[4..]);
@@ -117,8 +122,6 @@ impl Management {
 
     /// The values of all of the broker, in the order of its rates.
     pub(super) fn global_row(&self) -> [u64; 24] {
-        let (totals, _) = self.broker.registry.channel_totals();
-        let messages = channel_row(&totals);
         let mut lengths = [0; 3];
         let topology = self.broker.topology();
         for (_, vhost) in topology.vhosts() {
@@ -126,6 +129,12 @@ impl Management {
                 add(&mut lengths, &queue_row(&queue.statistics.numbers)[..3]);
             }
         }
+        self.global_row_with(lengths)
+    }
+
+    fn global_row_with(&self, lengths: [u64; 3]) -> [u64; 24] {
+        let (totals, _) = self.broker.registry.channel_totals();
+        let messages = channel_row(&totals);
         let mut row = [0; 24];
         row[..12].copy_from_slice(&messages);
         row[12..15].copy_from_slice(&lengths);

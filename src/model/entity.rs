@@ -273,6 +273,8 @@ pub struct QuorumOptions {
     pub delivery_limit: Option<u32>,
     pub dead_letter_strategy: DeadLetterStrategy,
     pub delayed_retry: Option<DelayedRetry>,
+    /// Milliseconds for which consumers whose node is lost keep their messages and their place.
+    pub disconnected_timeout_ms: u64,
 }
 
 impl QuorumOptions {
@@ -286,6 +288,7 @@ impl Default for QuorumOptions {
             delivery_limit: Some(Self::DELIVERY_LIMIT),
             dead_letter_strategy: DeadLetterStrategy::AtMostOnce,
             delayed_retry: None,
+            disconnected_timeout_ms: 0,
         }
     }
 }

@@ -74,6 +74,18 @@ pub trait FrontEnd {
     /// Why the connection ended, when it was not by the client's wish.
     fn take_reason(&mut self) -> Option<String>;
 
-    /// Whether the client goes on with another node: what it has is not to be given to others here.
-    fn goes_on_elsewhere(&self) -> bool;
+    /// What it means that the socket has ended.
+    fn departure(&self) -> Departure {
+        Departure::Gone
+    }
+}
+
+/// What has become of a client whose socket has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    Gone,
+    /// It goes on with the next node that leads, and keeps what it has.
+    Elsewhere,
+    /// Nobody knows: the node that it was connected to is lost.
+    NodeLost,
 }

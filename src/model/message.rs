@@ -358,6 +358,7 @@ impl Default for Properties<'_> {
 
 impl<'a> Properties<'a> {
     /// Reads flags and values; nothing may be left over.
+    #[inline(always)]
     pub fn parse(raw: &'a [u8]) -> Result<Self, PropertiesError> {
         let (flags, mut rest) = raw.split_first_chunk::<2>().ok_or(PropertiesError)?;
         let flags = u16::from_be_bytes(*flags);

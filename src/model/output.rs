@@ -15,10 +15,13 @@ pub struct Output {
     /// Bytes of the front (first chunk, or the tail when there are no chunks) already written.
     written: usize,
     length: usize,
+    /// Bytes of the last buffer that was given back: the next one begins with room for as many, and is not copied as it grows.
+    expected: usize,
 }
 
 /// Buffers above this capacity are given back when they are empty.
 const TAIL_KEEP: usize = 16 * 1024;
+const EXPECTED_MAX: usize = 512 * 1024;
 const SLICES_MAX: usize = 64;
 
 impl Output {
@@ -70,10 +73,10 @@ impl Output {
         self.written = taken;
         if taken >= self.tail.len() {
             self.written = 0;
-            self.tail.clear();
             if self.tail.capacity() > TAIL_KEEP {
-                self.tail = Vec::new();
+                self.expected = std::mem::take(&mut self.tail).len().next_power_of_two().min(EXPECTED_MAX);
             }
+            self.tail.clear();
         } else if self.written > TAIL_KEEP && self.written > self.tail.len() / 2 {
             // A socket that is always a little behind never empties the buffer: what it has taken must go before that.
             self.tail.drain(..self.written);
@@ -82,7 +85,16 @@ impl Output {
     }
 
     /// Appends through `fill`, which may only add to the buffer.
+    #[inline]
     pub fn append(&mut self, fill: impl FnOnce(&mut Vec<u8>)) {
+        if self.tail.len() > EXPECTED_MAX - 2 * COPY_MAX {
+            // It would be copied to grow.
+            self.finish_tail();
+            self.expected = EXPECTED_MAX;
+        }
+        if self.expected > 0 {
+            self.tail.reserve(std::mem::take(&mut self.expected));
+        }
         let before = self.tail.len();
         fill(&mut self.tail);
         self.length += self.tail.len() - before;
@@ -93,6 +105,12 @@ impl Output {
         if bytes.len() <= COPY_MAX {
             return self.append(|tail| tail.extend_from_slice(bytes));
         }
+        self.finish_tail();
+        self.length += bytes.len();
+        self.chunks.push_back(bytes.clone());
+    }
+
+    fn finish_tail(&mut self) {
         if !self.tail.is_empty() {
             let tail = std::mem::take(&mut self.tail);
             let whole = Bytes::from(tail);
@@ -103,7 +121,5 @@ impl Output {
             }
             self.chunks.push_back(rest);
         }
-        self.length += bytes.len();
-        self.chunks.push_back(bytes.clone());
     }
 }

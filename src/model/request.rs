@@ -16,6 +16,10 @@ use super::names::{ConsumerTag, ExchangeName, QueueName, RoutingKey, UserName, V
 use super::stream::{StreamAsk, StreamEvent, StreamOrder, TrackedKind};
 use super::table::FieldTable;
 
+/// The number of a `Sync` by which a connection tells a node that begins to lead that it has its consumers again. It is answered when
+/// all others have theirs.
+pub const RESUMED: u64 = 0;
+
 /// From a front end to its session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -50,7 +54,8 @@ pub enum Request {
     DeliveriesSent {
         bytes: usize,
     },
-    /// Answered by `Event::Synced` with this number, once all settlements before it outlive the broker. One at a time.
+    /// Answered by `Event::Synced` with this number, once all settlements before it outlive the broker. One at a time. But see
+    /// [`RESUMED`].
     Sync {
         number: u64,
     },
@@ -254,7 +259,7 @@ pub enum Event {
         last: u64,
         confirmed: bool,
     },
-    /// A tracked publish has this many verdicts, one for each shard with queues it went to; said when it is not one.
+    /// A tracked publish has this many verdicts, one for each copy that went to shards; said when it is not one.
     Routed {
         channel: ChannelRef,
         sequence: u64,

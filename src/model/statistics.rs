@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::durations::{CLASSES, Durations};
+use super::entity::QueueType;
 use super::ids::Timestamp;
 use super::names::{ConsumerTag, QueueName, UserName, VhostName};
 use super::table::FieldTable;
@@ -127,6 +128,14 @@ numbers!(
         DroppedDeadLettered,
         /// Messages that consumers rejected and that became dead letters.
         RejectedDeadLettered,
+        /// Messages above the limit of deliveries that became no dead letters.
+        PoisonDiscarded,
+        /// Those that did.
+        PoisonDeadLettered,
+        /// Dead letters with the strategy at-least-once that other queues have taken.
+        LettersArrived,
+        /// Of those that a stream has delivered, the ones over AMQP.
+        DeliveredSingly,
     }
 );
 
@@ -139,6 +148,10 @@ numbers!(
     QuorumNumber {
         /// Ready messages that came back.
         Returned,
+        /// Dead letters that stay until other queues have them.
+        Dead,
+        /// Body bytes of those.
+        DeadBytes,
         /// Milliseconds since the epoch when the first of the delayed messages is due; 0 when there is none.
         NextDelayedAt,
         /// Likewise the last.
@@ -201,7 +214,7 @@ pub const QUORUM_PRIORITIES: usize = 32;
 #[derive(Debug, Default)]
 pub struct QuorumRecord {
     pub numbers: QuorumStatistics,
-    by_priority: [AtomicU64; QUORUM_PRIORITIES],
+    by_priority: Lazily<QUORUM_PRIORITIES>,
     first_consumer: Mutex<Option<ConsumerTag>>,
 }
 
@@ -209,14 +222,12 @@ impl QuorumRecord {
     /// Ready messages of each priority that were never delivered.
     #[must_use]
     pub fn by_priority(&self) -> [u64; QUORUM_PRIORITIES] {
-        std::array::from_fn(|priority| self.by_priority[priority].load(Ordering::Relaxed))
+        self.by_priority.get()
     }
 
     /// For the owner alone.
     pub fn set_by_priority(&self, counts: &[u64; QUORUM_PRIORITIES]) {
-        for (shown, count) in self.by_priority.iter().zip(counts) {
-            shown.store(*count, Ordering::Relaxed);
-        }
+        self.by_priority.set(counts);
     }
 
     /// The single active consumer, or the first of those that share the queue.
@@ -248,32 +259,40 @@ pub struct QueueRecord {
     pub processing: DurationStatistics,
 }
 
+/// Numbers that take no memory as long as all have been 0.
+#[derive(Debug, Default)]
+struct Lazily<const N: usize>(OnceLock<Box<[AtomicU64; N]>>);
+
+impl<const N: usize> Lazily<N> {
+    fn get(&self) -> [u64; N] {
+        self.0.get().map_or([0; N], |shown| shown.each_ref().map(|number| number.load(Ordering::Relaxed)))
+    }
+
+    fn set(&self, numbers: &[u64; N]) {
+        if self.0.get().is_some() || *numbers != [0; N] {
+            let shown = self.0.get_or_init(|| Box::new([const { AtomicU64::new(0) }; N]));
+            shown.iter().zip(numbers).for_each(|(shown, number)| shown.store(*number, Ordering::Relaxed));
+        }
+    }
+}
+
 /// Durations that can be read while they are counted.
 #[derive(Debug, Default)]
 pub struct DurationStatistics {
-    counts: [AtomicU64; CLASSES],
+    counts: Lazily<CLASSES>,
     sum_ms: AtomicU64,
 }
 
 impl DurationStatistics {
     /// For the owner alone.
     pub fn set(&self, durations: &Durations) {
-        if self.sum_ms.swap(durations.sum_ms, Ordering::Relaxed) == durations.sum_ms
-            && self.counts[0].load(Ordering::Relaxed) == durations.counts[0]
-        {
-            return;
-        }
-        for (shown, count) in self.counts.iter().zip(durations.counts) {
-            shown.store(count, Ordering::Relaxed);
-        }
+        self.sum_ms.store(durations.sum_ms, Ordering::Relaxed);
+        self.counts.set(&durations.counts);
     }
 
     #[must_use]
     pub fn get(&self) -> Durations {
-        Durations {
-            counts: std::array::from_fn(|class| self.counts[class].load(Ordering::Relaxed)),
-            sum_ms: self.sum_ms.load(Ordering::Relaxed),
-        }
+        Durations { counts: self.counts.get(), sum_ms: self.sum_ms.load(Ordering::Relaxed) }
     }
 }
 
@@ -443,20 +462,30 @@ pub struct RemovedSum {
 #[derive(Clone, Copy, Debug)]
 pub struct QueueSum {
     pub numbers: [u64; QueueStatistics::COUNT],
+    by_type: [[u64; QueueStatistics::COUNT]; 3],
     pub in_queue: Durations,
     pub processing: Durations,
 }
 
 impl Default for QueueSum {
     fn default() -> Self {
-        Self { numbers: [0; QueueStatistics::COUNT], in_queue: Durations::default(), processing: Durations::default() }
+        let numbers = [0; QueueStatistics::COUNT];
+        Self { numbers, by_type: [numbers; 3], in_queue: Durations::default(), processing: Durations::default() }
     }
 }
 
 impl QueueSum {
+    /// What the queues of one type have counted; not for gauges.
+    #[must_use]
+    pub fn counter(&self, kind: QueueType, number: QueueNumber) -> u64 {
+        self.by_type[kind as usize][number as usize]
+    }
+
     /// Adds everything of a queue, its gauges too.
-    pub fn add(&mut self, record: &QueueRecord) {
-        add_all(&mut self.numbers, &record.numbers.snapshot());
+    pub fn add(&mut self, kind: QueueType, record: &QueueRecord) {
+        let numbers = record.numbers.snapshot();
+        add_all(&mut self.numbers, &numbers);
+        add_all(&mut self.by_type[kind as usize], &numbers);
         self.in_queue.add_all(&record.in_queue.get());
         self.processing.add_all(&record.processing.get());
     }
@@ -464,8 +493,8 @@ impl QueueSum {
 
 impl RemovedSum {
     /// A queue is gone for good.
-    pub fn add_queue(&mut self, record: &QueueRecord) {
-        self.queues.add(record);
+    pub fn add_queue(&mut self, kind: QueueType, record: &QueueRecord) {
+        self.queues.add(kind, record);
         self.queues.numbers[..QUEUE_COUNTERS_FROM].fill(0);
     }
 
@@ -551,6 +580,8 @@ impl ConnectionState {
 pub struct ConnectionFacts {
     /// `<peer> -> <own address>`.
     pub name: Arc<str>,
+    /// The node that the client is connected to, if it came through one.
+    pub node: Option<Arc<str>>,
     pub peer_host: String,
     pub peer_port: u16,
     pub host: String,
@@ -747,8 +778,9 @@ mod tests {
         durations.add(20);
         record.in_queue.set(&durations);
         let mut removed = RemovedSum::default();
-        removed.add_queue(&record);
-        removed.add_queue(&record);
+        removed.add_queue(QueueType::Classic, &record);
+        removed.add_queue(QueueType::Quorum, &record);
+        assert_eq!(removed.queues.counter(QueueType::Quorum, QueueNumber::Acked), 7);
         assert_eq!(removed.queues.numbers[QueueNumber::Ready as usize], 0);
         assert_eq!(removed.queues.numbers[QueueNumber::Acked as usize], 14);
         assert_eq!((removed.queues.in_queue.sum_ms, removed.queues.in_queue.counts[3]), (40, 2));

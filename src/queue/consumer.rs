@@ -285,6 +285,19 @@ impl Consumers {
         true
     }
 
+    /// The same for many, whose lines are gone through once and not for each. Whether any was a consumer.
+    pub(super) fn leave_all(&mut self, slots: &[u32]) -> bool {
+        for slot in slots {
+            if let Some(Holder { state: state @ (State::Ready | State::Blocked), .. }) = self.holder_mut(*slot) {
+                *state = State::Full;
+            }
+        }
+        let stays = |slot: &u32| self.slots[*slot as usize].as_ref().expect(HELD).state != State::Full;
+        self.rings.iter_mut().for_each(|ring| ring.ready.retain(stays));
+        self.blocked.retain(stays);
+        slots.iter().fold(false, |any, slot| self.leave(*slot) | any)
+    }
+
     /// Where one of a higher priority waits, the active consumer gets no more, and makes way once it holds nothing.
     fn look_for_heir(&mut self) {
         let Some(active) = self.active.filter(|_| self.serving.by_priority) else { return };

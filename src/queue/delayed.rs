@@ -2,32 +2,54 @@
 
 use std::collections::BTreeMap;
 
+use super::Effect;
 use super::backlog::{Entry, NEVER};
-use super::record::{IndexRange, Records};
+use super::parked::Parked;
+use super::record::{IndexRange, Loaded, Records};
 use super::weight::Weight;
 use crate::model::ids::Timestamp;
 
 #[derive(Debug, Default)]
 pub(super) struct Delayed {
-    /// Indexes and messages, by when they are due and by the order in which they came back.
-    waiting: BTreeMap<(Timestamp, u64), (u64, Entry)>,
+    /// Indexes, by when they are due and by the order in which they came back.
+    waiting: BTreeMap<(Timestamp, u64), u64>,
     next_order: u64,
-    weight: Weight,
+    pub(super) parked: Parked,
 }
 
 impl Delayed {
     pub(super) fn push(&mut self, due: Timestamp, index: u64, entry: Entry) {
-        self.weight += Weight::of(&entry);
-        self.waiting.insert((due, self.next_order), (index, entry));
+        self.parked.insert(index, entry);
+        self.waiting.insert((due, self.next_order), index);
         self.next_order += 1;
     }
 
-    /// Takes a message whose time has come.
-    pub(super) fn take_due(&mut self, now: Timestamp) -> Option<(u64, Entry)> {
-        let first = self.waiting.first_entry().filter(|first| first.key().0 <= now)?;
-        let (index, entry) = first.remove();
-        self.weight -= Weight::of(&entry);
-        Some((index, entry))
+    /// Takes a message whose time has come, or has it loaded. `returned` are those that are ready again, and in memory.
+    pub(super) fn take_due(
+        &mut self,
+        now: Timestamp,
+        returned: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Option<(u64, Entry)> {
+        let is_due = self.deadline(returned) <= now;
+        let first = self.waiting.first_entry().filter(|_| is_due)?;
+        let entry = self.parked.take(*first.get(), effects)?;
+        Some((first.remove(), entry))
+    }
+
+    /// When there is something to take. What is in the log only stays there until all that came back before it are delivered.
+    pub(super) fn deadline(&self, returned: u64) -> Timestamp {
+        let waits = |index: &u64| self.parked.awaits(*index) || returned > 0 && self.parked.is_cold(*index);
+        if self.waiting.values().next().is_some_and(waits) { NEVER } else { self.next_due() }
+    }
+
+    /// See [`Parked::load`].
+    pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
+        let lost = self.parked.load(range, entries);
+        if !lost.is_empty() {
+            self.waiting.retain(|_, index| lost.binary_search(index).is_err());
+        }
+        lost
     }
 
     /// When the next message is due.
@@ -45,13 +67,13 @@ impl Delayed {
     }
 
     pub(super) fn weight(&self) -> Weight {
-        self.weight
+        self.parked.weight()
     }
 
     /// Drops all; how many they were.
     pub(super) fn clear(&mut self, records: &mut Records) -> u64 {
         let count = self.len();
-        for (index, _) in self.waiting.values() {
+        for index in self.waiting.values() {
             records.settle(IndexRange { first: *index, last: *index });
         }
         *self = Self { next_order: self.next_order, ..Self::default() };
@@ -59,7 +81,6 @@ impl Delayed {
     }
 
     pub(super) fn check_invariants(&self) {
-        let weight: Weight = self.waiting.values().map(|(_, entry)| Weight::of(entry)).sum();
-        assert_eq!(weight, self.weight, "what the delayed messages weigh");
+        self.parked.check_invariants(self.waiting.len());
     }
 }

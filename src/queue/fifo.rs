@@ -24,8 +24,8 @@ use super::record::Records;
 use super::tally::Tally;
 use super::unacked::{Unacked, UnackedMap};
 use super::{
-    AckMode, Command, Durability, Effect, Gate, IndexRange, Publish, PublishOrigin, QueueCounts, Reach, Reason,
-    Recorded, Reply, Stored, Verdict,
+    AckMode, Command, Durability, Effect, Gate, IndexRange, Publish, QueueCounts, Reach, Reason, Recorded, Reply,
+    Stored, Subscription,
 };
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::{Overflow, QueueOptions};
@@ -122,7 +122,7 @@ impl Fifo {
         effects: &mut Vec<Effect>,
     ) -> Reply {
         if self.finished {
-            return answer_finished(&command, effects);
+            return answer_finished(&command);
         }
         self.head_needed = ForHead::Idle;
         self.drops_left = DROPS_MAX;
@@ -161,18 +161,7 @@ impl Fifo {
             Command::Settle { consumer, indexes, outcome } => {
                 self.settle(now, consumer, &indexes, outcome, gate, effects);
             }
-            Command::Subscribe(mut subscription) => {
-                subscription.timeout_ms = subscription.timeout_ms.or(self.options.consumer_timeout_ms);
-                let consumer = subscription.consumer;
-                if let Err(refusal) = self.consumers.subscribe(subscription) {
-                    return Reply::Refused(refusal);
-                }
-                // What it held when it came back counts again.
-                let held = self.consumers.find(consumer).and_then(|slot| self.consumers.holder(slot));
-                (0..held.map_or(0, |holder| holder.unacked)).for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
-                self.checkout(now, gate, effects);
-                return Reply::Subscribed;
-            }
+            Command::Subscribe(subscription) => return self.subscribe(now, subscription, gate, effects),
             Command::Cancel(consumer) => {
                 self.cancel(now, consumer, gate, effects);
                 return Reply::Cancelled;
@@ -182,10 +171,13 @@ impl Fifo {
             Command::Delete { if_unused, if_empty } => return self.delete(if_unused, if_empty, gate, effects),
             Command::ChannelDown(channel) => {
                 let of_channel = |id: ConsumerId| id.connection == channel.connection && id.channel == channel.number;
-                self.down(now, of_channel, gate, effects);
+                self.down(now, of_channel, Return::Failed, gate, effects);
             }
             Command::ConnectionDown(connection) => {
-                self.down(now, |id| id.connection == connection, gate, effects);
+                self.down(now, |id| id.connection == connection, Return::Failed, gate, effects);
+            }
+            Command::NodeLost(connection) => {
+                self.down(now, |id| id.connection == connection, Return::GivenBack, gate, effects);
             }
             Command::Resume(connection) => {
                 self.consumers.resume(connection);
@@ -217,7 +209,7 @@ impl Fifo {
         if self.untrimmed {
             return Some(Timestamp(0));
         }
-        let due = self.delayed.as_ref().map_or(NEVER, |delayed| delayed.next_due());
+        let due = self.delayed.as_ref().map_or(NEVER, |delayed| delayed.deadline(self.ready.returned()));
         let due = self.letters.as_ref().map_or(due, |letters| letters.next_due().min(due));
         let deadline = self.ready.next_expiry().min(self.next_timeout).min(self.lease_end()).min(due);
         (deadline != NEVER).then_some(deadline)
@@ -340,19 +332,17 @@ impl Fifo {
 
     #[inline]
     fn enqueue(&mut self, now: Timestamp, publish: Publish, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> Reply {
-        let Publish { mut message, expiration_ms, origin, deaths } = publish;
+        let Publish { mut message, expiration_ms, deaths, .. } = publish;
         if self.options.overflow != Overflow::DropHead && self.is_full_for(&message) {
-            confirm(origin, Verdict::Rejected, effects);
             self.tally.refused += 1;
             if self.options.overflow == Overflow::RejectPublishDlx && self.options.dead_letter.is_some() {
                 self.tally.dropped_dead_lettered += 1;
                 let record = if self.records.is_logged(&message) { Recorded::NotYet } else { Recorded::No };
                 effects.push(Effect::DeadLetter { message, reason: Reason::MaxLength, deaths, record });
-                return Reply::None;
+                return Reply::Overflowed;
             }
             return Reply::Full;
         }
-        confirm(origin, Verdict::Confirmed, effects);
         self.tally.published += 1;
         let index = self.next_index;
         self.next_index += 1;
@@ -444,6 +434,28 @@ impl Fifo {
         self.checkout(now, gate, effects);
     }
 
+    fn subscribe(
+        &mut self,
+        now: Timestamp,
+        mut subscription: Subscription,
+        gate: &mut impl Gate,
+        effects: &mut Vec<Effect>,
+    ) -> Reply {
+        subscription.timeout_ms = subscription.timeout_ms.or(self.options.consumer_timeout_ms);
+        let consumer = subscription.consumer;
+        if let Err(refusal) = self.consumers.subscribe(subscription) {
+            return Reply::Refused(refusal);
+        }
+        // What it held when it came back counts again.
+        let held = self.consumers.find(consumer).and_then(|slot| self.consumers.holder(slot));
+        if let Some(timeout_ms) = held.filter(|holder| holder.unacked > 0).and_then(|holder| self.timeout_of(holder)) {
+            self.next_timeout = self.next_timeout.min(now.plus(timeout_ms));
+        }
+        (0..held.map_or(0, |holder| holder.unacked)).for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
+        self.checkout(now, gate, effects);
+        Reply::Subscribed
+    }
+
     fn cancel(&mut self, now: Timestamp, consumer: ConsumerId, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
         let Some(slot) = self.consumers.find(consumer) else { return };
         if !self.consumers.leave(slot) {
@@ -519,6 +531,7 @@ impl Fifo {
         &mut self,
         now: Timestamp,
         matches: impl Fn(ConsumerId) -> bool,
+        how: Return,
         gate: &mut impl Gate,
         effects: &mut Vec<Effect>,
     ) {
@@ -536,18 +549,15 @@ impl Fifo {
             .filter(|(_, holder)| holder.unacked > 0)
             .map(|(slot, holder)| (slot, holder.id))
             .collect();
-        let mut consumer_left = false;
-        for slot in slots {
-            consumer_left |= self.consumers.leave(slot);
-        }
-        if consumer_left && self.ended_with_last_consumer(now, gate, effects) {
+        if self.consumers.leave_all(&slots) && self.ended_with_last_consumer(now, gate, effects) {
             return;
         }
+        let held = self.unacked.held_by(holding.iter().map(|(slot, _)| *slot));
         for (slot, consumer) in holding {
-            let entries = self.unacked.remove_all_of(slot);
+            let entries = self.unacked.remove_all(&held[&slot], slot);
             let count = entries.len();
             for (index, entry) in entries {
-                self.take_back(now, (index, entry), Return::Failed, effects);
+                self.take_back(now, (index, entry), how, effects);
             }
             self.released(slot, consumer, count, gate);
         }
@@ -556,7 +566,7 @@ impl Fifo {
     }
 
     fn tick(&mut self, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
-        self.end_delays(now);
+        self.end_delays(now, effects);
         self.send_letters(now, effects);
         if self.next_timeout <= now {
             self.time_out(now, gate, effects);
@@ -763,26 +773,19 @@ impl Fifo {
 }
 
 /// What a queue that was deleted answers: publishes count as taken, everything else finds nothing.
-fn answer_finished(command: &Command, effects: &mut Vec<Effect>) -> Reply {
+fn answer_finished(command: &Command) -> Reply {
     match command {
-        Command::Enqueue(publish) => confirm(publish.origin, Verdict::Confirmed, effects),
-        Command::Cancel(_) => return Reply::Cancelled,
-        Command::Delete { .. } => return Reply::Deleted(0),
-        Command::Subscribe(_) | Command::Get { .. } | Command::Purge | Command::Touch => return Reply::NotFound,
-        Command::Settle { .. }
+        Command::Cancel(_) => Reply::Cancelled,
+        Command::Delete { .. } => Reply::Deleted(0),
+        Command::Subscribe(_) | Command::Get { .. } | Command::Purge | Command::Touch => Reply::NotFound,
+        Command::Enqueue(_)
+        | Command::Settle { .. }
         | Command::ChannelDown(_)
         | Command::ConnectionDown(_)
+        | Command::NodeLost(_)
         | Command::Resume(_)
         | Command::Configure(_)
         | Command::Tick
-        | Command::Loaded { .. } => {}
-    }
-    Reply::None
-}
-
-#[inline]
-fn confirm(origin: PublishOrigin, verdict: Verdict, effects: &mut Vec<Effect>) {
-    if let PublishOrigin::Channel { channel, sequence } = origin {
-        effects.push(Effect::Confirm { channel, sequence, verdict });
+        | Command::Loaded { .. } => Reply::None,
     }
 }

@@ -16,6 +16,8 @@ pub enum Memo {
     Delivered { lane: u8, through: MessageIndex },
     /// How often the message came back.
     Returned { index: MessageIndex, attempts: Attempts },
+    /// The queue has had a consumer.
+    Consumed,
 }
 
 /// How often a message was delivered without being settled for good.
@@ -64,6 +66,7 @@ impl Memos {
         let mut recovered = Self { next: next.max(1), ..Self::default() };
         for (number, memo) in memos {
             let replaced = match memo {
+                Memo::Consumed => None,
                 Memo::Delivered { lane, through } => {
                     let before = recovered.marks.iter().position(|(other, _)| *other == lane);
                     let before = before.map(|at| recovered.marks.swap_remove(at).1.memo);

@@ -15,6 +15,7 @@ mod fifo;
 mod letters;
 mod limits;
 mod memos;
+mod parked;
 mod ready;
 mod record;
 pub mod stream;
@@ -128,6 +129,8 @@ pub enum Command {
     ChannelDown(ChannelRef),
     /// The same for all channels of the connection.
     ConnectionDown(ConnectionId),
+    /// The same when its node is lost, which is no failure of the messages that it holds.
+    NodeLost(ConnectionId),
     /// The gate may admit this connection's consumers again.
     Resume(ConnectionId),
     /// The queue was used (declared again): its expiry lease starts afresh. Replies `QueueCounts`.
@@ -153,6 +156,8 @@ pub enum Reply {
     },
     /// The message was refused: there is no room for it.
     Full,
+    /// The same, and it is a dead letter among the effects.
+    Overflowed,
     Subscribed,
     /// The same in a stream, from this offset on if that is known already.
     Reading(Option<u64>),
@@ -189,11 +194,6 @@ pub enum Refusal {
 #[derive(Clone, Debug)]
 pub enum Effect {
     Deliver(Delivery),
-    Confirm {
-        channel: ChannelRef,
-        sequence: u64,
-        verdict: Verdict,
-    },
     /// The message left the queue for the reason; the shard finds the dead-letter exchange in the queue's options.
     DeadLetter {
         message: Message,
@@ -335,6 +335,10 @@ pub enum AckMode {
 pub trait Gate {
     /// Whether a delivery to this consumer may be made now.
     fn admits(&mut self, consumer: ConsumerId) -> bool;
+    /// The same for a message of `cost` bytes that stays in its stream.
+    fn admits_copy(&mut self, consumer: ConsumerId, _cost: usize) -> bool {
+        self.admits(consumer)
+    }
     /// A delivery of `cost` bytes (`Message::cost`) was made to this consumer or get holder.
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode);
     /// `count` manual deliveries of this consumer or get holder are unacknowledged no more; never 0.

@@ -283,10 +283,6 @@ impl Model {
     fn enqueue(&mut self, now: u64, publish: Publish, gate: &mut CreditGate, effects: &mut Vec<Effect>) -> Reply {
         let message = publish.message;
         let rejected = self.options.overflow != Overflow::DropHead && self.is_over(1, message.body_length() as u64);
-        if let PublishOrigin::Channel { channel, sequence } = publish.origin {
-            let verdict = if rejected { Verdict::Rejected } else { Verdict::Confirmed };
-            effects.push(Effect::Confirm { channel, sequence, verdict });
-        }
         if rejected {
             if self.options.overflow == Overflow::RejectPublishDlx {
                 let rejected = ModelMessage {
@@ -301,7 +297,7 @@ impl Model {
                 self.dead_letter(rejected, Reason::MaxLength, effects);
             }
             let is_full = self.options.overflow == Overflow::RejectPublish || self.options.dead_letter.is_none();
-            return if is_full { Reply::Full } else { Reply::None };
+            return if is_full { Reply::Full } else { Reply::Overflowed };
         }
         let index = self.next_index;
         self.next_index += 1;
@@ -481,12 +477,8 @@ impl Model {
     }
 
     /// What a queue answers that is gone.
-    fn reply_of_finished(command: Command, effects: &mut Vec<Effect>) -> Reply {
+    fn reply_of_finished(command: Command) -> Reply {
         match command {
-            Command::Enqueue(Publish { origin: PublishOrigin::Channel { channel, sequence }, .. }) => {
-                effects.push(Effect::Confirm { channel, sequence, verdict: Verdict::Confirmed });
-                Reply::None
-            }
             Command::Cancel(_) => Reply::Cancelled,
             Command::Delete { .. } => Reply::Deleted(0),
             Command::Subscribe(_) | Command::Get { .. } | Command::Purge | Command::Touch => Reply::NotFound,
@@ -494,6 +486,7 @@ impl Model {
             | Command::Settle { .. }
             | Command::ChannelDown(_)
             | Command::ConnectionDown(_)
+            | Command::NodeLost(_)
             | Command::Resume(_)
             | Command::Configure(_)
             | Command::Tick
@@ -509,7 +502,7 @@ impl Model {
         effects: &mut Vec<Effect>,
     ) -> Reply {
         if self.finished {
-            return Self::reply_of_finished(command, effects);
+            return Self::reply_of_finished(command);
         }
         self.expire(now, effects);
         if self.recovered {
@@ -547,7 +540,9 @@ impl Model {
                 let matches = |id: ConsumerId| id.connection == channel.connection && id.channel == channel.number;
                 self.down(now, matches, gate, effects);
             }
-            Command::ConnectionDown(connection) => self.down(now, |id| id.connection == connection, gate, effects),
+            Command::ConnectionDown(connection) | Command::NodeLost(connection) => {
+                self.down(now, |id| id.connection == connection, gate, effects)
+            }
             Command::Resume(connection) => {
                 let matches = |id: &ConsumerId| id.connection == connection;
                 self.line.extend(self.blocked.iter().copied().filter(matches));

@@ -383,6 +383,56 @@ fn letters_that_are_to_arrive_stay_until_somebody_takes_them() {
     assert!(queue.disk.logged().is_empty());
 }
 
+/// A queue of which 100 messages of 100 kB were got and settled so, and then left to the log.
+fn parked(rules: QuorumOptions, outcome: SettleOutcome) -> Queue {
+    let mut queue = Queue::new(QueueOptions { quorum: Some(rules), overflow: Overflow::RejectPublish, ..quorum(None) });
+    queue.refuses_letters = true;
+    for _ in 0..100 {
+        let (message, origin) = (message("a", 4, 100_000), PublishOrigin::Untracked);
+        queue.apply(Command::Enqueue(Publish { message, expiration_ms: None, origin, deaths: None }));
+        let (index, ..) = queue.get().unwrap();
+        queue.settle(index, outcome);
+    }
+    queue.fifo.flushed(MessageIndex(100));
+    queue.fifo.page_out(u64::MAX, super::Reach::Window);
+    assert!(queue.fifo.memory() < 100_000, "{} bytes", queue.fifo.memory());
+    (queue.now, queue.refuses_letters) = (1000, false);
+    queue
+}
+
+#[test]
+fn delayed_messages_leave_memory_and_come_back_as_they_are_taken() {
+    let retry = DelayedRetry {
+        of: RetriedReturns::All,
+        min_ms: 1000,
+        max_ms: 1000,
+        backoff: RetryBackoff::Linear,
+        jitter: false,
+    };
+    let mut queue =
+        parked(QuorumOptions { delayed_retry: Some(retry), ..QuorumOptions::default() }, SettleOutcome::Fail);
+    for expected in 1..=100 {
+        while queue.fifo.next_deadline().is_some() || !queue.loads.is_empty() {
+            queue.load();
+        }
+        assert!(queue.fifo.memory() < 2_000_000);
+        let (index, _, message) = queue.get().unwrap();
+        assert_eq!((index.0, header(&message, "x-delivery-count")), (expected, Some(1)));
+        queue.settle(index, SettleOutcome::Ack);
+    }
+    assert!(queue.disk.logged().is_empty());
+}
+
+#[test]
+fn letters_that_wait_leave_memory_and_arrive_later() {
+    let rules = QuorumOptions { dead_letter_strategy: DeadLetterStrategy::AtLeastOnce, ..QuorumOptions::default() };
+    let mut queue = parked(rules, SettleOutcome::Reject);
+    while queue.fifo.next_deadline().is_some() || !queue.loads.is_empty() {
+        queue.load();
+    }
+    assert_eq!((queue.fifo.tally().letters_arrived, queue.disk.logged().len()), (100, 0));
+}
+
 #[test]
 fn a_look_at_the_messages_changes_nothing() {
     let mut queue = Queue::new(quorum(None));
@@ -475,7 +525,12 @@ fn options() -> impl Strategy<Value = QueueOptions> {
             } else {
                 (DeadLetterStrategy::AtMostOnce, Overflow::DropHead)
             };
-            let rules = QuorumOptions { delivery_limit: limit, delayed_retry: retry, dead_letter_strategy };
+            let rules = QuorumOptions {
+                delivery_limit: limit,
+                delayed_retry: retry,
+                dead_letter_strategy,
+                ..QuorumOptions::default()
+            };
             let (max_length, message_ttl_ms, consumer_timeout_ms) = (length, ttl, timeout);
             let (quorum, others) = (Some(rules), quorum(None));
             QueueOptions { quorum, overflow, max_length, message_ttl_ms, consumer_timeout_ms, ..others }

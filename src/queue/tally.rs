@@ -7,6 +7,8 @@ use crate::model::durations::Durations;
 pub struct Tally {
     pub published: u64,
     pub delivered: u64,
+    /// Of those of a stream, the ones over AMQP.
+    pub delivered_singly: u64,
     pub delivered_auto_ack: u64,
     pub got: u64,
     pub got_auto_ack: u64,
@@ -24,6 +26,11 @@ pub struct Tally {
     /// Publishes that were not taken are among them.
     pub dropped_dead_lettered: u64,
     pub rejected_dead_lettered: u64,
+    /// Messages that had failed too often, and became no dead letters; and those that did.
+    pub poison_discarded: u64,
+    pub poison_dead_lettered: u64,
+    /// Dead letters that were to arrive, and have.
+    pub letters_arrived: u64,
     /// From arrival to the first delivery.
     pub in_queue: Durations,
     /// From delivery to acknowledgement.

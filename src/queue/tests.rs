@@ -165,9 +165,12 @@ impl Player {
 
     fn apply(&mut self, command: Command) -> String {
         let mut effects = Vec::new();
+        let is_tracked = matches!(&command, Command::Enqueue(publish) if publish.origin != PublishOrigin::Untracked);
         let reply = self.fifo.apply(Timestamp(self.now), command, &mut self.gate, &mut effects);
         let mut texts = match reply {
-            Reply::None | Reply::Full | Reply::Subscribed | Reply::Cancelled => Vec::new(),
+            Reply::None if is_tracked => vec![format!("confirmed {}", self.sequence)],
+            Reply::Full | Reply::Overflowed if is_tracked => vec![format!("rejected {}", self.sequence)],
+            Reply::None | Reply::Full | Reply::Overflowed | Reply::Subscribed | Reply::Cancelled => Vec::new(),
             Reply::Got { index, redelivered, message, ready } => {
                 let again = if redelivered { " again" } else { "" };
                 vec![format!("got {}{again}, {ready} left", self.name(index, &message))]
@@ -185,7 +188,6 @@ impl Player {
                     let name = self.name(index, &message);
                     format!("{name} to {}{again}", self.names[&consumer])
                 }
-                Effect::Confirm { sequence, verdict, .. } => format!("{verdict:?} {sequence}").to_lowercase(),
                 Effect::DeadLetter { message, reason, .. } => {
                     format!("{} dead {}", String::from_utf8_lossy(message.routing_key()), reason.name())
                 }

@@ -106,14 +106,24 @@ impl UnackedMap {
         Some((entry, delivered))
     }
 
-    /// Takes out all messages of a holder, in order of index.
-    pub(super) fn remove_all_of(&mut self, holder: u32) -> Vec<(u64, Entry)> {
-        let indexes: Vec<u64> =
-            self.iter().filter(|(_, unacked)| unacked.holder == holder).map(|(index, _)| index).collect();
-        let mut entries: Vec<(u64, Entry)> =
-            indexes.into_iter().filter_map(|index| Some((index, self.remove(index, holder)?.0))).collect();
-        entries.sort_unstable_by_key(|(index, _)| *index);
-        entries
+    /// The indexes of what these holders have, ascending for each.
+    pub(super) fn held_by(&self, holders: impl Iterator<Item = u32>) -> BTreeMap<u32, Vec<u64>> {
+        let mut held: BTreeMap<u32, Vec<u64>> = holders.map(|holder| (holder, Vec::new())).collect();
+        if held.is_empty() {
+            return held;
+        }
+        for (index, unacked) in self.iter() {
+            if let Some(indexes) = held.get_mut(&unacked.holder) {
+                indexes.push(index);
+            }
+        }
+        held.values_mut().for_each(|indexes| indexes.sort_unstable());
+        held
+    }
+
+    /// Takes out messages of a holder.
+    pub(super) fn remove_all(&mut self, indexes: &[u64], holder: u32) -> Vec<(u64, Entry)> {
+        indexes.iter().filter_map(|index| Some((*index, self.remove(*index, holder)?.0))).collect()
     }
 
     /// All messages, in no particular but always the same order.

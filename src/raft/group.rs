@@ -228,15 +228,15 @@ impl Group {
         }
         match message {
             Message::Append { previous, commit, proposals } => {
-                self.follow(from);
+                self.follow(from, work);
                 self.on_append(from, previous, commit, &proposals, work);
             }
             Message::Entries { joint, piece, records } => {
-                self.follow(from);
+                self.follow(from, work);
                 self.on_entries(from, joint, piece, &records, work);
             }
             Message::Outcome { joint, piece, outcome } => {
-                self.follow(from);
+                self.follow(from, work);
                 self.on_outcome(from, joint, piece, &outcome, work);
             }
             Message::Ask { last } => self.on_ask(from, last, work),
@@ -250,10 +250,14 @@ impl Group {
         }
     }
 
-    fn follow(&mut self, leader: Member) {
+    fn follow(&mut self, leader: Member, work: &mut Work) {
         self.part = Part::Follower;
         self.leader = Some(leader);
         self.campaign_at = 0;
+        if work.gone.contains(&leader.node) {
+            // It may be the last that it sent, and nobody says once more that it is gone.
+            self.campaign_later(work);
+        }
     }
 
     fn on_append(&mut self, from: Member, previous: Position, commit: u64, proposals: &[Bytes], work: &mut Work) {

@@ -11,8 +11,9 @@ use super::message::{Joint, Message};
 use super::work::{Asks, Event, Question, Work};
 use crate::log::{Batch, Missing, NextEntries, Position, Proposal};
 
-/// Bytes on their way to a member that has not answered.
-const FLYING_MAX: usize = 4 << 20;
+/// Bytes on their way to a member that has not answered, from memory or read from the log: more than shards run ahead of the commits, so
+/// that nothing is read again for one that keeps up.
+const FLYING_MAX: usize = 12 << 20;
 /// Beats after which a letter or its answer is taken to be lost.
 const LOST: u64 = 4;
 
@@ -105,7 +106,7 @@ impl Group {
         self.part = Part::Leader(Box::new(leading));
         (self.leader, self.campaign_at) = (Some(self.me), 0);
         self.note_members();
-        self.add_own(&Batch::default(), self.is_alone(), work);
+        self.add_own(&[], self.is_alone(), work);
     }
 
     /// All that was committed before is known: its owner may go on with it.
@@ -131,7 +132,7 @@ impl Group {
     }
 
     /// Proposes records; whoever is alone has committed them when they are written.
-    pub(super) fn add_own(&mut self, records: &Batch, is_alone: bool, work: &mut Work) {
+    pub(super) fn add_own(&mut self, records: &[&Batch], is_alone: bool, work: &mut Work) {
         let position = Position { term: self.promise.term, index: self.last + 1 };
         let commit = if is_alone { position.index } else { self.commit };
         let proposal = Proposal::new(self.log, position, commit, records);
@@ -152,7 +153,7 @@ impl Group {
         records.set_term(self.promise.term);
         records.members(self.log, &members.bytes());
         let (was_alone, turn) = (self.is_alone(), work.turn);
-        self.add_own(&records, members.iter().eq([(self.me, Role::Voter)]), work);
+        self.add_own(&[&records], members.iter().eq([(self.me, Role::Voter)]), work);
         if let Some(leading) = self.leading().filter(|_| was_alone) {
             // What was proposed alone says that it is committed: it must be, before others have it.
             leading.turn = turn;
@@ -179,6 +180,8 @@ impl Group {
         for other in &mut others {
             match other.state {
                 _ if work.gone.contains(&other.member.node) => {}
+                // If its admission were cut off it would have something and be no member: nobody takes in such a node.
+                State::New if other.member.since > self.commit => {}
                 State::New => {
                     self.send(other, &[], work);
                     other.state = State::Asked;
@@ -195,10 +198,12 @@ impl Group {
     fn stream(&self, other: &mut Progress, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         let first = leading.recent.front().map_or(self.last + 1, |proposal| proposal.position.index);
-        if other.next < first {
-            return self.look_up(other, work);
+        if other.flying.iter().map(|(_, bytes)| bytes).sum::<usize>() >= FLYING_MAX {
+            return;
         }
-        if other.flying.iter().map(|(_, bytes)| bytes).sum::<usize>() < FLYING_MAX {
+        if other.next < first {
+            self.look_up(other, work);
+        } else {
             let some = leading.recent.range((other.next - first) as usize..).cloned().collect::<Vec<Proposal>>();
             self.send(other, &some, work);
         }
@@ -256,6 +261,8 @@ impl Group {
         let is_asked = matches!(other.state, State::New | State::Asked);
         if is_asked || (other.state == State::Filling && matched >= other.next) {
             (other.state, other.next) = (State::Streaming, other.matched + 1);
+            // It may never have taken the last piece: if it has to be filled again, it says anew what it has.
+            (other.next_entries, other.piece) = (None, 0);
         }
         other.next = other.next.max(other.matched + 1);
         work.busy.insert(self.log);

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 pub use member::{Member, Members, Node, Role};
-pub use replica::{ALL, Errand, Past, Replica, Standing};
+pub use replica::{ALL, Errand, Past, Replica, Standing, check_peers};
 pub use work::{Answer, Event, Frame, Question, Turn, Unwritten, Written};
 
 use crate::log::{Batch, GroupState, Log, LogId};
@@ -67,8 +67,7 @@ impl Groups {
     /// Goes on with a group that the log has. One that has lost something to a damaged disk may have lost what it promised: it
     /// takes no part until it is told to `forget`, and is taken in anew then. Whoever has nobody else goes on with what is left.
     pub fn open(&mut self, log: LogId, state: &GroupState) {
-        if state.is_broken
-            && state.members.last().is_some_and(|(_, members)| Members::read(members).iter().count() != 1)
+        if state.is_broken && state.members.last().is_none_or(|(_, members)| Members::read(members).iter().count() != 1)
         {
             self.dropped.insert(log);
             return;
@@ -107,21 +106,22 @@ impl Groups {
     }
 
     /// Makes a batch ready for what a turn has for a log. None when this node does not lead the group.
+    #[cfg(test)]
     pub fn prepare(&self, log: LogId, records: &mut Batch) -> Result<(), NotLeading> {
         let group = self.groups.get(&log).filter(|group| group.takes_proposals()).ok_or(NotLeading)?;
         records.set_term(group.promise.term);
         Ok(())
     }
 
-    /// Proposes what one turn has for a log, prepared before. What follows from it waits until [`Event::Committed`] tells of
+    /// Proposes what was made for a log in a term. What follows from it waits until [`Event::Committed`] tells of
     /// the index returned here, or of a later one.
     ///
     /// # Errors
     ///
     /// When this node does not lead the group any more.
-    pub fn propose(&mut self, log: LogId, records: &Batch) -> Result<u64, NotLeading> {
+    pub fn propose(&mut self, log: LogId, term: u64, records: &[&Batch]) -> Result<u64, NotLeading> {
         let group = self.groups.get_mut(&log).filter(|group| group.takes_proposals()).ok_or(NotLeading)?;
-        if records.term() != group.promise.term {
+        if term != group.promise.term {
             return Err(NotLeading);
         }
         group.add_own(records, group.is_alone(), &mut self.work);

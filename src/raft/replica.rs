@@ -51,6 +51,23 @@ fn is_without_members(state: &GroupState) -> bool {
     state.members.last().is_none_or(|(_, members)| Members::read(members).iter().next().is_none())
 }
 
+/// Gives up a log that has had peers and knows of none: it has lost what it knew, and must not go on alone. To be called when the log
+/// is open, before anything else.
+pub fn check_peers(log: &Log, node: Node) {
+    if log.has_peers() && !names_peers(log, node) {
+        log.lose_members(ALL);
+    }
+}
+
+fn names_peers(log: &Log, node: Node) -> bool {
+    let members = log.group(ALL).and_then(|mut state| state.members.pop());
+    members.is_some_and(|(_, members)| has_others(&Members::read(&members), node))
+}
+
+fn has_others(members: &Members, node: Node) -> bool {
+    members.iter().any(|(member, _)| member.node != node)
+}
+
 /// What this node is to the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Standing {
@@ -72,6 +89,8 @@ pub struct Replica {
     committed: u64,
     proposed: u64,
     standing: Standing,
+    /// The log had lost nothing when it was opened.
+    was_whole: bool,
 }
 
 impl Replica {
@@ -82,8 +101,8 @@ impl Replica {
         if let Some(state) = log.group(ALL) {
             groups.open(ALL, &state);
         }
-        let standing = Standing::Follows;
-        Self { groups, log, writer, unwritten: None, committed: 0, proposed: 0, standing }
+        let (standing, was_whole) = (Standing::Follows, !log.is_broken(ALL));
+        Self { groups, log, writer, unwritten: None, committed: 0, proposed: 0, standing, was_whole }
     }
 
     #[must_use]
@@ -174,9 +193,9 @@ impl Replica {
     /// # Errors
     ///
     /// When this node does not lead any more.
-    pub fn propose(&mut self, records: &mut Batch) -> Result<(), NotLeading> {
-        self.groups.prepare(ALL, records)?;
-        self.proposed = self.groups.propose(ALL, records)?;
+    pub fn propose(&mut self, records: &[&Batch]) -> Result<(), NotLeading> {
+        let Standing::Leads(term) = self.standing else { return Err(NotLeading) };
+        self.proposed = self.groups.propose(ALL, term, records)?;
         Ok(())
     }
 
@@ -186,8 +205,10 @@ impl Replica {
     ///
     /// `Full`, `NoSpace`: the next call goes on with the same. `Failed`: the node stops.
     pub fn work(&mut self, run: &mut dyn FnMut(Errand)) -> Result<bool, CommitError> {
+        self.check_whole()?;
         let mut any = false;
         loop {
+            self.note_peers()?;
             let turn = match self.unwritten.take() {
                 Some(turn) => turn,
                 None => {
@@ -218,10 +239,41 @@ impl Replica {
         }
     }
 
+    /// Peers are noted after the disk has the record that names the first, and before any later turn, which may let that one vote.
+    /// The note goes before the record by which the last one leaves. So no crash leaves a note beside a log that knows of none.
+    fn note_peers(&mut self) -> Result<(), CommitError> {
+        let node = self.groups.node;
+        match self.members().map(|members| has_others(members, node)) {
+            Some(true) if !self.log.has_peers() && self.unwritten.is_none() && names_peers(&self.log, node) => {
+                self.writer.sync()?;
+                self.log.note_peers(true)
+            }
+            Some(false) => self.log.note_peers(false),
+            Some(true) | None => Ok(()),
+        }
+    }
+
+    /// Who has lost something must not vote, lead or fill others with what is left: no more while it runs than after a start.
+    fn check_whole(&mut self) -> Result<(), LogError> {
+        if !self.was_whole || !self.log.is_broken(ALL) {
+            return Ok(());
+        }
+        // The only voter goes on with what it has, whoever joins later.
+        let node = self.groups.node;
+        if self.members().is_some_and(|members| members.voters().map(|voter| voter.node).eq([node])) {
+            self.was_whole = false;
+            return Ok(());
+        }
+        Err(LogError::Damaged { text: "something of the log is lost".to_owned(), are_there: true })
+    }
+
     fn hear(&mut self, event: Event) {
         match event {
             // Who was deposed begins anew, whatever comes.
-            Event::Leads { term, .. } if self.standing == Standing::Follows => self.standing = Standing::Leads(term),
+            Event::Leads { term, .. } if self.standing == Standing::Follows => {
+                self.standing = Standing::Leads(term);
+                self.log.seal_outcome(ALL);
+            }
             Event::Leads { .. } => {}
             Event::Committed { index, .. } => self.committed = self.committed.max(index),
             Event::Follows { .. } => {

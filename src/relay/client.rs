@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Carrier, Frames, Told, append};
-use crate::model::front_end::{FrontEnd, Status};
+use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::output::Output;
@@ -30,8 +30,7 @@ pub struct RemoteClient {
     channels: BTreeMap<u32, Arc<ChannelRecord>>,
     record: Arc<ConnectionRecord>,
     is_alarmed: bool,
-    /// The node stops, and the client goes on with the next one that leads.
-    goes_on: bool,
+    departure: Departure,
     is_closed: bool,
     deadline: Option<Timestamp>,
     reason: Option<String>,
@@ -50,7 +49,7 @@ impl RemoteClient {
             channels: BTreeMap::new(),
             record: Arc::clone(record),
             is_alarmed: false,
-            goes_on: false,
+            departure: Departure::NodeLost,
             is_closed: false,
             deadline: None,
             reason: None,
@@ -78,6 +77,9 @@ impl RemoteClient {
             self.delivered -= bytes;
             requests.extend((bytes > 0).then_some(Request::DeliveriesSent { bytes }));
             return;
+        }
+        if matches!(request, Request::CloseConnection) {
+            self.departure = Departure::Gone;
         }
         if let Request::OpenChannel(channel) = &request {
             self.channels.insert(channel.serial, self.record.open_channel(channel.number));
@@ -182,7 +184,7 @@ impl FrontEnd for RemoteClient {
     }
 
     fn take_leave(&mut self, _: Event, _: Timestamp, _: &mut Vec<Request>) {
-        (self.goes_on, self.is_closed) = (true, true);
+        (self.departure, self.is_closed) = (Departure::Elsewhere, true);
     }
 
     fn flush(&mut self, _: Timestamp, _: &mut Vec<Request>) {}
@@ -231,7 +233,7 @@ impl FrontEnd for RemoteClient {
         self.reason.take()
     }
 
-    fn goes_on_elsewhere(&self) -> bool {
-        self.goes_on
+    fn departure(&self) -> Departure {
+        self.departure
     }
 }

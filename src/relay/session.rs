@@ -11,7 +11,9 @@ use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::VhostName;
 use crate::model::output::Output;
-use crate::model::request::{Answer, Ask, ConsumeRequest, Event, Mechanism, Request, Settlement};
+use crate::model::request::{
+    Answer, Ask, ConsumeRequest, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
+};
 use crate::model::statistics::ConnectionRecord;
 use crate::model::table::FieldValue;
 
@@ -23,6 +25,8 @@ const SETTLED_MIN: usize = 1024;
 const SETTLED_MS: u64 = 1000;
 /// With so many the client is not heard.
 const SETTLED_MAX: usize = 1024 * 1024;
+/// Consumers that have timed out and are remembered.
+const TIMED_OUT_MAX: usize = 1024;
 /// Set in the numbers of publishes whose confirms the client did not ask for: they are for this side alone.
 const UNASKED: u64 = 1 << 63;
 /// How long after it was sent first a publish is sent again. So long it is known whether the queues have it.
@@ -58,6 +62,8 @@ enum Awaited {
     Login,
     Vhost,
     Channel(u32),
+    /// The consumers of all other connections.
+    Others,
 }
 
 /// See the module's documentation.
@@ -68,6 +74,8 @@ pub struct RemoteSession {
     output: Output,
     /// There is a node that leads.
     is_linked: bool,
+    /// There was another one before.
+    resumes: bool,
     /// It knows all, and hears what comes.
     is_current: bool,
     login: Option<Mechanism>,
@@ -84,6 +92,8 @@ pub struct RemoteSession {
     last_reader: u32,
     /// Consumers of streams, by serial, and the offset that each gets next.
     offsets: BTreeMap<u32, u64>,
+    /// Consumers from which a queue has taken back what they left unanswered, the latest last.
+    timed_out: VecDeque<ConsumerId>,
     settled: VecDeque<Settlement>,
     settled_count: usize,
     /// The number of the `Sync` that is under way, and how many of the settlements it covers.
@@ -104,6 +114,7 @@ impl RemoteSession {
             frames: Frames::default(),
             output: Output::default(),
             is_linked: false,
+            resumes: false,
             is_current: false,
             login: None,
             is_logged_in: false,
@@ -115,6 +126,7 @@ impl RemoteSession {
             readers: BTreeMap::new(),
             last_reader: 0,
             offsets: BTreeMap::new(),
+            timed_out: VecDeque::new(),
             settled: VecDeque::new(),
             settled_count: 0,
             syncing: None,
@@ -146,7 +158,7 @@ impl RemoteSession {
     /// Whether the client has settled something that the log may not know of.
     #[must_use]
     pub fn has_settled(&self) -> bool {
-        !self.settled.is_empty()
+        !self.settled.is_empty() || self.waiting_settlements().next().is_some()
     }
 
     /// Whether the client may be heard.
@@ -169,6 +181,13 @@ impl RemoteSession {
             let number = self.last_sync.0 + 1;
             (self.last_sync, self.syncing) = ((number, now), Some((number, self.settled.len())));
             self.tell(&Request::Sync { number });
+        }
+    }
+
+    /// Says that the client is gone, unless it has said so itself: an end without a word is that of this node.
+    pub fn leave(&mut self) {
+        if self.is_linked && !mem::replace(&mut self.is_closing, true) {
+            self.tell(&Request::CloseConnection);
         }
     }
 
@@ -198,6 +217,14 @@ impl RemoteSession {
         (self.frames, self.output) = (Frames::default(), Output::default());
         (self.is_linked, self.is_current, self.awaited, self.syncing) = (false, false, None, None);
         self.steps.clear();
+        self.resumes = true;
+        for channel in self.channels.values_mut() {
+            // As with what is given back by itself: it may have been done, and somebody else may have the message.
+            if let Some(Ask::Commit { settlements } | Ask::Recover { settlements }) = &mut channel.asked {
+                settlements
+                    .retain(|settlement| matches!(settlement.outcome, SettleOutcome::Ack | SettleOutcome::Reject));
+            }
+        }
         let closing: Vec<u32> =
             self.channels.iter().filter(|(_, channel)| channel.is_closing).map(|(serial, _)| *serial).collect();
         for serial in closing {
@@ -235,9 +262,12 @@ impl RemoteSession {
             Some(Ask::Commit { settlements } | Ask::Recover { settlements }) => Some(settlements),
             _ => None,
         });
-        for Settlement { queue, consumer, indexes, .. } in self.settled.iter().chain(asked.flatten()) {
+        for Settlement { queue, consumer, indexes, .. } in
+            self.settled.iter().chain(asked.flatten()).chain(self.waiting_settlements())
+        {
             held.entry((*queue, *consumer)).or_default().extend(indexes);
         }
+        held.retain(|(_, consumer), _| !self.timed_out.contains(consumer));
         let held = held.into_iter().map(|((queue, consumer), indexes)| {
             let by_get = self.channels.contains_key(&consumer.serial);
             Held { queue, consumer, by_get, indexes }
@@ -264,16 +294,19 @@ impl RemoteSession {
         let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
         self.steps.extend(opened);
         self.steps.extend(self.settled.iter().cloned().map(|settlement| Step::Tell(Request::Settle(settlement))));
-        for Channel { reference, prefetch, consumers, publishes, unasked, asked, .. } in self.channels.values() {
+        for Channel { reference, prefetch, consumers, .. } in self.channels.values() {
             let ask = |ask| Request::Ask { channel: *reference, ask };
             let prefetch = prefetch.map(|limit| Step::Ask(ask(Ask::ChannelPrefetch { limit })));
             let resumed = |request: &ConsumeRequest| resumed(request, self.offsets.get(&request.consumer.serial));
             let consumers = consumers.iter().map(resumed).map(|request| Step::Ask(ask(Ask::Consume(request))));
             self.steps.extend(prefetch.into_iter().chain(consumers));
+        }
+        self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
+        for Channel { reference, publishes, unasked, asked, .. } in self.channels.values() {
             // Who asks for confirms does so from some publish on.
             let publishes = unasked.iter().chain(publishes.iter()).cloned();
             self.steps.extend(publishes.map(|publish| Step::Tell(Request::Publish(publish))));
-            self.steps.extend(asked.clone().map(|asked| Step::Tell(ask(asked))));
+            self.steps.extend(asked.clone().map(|ask| Step::Tell(Request::Ask { channel: *reference, ask })));
         }
         self.go_on(now);
     }
@@ -296,6 +329,7 @@ impl RemoteSession {
                 Step::Tell(_) => None,
                 Step::Ask(Request::Ask { channel, .. }) => Some(Awaited::Channel(channel.serial)),
                 Step::Ask(Request::OpenVhost(_)) => Some(Awaited::Vhost),
+                Step::Ask(Request::Sync { .. }) => Some(Awaited::Others),
                 Step::Ask(_) => Some(Awaited::Login),
             };
         }
@@ -347,6 +381,8 @@ impl RemoteSession {
                 };
                 self.kept.add(bytes);
             }
+            // What nobody claims is back in its queue anyway. Said again, it would take the message from whoever has got it since.
+            Request::Settle(Settlement { outcome: SettleOutcome::Requeue | SettleOutcome::Fail, .. }) => {}
             Request::Settle(settlement) => {
                 self.settled_count += settlement.indexes.len();
                 self.settled.push_back(settlement.clone());
@@ -416,9 +452,8 @@ impl RemoteSession {
                     return;
                 }
             }
-            Event::ConsumerCancelled { consumer, .. } | Event::ConsumerTimeout { consumer, ended: Some(_), .. } => {
-                self.forget(*consumer);
-            }
+            Event::ConsumerCancelled { consumer, .. } => self.forget(*consumer),
+            Event::ConsumerTimeout { consumer, ended: Some(_), .. } => self.time_out(*consumer),
             Event::Synced { number } => {
                 if let Some((_, count)) = self.syncing.take_if(|(awaited, _)| awaited == number) {
                     let indexes: usize = self.settled.drain(..count).map(|settlement| settlement.indexes.len()).sum();
@@ -458,7 +493,8 @@ impl RemoteSession {
         let of = match event {
             Event::LoggedIn | Event::LoginRefused => Some(Awaited::Login),
             Event::VhostOpened => Some(Awaited::Vhost),
-            Event::Exception { channel: None, .. } => self.awaited,
+            Event::Synced { number: RESUMED } => Some(Awaited::Others),
+            Event::Exception { channel: None, .. } => self.awaited.filter(|awaited| *awaited != Awaited::Others),
             Event::Answer { channel, .. } | Event::Exception { channel: Some(channel), .. } => {
                 Some(Awaited::Channel(channel.serial))
             }
@@ -506,6 +542,21 @@ impl RemoteSession {
                 | Ask::Proceed,
             ) => {}
         }
+    }
+
+    fn time_out(&mut self, consumer: ConsumerId) {
+        self.forget(consumer);
+        if self.timed_out.len() == TIMED_OUT_MAX {
+            self.timed_out.pop_front();
+        }
+        self.timed_out.push_back(consumer);
+    }
+
+    /// Settlements that no node has heard yet.
+    fn waiting_settlements(&self) -> impl Iterator<Item = &Settlement> {
+        self.waiting
+            .iter()
+            .filter_map(|request| if let Request::Settle(settlement) = request { Some(settlement) } else { None })
     }
 
     fn forget(&mut self, consumer: ConsumerId) {

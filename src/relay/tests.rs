@@ -2,10 +2,17 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use serde_reflection::{Samples, Tracer, TracerConfig};
 
 use super::*;
+use crate::model::claim::Claims;
+use crate::model::entity::Destination;
+use crate::model::exception::ReplyCode;
 use crate::model::front_end::FrontEnd;
 use crate::model::ids::{ConnectionId, Timestamp};
+use crate::model::message::{Envelope, Properties};
+use crate::model::names::UserName;
+use crate::model::request::{Ask, Mechanism, SettleOutcome};
 
 proptest! {
     #[test]
@@ -64,6 +71,12 @@ fn no_more_waits_for_another_node_than_from_a_client() {
     session.submit(&mut requests, Timestamp(0));
     session.part(&mut Vec::new());
     session.meet(Timestamp(1), &mut Vec::new());
+    assert!(session.output().len() < BODY, "nothing is published before everybody has its consumers again");
+    let mut answer = Output::default();
+    append(&mut answer, &Event::Synced { number: crate::model::request::RESUMED }, None);
+    answer
+        .drain(|slices| session.receive(&slices[0], Timestamp(1), &mut Vec::new()).map(|()| slices[0].len()))
+        .unwrap();
     let (mut all, mut pieces) = (0, 0);
     loop {
         let waiting = session.output().len();
@@ -78,4 +91,37 @@ fn no_more_waits_for_another_node_than_from_a_client() {
     }
     assert!(all > 100 * BODY && pieces > 5, "{all} bytes in {pieces} pieces");
     assert!(session.takes_requests());
+}
+
+/// What nodes tell each other in the versions that `server/cluster/hello.rs` names, as types.
+const FORMAT: &str = include_str!("format.json");
+
+#[test]
+fn nodes_of_two_releases_understand_each_other() {
+    let mut tracer = Tracer::new(TracerConfig::default().record_samples_for_structs(true));
+    let mut samples = Samples::new();
+    let properties = Properties::parse(&[0, 0]).unwrap();
+    let message = Message::new(&mut Vec::new(), Envelope::default(), &properties, b"");
+    tracer.trace_value(&mut samples, &message).unwrap();
+    tracer.trace_type::<Told>(&samples).unwrap();
+    tracer.trace_type::<Event>(&samples).unwrap();
+    tracer.trace_type::<Claims>(&samples).unwrap();
+    // Of what is within others, one variant is seen: each of these has several.
+    tracer.trace_type::<Request>(&samples).unwrap();
+    tracer.trace_type::<Ask>(&samples).unwrap();
+    tracer.trace_type::<Answer>(&samples).unwrap();
+    tracer.trace_type::<Mechanism>(&samples).unwrap();
+    tracer.trace_type::<ConnectionState>(&samples).unwrap();
+    tracer.trace_type::<ReplyCode>(&samples).unwrap();
+    tracer.trace_type::<Destination>(&samples).unwrap();
+    tracer.trace_type::<SettleOutcome>(&samples).unwrap();
+    tracer.trace_type::<Result<UserName, String>>(&samples).unwrap();
+    let format = serde_json::to_string_pretty(&tracer.registry().unwrap()).unwrap() + "\n";
+    // What belongs into the file.
+    println!("{format}");
+    assert!(
+        format == FORMAT,
+        "a node of this build and one of the last release would take each other's frames for something else: have this one speak both \
+         forms, raise NEWEST in server/cluster/hello.rs, and put the new form, which is above, into format.json"
+    );
 }

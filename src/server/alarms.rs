@@ -27,7 +27,15 @@ pub(super) enum Cause {
     LogFull = 8,
     /// What queues have on the disk cannot be read: descriptors or memory are short.
     ReadsStalled = 16,
+    /// Of another node of the cluster.
+    OtherMemory = 32,
+    /// Of so many other nodes that the rest is no majority.
+    OtherDisks = 64,
 }
+
+/// The causes that are about memory, and those that are about this node's disk.
+const MEMORY: u8 = Cause::Memory as u8 | Cause::OtherMemory as u8;
+const OWN_DISK: u8 = !(MEMORY | Cause::OtherDisks as u8);
 
 /// The free space is measured at least this often when there is little left.
 const CHECK_MIN: Duration = Duration::from_millis(100);
@@ -37,7 +45,11 @@ const FILLING_MAX: u64 = 1 << 30;
 #[derive(Debug, Default)]
 pub(super) struct Alarms {
     causes: AtomicU8,
+    /// Changes are told in the order in which they are made, or the last word might be the wrong one.
+    changing: Mutex<()>,
     usage: Mutex<Usage>,
+    /// Held by whoever looks at the disk, so that an older look does not undo a newer one.
+    disk_check: Mutex<()>,
     /// Bytes in use above which there is an alarm; 0 while the machine's memory is not known.
     memory_limit: AtomicU64,
     /// Bytes in use, as of the last look.
@@ -61,6 +73,7 @@ impl Alarms {
 
     /// Sets or clears one of the causes, and tells the connections what that changes for them.
     pub(super) fn set(&self, cause: Cause, holds: bool, broker: &Broker) {
+        let _alone = self.changing.lock();
         let bit = cause as u8;
         let before = if holds {
             self.causes.fetch_or(bit, Ordering::AcqRel)
@@ -68,10 +81,11 @@ impl Alarms {
             self.causes.fetch_and(!bit, Ordering::AcqRel)
         };
         let after = if holds { before | bit } else { before & !bit };
+        broker.credit_pool().set_memory_short(after & MEMORY != 0);
         if reason(before) == reason(after) {
             return;
         }
-        for (name, mask) in [("memory", Cause::Memory as u8), ("disk", !(Cause::Memory as u8))] {
+        for (name, mask) in [("memory", MEMORY), ("disk", !MEMORY)] {
             if (before & mask == 0) != (after & mask == 0) {
                 let key = if after & mask == 0 { "alarm.cleared" } else { "alarm.set" };
                 broker.announce_with(|| Notice::new(key).text("name", name));
@@ -82,24 +96,26 @@ impl Alarms {
             .tell_all(|| reason(after).map_or(Event::Unblocked, |reason| Event::Blocked { reason: reason.into() }));
     }
 
-    fn holds(&self, cause: Cause) -> bool {
+    pub(super) fn holds(&self, cause: Cause) -> bool {
         self.causes.load(Ordering::Acquire) & cause as u8 != 0
     }
 
-    /// Whether publishers are blocked for want of memory, and of disk.
+    /// Whether publishers are blocked for want of memory here, and of disk.
     pub(super) fn are_set(&self) -> (bool, bool) {
         let memory = self.holds(Cause::Memory);
-        (memory, self.causes.load(Ordering::Acquire) & !(Cause::Memory as u8) != 0)
+        (memory, self.causes.load(Ordering::Acquire) & OWN_DISK != 0)
     }
 
     /// Every cause by name, and whether it holds.
-    pub(super) fn causes(&self) -> [(&'static str, bool); 5] {
+    pub(super) fn causes(&self) -> [(&'static str, bool); 7] {
         [
             ("memory", Cause::Memory),
             ("disk_free_space", Cause::FreeSpace),
             ("wal_full", Cause::WalFull),
             ("log_full", Cause::LogFull),
             ("reads_stalled", Cause::ReadsStalled),
+            ("other_node_memory", Cause::OtherMemory),
+            ("other_node_disks", Cause::OtherDisks),
         ]
         .map(|(name, cause)| (name, self.holds(cause)))
     }
@@ -130,8 +146,8 @@ pub(super) fn set_disk_limit(shared: &Shared, bytes: u64, data_dir: &Path) {
 
 /// As `connection.blocked` says it.
 fn reason(causes: u8) -> Option<&'static str> {
-    let memory = causes & Cause::Memory as u8 != 0;
-    let disk = causes & !(Cause::Memory as u8) != 0;
+    let memory = causes & MEMORY != 0;
+    let disk = causes & !MEMORY != 0;
     match (memory, disk) {
         (false, false) => None,
         (true, false) => Some("low on memory"),
@@ -193,6 +209,7 @@ fn check_memory(shared: &Shared) {
 
 /// Bytes free; none when they cannot be measured.
 fn check_disk(shared: &Shared, data_dir: &Path) -> Option<u64> {
+    let _checking = shared.alarms.disk_check.lock();
     let free = match free_space(data_dir) {
         Ok(free) => free,
         Err(error) => {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use crate::config::{ConfigError, Listening, Loaded};
 
-use super::tls::{Certificates, TlsError};
+use super::tls::{Certificates, TlsError, read_for_nodes};
 use super::{authentication, management};
 
 /// All that a broker with this configuration would not start with, each with the place that names it.
@@ -16,7 +16,7 @@ pub fn check(loaded: &Loaded) -> Vec<ConfigError> {
     let mut tell = |key: &str, message: String| {
         errors.push(ConfigError { origin: loaded.origins.of(key), key: key.to_owned(), message });
     };
-    for error in Certificates::check(config) {
+    for error in Certificates::check(config).into_iter().chain(read_for_nodes(&config.cluster).err()) {
         match error {
             TlsError::File { key, path, problem } => tell(&key, format!("{}: {problem}", path.display())),
             TlsError::NoCipher => tell("tls.ciphers", "none of them is of a version in tls.versions".to_owned()),

@@ -4,6 +4,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::model::ids::Timestamp;
 
+/// Whoever would wait longer wakes up early.
+const AHEAD_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     started: Instant,
@@ -24,7 +27,7 @@ impl Clock {
     pub(super) fn instant(self, at: Timestamp) -> tokio::time::Instant {
         // One more, since the timestamp has lost its fraction.
         let ms = at.0.saturating_sub(self.epoch_ms).saturating_add(1);
-        tokio::time::Instant::from_std(self.started + Duration::from_millis(ms.min(u64::from(u32::MAX))))
+        tokio::time::Instant::from_std(self.started + Duration::from_millis(ms).min(self.started.elapsed() + AHEAD_MAX))
     }
 }
 
@@ -35,4 +38,18 @@ pub(super) fn wall_clock() -> Timestamp {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timers_lie_ahead_however_long_the_broker_has_run() {
+        let started = Instant::now().checked_sub(Duration::from_secs(500 * 24 * 3600)).unwrap();
+        let clock = Clock { started, epoch_ms: 7 };
+        for at in [clock.now().plus(600_000), Timestamp(u64::MAX)] {
+            assert!(clock.instant(at) > tokio::time::Instant::now());
+        }
+    }
 }

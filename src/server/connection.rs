@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
 use crate::broker::{Eventually, Outbox, Pending, Session, Verdict};
-use crate::model::front_end::{FrontEnd, Status};
+use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
@@ -123,16 +123,17 @@ pub(super) async fn serve(
     if let Some(opened) = opened {
         match opening.protocol {
             Protocol::Amqp091 => converse_since(accepted, shared, opened, place).await,
-            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place)).await,
+            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, None)).await,
         }
     }
 }
 
 /// Speaks with another node on behalf of one of its clients.
-pub(super) async fn converse(shared: Arc<Shared>, guest: Guest, stream: Stream, place: Place) {
+pub(super) async fn converse(shared: Arc<Shared>, (guest, node): (Guest, Arc<str>), stream: Stream, place: Place) {
     let id = ConnectionId(guest.connection);
     let link = Link::of_guest(&guest);
     let Joined { record, outbox } = join(&shared, id, &link);
+    record.facts.lock().node = Some(node);
     let protocol = RemoteClient::new(&record);
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {
@@ -142,10 +143,17 @@ pub(super) async fn converse(shared: Arc<Shared>, guest: Guest, stream: Stream, 
 }
 
 /// Speaks the stream protocol with a client of another node, which passes on bytes.
-pub(super) async fn converse_of_streams(shared: Arc<Shared>, guest: Guest, stream: Stream, place: Place) {
+pub(super) async fn converse_of_streams(
+    shared: Arc<Shared>,
+    (guest, node): (Guest, Arc<str>),
+    stream: Stream,
+    place: Place,
+) {
     let accepted = shared.clock.now();
     let opened = Opened { stream, link: Link::of_guest(&guest), external: None };
-    Box::pin(stream_since(accepted, shared, opened, place)).await;
+    // Nodes of earlier releases do not number them.
+    let elsewhere = (guest.connection != 0).then_some((ConnectionId(guest.connection), node));
+    Box::pin(stream_since(accepted, shared, opened, place, elsewhere)).await;
 }
 
 /// A connection as it begins.
@@ -197,15 +205,22 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
     drive(shared, (stream, link), (protocol, session), (record, outbox), place).await;
 }
 
-/// The same with a client of the stream protocol.
-async fn stream_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened, place: Place) {
+/// The same with a client of the stream protocol, which may be one of another node.
+async fn stream_since(
+    accepted: Timestamp,
+    shared: Arc<Shared>,
+    opened: Opened,
+    place: Place,
+    elsewhere: Option<(ConnectionId, Arc<str>)>,
+) {
     let Opened { stream, link, external } = opened;
-    let id = shared.broker.new_connection_id();
+    let (id, node) = elsewhere.map_or_else(|| (shared.broker.new_connection_id(), None), |(id, node)| (id, Some(node)));
     let Ok(seed) = getrandom::u64() else {
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
     let Joined { record, outbox } = join(&shared, id, &link);
+    record.facts.lock().node = node;
     record.facts.lock().protocol = Protocol::Stream;
     let host = link.local.ip().to_canonical();
     // Clients that look a name up find this one.
@@ -469,12 +484,12 @@ impl<P: FrontEnd> Driver<P> {
             }
             return Ok(());
         }
-        if (self.protocol.wants_input() || self.session.is_committing()) && !is_late {
+        if (self.protocol.wants_input() || self.session.is_sending()) && !is_late {
             if !self.session.has_credit() {
                 let _ = tokio::time::timeout_at(until, self.outbox.changed()).await;
                 return Ok(());
             }
-            if self.session.is_committing() {
+            if self.session.is_sending() {
                 let_others_run().await;
                 return Ok(());
             }
@@ -502,7 +517,7 @@ impl<P: FrontEnd> Driver<P> {
         self.take_pending();
         let waiting = self.protocol.output().len();
         let reading = self.takes_input();
-        if self.session.is_committing() && self.session.has_credit() {
+        if self.session.is_sending() && self.session.has_credit() {
             return Ok(Wake::Input);
         }
         if self.takes_requests() && self.protocol.can_go_on() {
@@ -577,9 +592,9 @@ impl<P: FrontEnd> Driver<P> {
         }
     }
 
-    /// What began to commit does so whole, although nobody is there any more to be told.
-    async fn end_commit(&mut self) {
-        while self.session.is_committing() {
+    /// What began to be sent is sent whole, although nobody is there any more to be told.
+    async fn end_sending(&mut self) {
+        while self.session.is_sending() {
             if self.session.has_credit() {
                 let_others_run().await;
             } else {
@@ -595,9 +610,11 @@ impl<P: FrontEnd> Driver<P> {
 
     /// Ends what the broker has for the connection, and closes the socket so that what was written last arrives.
     async fn finish(mut self: Box<Self>, id: ConnectionId, outcome: io::Result<()>) {
-        self.end_commit().await;
-        if !self.protocol.goes_on_elsewhere() {
-            self.session.abandon(self.shared.clock.now());
+        self.end_sending().await;
+        match self.protocol.departure() {
+            Departure::Gone => self.session.abandon(self.shared.clock.now()),
+            Departure::NodeLost => self.session.lose_node(self.shared.clock.now()),
+            Departure::Elsewhere => {}
         }
         self.shared.broker.registry.remove(id);
         let user = self.session.user().map_or("", |user| user.as_str());

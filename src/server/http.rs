@@ -17,12 +17,13 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 
 use crate::config::Listening;
-use crate::management::{Management, RequestOrigin, Scope, serve};
+use crate::management::{Management, RequestOrigin, Scope, Target, serve};
 
+use super::ServerError;
 use super::admission::{Accepting, Admission, Descriptors, Place, Places};
 use super::patience::Impatient;
+use super::ports::Ports;
 use super::tls::{Acceptor, Tls};
-use super::{ServerError, listener};
 
 /// Connections that the system keeps waiting until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -48,11 +49,12 @@ pub(super) struct Site {
 pub(super) fn start(
     management: &Arc<Management>,
     site: Site,
+    ports: &Ports,
     listening: Listening,
     tls: Option<&Arc<Tls>>,
     stopped: watch::Receiver<bool>,
 ) -> Result<SocketAddr, ServerError> {
-    let (listener, bound) = listener::open(listening, BACKLOG)?;
+    let (listener, bound) = ports.open(listening, BACKLOG)?;
     let acceptor = tls.map(|tls| Arc::new(Acceptor::new(tls)));
     tokio::spawn(accept(Arc::clone(management), site, listener, acceptor, stopped));
     Ok(bound)
@@ -83,11 +85,14 @@ async fn accept(
                 tokio::spawn(async move {
                     let conversation = async {
                         match acceptor {
-                            None => converse(management, scope, stream, RequestOrigin::Network(address), &place).await,
+                            None => {
+                                converse(management, None, scope, stream, RequestOrigin::Network(address), &place).await
+                            }
                             // What fails, the acceptor tells of.
                             Some(acceptor) => {
                                 if let Ok(stream) = acceptor.accept(stream).await {
-                                    converse(management, scope, stream, RequestOrigin::Network(address), &place).await;
+                                    converse(management, None, scope, stream, RequestOrigin::Network(address), &place)
+                                        .await;
                                 }
                             }
                         }
@@ -106,10 +111,11 @@ async fn accept(
 /// Listens on the Unix socket of the data directory, which only this user may open.
 pub(super) fn start_local(
     management: &Arc<Management>,
+    ports: &Ports,
     data_dir: &Path,
     stopped: watch::Receiver<bool>,
 ) -> Result<PathBuf, ServerError> {
-    tokio::spawn(accept_local(Arc::clone(management), bind_local(data_dir)?, stopped));
+    tokio::spawn(accept_local(Arc::clone(management), ports.open_local(data_dir)?, stopped));
     Ok(data_dir.join(SOCKET))
 }
 
@@ -144,7 +150,7 @@ async fn accept_local(management: Arc<Management>, listener: UnixListener, mut s
                 let management = Arc::clone(&management);
                 tokio::spawn(async move {
                     tokio::select! {
-                        () = converse(management, Scope::Everything, stream, RequestOrigin::LocalSocket, &place) => {}
+                        () = converse(management, None, Scope::Everything, stream, RequestOrigin::LocalSocket, &place) => {}
                         () = place.is_taken() => {}
                     }
                 });
@@ -154,9 +160,10 @@ async fn accept_local(management: Arc<Management>, listener: UnixListener, mut s
     }
 }
 
-/// Answers the requests of one connection.
+/// Answers the requests of one connection, for the node that the client has asked if that is another one.
 pub(super) async fn converse(
     management: Arc<Management>,
+    target: Option<Target>,
     scope: Scope,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     origin: RequestOrigin,
@@ -164,11 +171,12 @@ pub(super) async fn converse(
 ) {
     let is_above = place.is_overflow();
     let scope = if is_above { scope.above_the_limit() } else { scope };
+    let target = target.unwrap_or_else(|| management.target());
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let management = Arc::clone(&management);
+        let (management, target) = (Arc::clone(&management), target.clone());
         async move {
             let request: Request = request.map(Body::new);
-            Ok::<_, Infallible>(serve(management, request, origin, scope).await)
+            Ok::<_, Infallible>(serve(management, target, request, origin, scope).await)
         }
     });
     let connection = http1::Builder::new()

@@ -12,7 +12,9 @@ use crate::config::Listening;
 use crate::management::ServiceState;
 
 use super::admission::Accepting;
+use super::listening::Sockets;
 use super::opening::Opening;
+use super::ports::Ports;
 use super::{ServerError, Shared, connection};
 
 /// Before a port that another program has is tried again.
@@ -21,13 +23,14 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 /// Listens; returns the address it got.
 pub(super) fn start(
     shared: &Arc<Shared>,
+    ports: &Ports,
     listening: Listening,
     opening: Opening,
     backlog: u32,
     stopped: watch::Receiver<bool>,
 ) -> Result<SocketAddr, ServerError> {
     let accepting = Accepting::new(listening.key);
-    let (listener, bound) = open(listening, backlog)?;
+    let (listener, bound) = ports.open(listening, backlog)?;
     shared.listening.add_socket();
     let place = ListenerPlace { bound, backlog };
     tokio::spawn(serve(Arc::clone(shared), Arc::new(opening), accepting, listener, place, stopped));
@@ -69,9 +72,25 @@ fn lacks_ipv6(error: &io::Error) -> bool {
 
 /// Where a listener is, also after its socket was closed.
 #[derive(Clone, Copy)]
-struct ListenerPlace {
-    bound: SocketAddr,
-    backlog: u32,
+pub(super) struct ListenerPlace {
+    pub(super) bound: SocketAddr,
+    pub(super) backlog: u32,
+}
+
+/// Closes a socket until the node is to serve again.
+pub(super) async fn rest(
+    sockets: &Sockets,
+    listener: TcpListener,
+    place: ListenerPlace,
+    state: &mut watch::Receiver<ServiceState>,
+) -> TcpListener {
+    drop(listener);
+    sockets.socket_closed();
+    tracing::info!(address = %place.bound, "listener closed");
+    let listener = reopen(place, state).await;
+    sockets.socket_opened();
+    tracing::info!(address = %place.bound, "listener open again");
+    listener
 }
 
 /// Accepts connections, with a socket that is closed while the node does not serve.
@@ -91,15 +110,10 @@ async fn serve(
             _ = state.wait_for(|state| state.is_closed()) => {}
             _ = stopped.changed() => return,
         }
-        drop(listener);
-        shared.listening.socket_closed();
-        tracing::info!(address = %place.bound, "listener closed");
         listener = tokio::select! {
-            listener = reopen(place, &mut state) => listener,
+            listener = rest(&shared.listening, listener, place, &mut state) => listener,
             _ = stopped.changed() => return,
         };
-        shared.listening.socket_opened();
-        tracing::info!(address = %place.bound, "listener open again");
     }
 }
 

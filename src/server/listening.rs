@@ -19,11 +19,15 @@ pub(super) struct Sockets {
 
 impl Default for Sockets {
     fn default() -> Self {
-        Self { state: watch::Sender::new(ServiceState::default()), sockets: watch::Sender::new((0, 0)) }
+        Self::new(ServiceState::default())
     }
 }
 
 impl Sockets {
+    pub(super) fn new(state: ServiceState) -> Self {
+        Self { state: watch::Sender::new(state), sockets: watch::Sender::new((0, 0)) }
+    }
+
     pub(super) fn state(&self) -> ServiceState {
         *self.state.borrow()
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::task::JoinHandle;
@@ -13,10 +13,13 @@ use crate::log::storage::is_shortage;
 use crate::log::{self, CommitError, LogError};
 
 use super::alarms::Cause;
+use super::ripening::Ripening;
 use super::{Shared, wal_writer};
 
 /// Threads that read for queues.
 const READERS: usize = 2;
+/// How often they take back the memory of what they have read.
+const RECLAIMING: Duration = Duration::from_millis(20);
 /// How long the log is left alone when there is nothing to do.
 const WAIT: Duration = Duration::from_secs(1);
 /// Bytes of the reserve for what a segment has besides its entries.
@@ -87,12 +90,13 @@ fn keeps_reserve(shared: &Shared, bytes: u64) -> bool {
 }
 
 fn maintain(shared: &Arc<Shared>, reserve: u64) -> Result<(), LogError> {
-    let mut full = shared.has_spent_reserve;
+    let (mut full, mut ripening) = (shared.has_spent_reserve, Ripening::new(Instant::now()));
     if full {
         shared.alarms.set(Cause::LogFull, true, &shared.broker);
     }
     // The one who writes needs it to the last.
     while !shared.written.load(Ordering::Acquire) {
+        ripening.wait(shared.broker.log());
         match shared.broker.maintain_log() {
             Ok(worked) => {
                 // What a start used of it comes first.
@@ -104,6 +108,7 @@ fn maintain(shared: &Arc<Shared>, reserve: u64) -> Result<(), LogError> {
                 }
                 if !worked {
                     shared.care.wait(WAIT);
+                    ripening = Ripening::new(Instant::now());
                 }
             }
             Err(CommitError::NoSpace { path, error }) => {
@@ -122,8 +127,12 @@ fn maintain(shared: &Arc<Shared>, reserve: u64) -> Result<(), LogError> {
 }
 
 fn read(shared: &Arc<Shared>) -> Result<(), LogError> {
-    let mut stalled = false;
+    let (mut stalled, mut reclaimed) = (false, Instant::now());
     while !shared.stopping.load(Ordering::Acquire) {
+        if reclaimed.elapsed() >= RECLAIMING {
+            warren_allocator::reclaim();
+            reclaimed = Instant::now();
+        }
         match shared.broker.serve_load(WAIT) {
             Ok(_) => {
                 if std::mem::take(&mut stalled) && shared.stalled_readers.fetch_sub(1, Ordering::AcqRel) == 1 {

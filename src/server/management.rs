@@ -21,6 +21,7 @@ use crate::management::{
 
 use super::admission::Admission;
 use super::http::{self, Site};
+use super::ports::Ports;
 use super::process::Process;
 use super::settings::{http_places, millis};
 use super::tls::Certificates;
@@ -155,11 +156,12 @@ pub(super) fn start(
     process: &Arc<Process>,
     certificates: &Certificates,
     stopped: &watch::Receiver<bool>,
+    ports: Ports,
     (runtime, ready): (&tokio::runtime::Handle, &mut String),
 ) -> Result<(), ServerError> {
     let _context = runtime.enter();
     management.recover_redrives();
-    http::start_local(management, &config.node.data_dir, stopped.clone())?;
+    http::start_local(management, &ports, &config.node.data_dir, stopped.clone())?;
     let (api, metrics) = (certificates.management.as_ref(), certificates.prometheus.as_ref());
     let secure = |tls: Option<_>, addresses| if tls.is_some() { addresses } else { Vec::new() };
     for (scope, addresses, tls, protocol, name) in [
@@ -181,7 +183,7 @@ pub(super) fn start(
         process.add_admission(&admission);
         for listening in addresses {
             let site = Site { scope, admission: Arc::clone(&admission) };
-            let bound = http::start(management, site, listening, tls, stopped.clone())?;
+            let bound = http::start(management, site, &ports, listening, tls, stopped.clone())?;
             process.add_listener(protocol, bound, tls.is_some());
             ready.push_str(&format!(" {name}={bound}"));
         }

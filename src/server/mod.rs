@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the only code that spawns, sleeps and reads a clock")]
 
+mod adjustments;
 mod admission;
 mod alarms;
 mod authentication;
@@ -21,8 +22,11 @@ mod management;
 mod notify;
 mod opening;
 mod patience;
+mod ports;
 mod process;
 mod reload;
+mod ripening;
+mod scrubber;
 mod settings;
 mod shards;
 mod stream;
@@ -40,6 +44,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -57,14 +62,16 @@ use crate::model::statistics::Protocol;
 use crate::protocol::amqp091;
 use crate::protocol::streams::StreamSettings;
 
+pub use adjustments::Adjustments;
 use admission::Admission;
-use alarms::Alarms;
+use alarms::{Alarms, Cause};
 pub use check::check;
 use clock::Clock;
-use cluster::{Cluster, Guest, House, Observer, Purpose};
+use cluster::{Cluster, Door, House, Observer, Purpose};
 use listening::Sockets;
+use ports::Ports;
 use process::Process;
-use stream::Stream;
+use scrubber::Scrubber;
 
 use opening::Opening;
 use tls::{Certificates, Tls, TlsError};
@@ -121,6 +128,8 @@ impl ServerError {
 const LAST_MOMENT: Duration = Duration::from_secs(1);
 /// How long clients of other nodes have to go on here after another one led.
 const RETURNING: Duration = Duration::from_secs(15);
+/// How long all others wait for the next of them.
+const RESUMING: Duration = Duration::from_millis(500);
 /// Bytes of the disk's reserve that are worth keeping.
 const RESERVE_MIN: u64 = 16 * 1024;
 
@@ -148,6 +157,7 @@ struct Shared {
     /// Of the threads that read the log, those that cannot for now.
     stalled_readers: AtomicUsize,
     listening: Sockets,
+    scrubber: Arc<Scrubber>,
     /// The log has work for the thread that maintains it.
     care: log_threads::Care,
     /// Until then (milliseconds) no other node leads.
@@ -165,8 +175,9 @@ pub enum Ended {
     Deposed,
 }
 
-/// Runs the broker until a signal stops it, or another node leads in its place.
-pub fn run(loaded: &Loaded, logging: &Arc<Logging>) -> Result<Ended, ServerError> {
+/// Runs the broker until a signal stops it, or another node leads in its place. `adjustments` are those to begin with, and
+/// afterwards those that were in force.
+pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustments) -> Result<Ended, ServerError> {
     // One thread more than processors: the log's task blocks one while the disk is at work.
     let workers = std::thread::available_parallelism().map_or(1, NonZero::get) + 1;
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
@@ -179,10 +190,13 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>) -> Result<Ended, ServerError
     let between =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cluster").enable_all().build();
     let between = between.map_err(ServerError::Runtime)?;
-    let outcome = runtime.block_on(serve(loaded, logging, [beside.handle(), between.handle()]));
+    adjustments.set_level(logging);
+    let adjusted = Arc::new(Mutex::new(adjustments.clone()));
+    let outcome = runtime.block_on(serve(loaded, logging, &adjusted, [beside.handle(), between.handle()]));
     beside.shutdown_timeout(Duration::from_millis(100));
     between.shutdown_timeout(Duration::from_millis(100));
     runtime.shutdown_timeout(Duration::from_millis(100));
+    adjustments.clone_from(&adjusted.lock());
     match outcome {
         Err(error) if error.is_damage() => {
             tracing::error!("{error}: this node gets everything anew from the others");
@@ -198,7 +212,7 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>) -> Result<Ended, ServerError
 fn open(
     config: &Config,
     clock: Clock,
-    disk: Arc<Disk>,
+    (disk, scrubber): (Arc<Disk>, Arc<Scrubber>),
     cluster: Option<(&Arc<Cluster>, &Claims)>,
 ) -> Result<Arc<Shared>, ServerError> {
     let options = settings::log(config);
@@ -221,7 +235,7 @@ fn open(
         clock,
         amqp: ArcSwap::from_pointee(settings::amqp(config)),
         streams: Arc::new(settings::streams(config)),
-        credit_worth: usize::try_from(config.memory.connection_delivery_credit / 4).unwrap_or(usize::MAX),
+        credit_worth: settings::credit_worth(config),
         alarms: Alarms::default(),
         admission: Admission::new("amqp", settings::amqp_places(config)),
         publish_credit: config.memory.connection_publish_credit,
@@ -231,7 +245,8 @@ fn open(
         stalled_readers: AtomicUsize::new(0),
         has_spent_reserve,
         disk,
-        listening: Sockets::default(),
+        listening: cluster.map_or_else(Sockets::default, |(cluster, _)| Sockets::new(cluster.observer().service())),
+        scrubber,
         care: log_threads::Care::default(),
         lease: cluster.map_or_else(|| Arc::new(AtomicU64::new(u64::MAX)), |(cluster, _)| Arc::clone(&cluster.lease)),
     }))
@@ -243,7 +258,11 @@ fn open_disk(path: &Path) -> Result<Disk, ServerError> {
     loop {
         match Disk::open(path) {
             Err(DiskError::Io { error, .. }) if is_shortage(&error) => waiting.pause(&error),
-            opened => return Ok(opened?),
+            opened => {
+                let disk = opened?;
+                log::missing_wal(&disk).iter().for_each(|report| tracing::error!("{}", report.text));
+                return Ok(disk);
+            }
         }
     }
 }
@@ -313,43 +332,53 @@ impl Waiting {
 async fn serve(
     loaded: &Loaded,
     logging: &Arc<Logging>,
+    adjustments: &Arc<Mutex<Adjustments>>,
     [http, between]: [&tokio::runtime::Handle; 2],
 ) -> Result<Ended, ServerError> {
     let config = &loaded.config;
     let path = &config.node.data_dir;
+    let failed_log = |error| ServerError::Log { path: path.clone(), error };
     raise_open_files();
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(ServerError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ServerError::Signals)?;
     let (disk, clock) = (Arc::new(open_disk(path)?), Clock::start());
-    let observer = Observer::new(clock, loaded, logging, &certificates);
-    let cluster = Cluster::join(config, &disk, settings::log(config), observer, between).await?;
-    let claims = match &cluster {
+    let observer = Observer::new(clock, loaded, logging, &certificates, adjustments);
+    let scrubber = Arc::clone(&observer.scrubber);
+    let cluster = tokio::select! {
+        biased;
+        joined = Cluster::join(config, &disk, settings::log(config), observer, between) => joined?,
+        _ = terminate.recv() => return Ok(Ended::Stopped),
+        _ = interrupt.recv() => return Ok(Ended::Stopped),
+    };
+    tls::watch(&certificates);
+    let (claims, ports) = match &cluster {
         Some(cluster) => match follow(cluster, config, [&mut terminate, &mut interrupt]).await? {
             Followed::Ends(ended) => return Ok(ended),
-            Followed::Leads(claims) => claims,
+            Followed::Leads(left) => left,
         },
-        None => Claims::default(),
+        None => Default::default(),
     };
-    let shared = open(config, clock, disk, cluster.as_ref().map(|cluster| (cluster, &claims)))?;
+    // What has changed while it followed.
+    let loaded = &cluster.as_ref().map_or_else(|| loaded.clone(), |cluster| cluster.observer().loaded());
+    let config = &loaded.config;
+    let shared = open(config, clock, (disk, scrubber), cluster.as_ref().map(|cluster| (cluster, &claims)))?;
     let (failed, mut failure) = mpsc::channel(1);
     let writer = log_threads::start(&shared, &settings::log(config), &failed).map_err(ServerError::Thread)?;
     let shard_tasks = shards::start(&shared);
-    begin_term(&shared, cluster.as_deref()).await;
-    alarms::start(&shared, &config.memory, &config.storage, path);
-    tls::watch(&certificates);
     let (stop, stopped) = watch::channel(false);
-    let process = Process::new(&shared, loaded, logging, certificates.clone(), cluster.as_ref())
-        .map_err(ServerError::Authorities)?;
-    reload::watch(&shared, &process)?;
-    let management = management::open(&shared, config, &process).await;
-    management::import(&management, config).await?;
+    let (process, management) = tokio::select! {
+        begun = begin(&shared, cluster.as_ref(), loaded, logging, &certificates) => begun?,
+        // It waits for commits, which never come then.
+        ended = interrupted(cluster.as_deref(), &mut failure) => return ended.map_err(failed_log),
+    };
     definitions::look_after(&shared.broker, loaded);
-    let mut ready = listen(&shared, loaded, certificates.amqp.as_ref(), &process, &stopped)?;
-    management::start(&management, config, &process, &certificates, &stopped, (http, &mut ready))?;
+    let mut ready = listen(&shared, loaded, certificates.amqp.as_ref(), &process, &stopped, &ports)?;
+    management::start(&management, config, &process, &certificates, &stopped, ports, (http, &mut ready))?;
     if let Some(cluster) = &cluster {
-        cluster.open(house(&shared, &management, config));
+        cluster.open(house(cluster, &shared, &management, config));
+        tokio::spawn(await_clients(Arc::clone(&shared)));
     }
     tracing::info!(node = config.node.name, version = env!("CARGO_PKG_VERSION"), "{ready}");
     announce(&ready);
@@ -360,9 +389,7 @@ async fn serve(
         _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
         _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
         () = process.stop.notified() => tracing::info!("stopping, as was asked for"),
-        () = deposed(cluster.as_deref()) => return Ok(Ended::Deposed),
-        // Nothing more is promised, and nobody is told: what was promised is on the disk.
-        Some(error) = failure.recv() => return Err(ServerError::Log { path: path.clone(), error }),
+        ended = interrupted(cluster.as_deref(), &mut failure) => return ended.map_err(failed_log),
     }
     let patience = process.loaded.lock().config.shutdown.timeout;
     supervisor.stopping(patience);
@@ -372,12 +399,21 @@ async fn serve(
     if let Some(cluster) = &cluster {
         cluster.hand_over().await;
     }
+    end_log(&shared, writer, &mut failure).await.map_err(failed_log)
+}
+
+/// Has what is left written.
+async fn end_log(
+    shared: &Shared,
+    writer: JoinHandle<()>,
+    failure: &mut mpsc::Receiver<LogError>,
+) -> Result<Ended, LogError> {
     shared.stopping.store(true, Ordering::Release);
     shared.broker.stop_log();
     let written = writer.await;
     shared.written.store(true, Ordering::Release);
     if let Ok(error) = failure.try_recv() {
-        return Err(ServerError::Log { path: path.clone(), error });
+        return Err(error);
     }
     if let Err(error) = written {
         tracing::error!(%error, "the task that writes the log has ended before its time");
@@ -386,11 +422,35 @@ async fn serve(
     Ok(Ended::Stopped)
 }
 
+/// Begins to lead, if there are others; starts what looks at the disk and the memory, and imports definitions.
+async fn begin(
+    shared: &Arc<Shared>,
+    cluster: Option<&Arc<Cluster>>,
+    loaded: &Loaded,
+    logging: &Arc<Logging>,
+    certificates: &Certificates,
+) -> Result<(Arc<Process>, Arc<Management>), ServerError> {
+    let config = &loaded.config;
+    match cluster {
+        Some(cluster) => begin_term(shared, cluster).await,
+        None => {
+            shared.scrubber.start(shared.broker.log().clone(), &config.storage, |_| {}).map_err(ServerError::Thread)?
+        }
+    }
+    alarms::start(shared, &config.memory, &config.storage, &config.node.data_dir);
+    let process =
+        Process::new(shared, loaded, logging, certificates.clone(), cluster).map_err(ServerError::Authorities)?;
+    reload::watch(shared, &process)?;
+    let management = management::open(shared, config, &process).await;
+    management::import(&management, config).await?;
+    Ok((process, management))
+}
+
 /// What became of a node that followed.
 enum Followed {
     Ends(Ended),
-    /// It leads from now on, and goes on with what clients have.
-    Leads(Claims),
+    /// It leads from now on, and goes on with what clients have, and with its sockets.
+    Leads((Claims, Ports)),
 }
 
 async fn follow(
@@ -401,7 +461,9 @@ async fn follow(
     let mut hangup = signal(SignalKind::hangup()).map_err(ServerError::Signals)?;
     let hangups = async {
         while hangup.recv().await.is_some() {
-            tracing::info!("SIGHUP: this node follows, and takes over a changed configuration when it starts again");
+            if let Err(error) = tokio::task::block_in_place(|| cluster.observer().reload()) {
+                tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is");
+            }
         }
         std::future::pending().await
     };
@@ -410,23 +472,29 @@ async fn follow(
         biased;
         _ = terminate.recv() => cluster.end(config).await.map(Followed::Ends),
         _ = interrupt.recv() => cluster.end(config).await.map(Followed::Ends),
+        () = cluster.observer().stop.notified() => cluster.end(config).await.map(Followed::Ends),
         () = cluster.deposed() => Ok(Followed::Ends(Ended::Deposed)),
-        claims = cluster.follow(config) => claims.map(Followed::Leads),
+        left = cluster.follow(config) => left.map(Followed::Leads),
         ended = hangups => ended,
     }
 }
 
 /// Sees to it that clients of other nodes can go on here.
-async fn begin_term(shared: &Arc<Shared>, cluster: Option<&Cluster>) {
-    let Some(cluster) = cluster else { return };
+async fn begin_term(shared: &Arc<Shared>, cluster: &Cluster) {
     // Until most nodes know that this one leads, another one could give clients what others have got from here.
     shared.broker.wait_until_durable().await;
     cluster.note_begin(shared.broker.term(), shared.broker.awaited());
-    let shared = Arc::clone(shared);
-    tokio::spawn(async move {
-        tokio::time::sleep(RETURNING).await;
-        shared.broker.await_no_more(shared.clock.now());
-    });
+}
+
+/// Ends the wait for clients of other nodes: that of everybody else when no more come, that of their messages much later.
+async fn await_clients(shared: Arc<Shared>) {
+    let until = tokio::time::Instant::now() + RETURNING;
+    tokio::time::sleep(RESUMING).await;
+    while tokio::time::Instant::now() < until && shared.broker.look_at_resumption() {
+        tokio::time::sleep(RESUMING).await;
+    }
+    tokio::time::sleep_until(until).await;
+    shared.broker.await_no_more(shared.clock.now());
 }
 
 /// The cluster keeps the name that it had first, whoever leads.
@@ -439,22 +507,43 @@ fn name_cluster(broker: &Broker, config: &Config) {
     }
 }
 
-/// Returns when another node leads; never for a node that is alone.
-async fn deposed(cluster: Option<&Cluster>) {
-    match cluster {
-        Some(cluster) => cluster.deposed().await,
-        None => std::future::pending().await,
+/// Returns when another node leads, or the log has failed. Nothing more is promised then, and nobody is told: what was promised is on
+/// the disk.
+async fn interrupted(cluster: Option<&Cluster>, failure: &mut mpsc::Receiver<LogError>) -> Result<Ended, LogError> {
+    let deposed = async {
+        match cluster {
+            Some(cluster) => cluster.deposed().await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = deposed => Ok(Ended::Deposed),
+        Some(error) = failure.recv() => Err(error),
     }
 }
 
 /// What other nodes need of this one while it leads.
-fn house(shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) -> House {
+fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) -> House {
     name_cluster(&shared.broker, config);
     let (watched, named, left) = (Arc::clone(shared), Arc::clone(management), Arc::clone(shared));
+    let (serving, blocked, own) = (Arc::clone(shared), Arc::clone(shared), shared.broker.new_connection_id().node());
     House {
-        door: door(shared, management, config),
+        door: door(cluster, shared, management, config),
         names: Box::new(move || named.cluster_names()),
         is_short: Box::new(move || watched.alarms.are_set().1),
+        is_drained: Box::new(move || {
+            serving.listening.state().drained
+                && serving.broker.registry.all().iter().all(|connection| connection.id.node() != own)
+        }),
+        heed: Box::new(move |alarms| {
+            for (cause, holds) in [(Cause::OtherMemory, alarms.memory), (Cause::OtherDisks, alarms.disk)] {
+                if blocked.alarms.holds(cause) != holds {
+                    tracing::warn!(?cause, blocks_publishers = holds, "an alarm of the cluster has changed");
+                    blocked.alarms.set(cause, holds, &blocked.broker);
+                }
+            }
+        }),
         forget: Box::new(move |node| {
             let text = "the node of the client is gone";
             for connection in left.broker.registry.all().iter().filter(|connection| connection.id.node() == node) {
@@ -465,37 +554,34 @@ fn house(shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) ->
 }
 
 /// Lets clients in that other nodes pass on.
-fn door(
-    shared: &Arc<Shared>,
-    management: &Arc<Management>,
-    config: &Config,
-) -> Box<dyn Fn(Purpose, Option<Guest>, Stream) + Send + Sync> {
+fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) -> Door {
     let http = Admission::new("http", settings::http_places(config));
-    let (shared, management) = (Arc::clone(shared), Arc::clone(management));
-    Box::new(move |purpose, guest, stream| {
+    let (cluster, shared, management) = (Arc::clone(cluster), Arc::clone(shared), Arc::clone(management));
+    Box::new(move |purpose, guest, node, stream| {
         let source = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
+        let named = format!("rabbit@{node}").into();
         match (purpose, guest) {
             (Purpose::Amqp, Some(guest)) => {
                 if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    tokio::spawn(connection::converse(Arc::clone(&shared), guest, stream, place));
+                    tokio::spawn(connection::converse(Arc::clone(&shared), (guest, named), stream, place));
                 }
             }
             (Purpose::Stream, Some(guest)) => {
                 if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    tokio::spawn(connection::converse_of_streams(Arc::clone(&shared), guest, stream, place));
+                    tokio::spawn(connection::converse_of_streams(Arc::clone(&shared), (guest, named), stream, place));
                 }
             }
             (Purpose::Http | Purpose::Local, _) => {
                 let origin = source.map_or(RequestOrigin::LocalSocket, RequestOrigin::Network);
                 if let Some(place) = http.enter(stream.socket(), source) {
-                    let management = Arc::clone(&management);
+                    let (management, target) = (Arc::clone(&management), cluster::target(&cluster, node));
                     tokio::spawn(async move {
-                        http::converse(management, Scope::PassedOn, stream, origin, &place).await;
+                        http::converse(management, target, Scope::Everything, stream, origin, &place).await;
                     });
                 }
             }
             // Nobody passes on anything else.
-            (Purpose::Frames | Purpose::Claims | Purpose::Amqp | Purpose::Stream, _) => {}
+            (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Amqp | Purpose::Stream, _) => {}
         }
     })
 }
@@ -507,19 +593,20 @@ fn listen(
     tls: Option<&Arc<Tls>>,
     process: &Process,
     stopped: &watch::Receiver<bool>,
+    ports: &Ports,
 ) -> Result<String, ServerError> {
     let config = &loaded.config;
     let backlog = config.amqp.backlog;
     let mut ready = String::from("ready");
     for listening in config.amqp.addresses() {
         let opening = Opening::new(config, Protocol::Amqp091, None);
-        let bound = listener::start(shared, listening, opening, backlog, stopped.clone())?;
+        let bound = listener::start(shared, ports, listening, opening, backlog, stopped.clone())?;
         process.add_listener("amqp", bound, false);
         ready.push_str(&format!(" amqp={bound}"));
     }
     for listening in config.amqps_addresses() {
         let opening = Opening::new(config, Protocol::Amqp091, tls.cloned());
-        let bound = listener::start(shared, listening, opening, backlog, stopped.clone())?;
+        let bound = listener::start(shared, ports, listening, opening, backlog, stopped.clone())?;
         process.add_listener("amqp/ssl", bound, true);
         ready.push_str(&format!(" amqps={bound}"));
     }
@@ -529,7 +616,7 @@ fn listen(
     for (listening, (name, short), tls) in of_streams {
         let (is_usual, has_tls) = (loaded.origins.of(listening.key) == Origin::Default, tls.is_some());
         let opening = Opening::new(config, Protocol::Stream, tls);
-        match listener::start(shared, listening, opening, backlog, stopped.clone()) {
+        match listener::start(shared, ports, listening, opening, backlog, stopped.clone()) {
             Ok(bound) => {
                 process.add_listener(name, bound, has_tls);
                 ready.push_str(&format!(" {short}={bound}"));

@@ -14,21 +14,23 @@ use crate::broker::Eventually;
 use crate::config::{Config, Loaded, machine_memory};
 use crate::logging::Logging;
 use crate::management::{
-    Certificate, ClusterNode, Form, Listener, Management, Node, NodeFacts, Reloaded, ServiceState,
+    Certificate, ClusterNode, Form, Listener, Management, Node, NodeFacts, Order, ServiceState, Target, TargetNode,
 };
 use crate::model::ids::Timestamp;
 
 use super::admission::Admission;
-use super::cluster::Cluster;
+use super::cluster::{self, Cluster};
 use super::http_client::{self, CertificatesError, HttpClient};
+use super::scrubber::Scrubber;
 use super::tls::Certificates;
-use super::{Shared, alarms, definitions, reload};
+use super::{Adjustments, Shared, alarms, definitions, reload};
 
 /// See the module's documentation.
 pub(super) struct Process {
     shared: Arc<Shared>,
     /// As it is in force.
     pub(super) loaded: Mutex<Loaded>,
+    pub(super) adjustments: Arc<Mutex<Adjustments>>,
     /// As it was at the start.
     config: Arc<Config>,
     itself: Weak<Self>,
@@ -59,6 +61,7 @@ impl Process {
             shared: Arc::clone(shared),
             loaded: Mutex::new(loaded.clone()),
             config: Arc::new(loaded.config.clone()),
+            adjustments: cluster.map(|cluster| Arc::clone(&cluster.observer().adjustments)).unwrap_or_default(),
             cluster: cluster.cloned(),
             started: shared.clock.now(),
             tls,
@@ -83,16 +86,17 @@ impl Process {
     }
 }
 
-impl Node for Process {
-    fn now(&self) -> Timestamp {
-        self.shared.clock.now()
-    }
-
+impl TargetNode for Process {
     fn facts(&self) -> NodeFacts {
         let (memory_alarm, disk_alarm) = self.shared.alarms.are_set();
         let (memory_used, memory_limit) = self.shared.alarms.memory();
         let (disk_free, disk_limit) = self.shared.alarms.disk();
-        let seen = seen(&self.loaded.lock(), &self.logging, self.now().0.saturating_sub(self.started.0));
+        let seen = seen(
+            &self.loaded.lock(),
+            &self.logging,
+            &self.shared.scrubber,
+            self.now().0.saturating_sub(self.started.0),
+        );
         let turned_away = |place: &Arc<Admission>| (Cow::Borrowed(place.what()), place.turned_away());
         NodeFacts {
             memory_used,
@@ -108,8 +112,67 @@ impl Node for Process {
         }
     }
 
+    fn listeners(&self) -> Vec<Listener> {
+        let listeners = self.listeners.lock().clone();
+        let is_open = !self.service().is_closed() && self.shared.listening.is_open();
+        listeners.into_iter().filter(|listener| is_open || !listener.protocol.starts_with("amqp")).collect()
+    }
+
+    fn certificates(&self) -> Vec<Certificate> {
+        shown(&self.tls, self.cluster.as_deref())
+    }
+
+    fn service(&self) -> ServiceState {
+        self.shared.listening.state()
+    }
+
+    fn order(&self, order: Order) -> Eventually<Result<Value, String>> {
+        let Some(process) = self.itself.upgrade() else {
+            return Box::pin(async { Err("the broker is stopping".to_owned()) });
+        };
+        Box::pin(async move {
+            process.adjustments.lock().note(&order);
+            match order {
+                Order::Reload => {
+                    let reload = spawn_blocking(move || reload::reload(&process.shared, &process));
+                    reload.await.unwrap_or_else(|error| Err(error.to_string())).map(|reloaded| json!(reloaded))
+                }
+                Order::SetMemoryLimit(bytes) => {
+                    alarms::set_memory_limit(&process.shared, bytes);
+                    Ok(Value::Null)
+                }
+                Order::SetDiskLimit(bytes) => {
+                    alarms::set_disk_limit(&process.shared, bytes, &process.config.node.data_dir);
+                    Ok(Value::Null)
+                }
+                Order::SetService(state) => process.shared.listening.set(state).await.map(|()| Value::Null),
+                Order::Scrub => Ok(json!(process.shared.scrubber.ask())),
+                Order::Stop => {
+                    process.stop.notify_one();
+                    Ok(Value::Null)
+                }
+                Order::Configuration => Ok(describe(&process.loaded.lock())),
+                Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
+                    order_log(Arc::clone(&process.logging), order).await
+                }
+            }
+        })
+    }
+}
+
+impl Node for Process {
+    fn now(&self) -> Timestamp {
+        self.shared.clock.now()
+    }
+
     fn cluster(&self) -> Vec<ClusterNode> {
         self.cluster.as_ref().map_or_else(Vec::new, |cluster| cluster.nodes())
+    }
+
+    fn other(&self, name: &str) -> Option<Target> {
+        let cluster = self.cluster.as_ref()?;
+        let is_there = cluster.nodes().iter().any(|node| node.name == name && node.is_running);
+        cluster::target(cluster, name.strip_prefix("rabbit@")?).filter(|_| is_there)
     }
 
     fn forget(&self, node: &str) -> Eventually<Result<(), String>> {
@@ -119,35 +182,6 @@ impl Node for Process {
                 Some(cluster) => cluster.forget(&node).await,
                 None => Err("this node is alone: there is no other one".to_owned()),
             }
-        })
-    }
-
-    fn listeners(&self) -> Vec<Listener> {
-        let listeners = self.listeners.lock().clone();
-        let is_open = !self.service().is_closed() && self.shared.listening.is_open();
-        listeners.into_iter().filter(|listener| is_open || !listener.protocol.starts_with("amqp")).collect()
-    }
-
-    fn certificates(&self) -> Vec<Certificate> {
-        let certificates = self.tls.all().into_iter().flat_map(|tls| tls.certificates());
-        let not_after = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1000);
-        certificates
-            .map(|certificate| Certificate { file: certificate.file, not_after_ms: not_after(certificate.valid_until) })
-            .collect()
-    }
-
-    fn configuration(&self) -> Value {
-        describe(&self.loaded.lock())
-    }
-
-    fn reload(&self) -> Eventually<Result<Reloaded, String>> {
-        let (shared, itself) = (Arc::clone(&self.shared), Weak::clone(&self.itself));
-        Box::pin(async move {
-            let reload = spawn_blocking(move || match itself.upgrade() {
-                Some(process) => reload::reload(&shared, &process),
-                None => Err("the broker is stopping".to_owned()),
-            });
-            reload.await.unwrap_or_else(|error| Err(error.to_string()))
         })
     }
 
@@ -181,30 +215,6 @@ impl Node for Process {
         Box::pin(async { spawn_blocking(work).await.map_err(|error| error.to_string()) })
     }
 
-    fn stop(&self) {
-        self.stop.notify_one();
-    }
-
-    fn set_log_level(&self, level: &str) -> Result<(), String> {
-        self.logging.set_level(level)
-    }
-
-    fn log_tail(&self, count: usize) -> Eventually<Result<Vec<String>, String>> {
-        let logging = Arc::clone(&self.logging);
-        Box::pin(async move {
-            spawn_blocking(move || logging.tail(count)).await.unwrap_or_else(|error| Err(error.to_string()))
-        })
-    }
-
-    fn rotate_logs(&self) -> Eventually<()> {
-        let logging = Arc::clone(&self.logging);
-        Box::pin(async move {
-            if let Err(error) = spawn_blocking(move || logging.rotate()).await {
-                tracing::error!(%error, "no other log file is begun");
-            }
-        })
-    }
-
     fn begin_anew(&self, management: Arc<Management>) -> Eventually<Result<(), String>> {
         let config = Arc::clone(&self.config);
         Box::pin(async move {
@@ -214,28 +224,35 @@ impl Node for Process {
             super::management::import(&management, &config).await.map_err(|error| error.to_string())
         })
     }
+}
 
-    fn service(&self) -> ServiceState {
-        self.shared.listening.state()
-    }
+/// Carries out what is about the log that people read.
+pub(super) async fn order_log(logging: Arc<Logging>, order: Order) -> Result<Value, String> {
+    let work = move || match order {
+        Order::SetLogLevel(level) => logging.set_level(&level).map(|()| Value::Null),
+        Order::LogTail(count) => logging.tail(count).map(|lines| json!(lines)),
+        Order::RotateLogs => {
+            logging.rotate();
+            Ok(Value::Null)
+        }
+        other => unreachable!("{other:?} is not about the log"),
+    };
+    spawn_blocking(work).await.unwrap_or_else(|error| Err(error.to_string()))
+}
 
-    fn set_service(&self, state: ServiceState) -> Eventually<Result<(), String>> {
-        let shared = Arc::clone(&self.shared);
-        Box::pin(async move { shared.listening.set(state).await })
-    }
-
-    fn set_memory_limit(&self, bytes: u64) {
-        alarms::set_memory_limit(&self.shared, bytes);
-    }
-
-    fn set_disk_limit(&self, bytes: u64) {
-        alarms::set_disk_limit(&self.shared, bytes, &self.config.node.data_dir);
-    }
+/// The certificates that listeners show, that for other nodes too.
+pub(super) fn shown(tls: &Certificates, cluster: Option<&Cluster>) -> Vec<Certificate> {
+    let certificates =
+        tls.all().into_iter().flat_map(|tls| tls.certificates()).chain(cluster.and_then(Cluster::certificate));
+    let not_after = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1000);
+    certificates
+        .map(|certificate| Certificate { file: certificate.file, not_after_ms: not_after(certificate.valid_until) })
+        .collect()
 }
 
 /// What can be seen of this process from outside: it counts all its memory as used, and knows of no alarms but those that
 /// follow from numbers.
-pub(super) fn seen(loaded: &Loaded, logging: &Logging, uptime_ms: u64) -> NodeFacts {
+pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, uptime_ms: u64) -> NodeFacts {
     let config = &loaded.config;
     let (resident, memory_code) = alarms::resident().unwrap_or_default();
     let memory_total = machine_memory().unwrap_or_default();
@@ -263,11 +280,12 @@ pub(super) fn seen(loaded: &Loaded, logging: &Logging, uptime_ms: u64) -> NodeFa
         data_directory: config.node.data_dir.display().to_string(),
         config_files: loaded.files.iter().map(|file| file.display().to_string()).collect(),
         log_files: logging.places(),
+        scrub: scrubber.facts(),
     }
 }
 
 /// Every key with its value and where that comes from.
-fn describe(loaded: &Loaded) -> Value {
+pub(super) fn describe(loaded: &Loaded) -> Value {
     let mut keys = Map::new();
     for (path, value, origin) in loaded.values() {
         keys.insert(path.to_owned(), json!({"value": value, "origin": origin}));

@@ -7,6 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use crate::config::{Config, Loaded, machine_memory};
+use crate::logging::Logging;
 use crate::management::Reloaded;
 
 use super::process::Process;
@@ -68,16 +69,16 @@ fn merge(now: &Loaded, new: &Loaded) -> (Config, Reloaded) {
     (merged, reloaded)
 }
 
-/// Reads the sources of the configuration again.
+/// Reads the sources of the configuration again, and has the broker do what they say.
 ///
 /// # Errors
 /// All that is wrong with them; then nothing has changed.
 pub(super) fn reload(shared: &Shared, process: &Process) -> Result<Reloaded, String> {
     let mut loaded = process.loaded.lock();
-    let new = Config::load(&loaded.sources)
-        .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
-    let (merged, reloaded) = merge(&loaded, &new);
-    let settings = settings::broker(&merged).map_err(|error| ServerError::Random(error).to_string())?;
+    let reloaded = read_again(&mut loaded, &process.logging)?;
+    process.adjustments.lock().note_reload(&reloaded);
+    let merged = &loaded.config;
+    let settings = settings::broker(merged).map_err(|error| ServerError::Random(error).to_string())?;
     let has = |section: &str| reloaded.changed.iter().any(|key| key.starts_with(section));
     if has("memory.high_watermark")
         && let Some(total) = machine_memory()
@@ -88,12 +89,23 @@ pub(super) fn reload(shared: &Shared, process: &Process) -> Result<Reloaded, Str
         let limit = merged.storage.disk_free_limit.bytes(machine_memory().unwrap_or(0));
         alarms::set_disk_limit(shared, limit, &merged.node.data_dir);
     }
-    if has("log.level") {
-        process.logging.set_level(merged.log.level.name())?;
-    }
     shared.broker.set_limits(settings.limits);
     shared.broker.set_vhost_defaults(settings.vhost_defaults);
-    shared.amqp.store(Arc::new(settings::amqp(&merged)));
+    shared.amqp.store(Arc::new(settings::amqp(merged)));
+    Ok(reloaded)
+}
+
+/// Reads the sources of the configuration again, and takes over what can change.
+///
+/// # Errors
+/// All that is wrong with them; then nothing has changed.
+pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloaded, String> {
+    let new = Config::load(&loaded.sources)
+        .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
+    let (merged, reloaded) = merge(loaded, &new);
+    if reloaded.changed.contains(&"log.level") {
+        logging.set_level(merged.log.level.name())?;
+    }
     loaded.config = merged;
     if reloaded.needs_restart.is_empty() {
         loaded.origins = new.origins;

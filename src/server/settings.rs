@@ -95,6 +95,7 @@ pub(super) fn log(config: &Config) -> log::Options {
         },
         wal_file_bytes: storage.wal_file_size,
         segment_bytes: storage.segment_size,
+        stream_bytes: 2 * storage.segment_size,
         keeping: Keeping::USUAL,
     }
 }
@@ -149,6 +150,12 @@ pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
         default_prefetch: config.amqp.default_consumer_prefetch,
         global_qos: config.compatibility.global_qos,
     }
+}
+
+/// Bytes of deliveries of one connection whose credit returns together.
+pub(super) fn credit_worth(config: &Config) -> usize {
+    let worth = (config.memory.connection_delivery_credit / 4).min(broker::DELIVERY_CREDIT_WORTH);
+    usize::try_from(worth).expect("it is small")
 }
 
 /// Connections that the listeners of AMQP have at once.

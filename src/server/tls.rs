@@ -28,7 +28,7 @@ use crate::model::tls::{ServerCertificate, TlsFacts};
 
 use super::stream::known_mistake;
 
-pub(super) use files::TlsError;
+pub(super) use files::{Fingerprint, TlsError, read_for_nodes};
 
 /// Bytes of a connection that show whether it speaks something else than TLS.
 const FIRST_BYTES: usize = 16;
@@ -102,7 +102,7 @@ struct Current {
     amqp: Arc<ServerConfig>,
     https: Arc<ServerConfig>,
     certificates: Vec<ServerCertificate>,
-    fingerprint: files::Fingerprint,
+    fingerprint: Fingerprint,
 }
 
 /// Handshakes since the start.
@@ -187,14 +187,14 @@ impl Tls {
     }
 
     fn has_changed(&self) -> bool {
-        files::Fingerprint::of(&self.settings) != self.current.load().fingerprint
+        Fingerprint::of(&self.settings) != self.current.load().fingerprint
     }
 }
 
 impl Current {
     fn read(settings: &config::Tls, section: &str) -> Result<Self, TlsError> {
         // Taken before the files are read: a change in between is seen the next time.
-        let fingerprint = files::Fingerprint::of(settings);
+        let fingerprint = Fingerprint::of(settings);
         let files::ServerConfigs { amqp, https, certificates } = files::read(settings, section)?;
         Ok(Self { amqp, https, certificates, fingerprint })
     }
@@ -225,8 +225,8 @@ async fn watch_one(tls: Arc<Tls>) {
 }
 
 /// One look at the files. `refused` are those that could not be used the last time; returns those of this time.
-fn look(tls: &Tls, asked: bool, refused: Option<files::Fingerprint>) -> Option<files::Fingerprint> {
-    let found = files::Fingerprint::of(&tls.settings);
+fn look(tls: &Tls, asked: bool, refused: Option<Fingerprint>) -> Option<Fingerprint> {
+    let found = Fingerprint::of(&tls.settings);
     if !asked && (refused.as_ref() == Some(&found) || !tls.has_changed()) {
         return refused;
     }

@@ -29,6 +29,8 @@ pub(super) fn shortage(error: &std::io::Error) -> &'static str {
         "no file can be opened, too many are"
     } else if error.kind() == std::io::ErrorKind::OutOfMemory {
         "the system has no memory left"
+    } else if error.kind() == std::io::ErrorKind::NotConnected {
+        "something is damaged"
     } else {
         "no space left on the disk"
     }

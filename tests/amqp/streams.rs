@@ -4,7 +4,7 @@ use crate::{
     cases::{Case, run_channel_errors, run_connection_errors},
     client::Client,
     harness::{Names, broker, is_warren},
-    methods::{Method, basic, confirm, exchange, queue},
+    methods::{Method, basic, confirm, exchange, queue, tx},
     wire::{Properties, Table, Value, field, table},
 };
 
@@ -232,4 +232,48 @@ fn readers_hear_that_a_stream_is_deleted() {
     client.open_channel(2);
     client.call(2, &queue::delete(&name, 0));
     client.expect(1, basic::CANCEL);
+}
+
+#[test]
+fn a_connection_has_so_many_unacknowledged_whatever_its_consumers_ask_for() {
+    if !is_warren() {
+        return;
+    }
+    let name = Names::new().plain("s");
+    let mut client = filled(&name, 3000);
+    client.call(1, &basic::qos(0, 3000, 0));
+    for number in 0..90 {
+        client.send(1, &basic::consume(&name, &format!("c{number}"), basic::NOWAIT, &from("first")));
+    }
+    for count in [262_144, 270_000 - 262_144] {
+        (0..count).for_each(|_| _ = client.expect_delivery(1));
+        client.expect_silence(1);
+        client.send(1, &basic::ack(0, 1));
+    }
+}
+
+#[test]
+fn large_and_small_messages_for_several_streams_keep_their_order() {
+    for is_transactional in [false, true] {
+        let (names, mut client) = (Names::new(), broker().connect());
+        let streams: Vec<String> = (0..6).map(|number| names.plain(&format!("s{number}"))).collect();
+        for name in &streams {
+            client.call(1, &declare(name, &stream([])));
+            client.call(1, &queue::bind(name, "amq.direct", &streams[0], 0, &Table::new()));
+        }
+        client.call(1, &if is_transactional { tx::select() } else { confirm::select(0) });
+        let sizes = [1_500_000, 1, 1_500_001, 5000, 2];
+        sizes.iter().for_each(|size| client.publish(1, "amq.direct", &streams[0], vec![b'x'; *size]));
+        if is_transactional {
+            client.call(1, &tx::commit());
+        } else {
+            client.expect_acks(1, 1, 5);
+        }
+        for name in &streams {
+            let mut reader = broker().connect();
+            reader.call(1, &basic::qos(0, 10, 0));
+            reader.consume(1, name, "c", 0, &from("first"));
+            assert_eq!(sizes.map(|_| next(&mut reader).0.len()), sizes);
+        }
+    }
 }

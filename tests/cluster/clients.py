@@ -1,29 +1,24 @@
 """Publishers and consumers that go on whatever happens, each through one node after the other."""
 
 import asyncio
-import contextlib
-import functools
-import logging
+import itertools
 import random
 import threading
 import time
+import traceback
+from collections.abc import Callable
 
-import pika
-from pika.adapters.asyncio_connection import AsyncioConnection
-from pika.exceptions import AMQPError, ChannelClosedByBroker
-
+from links import Link
 from nodes import Cluster
-from oracle import Delivery, Oracle, Reader
-from traffic import PERSISTENT
+from oracle import Delivery, Message, Oracle, Reader
 
-# A connection that is lost is what this is about.
-logging.getLogger("pika").setLevel(logging.CRITICAL)
-
-TICK = 0.01
+TICK = 0.02
 PATIENCE = 4
 """Seconds without an answer after which a client gives its connection up."""
 STAY = 15
 """Seconds after which it goes to another node in any case, at most."""
+RETRY = 0.5
+"""Seconds from one attempt to connect to the next, at least."""
 WINDOW = 50
 """Unconfirmed messages of a publisher."""
 PREFETCH = 100
@@ -32,113 +27,118 @@ PREFETCH = 100
 class Client:
     """Has a connection with one channel. Of those that it has given up it hears nothing more."""
 
-    def __init__(self, clients: "Clients", name: str):
-        self.name, self.oracle, self.hosts = name, clients.oracle, clients.hosts
-        self.dice = random.Random(f"{clients.seed} {name}")
-        self.connection, self.channel = None, None
-        self.heard_at, self.leaves_at = 0.0, 0.0
-        self.is_stopping = False
+    def __init__(self, clients: "Clients", library: str, place: int):
+        self.name = f"{library}-{type(self).__name__.lower()}-{place}"
+        self.library, self.connect, self.oracle = library, clients.libraries[library], clients.oracle
+        self.urls = itertools.cycle(clients.urls[place:] + clients.urls[:place])
+        self.dice = random.Random(f"{clients.seed} {self.name}")
+        self.link: Link | None = None
+        self.given_up: list[Link] = []
+        self.heard_at, self.leaves_at, self.retries_at = 0.0, 0.0, 0.0
+        self.served_at = 0.0
+        """When it last got a confirm, or a message."""
+        self.is_open, self.is_stopping = False, False
 
     def tick(self) -> None:
         now = time.monotonic()
-        if self.connection and now > min(self.heard_at + PATIENCE, self.leaves_at):
+        self.given_up = [link for link in self.given_up if not link.is_gone()]
+        if self.link:
+            self._listen()
+        if now > min(self.heard_at + PATIENCE, self.leaves_at):
             self.leave()
-        if not self.connection and not self.is_stopping:
-            self._connect(now)
-        # The end of a connection is told later than it comes.
-        with contextlib.suppress(AMQPError):
-            if self.channel and self.channel.is_open:
-                self.work()
+        if not self.link and not self.is_stopping and now > self.retries_at:
+            self.heard_at, self.leaves_at, self.retries_at = now, now + self.dice.uniform(1, STAY), now + RETRY
+            self.link = self.connect(next(self.urls))
+        if self.is_open and not self.is_stopping:
+            self.work()
 
     def leave(self) -> None:
-        if self.connection and self.connection.is_open:
-            self.connection.close()
-        self.connection, self.channel = None, None
+        if self.link:
+            self.link.close()
+            self.given_up.append(self.link)
+        self.link, self.is_open = None, False
 
-    def _connect(self, now: float) -> None:
-        self.heard_at, self.leaves_at = now, now + self.dice.uniform(1, STAY)
-        host, port = self.dice.choice(self.hosts)
-        parameters = pika.ConnectionParameters(host, port, heartbeat=2, socket_timeout=2, stack_timeout=PATIENCE)
-        self.connection = AsyncioConnection(parameters, self._opened, self._lost, self._lost)
-
-    def _opened(self, connection) -> None:
-        if connection is self.connection:
-            connection.channel(on_open_callback=self._begin)
-        else:
-            connection.close()
-
-    def _begin(self, channel) -> None:
-        if channel.connection is self.connection:
-            channel.add_on_close_callback(self._closed)
-            self.channel = channel
-            self.begin()
-
-    def _closed(self, _channel, reason) -> None:
-        if isinstance(reason, ChannelClosedByBroker):
-            self.oracle.violation(f"the channel of {self.name} was closed: {reason}")
-
-    def _lost(self, connection, _reason) -> None:
-        if connection is self.connection:
-            self.connection, self.channel = None, None
+    def _listen(self) -> None:
+        for line in self.link.heard():
+            match line.split(" ", 2):
+                case ["opened"]:
+                    self.is_open = True
+                    self.oracle.counts[self.library, "connections"] += 1
+                    self.begin()
+                case ["lost"]:
+                    return self.leave()
+                case ["failed", *_]:
+                    self.oracle.violation(f"{self.name} {line}")
+                    return self.leave()
+                case words:
+                    self.hear(*words)
 
 
 class Publisher(Client):
-    def __init__(self, clients: "Clients", name: str):
-        super().__init__(clients, name)
+    """Some 30 messages a second, a few at a time."""
+
+    def __init__(self, clients: "Clients", library: str, place: int):
+        super().__init__(clients, library, place)
         self.channels, self.sent = 0, 0
-        self.unconfirmed = {}
-        self.confirmed_at = 0.0
+        self.unconfirmed: dict[int, Message] = {}
 
     def begin(self) -> None:
         self.channels, self.sent, self.unconfirmed = self.channels + 1, 0, {}
-        self.channel.confirm_delivery(functools.partial(self._confirm, self.unconfirmed))
+        self.link.tell("confirm")
 
     def work(self) -> None:
-        for _ in range(self.dice.randint(0, 8)):
-            if self.is_stopping or len(self.unconfirmed) >= WINDOW:
-                return
+        burst = self.dice.randint(1, 8) if self.dice.random() < 0.15 else 0
+        for _ in range(min(burst, WINDOW - len(self.unconfirmed))):
             message = self.oracle.publishes(self.dice.choice(list(self.oracle.queues)), self.name, self.channels)
             self.sent += 1
             self.unconfirmed[self.sent] = message
-            self.channel.basic_publish("", message.queue, message.body, PERSISTENT)
+            self.link.tell(f"publish {self.sent} {message.queue} {message.body}")
 
-    def _confirm(self, unconfirmed: dict, frame) -> None:
-        method = frame.method
-        tags = [tag for tag in unconfirmed if tag <= method.delivery_tag] if method.multiple else [method.delivery_tag]
-        for message in map(unconfirmed.pop, tags):
-            if method.NAME == "Basic.Ack":
-                self.oracle.confirmed(message)
-                self.heard_at = self.confirmed_at = time.monotonic()
+    def hear(self, word: str, tag: str) -> None:
+        message = self.unconfirmed.pop(int(tag), None)
+        if message is None:
+            self.oracle.violation(f"{self.name} does not wait for this: {word} {tag}")
+        elif word == "confirmed":
+            self.oracle.confirmed(message, self.library)
+            self.heard_at = self.served_at = time.monotonic()
+
+    def is_idle(self) -> bool:
+        return not (self.link and self.unconfirmed)
 
 
 class Consumer(Client):
-    def __init__(self, clients: "Clients", name: str, queue: str):
-        super().__init__(clients, name)
+    def __init__(self, clients: "Clients", library: str, place: int, queue: str):
+        super().__init__(clients, library, place)
         self.queue = queue
 
     def begin(self) -> None:
-        self.reader = Reader(self.queue)
-        self.held: list[tuple[int, Delivery]] = []
+        self.reader = Reader(self.queue, self.library)
+        self.held: list[tuple[str, Delivery]] = []
         self.came: list[Delivery] = []
         self.acked: list[Delivery] = []
         """Both since the last question."""
-        self.is_asking = False
-        self.channel.basic_qos(prefetch_count=PREFETCH)
-        self.channel.basic_consume(self.queue, self._take)
+        self.asked: tuple[list[Delivery], list[Delivery]] | None = None
+        """The same before it, until it is answered."""
+        self.link.tell(f"consume {self.queue} {PREFETCH}")
 
-    def _take(self, channel, method, _properties, body: bytes) -> None:
-        if channel is not self.channel:
-            return
-        delivery = self.oracle.delivered(self.reader, body, method.redelivered)
-        if delivery:
+    def hear(self, word: str, tag: str = "", body: str = "") -> None:
+        if word == "answered":
+            self.oracle.answered(*self.asked)
+            self.heard_at, self.asked = time.monotonic(), None
+        elif delivery := self.oracle.delivered(self.reader, body, word == "redelivered"):
+            self.served_at = time.monotonic()
             self.came.append(delivery)
-            self.held.append((method.delivery_tag, delivery))
+            self.held.append((tag, delivery))
 
     def work(self) -> None:
-        if self.held and self.dice.random() < 0.5:
+        if self.held and self.dice.random() < 0.3:
             self._settle()
-        if not self.is_asking and self.dice.random() < 0.2:
-            self._ask()
+        if not self.asked and self.dice.random() < 0.1:
+            self.asked, self.came, self.acked = (self.came, self.acked), [], []
+            self.link.tell(f"ask {self.queue}")
+
+    def is_idle(self) -> bool:
+        return self.is_open and not (self.held or self.acked or any(self.asked or ()))
 
     def _settle(self) -> None:
         """Gives one message back now and then, and acknowledges others: one of them, or the first ones."""
@@ -146,37 +146,27 @@ class Consumer(Client):
         tag, delivery = self.held[at]
         if self.dice.random() < 0.02:
             del self.held[at]
-            return self.channel.basic_nack(tag, requeue=True)
+            return self.link.tell(f"requeue {tag}")
         is_multiple = self.dice.random() < 0.8
         some = slice(0 if is_multiple else at, at + 1)
         for _, delivery in self.held[some]:
-            delivery.message.acked = True
+            self.oracle.acknowledges(delivery.message)
             self.acked.append(delivery)
         del self.held[some]
-        self.channel.basic_ack(tag, multiple=is_multiple)
-
-    def _ask(self) -> None:
-        channel, came, acked = self.channel, self.came, self.acked
-        self.came, self.acked, self.is_asking = [], [], True
-
-        def answer(_) -> None:
-            self.oracle.answered(came, acked)
-            if channel is self.channel:
-                self.heard_at, self.is_asking = time.monotonic(), False
-
-        channel.queue_declare(self.queue, passive=True, callback=answer)
+        self.link.tell(f"{'ack-up-to' if is_multiple else 'ack'} {tag}")
 
 
 class Clients(threading.Thread):
-    """A publisher for each node, and two consumers for each queue. All work in this thread."""
+    """Of each library a publisher and a consumer for each node, where they begin. All work in this thread."""
 
-    def __init__(self, cluster: Cluster, oracle: Oracle, seed: int):
+    def __init__(self, cluster: Cluster, libraries: dict[str, Callable[[str], Link]], oracle: Oracle, seed: int):
         super().__init__()
-        self.oracle, self.seed = oracle, seed
-        self.hosts = [(node.host, node.amqp) for node in cluster.nodes.values()]
-        self.publishers = [Publisher(self, f"publisher-{name}") for name in cluster.nodes]
-        self.consumers = [Consumer(self, f"{queue}-{number}", queue) for queue in oracle.queues for number in (1, 2)]
-        self.is_over = False
+        self.libraries, self.oracle, self.seed = libraries, oracle, seed
+        self.urls = [f"amqp://guest:guest@{node.host}:{node.amqp}/%2f?heartbeat=2" for node in cluster.nodes.values()]
+        places, queues = list(itertools.product(libraries, range(len(self.urls)))), itertools.cycle(oracle.queues)
+        self.publishers = [Publisher(self, library, place) for library, place in places]
+        self.all = self.publishers + [Consumer(self, library, place, next(queues)) for library, place in places]
+        self.is_over, self.is_done = False, threading.Event()
 
     def __enter__(self):
         self.start()
@@ -187,30 +177,44 @@ class Clients(threading.Thread):
         self.join()
 
     def run(self) -> None:
-        asyncio.run(self._work())
+        try:
+            asyncio.run(self._work())
+        except Exception:
+            self.oracle.violation(f"the clients have ended: {traceback.format_exc()}")
 
     async def _work(self) -> None:
         while not self.is_over:
-            for client in [*self.publishers, *self.consumers]:
-                client.tick()
-            await asyncio.sleep(TICK)
-        for client in [*self.publishers, *self.consumers]:
+            await self._tick()
+            if self._has_nothing_left():
+                self.is_done.set()
+        for client in self.all:
+            client.is_stopping = True
             client.leave()
+        while any(client.given_up for client in self.all):
+            await self._tick()
         await asyncio.sleep(0.5)
 
-    def wait_for_confirms(self, since: float, seconds: float) -> float:
-        """Until each publisher has got one; how long that took."""
-        while silent := [publisher.name for publisher in self.publishers if publisher.confirmed_at < since]:
-            assert time.monotonic() < since + seconds, f"nothing is confirmed to {', '.join(silent)}"
-            time.sleep(0.01)
+    async def _tick(self) -> None:
+        for client in self.all:
+            client.tick()
+        await asyncio.sleep(TICK)
+
+    def _has_nothing_left(self) -> bool:
+        if self.oracle.missing or not all(publisher.is_stopping for publisher in self.publishers):
+            return False
+        # What was never confirmed may come as well, and nobody knows of it.
+        return all(client.is_idle() and client.served_at < time.monotonic() - 1 for client in self.all)
+
+    def wait_until_served(self, seconds: float) -> float:
+        """Until each publisher has got another confirm, and each consumer another message; how long that took."""
+        since = time.monotonic()
+        while not self.oracle.violations and (silent := [client.name for client in self.all if client.served_at < since]):
+            assert time.monotonic() < since + seconds, f"never recovered: {', '.join(silent)}"
+            time.sleep(TICK)
         return time.monotonic() - since
 
-    def stop_publishing(self) -> None:
+    def finish(self, seconds: float) -> None:
+        """Nothing more is published; waits until all that was confirmed is acknowledged."""
         for publisher in self.publishers:
             publisher.is_stopping = True
-
-    def wait_for_the_rest(self, seconds: float) -> None:
-        """Until all that was confirmed is acknowledged."""
-        end = time.monotonic() + seconds
-        while time.monotonic() < end and (self.oracle.missing() or any(consumer.held for consumer in self.consumers)):
-            time.sleep(0.1)
+        self.is_done.wait(seconds)

@@ -220,7 +220,8 @@ def without_power(cluster: Cluster, *nodes: Node) -> Iterator[None]:
             disk, copy = _disk(node), _disk(node).with_suffix(".copy")
             # As it is now: the end of the mount may still write.
             run(f"cp --sparse=always {disk} {copy}")
-            run(f"umount {node.data.parent}")
+            # A client that is just being started has, for a moment, all that was open here.
+            run(f"umount --lazy {node.data.parent}")
             copy.replace(disk)
             run(f"mount -o loop {disk} {node.data.parent}")
         yield

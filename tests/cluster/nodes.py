@@ -1,6 +1,7 @@
 """Three nodes on this machine."""
 
 import base64
+import http.client
 import json
 import os
 import pathlib
@@ -17,6 +18,12 @@ BINARY = pathlib.Path(os.environ.get("WARREN_BIN", pathlib.Path(__file__).parent
 
 # Below those that the system gives to connections: a node that is started again is to find its ports free.
 PORTS = iter(range(10_000 + os.getpid() % 1_000 * 20, 32_000))
+
+
+def fetch(name: str) -> str:
+    """Where a program is that is run against clusters."""
+    tool = pathlib.Path(__file__).with_name("tool")
+    return subprocess.run([tool, name], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def free_ports(count: int) -> list[int]:
@@ -40,15 +47,17 @@ class Node:
         self.within: list[str] = []
         """The command that starts others where the node is to run."""
         self.options: list[str] = []
+        self.environment: dict[str, str] = {}
+        self.binary = BINARY
 
     def start(self, peers: str | None, secret: str = "test") -> None:
         """Without peers it is a broker that is alone."""
-        command = [*self.within, BINARY, "serve", "--node-name", self.name, "--data-dir", self.data]
+        command = [*self.within, self.binary, "serve", "--node-name", self.name, "--data-dir", self.data]
         command += ["--amqp-port", self.amqp, *self.options]
         if peers:
             command += ["--cluster-listen", f"{self.host}:{self.port}", "--cluster-peers", peers]
         command += ["--management-port", self.http, "--prometheus-port", self.metrics]
-        environment = {**os.environ, "WARREN_CLUSTER__SECRET": secret}
+        environment = {**os.environ, "WARREN_CLUSTER__SECRET": secret, **self.environment}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen([*map(str, command)], stdout=log, stderr=log, env=environment)
 
@@ -107,8 +116,9 @@ class Cluster:
             found = set()
             for node in self.running():
                 try:
-                    found.add(get(node, "overview")["node"])
-                except OSError:
+                    leads = (other["name"] for other in get(node, "nodes") if other["cluster_part"] == "leader")
+                    found.add(next(leads, None))
+                except (OSError, http.client.HTTPException):
                     found.add(None)
             if len(found) == 1 and None not in found:
                 return self.nodes[found.pop().removeprefix("rabbit@")]

@@ -12,6 +12,7 @@ if the connection was in use since: a question that was asked later was answered
 """
 
 import time
+from collections import Counter
 from dataclasses import dataclass, field
 
 
@@ -21,7 +22,6 @@ class Message:
     publisher: str
     channel: int
     number: int
-    confirmed: bool = False
     acked: bool = False
     """Somebody has sent an acknowledgement; perhaps it came to nothing."""
     settled: bool = False
@@ -32,8 +32,8 @@ class Message:
     """How often it came without the mark of a redelivery."""
 
     @property
-    def body(self) -> bytes:
-        return f"{self.publisher} {self.channel} {self.number}".encode()
+    def body(self) -> str:
+        return f"{self.publisher} {self.channel} {self.number}"
 
     def __str__(self) -> str:
         return f"{self.queue}: message {self.number} of {self.publisher} on its channel {self.channel}"
@@ -52,17 +52,19 @@ class Reader:
     """A consumer, as long as its channel lives."""
 
     queue: str
+    library: str
     last: dict[tuple[str, int], int] = field(default_factory=dict)
     """The latest message that came for the first time, by channel of a publisher."""
 
 
 class Oracle:
-    def __init__(self, queues: dict[str, str]) -> None:
-        """Names of queues and their types."""
-        self.queues = queues
+    def __init__(self, queues: dict[str, str], counts: Counter[tuple[str, str]]) -> None:
+        """Names of queues and their types; and where it counts, by client library and what is counted."""
+        self.queues, self.counts = queues, counts
         self.messages: dict[int, Message] = {}
         self.violations: list[str] = []
-        self.counts = dict.fromkeys(["confirmed", "deliveries", "redeliveries", "settled", "late"], 0)
+        self.missing: dict[int, Message] = {}
+        """What was confirmed and nobody has acknowledged."""
 
     def violation(self, text: str) -> None:
         self.violations.append(f"{time.strftime('%H:%M:%S', time.gmtime())} {text}")
@@ -72,17 +74,21 @@ class Oracle:
         message = self.messages[number] = Message(queue, publisher, channel, number)
         return message
 
-    def confirmed(self, message: Message) -> None:
-        message.confirmed = True
-        self.counts["confirmed"] += 1
+    def confirmed(self, message: Message, library: str) -> None:
+        self.counts[library, "confirmed"] += 1
+        if not message.acked:
+            self.missing[message.number] = message
 
-    def delivered(self, reader: Reader, body: bytes, redelivered: bool) -> Delivery | None:
-        message = self.messages.get(int(body.rsplit(b" ")[-1]))
+    def acknowledges(self, message: Message) -> None:
+        message.acked = True
+        self.missing.pop(message.number, None)
+
+    def delivered(self, reader: Reader, body: str, redelivered: bool) -> Delivery | None:
+        message = self.messages.get(int(body.rsplit(" ")[-1]))
         if message is None or (message.queue, message.body) != (reader.queue, body):
             return self.violation(f"{reader.queue}: nobody published {body!r}")
-        self.counts["deliveries"] += 1
-        self.counts["redeliveries"] += redelivered
-        self.counts["late"] += message.settled
+        self.counts[reader.library, "deliveries"] += 1
+        self.counts[reader.library, "redeliveries"] += redelivered
         if not redelivered:
             message.fresh += 1
             if message.fresh > 1 and self.queues[message.queue] == "quorum":
@@ -102,9 +108,4 @@ class Oracle:
                 self.violation(f"{delivery.message} came again without the mark of a redelivery")
             delivery.message.noted = True
         for delivery in acked:
-            self.counts["settled"] += not delivery.message.settled
             delivery.message.settled = True
-
-    def missing(self) -> list[Message]:
-        """What was confirmed and nobody has acknowledged."""
-        return [message for message in self.messages.values() if message.confirmed and not message.acked]

@@ -1,13 +1,14 @@
 """Clients of nodes that live keep their connections when the node that leads is gone, and lose nothing by it."""
 
 import signal
+import socket
 import threading
 import time
 
 import pika
 import pytest
 
-from nodes import Cluster, Node
+from nodes import Cluster, Node, get
 from traffic import PERSISTENT, connect
 
 
@@ -192,3 +193,85 @@ def test_a_stop_waits_for_nobody_elses_clients():
         with pytest.raises(pika.exceptions.AMQPError):
             busy.process_data_events(1)
         connection.close()
+
+
+@pytest.mark.parametrize("lost", ["node", "client"])
+def test_a_consumer_whose_node_is_lost_keeps_its_messages_for_a_while(lost):
+    """As long as x-consumer-disconnected-timeout says. A client that ends by itself is not waited for."""
+    timeouts = {"patient": 3_000 if lost == "node" else 600_000, "usual": None}
+    with Cluster() as cluster:
+        leader = cluster.leader()
+        follower = next(node for node in cluster.running() if node is not leader)
+        holder = connect(follower.amqp)
+        for queue, timeout in timeouts.items():
+            channel = holder.channel()
+            arguments = {"x-consumer-disconnected-timeout": timeout} if timeout else {}
+            channel.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum", **arguments})
+            channel.basic_publish("", queue, b"held")
+            assert next(channel.consume(queue, inactivity_timeout=20))[2] == b"held"
+        other = connect(leader.amqp)
+        since = time.monotonic()
+        if lost == "node":
+            follower.end()
+        else:
+            holder._impl._transport._sock.shutdown(socket.SHUT_RDWR)
+        for queue in ("usual", "patient"):
+            method, properties, _ = next(other.channel().consume(queue, inactivity_timeout=20))
+            assert method.redelivered and properties.headers["x-acquired-count"] == 1
+            assert properties.headers.get("x-delivery-count", 0) == (lost == "client"), "a lost node is no poison"
+        assert lost == "client" or time.monotonic() - since >= 2.99
+
+
+@pytest.mark.parametrize("timeout", [100, 4_000], ids=["before", "after"])
+def test_a_consumer_that_times_out_has_nothing_with_the_next_leader(timeout):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, (one, other) = cluster.leader(), followers(cluster)
+        slow, got, cancelled = connect(one.amqp).channel(), [], []
+        slow.add_on_cancel_callback(cancelled.append)
+        slow.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        slow.basic_publish("", "q", b"left")
+        slow.basic_consume("q", lambda *delivery: got.append(delivery), arguments={"x-consumer-timeout": timeout})
+        while not (cancelled if timeout == 100 else got):
+            slow.connection.process_data_events(0.1)
+        healthy = connect(other.amqp).channel()
+        leader.end()
+        assert next(healthy.consume("q", inactivity_timeout=20))[2] == b"left"
+
+
+def test_nobody_acts_before_all_consumers_are_back():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        slow, quick = (connect(node.amqp) for node in followers(cluster))
+        waits, acts, got = slow.channel(), quick.channel(), []
+        for queue in ("many", "used", "requests"):
+            waits.queue_declare(queue, durable=True)
+        # They come back one after the other, those that matter last.
+        for queue in ["many"] * 500 + ["used", "amq.rabbitmq.reply-to"]:
+            waits.basic_consume(queue, lambda *delivery: got.append(delivery[-1]), auto_ack=True)
+        waits.confirm_delivery()
+        waits.basic_publish("", "requests", b"", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+        reply_to = acts.basic_get("requests", auto_ack=True)[1].reply_to
+        cluster.leader().end()
+        acts.basic_publish("", reply_to, b"reply")
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="in use"):
+            acts.queue_delete("used", if_unused=True)
+        slow.process_data_events(10)
+        assert got == [b"reply"]
+
+
+def test_auto_delete_queues_end_with_consumers_of_the_node_that_led():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, other = cluster.leader(), followers(cluster)[0]
+        ends, stays = connect(leader.amqp).channel(), connect(other.amqp).channel()
+        for queue, channels in (("left", [ends]), ("shared", [ends, stays]), ("unused", [])):
+            ends.queue_declare(queue, auto_delete=True)
+            for channel in channels:
+                channel.basic_consume(queue, print)
+        leader.end()
+        until = time.monotonic() + 40
+        while len(left := get(cluster.leader(), "queues")) == 3:
+            assert time.monotonic() < until
+            stays.connection.sleep(0.2)
+        assert sorted(queue["name"] for queue in left) == ["shared", "unused"]

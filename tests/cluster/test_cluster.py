@@ -150,7 +150,9 @@ def test_what_is_done_to_a_node_is_not_done_to_the_one_that_leads():
         leader = cluster.leader()
         other = next(node for node in cluster.running() if node is not leader)
         done = subprocess.run([BINARY, "ctl", "--data-dir", other.data, "stop"], capture_output=True, text=True, timeout=30)
-        assert done.returncode != 0 and "follows another one" in done.stderr, done
+        assert done.returncode == 0, done
+        assert other.process.wait(10) == 0
+        other.process = None
         assert cluster.leader() is leader
 
 
@@ -229,6 +231,24 @@ def test_a_broker_that_was_alone_grows_to_three():
         check(publisher, leader.amqp)
 
 
+def test_a_broker_without_traffic_grows_to_three():
+    with Cluster(begins=False) as cluster:
+        a, b, c = cluster.nodes.values()
+        a.start(None)
+        patiently(a).close()
+        a.end(signal.SIGTERM)
+        own = f"a=127.0.0.1:{a.port}"
+        a.start(own)
+        patiently(a).close()
+        b.start(f"{own},b=127.0.0.1:{b.port}")
+        c.start(f"{own},c=127.0.0.1:{c.port}")
+        parts, end = {}, time.monotonic() + 10
+        while sorted(parts.values()) != ["leader", "voter", "voter"] and time.monotonic() < end:
+            time.sleep(0.1)
+            parts = cluster.parts()
+    assert sorted(parts.values()) == ["leader", "voter", "voter"]
+
+
 def test_what_is_damaged_on_one_disk_comes_from_the_others():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
@@ -274,6 +294,84 @@ def test_what_is_damaged_on_one_disk_comes_from_the_others():
         assert set(found) == set(range(2000))
         assert "this node gets everything anew from the others" in cluster.says(leader.name)
         cluster.wait_for_voters(3)
+
+
+def test_what_nobody_reads_is_checked_nevertheless():
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            node.environment = {"WARREN_STORAGE__SCRUB_INTERVAL": "3s", "WARREN_STORAGE__WAL_FILE_SIZE": "1MiB"}
+            node.start(cluster.peers)
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        connection = patiently(leader)
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("old", durable=True)
+        for number in range(2000):
+            channel.basic_publish("", "old", str(number).encode().ljust(5000, b"."), PERSISTENT, mandatory=True)
+        connection.close()
+        follower = next(node for node in cluster.running() if node is not leader)
+        end = time.monotonic() + 30
+        while "damaged=0" not in cluster.says(follower.name):
+            assert time.monotonic() < end
+            time.sleep(0.1)
+        segment = max((follower.data / "segments").iterdir(), key=lambda path: path.stat().st_size)
+        place = segment.stat().st_size // 2
+        with segment.open("r+b") as file:
+            file.seek(place)
+            old = file.read(1)
+            file.seek(place)
+            file.write(bytes([old[0] ^ 1]))
+        while "this node gets everything anew from the others" not in cluster.says(follower.name):
+            assert time.monotonic() < end, cluster.says(follower.name)
+            time.sleep(0.1)
+        cluster.wait_for_voters(3)
+
+
+def test_the_last_node_goes_on_alone_when_told_to():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        connection = patiently(leader)
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        for number in range(100):
+            channel.basic_publish("", "q", str(number).encode(), PERSISTENT, mandatory=True)
+        connection.close()
+        last = next(node for node in cluster.running() if node is not leader)
+        force = [BINARY, "ctl", "--data-dir", last.data, "force_boot"]
+        refused = subprocess.run(force, capture_output=True, text=True, timeout=30)
+        assert refused.returncode != 0 and "nothing to force" in refused.stderr, refused
+        # All have it: the one that is left may have been the one that was not needed.
+        end = time.monotonic() + 20
+        while any(node["entries_behind"] for node in get(leader, "nodes")):
+            assert time.monotonic() < end
+            time.sleep(0.1)
+        others = [node for node in cluster.running() if node is not last]
+        for node in others:
+            node.end()
+        last.end()
+        subprocess.run(force, check=True, capture_output=True, timeout=30)
+        cluster.start(last.name)
+        assert cluster.leader() is last
+        connection = patiently(last)
+        channel = connection.channel()
+        for number in range(100):
+            assert channel.basic_get("q", auto_ack=True)[2] == str(number).encode()
+        connection.close()
+        # One of the old ones is refused, and joins as a new one.
+        back, other = others
+        cluster.start(back.name)
+        end = time.monotonic() + 20
+        while "has the data of another cluster" not in cluster.says(last.name) + cluster.says(back.name):
+            assert time.monotonic() < end, cluster.says(back.name)
+            time.sleep(0.1)
+        back.end()
+        for node in (back, other):
+            shutil.rmtree(node.data)
+            cluster.start(node.name)
+        cluster.wait_for_voters(3, seconds=40)
 
 
 def test_a_node_is_taken_out_and_joins_again():

@@ -3,13 +3,19 @@
 import os
 import pathlib
 import random
+import shutil
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import time
 
-from nodes import Cluster, free_ports
+import pytest
+
+from nodes import BINARY, Cluster, free_ports, get
+from test_operation import ctl, eventually, one_that
+from traffic import connect
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "crash"))
 from streaming import Kept, Reader  # noqa: E402
@@ -47,6 +53,55 @@ def test_a_stream_outlives_the_nodes_that_lead(capsys):
         messages, confirmed = kept.check(url(cluster.leader()))
         with capsys.disabled():
             print(f"\ntest_streams: SEED={SEED}, {messages} messages, {confirmed} of them confirmed")
+
+
+def test_nodes_catch_up_with_a_long_stream_that_loses_its_beginning():
+    def body(offset):
+        return offset.to_bytes(4) * 25_000
+
+    def write(offsets):
+        with connect(cluster.leader().amqp) as connection:
+            channel = connection.channel()
+            limits = {"x-max-length-bytes": 20_000_000, "x-stream-max-segment-size-bytes": 2_000_000}
+            channel.queue_declare("long", durable=True, arguments={"x-queue-type": "stream", **limits})
+            channel.confirm_delivery()
+            for offset in offsets:
+                channel.basic_publish("", "long", body(offset))
+
+    def read():
+        with connect(cluster.leader().amqp) as connection:
+            channel = connection.channel()
+            channel.basic_qos(prefetch_count=500)
+            for _, properties, found in channel.consume("long", arguments={"x-stream-offset": "first"}, inactivity_timeout=20):
+                offset = properties.headers["x-stream-offset"]
+                assert found == body(offset)
+                yield offset
+                if offset == 449:
+                    return
+
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        write(range(150))
+        away = next(node for node in cluster.running() if node is not cluster.leader())
+        away.end()
+        write(range(150, 450))
+        cluster.start(away.name)
+        # Each node that leads loses its disk, and is filled from the files of the next.
+        for _ in range(3):
+            cluster.wait_for_voters(3)
+            while any(node["entries_behind"] for node in get(cluster.leader(), "nodes")):
+                time.sleep(0.1)
+            leader = cluster.leader()
+            assert list((leader.data / "streams").glob("*/*.seg"))
+            leader.end(signal.SIGTERM)
+            shutil.rmtree(leader.data)
+            offsets = list(read())
+            assert 200 < offsets[0] < 330 and offsets == list(range(offsets[0], 450))
+            cluster.start(leader.name)
+        assert not any("ERROR" in line and "lost" in line for name in cluster.nodes for line in cluster.says(name).splitlines())
 
 
 class StreamClient:
@@ -99,6 +154,7 @@ def test_any_node_takes_stream_clients():
         client.ask(0x01, struct.pack(">Bh3sh1s", 1, 3, b"one", 1, b"s"))
         client.send(0x02, struct.pack(">BiQi5s", 1, 1, 4711, 5, b"hello"))
         assert client.read() == (0x03, struct.pack(">BiQ", 1, 1, 4711)), "it is confirmed"
+        assert [each["node"] for each in get(leader, "connections")] == [f"rabbit@{name}"]
         leader.end()
         # The connection ends with the node that led; the same node takes the next one.
         end = time.monotonic() + 20
@@ -110,3 +166,28 @@ def test_any_node_takes_stream_clients():
                 assert time.monotonic() < end, "nobody takes it any more"
                 time.sleep(0.1)
         assert again.ask(0x05, struct.pack(">h3sh1s", 3, b"one", 1, b"s")) == struct.pack(">Q", 4711)
+        # It is a client of that node, whichever one leads.
+        subprocess.run([BINARY, "ctl", "--data-dir", cluster.nodes[name].data, "stop_app"], check=True, capture_output=True)
+        with pytest.raises(ConnectionError):
+            while True:
+                again.read()
+
+
+def test_large_messages_of_a_stream_wait_while_a_node_is_short_of_memory():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        with connect(node.amqp) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+            for body in (b"small", bytes(2_000_000)):
+                channel.basic_publish("", "s", body)
+            assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1MB").returncode == 0
+            eventually(lambda: "an alarm of the cluster has changed" in cluster.says(cluster.leader().name), True)
+            eventually(lambda: "the alarms of this node have changed" in cluster.says(node.name), True)
+            channel.basic_qos(prefetch_count=10)
+            bodies = (body for *_, body in channel.consume("s", arguments={"x-stream-offset": 0}, inactivity_timeout=2))
+            assert [next(bodies), next(bodies)] == [b"small", None]
+            assert ctl(node, "set_vm_memory_high_watermark", "0.6").returncode == 0
+            eventually(lambda: len(next(bodies) or b""), 2_000_000)

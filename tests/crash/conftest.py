@@ -24,7 +24,13 @@ def pytest_sessionstart(session):
 
 
 @pytest.fixture
-def broker(tmp_path):
+def flags():
+    """More flags of the broker, for a file of tests to replace."""
+    return []
+
+
+@pytest.fixture
+def broker(tmp_path, flags):
     """A broker that runs, and that the test may stop, kill and start."""
     if url := os.environ.get("AMQP_URL"):
         given = GivenBroker(url)
@@ -32,7 +38,7 @@ def broker(tmp_path):
             pytest.skip("BROKER_STOP, BROKER_KILL and BROKER_START do not say how to restart the given broker")
         yield given
         return
-    own = Broker(tmp_path, *SMALL_FILES, *LARGE_MESSAGES)
+    own = Broker(tmp_path, *SMALL_FILES, *LARGE_MESSAGES, *flags)
     own.start()
     yield own
     own.close()

@@ -418,6 +418,15 @@ def test_a_segment_is_empty(stored):
     assert_tells(log(), file, "damaged")
 
 
+def test_segments_without_any_wal_file_are_told(stored):
+    broker, _sent = stored
+    for file in (broker.data / "wal").iterdir():
+        file.unlink()
+    code, text = verify(broker)
+    assert code != 0 and "wal: all its files are missing" in text
+    assert "wal: all its files are missing" in restart_with_log(broker)()
+
+
 def test_a_segment_is_missing(stored):
     broker, sent = stored
     file = segment_with(broker, sent[in_segments(broker, sent)[0]])
@@ -570,6 +579,16 @@ def test_the_newest_snapshot_is_missing(defined):
     damage.snapshots(broker.data)[-1].unlink()
     restart_with_log(broker)
     check()
+
+
+def test_verify_misses_the_snapshots_that_are_needed(defined):
+    broker, _check = defined
+    older, newer = damage.snapshots(broker.data)
+    newer.unlink()
+    assert verify(broker)[0] == 0
+    older.unlink()
+    code, text = verify(broker)
+    assert code != 0 and "definitions: a snapshot is missing" in text
 
 
 def test_the_oldest_snapshot_is_damaged(defined):

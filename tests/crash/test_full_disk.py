@@ -163,6 +163,7 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
             broker.stop()
         fill_more(filler)
         broker.start()
+        keep_full(broker, filler)
         # It says that it is full, ...
         blocked = Blocked(broker)
         assert blocked.reason() == "low on disk"
@@ -174,7 +175,9 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
     channel.queue_declare("transient", exclusive=True)
     channel.queue_delete("transient")
     delete_in_vain.close()
+    keep_full(broker, filler)
     blocked = Blocked(broker)
+    assert blocked.reason() == "low on disk"
     filler.unlink()
     blocked.wait_for_the_end()
     take(broker, range(20, confirmed))
@@ -183,6 +186,17 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
     wait_until(lambda: again.confirmed > 20, "confirms when there is space again", 30)
     again.stopping = True
     again.join(10)
+
+
+def keep_full(broker, filler):
+    """Takes the room that the broker makes by itself, from files that it needs no longer, until it has noticed."""
+
+    def has_noticed():
+        fill_more(filler)
+        log = broker.log()
+        return log.rfind("disk alarm is set") > max(log.rfind("disk alarm is cleared"), log.rfind("disk alarm limit"))
+
+    wait_until(has_noticed, "the disk alarm", 30)
 
 
 def fill_more(path):

@@ -12,6 +12,12 @@ KILLS = int(os.environ.get("KILLS", "100")) // 5
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(1 << 32))
 
 
+@pytest.fixture
+def flags():
+    """The stream has files of its own soon."""
+    return ["--set", "storage.segment_size=1MiB"]
+
+
 @pytest.mark.timeout(600)
 def test_offsets_keep_their_messages(broker, capsys):
     dice = random.Random(SEED)

@@ -150,6 +150,7 @@ class QuorumQueues(CtlTest):
         self.fails(69, leads, "transfer_leadership", *self.queue, node)
         self.fails(69, "\\AError:\nunknown_member\n\\Z", "transfer_leadership", *self.queue, "n")
         self.quorum("grow", node, "all", out=f"Growing all queues on {node}...\n\n?")
+        self.quorum("grow_to_count", "3", "all", out="Growing all quorum queues on 3 nodes...\n\n?")
         self.assertEqual(self.rows("grow", node, "even", "--queue-pattern", "^ctl"), [])
         shrunk = {"vhost": self.vhost, "name": "ctl-0", "size": 1, "result": "error: last_node"}
         self.assertIn(shrunk, self.rows("shrink", node))

@@ -51,14 +51,16 @@ class Program(CtlTest):
                    "erlang_cookie_sources", "maybe_stuck", "runtime_thread_stats", "resolver_info", "resolve_hostname",
                    "list_network_interfaces", "os_env", "command_line_arguments", "log_tail_stream", "certificates",
                    "cipher_suites", "tls_versions", "metadata_store_status", "message_size_stats", "encode", "decode",
-                   "encrypt_conf_value", "decrypt_conf_value", "list_ciphers", "list_hashes", "force_boot",
-                   "force_standalone_khepri_boot", "join_cluster", "list_channel_interceptors",
+                   "encrypt_conf_value", "decrypt_conf_value", "list_ciphers", "list_hashes",
+                   "force_standalone_khepri_boot", "list_channel_interceptors",
                    "set_channel_interceptor_priorities", "deactivate_free_disk_space_monitoring",
                    "sync_queue", "cancel_sync_queue", "federation_status", "restart_federation_link", "shovel_status",
                    "restart_shovel", "delete_shovel", "list_mqtt_connections", "list_web_mqtt_connections",
                    "list_stomp_connections", "list_web_stomp_connections", "list_amqp10_connections",
                    "clear_auth_backend_cache", "add_signing_key", "add_uaa_key", "list_trust_store_certificates",
                    "refresh_trust_store_certificates"]
+        self.fails(69, "cluster.peers or cluster.dns", "join_cluster", "rabbit@other")
+        self.fails(*((65, "--data-dir") if URI else (69, "nothing to force")), "force_boot")
         for verb in refused:
             self.fails(69, f"\\AError:\n{verb} is not available\\. ", verb, "x")
             self.fails(69, f"\\AError:\n{verb} is not available\\. ", verb, "--format", "openssl")

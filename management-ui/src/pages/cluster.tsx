@@ -5,8 +5,8 @@ import { clusterVerdict, isKnown, PARTS } from '../lib/cluster';
 import { bytes, count, plural, span } from '../lib/format';
 import { nodeLink, setQuery } from '../lib/router';
 import { may } from '../lib/session';
-import type { NodeState } from '../lib/types';
-import { ask, Guarded } from '../ui/actions';
+import type { Node, NodeState } from '../lib/types';
+import { ActionForm, ask, Guarded } from '../ui/actions';
 import { Box, Name, State } from '../ui/parts';
 import { type Column, List } from '../ui/table';
 
@@ -113,6 +113,56 @@ export function AwayNode({ node, nodes }: { node: NodeState; nodes: NodeState[] 
       </div>
     </Box>
   );
+}
+
+/** Whether a node takes clients, and how that is changed. */
+export function Service({ node }: { node: Node }) {
+  const isAllowed = may.administrate.value;
+  const { name } = node;
+  if (node.being_drained)
+    return (
+      <ActionForm
+        action={{
+          what: `Taking ${name} back into service`,
+          method: 'DELETE',
+          path: maintenance(node),
+          cli: [['revive']],
+        }}
+        verb="Take it back into service"
+        done={`Took ${name} back into service`}
+        disabled={!isAllowed}
+      >
+        <p>
+          <State tone="warn">In maintenance</State> It takes no clients.
+        </p>
+      </ActionForm>
+    );
+  return (
+    <Guarded allowed={isAllowed} needs="administrator">
+      <button type="button" class="start" onClick={() => drain(node)}>
+        Take it out of service…
+      </button>
+    </Guarded>
+  );
+}
+
+const maintenance = (node: Node) => at`warren/maintenance?node=${node.name}`;
+
+function drain(node: Node): void {
+  const { name } = node;
+  ask({
+    title: `Take ${name} out of service?`,
+    effects: [
+      'the connections of all clients that are connected to it; those of other nodes stay',
+      ...(node.cluster_part === 'leader'
+        ? ['messages that are not persistent or whose queue is not durable, as another node leads from then on']
+        : []),
+    ],
+    note: 'It takes no new ones until it is taken back into service, or started again.',
+    actions: [{ what: `Taking ${name} out of service`, method: 'POST', path: maintenance(node), cli: [['drain']] }],
+    verb: 'Take it out of service',
+    done: `Took ${name} out of service`,
+  });
 }
 
 function takeOut({ name }: NodeState, nodes: NodeState[]): void {

@@ -15,7 +15,7 @@ import { NotAllowed } from '../ui/actions';
 import { Chart } from '../ui/chart';
 import { Box, Facts, Name, Part, RangeChoice, State } from '../ui/parts';
 import { List } from '../ui/table';
-import { AwayNode, ClusterSentence, NodeList, NodeStatus } from './cluster';
+import { AwayNode, ClusterSentence, NodeList, NodeStatus, Service } from './cluster';
 import { NodeMeters } from './now';
 
 export function NodePage() {
@@ -84,15 +84,19 @@ function Cluster({ nodes }: { nodes: NodeState[] }) {
       ) : isLeading(node) ? (
         <OneNode key={node.name} node={node} />
       ) : (
-        <div class="columns">
-          <Box title="Limits">
-            <NodeMeters node={node} />
-          </Box>
-          <div>
-            <Listeners node={node} />
-            <Process node={node} />
+        <>
+          <Service node={node} />
+          <div class="columns">
+            <Box title="Limits">
+              <NodeMeters node={node} />
+            </Box>
+            <div>
+              <Listeners node={node} />
+              <Certificates node={node} />
+              <Process node={node} />
+            </div>
           </div>
-        </div>
+        </>
       )}
     </>
   );
@@ -109,11 +113,7 @@ function OneNode({ node }: { node: Node }) {
   );
   return (
     <>
-      {node.being_drained && (
-        <p>
-          <State tone="warn">In maintenance: it takes no clients</State>
-        </p>
-      )}
+      <Service node={node} />
       <div class="charts">
         <Box title="Limits">
           <NodeMeters node={node} />
@@ -131,7 +131,7 @@ function OneNode({ node }: { node: Node }) {
         </div>
         <div>
           <Listeners node={node} />
-          <Certificates />
+          <Certificates node={node} />
           <Process node={node} />
         </div>
       </div>
@@ -256,14 +256,14 @@ interface Certificate {
 }
 
 /** The check lists those that end in a time; in a hundred years all do. */
-function Certificates() {
+function Certificates({ node }: { node: Node }) {
   const [found, setFound] = useState<Certificate[] | Error>();
   useEffect(() => {
-    get('health/checks/certificate-expiration/100/years').then(
+    get(at`health/checks/certificate-expiration/100/years?node=${node.name}`).then(
       () => setFound([]),
       (error: ApiError) => setFound((error.body as { expired?: Certificate[] } | undefined)?.expired ?? error),
     );
-  }, []);
+  }, [node.name]);
   if (!found) return null;
   const daysOf = (certificate: Certificate) => Math.floor((Date.parse(certificate.expires) - Date.now()) / 86_400_000);
   return (

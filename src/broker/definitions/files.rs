@@ -118,10 +118,17 @@ pub(in crate::broker) fn load(disk: &dyn Storage) -> Result<Loaded, FileError> {
     Ok(Loaded { changes, through, keep_after: second_newest(&whole), reports })
 }
 
-/// The snapshots that are damaged, and how. Nothing is changed.
-pub fn verify(disk: &dyn Storage) -> Result<Vec<(String, String)>, FileError> {
+/// The snapshots that are damaged, and how; also that none has the changes up to `needed`. Nothing is changed.
+pub fn verify(disk: &dyn Storage, needed: u64) -> Result<Vec<(String, String)>, FileError> {
     let mut damaged = Vec::new();
-    for through in snapshots(disk)? {
+    let found = snapshots(disk)?;
+    if found.last().copied().unwrap_or(0) < needed {
+        damaged.push((
+            DIRECTORY.to_owned(),
+            format!("a snapshot is missing: the changes up to {needed} are not in the log any more"),
+        ));
+    }
+    for through in found {
         let path = path_of(through);
         if let Err(reason) = read(disk, &path, through)? {
             damaged.push((path, reason));

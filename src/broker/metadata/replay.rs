@@ -134,6 +134,11 @@ impl Metadata {
         (self.keeps_all || exchange.durable) && name != EVENT_EXCHANGE && !is_predeclared(name)
     }
 
+    /// No queue is to get this id: the log has had it.
+    pub(in crate::broker) fn pass_over(&mut self, queue: crate::model::ids::QueueId) {
+        self.next_queue = self.next_queue.max(queue.0 + 1);
+    }
+
     /// Removes what ends with its clients, unless they are still there; and all that does not outlive the broker, unless it goes
     /// on with another node.
     pub(in crate::broker) fn end_transient(&mut self, claims: &Claims) {

@@ -25,6 +25,7 @@ pub(super) fn complete(options: &mut QueueOptions, arguments: &FieldTable, defin
             _ => DeadLetterStrategy::AtMostOnce,
         },
         delayed_retry: said.delayed_retry(),
+        disconnected_timeout_ms: said.smaller("consumer-disconnected-timeout").unwrap_or(0),
     });
 }
 
@@ -136,6 +137,7 @@ mod tests {
             message_ttl_ms: Some(5000),
             overflow: Overflow::RejectPublish,
             quorum: Some(QuorumOptions {
+                disconnected_timeout_ms: 0,
                 delivery_limit: Some(4),
                 delayed_retry: retry(RetriedReturns::Failed, 200, 900),
                 ..QuorumOptions::default()

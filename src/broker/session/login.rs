@@ -55,11 +55,12 @@ impl Session {
         }
     }
 
-    /// The checks of `connection.open`, in RabbitMQ's order.
-    pub(super) fn open_vhost(&mut self, name: VhostName) -> Event {
+    /// The checks of `connection.open`, in RabbitMQ's order. None when the answer comes later.
+    pub(super) fn open_vhost(&mut self, name: VhostName) -> Option<Event> {
         match self.try_open_vhost(name) {
-            Ok(()) => Event::VhostOpened,
-            Err(exception) => Event::Exception { channel: None, exception },
+            Ok(()) if self.resumes => Some(Event::VhostOpened),
+            Ok(()) => self.broker.once_resumed(&self.outbox, Event::VhostOpened),
+            Err(exception) => Some(Event::Exception { channel: None, exception }),
         }
     }
 

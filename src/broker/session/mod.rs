@@ -6,6 +6,7 @@
 mod batch;
 mod bindings;
 mod consuming;
+mod copies;
 mod exchanges;
 mod login;
 mod publishing;
@@ -25,7 +26,7 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::{ExchangeName, QueueName, UserName, VhostName};
 use crate::model::random::Random;
-use crate::model::request::{Answer, Ask, Event, Internal, Request, Settlement};
+use crate::model::request::{Answer, Ask, Event, Internal, RESUMED, Request, Settlement};
 use crate::model::statistics::{ConnectionRecord, PublishRun};
 use crate::queue::Command;
 use crate::routing::Targets;
@@ -42,6 +43,7 @@ use super::outbox::Outbox;
 use super::topology::{Topology, VhostTopology};
 
 use batch::ShardBatch;
+use copies::{Copies, Pacing};
 use routes::RouteCache;
 use transaction::{Commit, HeldBytes, Transaction};
 use waiting::Waiting;
@@ -118,6 +120,8 @@ pub struct Session {
     held_bytes: HeldBytes,
     /// The one that commits at present.
     committing: Option<Commit>,
+    copies: Option<Box<Copies>>,
+    pacing: Pacing,
     /// For each shard, what is to be pushed.
     batches: Vec<ShardBatch>,
     /// Bytes published in all batches, which the next push spends.
@@ -133,6 +137,8 @@ pub struct Session {
     scratch: Vec<u8>,
     /// Shards that have not done yet all that came before this `Sync`, and its number.
     syncing: Option<(usize, u64)>,
+    /// It began when another node led.
+    resumes: bool,
     /// Shards that have not ended this connection yet.
     closing: Option<usize>,
     /// The vhost in which the connection is counted.
@@ -165,6 +171,8 @@ impl Session {
             channels: IdMap::default(),
             held_bytes: HeldBytes::new(&broker.transaction_bytes),
             committing: None,
+            copies: None,
+            pacing: Pacing::ByCredit,
             batches: (0..shards).map(|_| ShardBatch::default()).collect(),
             gathered: 0,
             comparisons: 0,
@@ -174,6 +182,7 @@ impl Session {
             targets: Targets::default(),
             scratch: Vec::new(),
             syncing: None,
+            resumes: false,
             closing: None,
             counted: None,
             record: Arc::default(),
@@ -193,6 +202,7 @@ impl Session {
     ) -> Result<Self, Exception> {
         let mut session =
             Self::new(broker, outbox, channel.connection, IpAddr::from([127, 0, 0, 1]), channel.connection.0);
+        session.pacing = Pacing::AtOnce;
         session.enter(identity, vhost)?;
         session.channels.insert(channel.serial, SessionChannel { closing: true, ..SessionChannel::default() });
         Ok(session)
@@ -206,7 +216,11 @@ impl Session {
 
     /// Goes on with a connection that another node had: what its client holds is known in all shards.
     pub fn resume_connection(&mut self, now: Timestamp) {
-        self.broker.returned(self.connection);
+        self.resumes = true;
+        if !self.broker.returned(self.connection) {
+            let text = "another node leads, which has given to others what this connection had".to_owned();
+            self.outbox.push_one(Event::ForceClose { text });
+        }
         (0..self.broker.shard_count()).for_each(|shard| _ = self.batch(shard));
         self.flush(now);
     }
@@ -238,11 +252,12 @@ impl Session {
     /// Handles requests in order, and lets the shards work on them. Immediate answers go to `events`, the rest comes
     /// through the outbox.
     pub fn submit(&mut self, requests: &mut Vec<Request>, events: &mut Vec<Event>, now: Timestamp) {
-        if self.committing.is_some() {
+        if self.is_sending() {
             self.now = now;
             self.has_gathered = true;
             // What was held is handled under the definitions of today, as what comes today.
             self.refresh();
+            self.send_copies();
             self.go_on_committing(events);
             self.handle_held(events);
         }
@@ -252,10 +267,10 @@ impl Session {
         }
     }
 
-    /// Whether a transaction is on its way to the shards; `submit` sends more of it when there is credit.
+    /// Whether a transaction, or a message for many streams, is on its way to the shards; `submit` sends more of it when there is credit.
     #[must_use]
-    pub fn is_committing(&self) -> bool {
-        self.committing.is_some()
+    pub fn is_sending(&self) -> bool {
+        self.committing.is_some() || self.copies.is_some()
     }
 
     /// The same, but leaves it to the next `submit` to push what is for the shards.
@@ -289,13 +304,17 @@ impl Session {
             Request::Settle(settlement) => self.settle(settlement),
             Request::DeliveriesSent { bytes } => self.deliveries_sent(bytes),
             Request::Login { mechanism } => self.log_in(&mechanism, events),
-            Request::OpenVhost(vhost) => events.push(self.open_vhost(vhost)),
+            Request::OpenVhost(vhost) => events.extend(self.open_vhost(vhost)),
             Request::UpdateSecret(secret) => self.update_secret(&secret, events),
             Request::CheckConsumer { consumer, tag, queue } => self.check_consumer(consumer, &tag, &queue),
             Request::OpenChannel(channel) => self.open_channel(channel, events),
             Request::Ask { channel, ask } => self.ask(channel, ask, events),
             Request::CloseChannel(channel) => self.close_channel(channel, events),
             Request::CloseConnection => self.close_connection(events),
+            Request::Sync { number: RESUMED } => {
+                self.broker.resumed(self.connection);
+                events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));
+            }
             Request::Sync { number } => self.sync(number, events),
             Request::AskOfStreams { number, ask } => self.ask_of_streams(number, *ask, events),
             Request::OrderOfStream { stream, order } => self.order_of_stream(stream, order),
@@ -354,6 +373,8 @@ impl Session {
     /// The socket is gone: ends everything without an answer.
     pub fn abandon(&mut self, now: Timestamp) {
         self.now = now;
+        self.pacing = Pacing::AtOnce;
+        self.send_copies();
         self.commit_all();
         self.hold_nothing();
         if self.closing.is_none() {
@@ -361,6 +382,16 @@ impl Session {
             self.close_connection(&mut events);
             self.flush(now);
         }
+    }
+
+    /// The same for a client of another node, which has not said that the client is gone: that node is lost.
+    pub fn lose_node(&mut self, now: Timestamp) {
+        if self.closing.is_none() {
+            for shard in self.attached_shards().collect::<Vec<_>>() {
+                self.send(shard, Envelope::NodeLost(self.connection));
+            }
+        }
+        self.abandon(now);
     }
 
     fn open_channel(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
@@ -400,6 +431,7 @@ impl Session {
             Ask::Bind(request) => self.bind(channel, request),
             Ask::Unbind(request) => self.unbind(channel, request),
             Ask::Consume(request) if request.resumes => {
+                self.broker.consumer_returned();
                 let event = Event::ConsumerCancelled { consumer: request.consumer, tag: request.tag.clone() };
                 self.consume(channel, request).or_else(|exception| {
                     if self.has_question() {
@@ -494,6 +526,9 @@ impl Session {
             if let Some((token, _)) = state.reply.take() {
                 self.broker.replies.remove(&token);
             }
+        }
+        if self.resumes {
+            self.broker.resumed(self.connection);
         }
         self.delete_exclusive_queues();
         if let Some(vhost) = self.counted.take() {

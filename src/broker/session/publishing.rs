@@ -1,7 +1,7 @@
 //! Publishing: permission, route, and an envelope for each shard. The hot path is a repeated address whose route is
 //! cached; properties that the broker must look at take the long way.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use smallvec::{SmallVec, smallvec};
 
@@ -287,7 +287,7 @@ impl Session {
         let queues = targets.queues();
         let exchange =
             Arc::clone(self.cache.checked(message.exchange()).expect("it is checked before it is routed to"));
-        let found = Found { recipients: by_shard(queues), queues: queues.len(), exchange };
+        let found = Found { recipients: by_shard(queues), copies: OnceLock::new(), queues: queues.len(), exchange };
         let is_kept = targets.cacheable && more_keys.is_empty() && token_of(message.routing_key()).is_none();
         let routed = if is_kept { Routed::Kept(self.cache.keep(message, found)) } else { Routed::Once(found) };
         for exchange in std::mem::take(&mut targets.histories) {
@@ -337,17 +337,22 @@ impl Session {
         route: &Found,
         events: &mut Vec<Event>,
     ) {
-        let Found { recipients, queues, exchange } = route;
+        let Found { recipients, queues, exchange, .. } = route;
         self.run.count(exchange, *queues);
         let Some((last, others)) = recipients.split_last() else {
             self.count_unroutable(channel, exchange, mandatory);
             return unroutable(channel, publish, mandatory, events);
         };
-        if !others.is_empty()
+        let copies = self.copies_for(route, &publish);
+        let verdicts = recipients.len().max(copies.len());
+        if verdicts > 1
             && let PublishOrigin::Channel { sequence, .. } = publish.origin
         {
-            let verdicts = narrow(recipients.len(), "a verdict for each shard at most");
+            let verdicts = narrow(verdicts, "a verdict for each queue at most");
             events.push(Event::Routed { channel, sequence, verdicts });
+        }
+        if !copies.is_empty() {
+            return self.begin_copies(publish, copies);
         }
         for recipients in others {
             self.send_publish(recipients, publish.clone());
@@ -367,7 +372,7 @@ impl Session {
         }
     }
 
-    fn send_publish(&mut self, (shard, recipients): &(u16, Recipients), publish: Publish) {
+    pub(super) fn send_publish(&mut self, (shard, recipients): &(u16, Recipients), publish: Publish) {
         let cost = publish.message.cost() + (recipients.len() - 1) * RECIPIENT_COST;
         self.batch(*shard).publish(recipients, publish, cost);
         self.gathered += cost;
@@ -417,7 +422,7 @@ impl Session {
     pub(super) fn go_on_committing(&mut self, events: &mut Vec<Event>) {
         let Some(mut commit) = self.committing.take() else { return };
         let begun = self.gathered;
-        while self.gathered - begun < COMMIT_BYTES && self.has_credit() {
+        while self.gathered - begun < COMMIT_BYTES && self.copies.is_none() && self.has_credit() {
             let Some(held) = commit.publishes.next() else { return self.end_commit(commit, events) };
             self.deliver_to(commit.channel, held.publish, held.mandatory, &held.route, events);
         }

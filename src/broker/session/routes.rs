@@ -2,7 +2,7 @@
 
 use std::hash::BuildHasher;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 
@@ -11,7 +11,7 @@ use crate::model::message::Message;
 use crate::model::narrow::narrow;
 use crate::model::statistics::ExchangeStatistics;
 
-use super::super::envelope::ByShard;
+use super::super::envelope::{ByShard, Recipients};
 
 /// Routes kept for a connection.
 const ROUTES_MAX: usize = 4096;
@@ -25,6 +25,8 @@ const ROUTE_COST: u64 = 160;
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) recipients: ByShard,
+    /// The same with each stream by itself, once a large message has come this way; empty if that makes no difference.
+    pub(super) copies: OnceLock<Box<[(u16, Recipients)]>>,
     /// How many queues they are.
     pub(super) queues: usize,
     /// Of the exchange that was published to.

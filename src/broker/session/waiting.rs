@@ -63,10 +63,10 @@ impl Session {
         self.waiting.pending.take()
     }
 
-    /// Whether requests are held, until `resume` or the end of a commit: what the socket has can wait there.
+    /// Whether requests are held, until `resume` or until all is sent: what the socket has can wait there.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.waiting.is_waiting || self.committing.is_some()
+        self.waiting.is_waiting || self.is_sending()
     }
 
     /// When the credentials end; from then on the connection must not go on.

@@ -10,6 +10,7 @@ use crate::model::request::{Event, Internal};
 use crate::queue::Command;
 
 use super::super::link::LinkGate;
+use super::super::origins;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::{OwnedStream, Shard};
@@ -30,11 +31,51 @@ impl Shard {
     pub(super) fn connection_down(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
         for queue in self.queues_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
+            if self.common.is_shared && connection.node() != self.common.node {
+                origins::note_leaving(&mut self.output.origins, connection, queue);
+            }
             self.command(queue, Command::ConnectionDown(connection), None, now, topology);
         }
         self.tell(connection, Event::Internal(Internal::ShardDown));
         self.hand_out();
         self.links.remove(&connection);
+    }
+
+    /// The connection's queues hear of its end from here, and not from what follows. It gets nothing more, having no link then.
+    pub(super) fn node_lost(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        let queues = self.links.get_mut(&connection).map(|link| mem::take(&mut link.queues)).unwrap_or_default();
+        for queue in queues {
+            self.forget_waiting(queue, |asker| asker.connection == connection);
+            self.disconnect(queue, connection, now, topology);
+        }
+    }
+
+    /// A connection that had something when another node led has not come back.
+    pub(super) fn never_back(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        for queue in self.claimed.remove(&connection).unwrap_or_default() {
+            self.disconnect(queue, connection, now, topology);
+        }
+    }
+
+    /// A queue with a timeout for that waits: the client may still be at work.
+    fn disconnect(&mut self, queue: QueueId, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        origins::note_leaving(&mut self.output.origins, connection, queue);
+        if let Some(owned) = self.queues.get_mut(&queue)
+            && let Some(rules) = owned.machine.options().quorum.filter(|rules| rules.disconnected_timeout_ms > 0)
+        {
+            owned.disconnected.push((now.plus(rules.disconnected_timeout_ms), connection));
+            return self.dirty.push(queue);
+        }
+        self.command(queue, Command::NodeLost(connection), None, now, topology);
+    }
+
+    /// Tells a queue of the end of connections that it has waited for long enough.
+    pub(super) fn end_disconnected(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) {
+        let Some(owned) = self.queues.get_mut(&queue) else { return };
+        let due: Vec<_> = owned.disconnected.extract_if(.., |(until, _)| *until <= now).collect();
+        for (_, connection) in due {
+            self.command(queue, Command::NodeLost(connection), None, now, topology);
+        }
     }
 
     /// Ends a consumer, whichever queue it is on; whether there was one.

@@ -14,8 +14,8 @@ use super::super::journal::Held;
 use super::super::link::Link;
 use super::super::topology::Topology;
 use super::Shard;
-use super::letters::Waits;
 use super::marks::TurnMark;
+use super::tickets::Waits;
 
 impl Shard {
     /// Carries out the effects of the last command on `queue`.
@@ -44,7 +44,6 @@ impl Shard {
                     }
                     self.deliver(queue, delivery);
                 }
-                Effect::Confirm { channel, sequence, verdict } => self.confirm(channel, sequence, verdict),
                 Effect::DeadLetter { message, reason, deaths, record } => {
                     let letters = self.letters_of(queue, &message, deaths.as_deref(), (reason, record), now, topology);
                     self.send_letters(queue, record, waits.as_deref_mut(), letters, now);
@@ -85,7 +84,9 @@ impl Shard {
         let Some(owned) = self.queues.get_mut(&queue) else { return self.is_durable_in_stream(queue, delivery.index) };
         let Some(marks) = &mut owned.marks else { return true };
         if !marks.are_ahead() {
-            return !owned.machine.is_logged(&delivery.message) || marks.allow(delivery.index.0, self.turns);
+            // What came back from a client of another node waits for the note of its leaving.
+            return !owned.machine.is_logged(&delivery.message)
+                || !delivery.redelivered && marks.allow(delivery.index.0, self.turns);
         }
         !delivery.redelivered && owned.machine.is_usual(&delivery.message) && marks.allow(delivery.index.0, self.turns)
     }
@@ -154,6 +155,7 @@ impl Shard {
     pub(super) fn hand_out(&mut self) {
         for connection in self.touched.drain(..) {
             let link = self.links.get_mut(&connection).expect("a link leaves after its last events");
+            link.book();
             if !link.events.is_empty() {
                 let spare = self.output.spare.pop().unwrap_or_default();
                 let events = mem::replace(&mut link.events, spare);

@@ -6,16 +6,13 @@ use crate::log::{Head, LogId, Range};
 use crate::model::ids::{ChannelRef, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::narrow::narrow;
-use crate::queue::{Command, DeathHistory, Effect, Publish, PublishOrigin, Reach, Reply, Verdict};
+use crate::queue::{Command, DeathHistory, Publish, PublishOrigin, Reach, Reply, Verdict};
 
-use super::super::envelope::{Arrival, Envelope, FanOut, Replayed, Run, Ticket};
 use super::super::link::LinkGate;
 use super::super::memos;
 use super::super::origins;
 use super::super::stored;
-use super::super::topology::Topology;
 use super::effects::{join_confirm, touch};
-use super::letters::{Waits, owed_for};
 use super::{OwnedQueue, Shard, Turns, note_held, numbers};
 
 /// Memory of a queue's messages above which those that would have no record may get one, so that they can leave it; with a
@@ -24,7 +21,8 @@ const RECORDING_MIN: u64 = 1024 * 1024;
 /// Part of a queue's even share of the memory budget from which on it may be one of those that fill it.
 const SHARE_DIVISOR: u64 = 8;
 
-/// What became of a publish.
+/// What became of a publish: that says what its confirm waits for.
+#[derive(Clone, Copy)]
 pub(super) enum Put {
     /// Its record outlives the broker, so the confirm waits for it.
     Durably,
@@ -33,6 +31,10 @@ pub(super) enum Put {
     Nowhere,
     /// There was no room for it.
     Refused,
+    /// The same, and it is a dead letter; whether it would have had a record.
+    Overflowed {
+        durably: bool,
+    },
     /// It would have had a record, but left before: a consumer has it, or it is a dead letter.
     Died,
     /// The queue has got it before another node led, and its client does not know that.
@@ -40,128 +42,11 @@ pub(super) enum Put {
 }
 
 impl Shard {
-    /// Gives a message to a queue; of a dead letter the ticket.
-    pub(super) fn enqueue(
-        &mut self,
-        queue: QueueId,
-        publish: Publish,
-        ticket: Option<Ticket>,
-        now: Timestamp,
-        topology: &Topology,
-    ) {
-        let origin = publish.origin;
-        let is_persistent = publish.message.is_persistent();
-        match self.put(queue, publish, now) {
-            Put::Durably => self.hold_confirm(),
-            Put::Otherwise => {}
-            Put::Known => {
-                if let PublishOrigin::Channel { channel, sequence } = origin {
-                    self.confirm_durably(channel, sequence, Verdict::Confirmed);
-                }
-                return;
-            }
-            Put::Refused => self.refuse_letter(ticket, queue),
-            Put::Died => return self.died_as_it_came(queue, ticket, now, topology),
-            Put::Nowhere if !is_persistent => {
-                self.confirm_origin(origin, Verdict::Confirmed);
-                return self.keep_letter(ticket, now, topology);
-            }
-            Put::Nowhere => {
-                if let Some(owed) = owed_for(ticket, origin, Verdict::Confirmed) {
-                    let number = self.came_too_late(queue, &mut Arrival::None);
-                    self.owe(number, Some(owed), now, topology);
-                }
-                return;
-            }
-        }
-        self.after(queue, now, topology);
-        self.keep_letter(ticket, now, topology);
-    }
-
-    /// Gives a queue one message after the other until it has all or the turn has done enough.
-    pub(super) fn run(&mut self, mut run: Run, now: Timestamp, topology: &Topology) {
-        while let Some(publish) = run.publishes.pop_front() {
-            self.enqueue(run.queue, publish, None, now, topology);
-            if run.publishes.is_empty() {
-                return;
-            }
-            self.work += 1;
-            if self.has_done_enough() {
-                return self.unfinished.push_front(Envelope::Run(run));
-            }
-        }
-    }
-
-    /// Gives the message to one queue after the other until all have it or the turn has done enough.
-    pub(super) fn fan_out(&mut self, mut fan_out: FanOut, now: Timestamp, topology: &Topology) {
-        let is_awaited = fan_out.ticket.is_some() || fan_out.publish.origin != PublishOrigin::Untracked;
-        while let Some(queue) = fan_out.queues.get(fan_out.done as usize).copied() {
-            // While the log has the message already, however large it is, another queue adds next to nothing.
-            if self.has_done_enough() && !self.continues(&fan_out.publish) {
-                return self.unfinished.push_front(Envelope::FanOut(fan_out));
-            }
-            self.work += 1;
-            fan_out.done += 1;
-            let put = self.put(queue, fan_out.publish.clone(), now);
-            if matches!(put, Put::Nowhere) {
-                if is_awaited && fan_out.publish.message.is_persistent() {
-                    self.came_too_late(queue, &mut fan_out.arrival);
-                }
-                continue;
-            }
-            if matches!(put, Put::Known) {
-                fan_out.logged = true;
-                continue;
-            }
-            if matches!(put, Put::Refused) {
-                self.refuse_letter(fan_out.ticket, queue);
-            }
-            fan_out.logged |= matches!(put, Put::Durably);
-            fan_out.rejected |= self.take_confirm().is_some_and(|(.., verdict)| verdict == Verdict::Rejected);
-            let mut waits = Waits { arrival: fan_out.arrival, ticket: None, is_awaited };
-            self.after_arrival(queue, Some(&mut waits), now, topology);
-            fan_out.arrival = waits.arrival;
-        }
-        let verdict = if fan_out.rejected { Verdict::Rejected } else { Verdict::Confirmed };
-        let origin = fan_out.publish.origin;
-        match (fan_out.arrival, origin) {
-            (Arrival::Waits(number), _) => {
-                self.owe(number, owed_for(fan_out.ticket, origin, verdict), now, topology);
-                return;
-            }
-            (_, PublishOrigin::Channel { channel, sequence }) if fan_out.logged => {
-                self.confirm_durably(channel, sequence, verdict);
-            }
-            (_, origin) => self.confirm_origin(origin, verdict),
-        }
-        self.keep_letter(fan_out.ticket, now, topology);
-    }
-
-    /// Whether the turn may go on with a message although its batch is large: that has the message, which another turn's batch
-    /// would have to have once more.
-    fn continues(&self, publish: &Publish) -> bool {
-        let is_last = |(last, _): &(Message, Option<Arc<DeathHistory>>)| last.is_same(&publish.message);
-        !self.has_worked_enough() && self.arriving == 0 && self.last_logged.as_ref().is_some_and(is_last)
-    }
-
-    /// Gives a queue what a recent-history exchange remembers, until it has all or the turn has done enough.
-    pub(super) fn replay(&mut self, mut replayed: Replayed, now: Timestamp, topology: &Topology) {
-        while let Some(publish) = replayed.history.get(replayed.done).cloned() {
-            if self.has_done_enough() {
-                return self.unfinished.push_front(Envelope::Replayed(replayed));
-            }
-            self.work += 1;
-            replayed.done += 1;
-            self.enqueue(replayed.queue, publish, None, now, topology);
-        }
-    }
-
     /// Has the queue's machine take a message, and adds its record to the turn's batch. What comes of it is left in the
     /// effects, for `after`.
     #[inline]
     pub(super) fn put(&mut self, queue: QueueId, publish: Publish, now: Timestamp) -> Put {
-        let is_there = |owned: &&mut OwnedQueue| owned.leaving.is_none();
-        let Some(owned) = self.queues.get_mut(&queue).filter(is_there) else {
+        let Some(owned) = self.queues.get_mut(&queue).filter(|owned| owned.leaving.is_none()) else {
             return self.put_into_stream(queue, publish);
         };
         let origin = publish.origin;
@@ -190,6 +75,7 @@ impl Shard {
                 cost: narrow(message.body_length(), "max_message_size is below 4 GiB"),
                 class: owned.machine.lane_of(&message),
                 transient: !durably,
+                of_stream: false,
             };
             owned.recorded = true;
             self.output.logged += 1;
@@ -209,6 +95,7 @@ impl Shard {
         }
         match reply {
             Reply::Full => Put::Refused,
+            Reply::Overflowed => Put::Overflowed { durably },
             _ if durably => Put::Died,
             _ => Put::Otherwise,
         }
@@ -233,21 +120,11 @@ impl Shard {
         }
     }
 
-    /// The confirm among the effects of the last publish waits for the log.
-    fn hold_confirm(&mut self) {
-        if let Some((channel, sequence, verdict)) = self.take_confirm() {
+    /// Tells whoever waits for a publish, once the turn's batch is durable.
+    pub(super) fn hold_confirm(&mut self, origin: PublishOrigin, verdict: Verdict) {
+        if let PublishOrigin::Channel { channel, sequence } = origin {
             self.confirm_durably(channel, sequence, verdict);
         }
-    }
-
-    /// Takes the confirm out of the effects of the last publish.
-    pub(super) fn take_confirm(&mut self) -> Option<(ChannelRef, u64, Verdict)> {
-        let (at, confirm) = self.effects.iter().enumerate().find_map(|(at, effect)| {
-            let Effect::Confirm { channel, sequence, verdict } = *effect else { return None };
-            Some((at, (channel, sequence, verdict)))
-        })?;
-        self.effects.remove(at);
-        Some(confirm)
     }
 
     /// Adds a verdict to the connection's events that wait for the log.
@@ -300,6 +177,9 @@ impl Shard {
             let held = owned.machine.memory();
             note_held(&mut self.held, owned.held, held);
             owned.held = held;
+            if owned.machine.has_parked() {
+                self.pageable.insert(queue);
+            }
             numbers::publish(owned, now);
             let is_deep = self.held > self.memory_budget / 2 && held > recording_min || self.held > self.memory_budget;
             owned.machine.reach(if self.is_narrow { Reach::Head } else { Reach::Window });
@@ -307,7 +187,8 @@ impl Shard {
                 owned.recording = is_deep;
                 owned.machine.record_all(is_deep);
             }
-            let Some(next) = owned.machine.next_deadline() else { continue };
+            let disconnected = owned.disconnected.iter().map(|(until, _)| *until);
+            let Some(next) = disconnected.chain(owned.machine.next_deadline()).min() else { continue };
             if owned.alarm.is_none_or(|alarm| next < alarm) {
                 if let Some(alarm) = owned.alarm {
                     self.alarms.remove(&(alarm, queue));

@@ -10,105 +10,21 @@
 //! is the order of promises, whatever other shards do. Letters for queues of the same shard need no answer: their records
 //! are in the log before anything that this shard says later.
 
-use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
-use crate::model::hash::IdMap;
-use crate::model::ids::{ChannelRef, MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::queue::{DeathHistory, Publish, PublishOrigin, Reason, Recorded, Verdict, dead_letter};
 use crate::routing::Facts;
 
 use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
-use super::super::outbox::Outbox;
 use super::super::topology::Topology;
+use super::tickets::{Owed, Waits};
 use super::{Leaving, Shard};
 
 /// Comparisons for where a letter goes that take as long as an envelope.
 const COMPARISONS_OF_WORK: usize = 16;
-
-/// What is to be done once all letters of a message are in their queues for good.
-#[derive(Clone, Debug)]
-pub(super) enum Owed {
-    /// Its record is settled.
-    Record(QueueId, MessageIndex),
-    /// Its publish is answered.
-    Confirm(ChannelRef, u64, Verdict),
-    /// It was a letter itself, and somebody waits for it.
-    Letter(Ticket),
-    /// It was moved here by somebody who waits.
-    Move(Arc<Outbox>),
-}
-
-/// Messages whose letters are on their way, by number.
-#[derive(Debug, Default)]
-pub(super) struct Letters {
-    last: u64,
-    open: IdMap<u64, Open>,
-    /// Letters that are to arrive, with the queues that did not take them when they were last sent.
-    refused: BTreeMap<(QueueId, MessageIndex), Vec<QueueId>>,
-}
-
-#[derive(Debug)]
-struct Open {
-    /// Letters that are not kept yet.
-    left: u32,
-    owed: Option<Owed>,
-    /// Queues that refused it: they are full.
-    refused_by: Vec<QueueId>,
-}
-
-/// Who waits for the letters of a message that comes to a queue and dies at once.
-pub(super) struct Waits {
-    pub(super) arrival: Arrival,
-    /// The message's own ticket, which an only letter may take over.
-    pub(super) ticket: Option<Ticket>,
-    pub(super) is_awaited: bool,
-}
-
-impl Letters {
-    pub(super) fn is_empty(&self) -> bool {
-        self.open.is_empty()
-    }
-
-    /// Waits for this many letters; the number that they are to carry.
-    fn open(&mut self, left: u32, owed: Option<Owed>) -> u64 {
-        self.last += 1;
-        self.open.insert(self.last, Open { left, owed, refused_by: Vec::new() });
-        self.last
-    }
-
-    /// Waits for more.
-    fn add(&mut self, number: u64, count: u32) {
-        self.open.get_mut(&number).expect("only what is waited for gets more letters").left += count;
-    }
-
-    /// A letter is in its queues for good, but those that refused it. If it was the last: what is owed, and who refused.
-    fn kept(&mut self, number: u64) -> Option<(Owed, Vec<QueueId>)> {
-        let open = self.open.get_mut(&number).expect("a letter is kept once");
-        open.left -= 1;
-        if open.left > 0 {
-            return None;
-        }
-        let open = self.open.remove(&number)?;
-        open.owed.map(|owed| (owed, open.refused_by))
-    }
-}
-
-impl Arrival {
-    /// The number under which more letters are waited for; one letter is the message itself, until all is known of it.
-    fn number(&mut self, letters: &mut Letters) -> u64 {
-        match *self {
-            Self::Waits(number) => number,
-            Self::None | Self::Passed => {
-                let number = letters.open(1, None);
-                *self = Self::Waits(number);
-                number
-            }
-        }
-    }
-}
 
 impl Shard {
     /// The letter that becomes of a message, and the queues that get it; none when there is no place for it.
@@ -206,15 +122,19 @@ impl Shard {
         Some(Ticket::new(self.index, number))
     }
 
-    /// The message that came to a queue, with a confirm among the effects or a ticket, is not there any more.
+    /// The message that came to a queue, from a client or with a ticket, is not there any more.
     pub(super) fn died_as_it_came(
         &mut self,
         queue: QueueId,
+        (origin, verdict): (PublishOrigin, Verdict),
         ticket: Option<Ticket>,
         now: Timestamp,
         topology: &Topology,
     ) {
-        let confirm = self.take_confirm();
+        let confirm = match origin {
+            PublishOrigin::Channel { channel, sequence } => Some((channel, sequence, verdict)),
+            PublishOrigin::Untracked => None,
+        };
         let is_awaited = ticket.is_some() || matches!(confirm, Some((.., Verdict::Confirmed)));
         let mut waits = Waits { arrival: Arrival::None, ticket, is_awaited };
         self.after_arrival(queue, Some(&mut waits), now, topology);
@@ -308,7 +228,7 @@ impl Shard {
         let leaving = if owned.dying == 0 { owned.leaving.take() } else { None };
         let definition = Arc::clone(&owned.definition);
         self.dirty.push(queue);
-        if let Some(Leaving { user, answer, effects, arrivals }) = leaving {
+        if let Some(Leaving { user, answer, effects, arrivals }) = leaving.map(|leaving| *leaving) {
             if let Some((reply, ask)) = answer {
                 self.reply(&definition, reply, ask);
             }
@@ -320,14 +240,5 @@ impl Shard {
             }
             self.remove(queue, user);
         }
-    }
-}
-
-/// What is owed for a message: to whoever published it, or to whoever waits for it as a letter.
-pub(super) fn owed_for(ticket: Option<Ticket>, origin: PublishOrigin, verdict: Verdict) -> Option<Owed> {
-    match (ticket, origin) {
-        (Some(ticket), _) => Some(Owed::Letter(ticket)),
-        (None, PublishOrigin::Channel { channel, sequence }) => Some(Owed::Confirm(channel, sequence, verdict)),
-        (None, PublishOrigin::Untracked) => None,
     }
 }

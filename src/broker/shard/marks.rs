@@ -2,18 +2,21 @@
 //! that says that it may have been: otherwise it would come again as if for the first time. The mark is made ahead of need, so
 //! that it costs one record for many deliveries, and most of them wait for nothing.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::model::ids::Timestamp;
 
-/// How far ahead of the deliveries a mark is, in messages: at first, and at most. After a crash as many may be called redelivered
-/// that were not.
-const STEP_MIN: u64 = 64;
+/// How far ahead of the deliveries a mark is, in messages, at most. After a crash as many may be called redelivered that were not; so
+/// it begins with none, and stays there for consumers to whom a sync is no time.
 const STEP_MAX: u64 = 64 * 1024;
 /// A mark that lasted less than this was too short, in milliseconds; one that lasted longer than the other was too long.
 const SHORT_MS: u64 = 100;
 const LONG_MS: u64 = 2000;
+
+/// Turns on their way to the disk that a queue tells apart; the last stands for all that are later.
+const WAITING_MAX: usize = 16;
 
 /// Which turns of a shard are on the disk: what waited for them has gone out.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,24 +46,26 @@ impl TurnMark {
 }
 
 /// An index that the log has been given, and the one that is known to be on the disk.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug)]
 struct Written {
     durable: u64,
-    /// One that is on its way, and the turn it belongs to. Later ones are looked at when this one is there.
-    waiting: Option<(u64, u64)>,
+    /// Those that are on their way, with the turns they belong to; ascending.
+    waiting: VecDeque<(u64, u64)>,
 }
 
 impl Written {
     fn through(&mut self, turns: Turns) -> u64 {
-        if let Some((index, _)) = self.waiting.take_if(|(_, turn)| *turn <= turns.durable) {
-            self.durable = index;
+        while let Some((index, _)) = self.waiting.front().filter(|(_, turn)| *turn <= turns.durable) {
+            self.durable = *index;
+            self.waiting.pop_front();
         }
         self.durable
     }
 
     fn note(&mut self, index: u64, turns: Turns) {
-        if self.through(turns) < index && self.waiting.is_none() {
-            self.waiting = Some((index, turns.current));
+        if self.through(turns) < index && self.waiting.back().is_none_or(|(last, _)| *last < index) {
+            self.waiting.truncate(WAITING_MAX - 1);
+            self.waiting.push_back((index, turns.current));
         }
     }
 }
@@ -97,12 +102,12 @@ impl Marks {
 
     /// Of a queue whose log has records up to the first index, and a mark.
     pub(super) fn new(recorded: u64, marked: u64) -> Self {
-        let there = |durable| Written { durable, waiting: None };
+        let there = |durable| Written { durable, waiting: VecDeque::new() };
         Self {
             records: there(recorded),
             marks: there(marked),
             marked,
-            step: STEP_MIN,
+            step: 0,
             marked_at: Timestamp(0),
             is_ahead: true,
         }
@@ -129,19 +134,17 @@ impl Marks {
                 return None;
             }
             let durable = self.marks.through(turns).min(delivered);
-            self.marks = Written { durable, waiting: None };
-            (self.marked, self.step) = (delivered, STEP_MIN);
+            self.marks = Written { durable, waiting: VecDeque::new() };
+            (self.marked, self.step) = (delivered, 0);
         } else if delivered + self.step / 2 > self.marked {
             let lasted = now.0.saturating_sub(self.marked_at.0);
             self.step = match lasted {
-                ..SHORT_MS => (self.step * 2).min(STEP_MAX),
+                ..SHORT_MS => (self.step * 2).clamp(1, STEP_MAX),
                 SHORT_MS..LONG_MS => self.step,
-                LONG_MS.. => (self.step / 2).max(STEP_MIN),
+                LONG_MS.. => self.step / 2,
             };
             (self.marked, self.marked_at) = (delivered + self.step, now);
         } else {
-            // The one on its way may not have been the last.
-            self.marks.note(self.marked, turns);
             return None;
         }
         self.marks.note(self.marked, turns);
@@ -159,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_message_is_free_when_its_record_and_a_mark_are_on_the_disk() {
-        let mut marks = Marks::new(0, 0);
+        let mut marks = Marks { step: 64, ..Marks::new(0, 0) };
         let mark = marks.end_turn((10, 0), true, Timestamp(0), turns(1, 0)).expect("somebody reads it");
         assert!(mark > 10);
         assert!(!marks.allow(1, turns(2, 0)));
@@ -168,6 +171,23 @@ mod tests {
         assert_eq!(marks.end_turn((20, 10), true, Timestamp(1), turns(3, 1)), None, "one mark is for many deliveries");
         assert!(!marks.allow(20, turns(4, 2)));
         assert!(marks.allow(20, turns(5, 3)));
+    }
+
+    #[test]
+    fn nothing_is_marked_ahead_for_a_slow_consumer() {
+        let mut marks = Marks::new(100, 0);
+        for turn in 1..10 {
+            assert_eq!(marks.end_turn((100, turn), true, Timestamp(turn * SHORT_MS), turns(turn, 0)), Some(turn));
+        }
+    }
+
+    #[test]
+    fn records_are_free_turn_by_turn() {
+        let mut marks = Marks::of_records(0);
+        (1..100).for_each(|turn| marks.note_record(turn, turns(turn, 0)));
+        assert_eq!(marks.records.waiting.len(), WAITING_MAX);
+        assert!(marks.allow(3, turns(100, 3)) && !marks.allow(4, turns(100, 3)));
+        assert!(!marks.allow(99, turns(100, 98)) && marks.allow(99, turns(100, 99)));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! What a turn has for the log is one batch. A queue delivers at once; whatever promises durability (confirms, answers
 //! about durable queues) is held back with the batch and goes out when the batch is on the disk.
 
+mod arrivals;
 mod browse;
 mod connections;
 mod effects;
@@ -15,9 +16,12 @@ mod letters;
 mod marks;
 mod moving;
 mod numbers;
+mod orders;
+mod output;
 mod paging;
 mod queues;
 mod streams;
+mod tickets;
 mod turn;
 mod watch;
 
@@ -30,26 +34,26 @@ use crate::model::entity::Queue;
 use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, QueueId, Timestamp};
 use crate::model::message::Message;
-use crate::model::names::{ExchangeName, UserName, VhostName};
-use crate::model::request::Event;
+use crate::model::names::{ExchangeName, VhostName};
 #[cfg(test)]
 use crate::queue::QueueCounts;
-use crate::queue::{Command, DeathHistory, Effect, Fifo, IndexRange, Memo, Reply};
+use crate::queue::{Command, DeathHistory, Effect, Fifo, IndexRange, Memo};
 use crate::routing::Targets;
 
-use super::envelope::{AskKind, Envelope, LoadRequest};
-use super::events::Notice;
-use super::journal::Submission;
+use super::envelope::{AskKind, Envelope};
 use super::link::Link;
-use super::origins::{Known, Run as OriginRun};
-use super::outbox::{CreditPool, Outbox};
+use super::origins::Known;
+use super::outbox::CreditPool;
 use history::History;
-use letters::Letters;
 use marks::Marks;
 pub(super) use marks::{TurnMark, Turns};
 pub(super) use moving::Lifting;
 use moving::Moving;
+pub(super) use output::{Removed, TurnOutput};
+use paging::note_held;
+use queues::Leaving;
 use streams::OwnedStream;
+use tickets::Letters;
 
 /// What the shards of a broker share.
 #[derive(Clone, Debug)]
@@ -100,6 +104,8 @@ struct OwnedQueue {
     moving: Vec<Moving>,
     /// When the shard will look at it for expiry.
     alarm: Option<Timestamp>,
+    /// Connections whose node is lost, and until when they keep what they have.
+    disconnected: Vec<(Timestamp, ConnectionId)>,
     /// The last turn that worked on it.
     turn: u64,
     /// Its part in the shard's `held`.
@@ -107,65 +113,11 @@ struct OwnedQueue {
     /// Messages that died and have their records until their letters are in their queues.
     dying: u64,
     /// It is deleted or gone, and removed once nothing is dying any more.
-    leaving: Option<Leaving>,
-}
-
-/// How a queue ends, once it does.
-#[derive(Default)]
-struct Leaving {
-    /// Who wanted it.
-    user: Option<UserName>,
-    answer: Option<(Reply, Option<(ChannelRef, AskKind)>)>,
-    effects: Vec<Effect>,
-    /// What came for it meanwhile counts as taken when it is gone: the numbers of those that wait for that.
-    arrivals: Vec<u64>,
-}
-
-/// A queue that is gone.
-pub(super) struct Removed {
-    pub(super) queue: Arc<Queue>,
-    /// Who wanted that.
-    pub(super) user: Option<UserName>,
-    /// The log may have something of it.
-    pub(super) recorded: bool,
-    /// The log may have memos of it.
-    pub(super) has_memos: bool,
+    leaving: Option<Box<Leaving>>,
 }
 
 /// Bytes of memory that a queue takes besides its messages, with its place in maps.
 pub(super) const QUEUE_MEMORY: u64 = size_of::<OwnedQueue>() as u64 + 64;
-
-/// What a turn leaves to be done outside.
-#[derive(Default)]
-pub(super) struct TurnOutput {
-    /// Queues that are gone. First the batch goes to the log, then their definitions are removed, then what waits may be
-    /// told.
-    pub(super) removed: Vec<Removed>,
-    /// What happened, if somebody wants to know.
-    pub(super) notices: Vec<Notice>,
-    /// What is to be written, and what waits for it.
-    pub(super) submission: Submission,
-    /// Where messages of the batch come from that their clients may publish again.
-    pub(super) origins: Vec<OriginRun>,
-    /// When the turn was.
-    pub(super) at: Timestamp,
-    /// Messages that the batch has records of.
-    pub(super) logged: u64,
-    /// Messages of queues whose records were damaged.
-    pub(super) lost: Vec<(QueueId, u64)>,
-    /// What queues need from the log.
-    pub(super) loads: Vec<LoadRequest>,
-    /// Answers of the log that were taken.
-    pub(super) loaded: usize,
-    /// Envelopes for other shards, by shard.
-    pub(super) remote: Vec<Vec<Envelope>>,
-    /// Connections whose channel-wide limits have room again, for the other shards.
-    pub(super) resumed: Vec<ConnectionId>,
-    /// Events, by connection.
-    pub(super) events: Vec<(Arc<Outbox>, Vec<Event>)>,
-    /// Emptied lists, to be used again.
-    pub(super) spare: Vec<Vec<Event>>,
-}
 
 /// See the module's documentation.
 pub(super) struct Shard {
@@ -177,7 +129,8 @@ pub(super) struct Shard {
     /// shares turns with the inbox: however many letters one command makes, others wait for a part of a turn.
     own: VecDeque<Envelope>,
     pub(super) output: TurnOutput,
-    queues: IdMap<QueueId, OwnedQueue>,
+    /// Boxed: up to half the places of a map are empty.
+    queues: IdMap<QueueId, Box<OwnedQueue>>,
     streams: IdMap<QueueId, OwnedStream>,
     /// Those that the end of the turn looks at.
     touched_streams: Vec<QueueId>,
@@ -340,11 +293,4 @@ impl Shard {
             self.dirty.push(queue);
         }
     }
-}
-
-/// A queue or a history, whose memory is counted in `total`, takes other memory than before.
-fn note_held(total: &mut u64, before: u64, now: u64) {
-    let others =
-        total.checked_sub(before).expect("what a shard holds is the sum of what its queues and histories hold");
-    *total = others + now;
 }

@@ -21,7 +21,7 @@ use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::Shard;
 use super::ledger::Put;
-use super::letters::{Owed, Waits};
+use super::tickets::{Owed, Waits};
 
 /// Messages that are being taken out of a queue. Whoever waits for them is told when this is dropped.
 #[derive(Debug)]
@@ -138,7 +138,7 @@ impl Shard {
                     }
                     continue;
                 }
-                Put::Refused => {}
+                Put::Refused | Put::Overflowed { .. } => {}
                 // Nobody publishes these again.
                 Put::Nowhere | Put::Known => continue,
             }

@@ -2,10 +2,10 @@
 
 use crate::model::entity::Queue;
 use crate::model::ids::Timestamp;
-use crate::model::statistics::{QueueNumber, QuorumNumber};
+use crate::model::statistics::{QueueNumber, QuorumNumber, StreamNumber};
 use crate::queue::Tally;
 
-use super::OwnedQueue;
+use super::{OwnedQueue, OwnedStream};
 
 /// Blocks of messages that are looked at in any case to count the messages of each priority. More of them are paid for by
 /// the messages that came and went since: of a queue that rests, the counts may be off by one in 256.
@@ -61,6 +61,8 @@ fn publish_quorum(owned: &OwnedQueue) {
     let record = definition.statistics.quorum.get_or_init(Box::default);
     for (number, value) in [
         (Number::Returned, quorum.returned),
+        (Number::Dead, counts.dead),
+        (Number::DeadBytes, counts.dead_bytes),
         (Number::NextDelayedAt, quorum.next_due.map_or(0, |due| due.0)),
         (Number::LastDelayedAt, quorum.last_due.map_or(0, |due| due.0)),
         (Number::LastIndex, quorum.last_index),
@@ -98,9 +100,41 @@ pub(super) fn publish_counters(definition: &Queue, tally: &Tally) {
         (Number::ExpiredDeadLettered, tally.expired_dead_lettered),
         (Number::DroppedDeadLettered, tally.dropped_dead_lettered),
         (Number::RejectedDeadLettered, tally.rejected_dead_lettered),
+        (Number::PoisonDiscarded, tally.poison_discarded),
+        (Number::PoisonDeadLettered, tally.poison_dead_lettered),
+        (Number::LettersArrived, tally.letters_arrived),
+        (Number::DeliveredSingly, tally.delivered_singly),
     ] {
         numbers.set(number, value);
     }
     definition.statistics.in_queue.set(&tally.in_queue);
     definition.statistics.processing.set(&tally.processing);
+}
+
+/// Lets everybody see a stream's numbers.
+pub(super) fn publish_stream(owned: &OwnedStream, now: Timestamp) {
+    use QueueNumber as Number;
+    let OwnedStream { machine, definition, .. } = owned;
+    let (counts, (first, end)) = (machine.counts(), machine.offsets());
+    for (number, value) in [
+        (Number::Used, now.0),
+        (Number::Ready, counts.ready),
+        (Number::ReadyBytes, counts.ready_bytes),
+        (Number::Consumers, counts.consumers),
+        (Number::Persistent, counts.ready),
+        (Number::Memory, owned.held),
+    ] {
+        definition.statistics.numbers.set(number, value);
+    }
+    publish_counters(definition, machine.tally());
+    let stream = definition.statistics.stream.get_or_init(Box::default);
+    for (number, value) in [
+        (StreamNumber::First, first),
+        (StreamNumber::End, end),
+        (StreamNumber::LastChunk, machine.last_chunk().unwrap_or_else(|| end.saturating_sub(1))),
+        (StreamNumber::Segments, machine.segments() as u64),
+        (StreamNumber::Lag, machine.lag()),
+    ] {
+        stream.set(number, value);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::model::ids::{MessageIndex, QueueId};
 use crate::queue::Reach;
 
-use super::{Shard, note_held};
+use super::Shard;
 
 /// The part of the memory budget that is left to queues which nobody reads.
 const UNREAD_SHARE: u64 = 2;
@@ -67,4 +67,11 @@ impl Shard {
         owned.held = held;
         freed
     }
+}
+
+/// A queue or a history, whose memory is counted in `total`, takes other memory than before.
+pub(super) fn note_held(total: &mut u64, before: u64, now: u64) {
+    let others =
+        total.checked_sub(before).expect("what a shard holds is the sum of what its queues and histories hold");
+    *total = others + now;
 }

@@ -9,13 +9,25 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::request::{Answer, Event, Internal, Peeked};
-use crate::queue::{Command, Durability, Fifo, QueueCounts, Refusal, Reply};
+use crate::queue::{Command, Durability, Effect, Fifo, Memo, QueueCounts, Refusal, Reply};
 
 use super::super::envelope::AskKind;
 use super::super::link::{Link, LinkGate};
+use super::super::memos;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
-use super::{Leaving, Marks, OwnedQueue, Removed, Shard, note_held, numbers, watch};
+use super::{Marks, OwnedQueue, Removed, Shard, note_held, numbers, watch};
+
+/// How a queue ends, once it does.
+#[derive(Default)]
+pub(super) struct Leaving {
+    /// Who wanted it.
+    pub(super) user: Option<UserName>,
+    pub(super) answer: Option<(Reply, Option<(ChannelRef, AskKind)>)>,
+    pub(super) effects: Vec<Effect>,
+    /// What came for it meanwhile counts as taken when it is gone: the numbers of those that wait for that.
+    pub(super) arrivals: Vec<u64>,
+}
 
 impl Shard {
     pub(super) fn create(&mut self, queue: Arc<Queue>, ask: Option<ChannelRef>, now: Timestamp) {
@@ -57,6 +69,7 @@ impl Shard {
             waiting: Vec::new(),
             moving: Vec::new(),
             alarm: None,
+            disconnected: Vec::new(),
             turn: 0,
             held: 0,
             dying: 0,
@@ -64,7 +77,7 @@ impl Shard {
             definition: queue,
             machine,
         };
-        self.queues.insert(id, owned);
+        self.queues.insert(id, Box::new(owned));
         self.dirty.push(id);
     }
 
@@ -92,6 +105,7 @@ impl Shard {
             | Command::Delete { .. }
             | Command::ChannelDown(_)
             | Command::ConnectionDown(_)
+            | Command::NodeLost(_)
             | Command::Resume(_)
             | Command::Touch
             | Command::Configure(_)
@@ -106,10 +120,15 @@ impl Shard {
             owned.waiting.push((command, ask));
             return self.after(queue, now, topology);
         }
+        let is_first = matches!(reply, Reply::Subscribed) && !owned.has_memos;
+        if is_first && self.common.is_shared && memos::notes_consumers(&owned.definition) {
+            (owned.recorded, owned.has_memos) = (true, true);
+            memos::append(&mut self.batch, queue, 1, &Memo::Consumed);
+        }
         let deleted = matches!(reply, Reply::Deleted(_));
         if deleted && owned.dying > 0 {
             let effects = mem::take(&mut self.effects);
-            owned.leaving = Some(Leaving { answer: Some((reply, ask)), effects, ..Leaving::default() });
+            owned.leaving = Some(Box::new(Leaving { answer: Some((reply, ask)), effects, ..Leaving::default() }));
             let user = self.asker(ask);
             if let Some(before) = before {
                 self.note_consumers(queue, &before, deleted);
@@ -189,9 +208,13 @@ impl Shard {
         let Some((channel, kind)) = ask else { return };
         let (name, vhost) = (&queue.name, &queue.vhost);
         let answer = match reply {
-            Reply::None | Reply::Full | Reply::Subscribed | Reply::Cancelled | Reply::Kept { .. } | Reply::Later => {
-                Ok(Answer::Done)
-            }
+            Reply::None
+            | Reply::Full
+            | Reply::Overflowed
+            | Reply::Subscribed
+            | Reply::Cancelled
+            | Reply::Kept { .. }
+            | Reply::Later => Ok(Answer::Done),
             Reply::Reading(offset) => Ok(Answer::Reading(offset)),
             Reply::NotFound => return self.missing(ask),
             Reply::Refused(Refusal::ExclusiveUse) => {
@@ -217,6 +240,10 @@ impl Shard {
             }
             // What is handed out of a quorum queue is noted before anybody has it.
             Ok(answer @ Answer::Got { .. }) if queue.options.quorum.is_some() || self.common.is_shared => {
+                self.tell_in_order(channel.connection, Event::Answer { channel, answer });
+            }
+            // The reader goes on from this offset with the next node that leads: that one has to have all before it.
+            Ok(answer @ Answer::Reading(_)) if self.common.is_shared => {
                 self.tell_in_order(channel.connection, Event::Answer { channel, answer });
             }
             Ok(answer) => self.tell(channel.connection, Event::Answer { channel, answer }),

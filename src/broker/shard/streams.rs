@@ -7,45 +7,49 @@ use std::sync::Arc;
 use crate::log::{LogId, Range};
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::Queue;
-use crate::model::ids::{ChannelRef, ConnectionId, MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{ChannelRef, MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
-use crate::model::request::{Answer, Event, Internal};
-use crate::model::statistics::{QueueNumber, StreamNumber};
-use crate::model::stream::{Append, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal};
+use crate::model::request::{Answer, Event};
+use crate::model::stream::StreamEvent;
 use crate::queue::stream::{DELIVERIES_MAX, Found, Stream};
-use crate::queue::{Command, Effect, Publish, PublishOrigin, Reply, Verdict};
+use crate::queue::{Command, Publish, PublishOrigin, Reply};
 
 use super::super::chunks;
 use super::super::envelope::{AskKind, LoadRequest};
 use super::super::link::LinkGate;
 use super::super::memos;
 use super::super::origins;
-use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::ledger::Put;
 use super::queues::note_consumer;
 use super::{Removed, Shard, note_held, numbers, watch};
 
-/// So many entries of the stream protocol are as much work as one envelope.
-const ENTRIES_AS_ONE: usize = 16;
-
 pub(super) struct OwnedStream {
     pub(super) definition: Arc<Queue>,
-    machine: Stream,
+    pub(super) machine: Stream,
     /// Ends of chunks that may not be on the disk yet, each with its turn.
     written: VecDeque<(u64, u64)>,
     /// Its part in the shard's `held`.
-    held: u64,
+    pub(super) held: u64,
     alarm: Option<Timestamp>,
     /// The log has something under names, or had.
     has_memos: bool,
     /// It is among those that the end of the turn looks at.
     is_touched: bool,
+    /// That offsets are forgotten is told once.
+    has_warned: bool,
 }
 
 impl OwnedStream {
     pub(super) fn consumers(&self) -> Vec<ConsumerView> {
         self.machine.views()
+    }
+
+    /// The turns up to this one are on the disk.
+    fn forget_written(&mut self, durable: u64) {
+        while self.written.front().is_some_and(|(_, turn)| *turn <= durable) {
+            self.written.pop_front();
+        }
     }
 }
 
@@ -72,6 +76,7 @@ impl Shard {
             alarm: None,
             has_memos,
             is_touched: false,
+            has_warned: false,
             machine,
         };
         self.streams.insert(id, stream);
@@ -79,7 +84,7 @@ impl Shard {
     }
 
     /// Has the end of the turn look at a stream.
-    fn touch_stream(&mut self, queue: QueueId) {
+    pub(super) fn touch_stream(&mut self, queue: QueueId) {
         if let Some(owned) = self.streams.get_mut(&queue)
             && !mem::replace(&mut owned.is_touched, true)
         {
@@ -97,7 +102,6 @@ impl Shard {
             if channel.connection.node() != self.common.node {
                 origins::note(&mut self.output.origins, channel, queue, sequence);
             }
-            self.effects.push(Effect::Confirm { channel, sequence, verdict: Verdict::Confirmed });
         }
         self.arriving += publish.message.cost();
         self.output.logged += 1;
@@ -123,7 +127,7 @@ impl Shard {
         let before = watch::changes_consumers(&command, topology).then(|| owned.machine.views());
         let connections =
             if matches!(command, Command::Delete { .. }) { owned.machine.connections() } else { Vec::new() };
-        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
+        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading();
         let reply = owned.machine.apply(now, command, &mut gate, &mut self.effects);
         let is_deleted = matches!(reply, Reply::Deleted(_));
         let definition = Arc::clone(&owned.definition);
@@ -142,76 +146,6 @@ impl Shard {
         }
     }
 
-    /// Carries out what a client of the stream protocol wants of a stream.
-    pub(super) fn order(
-        &mut self,
-        connection: ConnectionId,
-        queue: QueueId,
-        order: StreamOrder,
-        now: Timestamp,
-        topology: &Topology,
-    ) {
-        let Some(owned) = self.streams.get_mut(&queue) else {
-            let event = match order {
-                StreamOrder::Append(Append { publisher, ids, .. }) => StreamEvent::Lost { publisher, ids },
-                StreamOrder::DeclarePublisher { number, .. }
-                | StreamOrder::Subscribe { number, .. }
-                | StreamOrder::Ask { number, .. } => {
-                    StreamEvent::Answer { number, answer: StreamAnswer::Refused(StreamRefusal::NoStream) }
-                }
-                StreamOrder::DeletePublisher { .. }
-                | StreamOrder::Unsubscribe { .. }
-                | StreamOrder::Credit { .. }
-                | StreamOrder::Acknowledged { .. }
-                | StreamOrder::StoreOffset { .. } => return,
-            };
-            return self.tell(connection, Event::Stream(Box::new(event)));
-        };
-        match &order {
-            StreamOrder::Append(append) => {
-                self.arriving += append.entries.bytes.len();
-                self.output.logged += u64::from(append.entries.messages);
-                self.work += append.ids.len() / ENTRIES_AS_ONE;
-            }
-            StreamOrder::Subscribe { request, .. } => note_consumer(&mut self.links, request.consumer, queue),
-            StreamOrder::DeclarePublisher { .. } => {
-                if let Some(link) = self.links.get_mut(&connection) {
-                    link.queues.insert(queue);
-                }
-            }
-            StreamOrder::DeletePublisher { .. }
-            | StreamOrder::Unsubscribe { .. }
-            | StreamOrder::Credit { .. }
-            | StreamOrder::Acknowledged { .. }
-            | StreamOrder::StoreOffset { .. }
-            | StreamOrder::Ask { .. } => {}
-        }
-        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
-        owned.machine.order((connection, queue), order, now, &mut gate, &mut self.effects);
-        self.touch_stream(queue);
-        self.after(queue, now, topology);
-        self.tell_told(queue);
-    }
-
-    /// Tells connections what a stream has for them.
-    fn tell_told(&mut self, queue: QueueId) {
-        let Some(owned) = self.streams.get_mut(&queue) else { return };
-        for (connection, event) in owned.machine.take_told() {
-            let may_go = match &event {
-                StreamEvent::Confirmed { .. } => {
-                    self.tell_durably(connection, Event::Stream(Box::new(event)));
-                    continue;
-                }
-                StreamEvent::Chunk { chunk, .. } => {
-                    self.is_durable_in_stream(queue, MessageIndex(chunk.first + u64::from(chunk.messages)))
-                }
-                _ => true,
-            };
-            let event = Event::Stream(Box::new(event));
-            if may_go { self.tell(connection, event) } else { self.tell_in_order(connection, event) }
-        }
-    }
-
     fn remove_stream(&mut self, queue: QueueId, user: Option<UserName>) {
         let Some(owned) = self.streams.remove(&queue) else { return };
         self.forget_refused(queue);
@@ -225,16 +159,14 @@ impl Shard {
     }
 
     /// Takes what the log had for a stream.
-    pub(super) fn found(&mut self, queue: QueueId, found: Found, now: Timestamp, topology: &Topology) {
+    pub(super) fn found(&mut self, queue: QueueId, found: Found) {
         self.output.loaded += 1;
         let Some(owned) = self.streams.get_mut(&queue) else { return };
-        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
-        let count = owned.machine.found(found, &mut gate, &mut self.effects);
+        let count = owned.machine.found(found);
         if count > 0 {
             self.output.lost.push((queue, count));
         }
         self.touch_stream(queue);
-        self.after(queue, now, topology);
     }
 
     /// The log can read what a stream has up to an index.
@@ -244,20 +176,6 @@ impl Shard {
             self.pageable_streams.insert(queue);
             self.touch_stream(queue);
         }
-    }
-
-    pub(super) fn list_tracked(&mut self, queue: QueueId, outbox: Arc<Outbox>) {
-        let tracked = self.streams.get(&queue).into_iter().flat_map(|owned| owned.machine.tracked());
-        let tracked = tracked.map(|(kind, name, value)| (kind, name.to_owned(), value)).collect();
-        self.output.events.push((outbox, vec![Event::Internal(Internal::Tracked(tracked))]));
-    }
-
-    pub(super) fn list_recent(&mut self, queue: QueueId, from: u64, outbox: Arc<Outbox>) {
-        let (first, mut messages) =
-            self.streams.get(&queue).map_or((0, Vec::new()), |owned| owned.machine.recent(from));
-        // What may not be on the disk yet is nobody's business.
-        messages.retain(|(offset, _)| self.is_durable_in_stream(queue, MessageIndex(offset + 1)));
-        self.output.events.push((outbox, vec![Event::Internal(Internal::Recent { first, messages })]));
     }
 
     /// Time has passed for a stream. The end of the turn sees to it.
@@ -272,9 +190,7 @@ impl Shard {
     pub(super) fn is_durable_in_stream(&mut self, queue: QueueId, index: MessageIndex) -> bool {
         let durable = self.turns.durable;
         let Some(owned) = self.streams.get_mut(&queue) else { return false };
-        while owned.written.front().is_some_and(|(_, turn)| *turn <= durable) {
-            owned.written.pop_front();
-        }
+        owned.forget_written(durable);
         // The first that may not be there has what comes behind the one before it, which is not known any more.
         owned.written.front().is_none_or(|(first, _)| index.0 <= *first)
     }
@@ -285,15 +201,20 @@ impl Shard {
             return;
         }
         self.arriving = 0;
+        let mut left = DELIVERIES_MAX;
+        // The next turn goes on with them, after what came for others meanwhile; first with those that got nothing in this one.
+        let (mut passed_over, mut unfinished) = (Vec::new(), Vec::new());
         for queue in mem::take(&mut self.touched_streams) {
             let Some(owned) = self.streams.get_mut(&queue) else { continue };
             owned.is_touched = false;
+            owned.forget_written(self.turns.durable);
             while let Some(chunk) = owned.machine.seal(now) {
                 let bytes = chunks::append(&mut self.batch, queue, &chunk);
                 owned.machine.note_written(chunk.end(), bytes);
                 // What comes behind `first` waits for this turn.
                 owned.written.push_back((chunk.first(), self.turns.current));
                 self.batch.set_urgent();
+                self.batch.set_reread();
                 self.last_logged = None;
             }
             if let Some(first) = owned.machine.drop_old(now) {
@@ -305,33 +226,34 @@ impl Shard {
             tracked.iter().for_each(|tracked| memos::append_tracked(&mut self.batch, queue, tracked));
             let ended: Vec<Range> = ended.into_iter().map(|number| Range { first: number, last: number }).collect();
             self.batch.settle(memos::log_of(queue), &ended);
-            if owned.machine.take_untracked() > 0 {
+            if owned.machine.take_untracked() > 0 && !mem::replace(&mut owned.has_warned, true) {
                 tracing::warn!(
                     stream = owned.definition.name.as_str(),
                     "offsets of the names that were used longest ago are forgotten: there are too many"
                 );
             }
-            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
-            let is_done = owned.machine.serve_round(DELIVERIES_MAX, &mut gate, &mut self.effects);
+            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading();
+            let behind = if left == 0 { &mut passed_over } else { &mut unfinished };
+            if !owned.machine.serve_round(&mut left, &mut gate, &mut self.effects) {
+                behind.push(queue);
+            }
             self.output.loads.extend(owned.machine.take_wanted().map(|wanted| LoadRequest::Stream { queue, wanted }));
             let held = owned.machine.memory();
             note_held(&mut self.held, owned.held, held);
             owned.held = held;
-            let next = owned.machine.next_deadline();
+            let next = owned.machine.next_deadline().into_iter().chain(gate.retry(now)).min();
             if let Some(next) = next.filter(|next| owned.alarm.is_none_or(|alarm| *next < alarm)) {
                 if let Some(alarm) = owned.alarm.replace(next) {
                     self.alarms.remove(&(alarm, queue));
                 }
                 self.alarms.insert((next, queue));
             }
-            publish(owned, now);
+            numbers::publish_stream(owned, now);
             self.after(queue, now, topology);
             self.tell_told(queue);
-            if !is_done {
-                // The next turn goes on with it, after what came for others meanwhile.
-                self.touch_stream(queue);
-            }
         }
+        self.work += DELIVERIES_MAX - left;
+        passed_over.into_iter().chain(unfinished).for_each(|queue| self.touch_stream(queue));
     }
 
     /// Has streams give memory back that the log can fill again, as long as there is too much.
@@ -345,33 +267,5 @@ impl Shard {
             note_held(&mut self.held, owned.held, held);
             owned.held = held;
         }
-    }
-}
-
-/// Lets everybody see a stream's numbers.
-fn publish(owned: &OwnedStream, now: Timestamp) {
-    use QueueNumber as Number;
-    let OwnedStream { machine, definition, .. } = owned;
-    let (counts, (first, end)) = (machine.counts(), machine.offsets());
-    for (number, value) in [
-        (Number::Used, now.0),
-        (Number::Ready, counts.ready),
-        (Number::ReadyBytes, counts.ready_bytes),
-        (Number::Consumers, counts.consumers),
-        (Number::Persistent, counts.ready),
-        (Number::Memory, owned.held),
-    ] {
-        definition.statistics.numbers.set(number, value);
-    }
-    numbers::publish_counters(definition, machine.tally());
-    let stream = definition.statistics.stream.get_or_init(Box::default);
-    for (number, value) in [
-        (StreamNumber::First, first),
-        (StreamNumber::End, end),
-        (StreamNumber::LastChunk, machine.last_chunk().unwrap_or_else(|| end.saturating_sub(1))),
-        (StreamNumber::Segments, machine.segments() as u64),
-        (StreamNumber::Lag, machine.lag()),
-    ] {
-        stream.set(number, value);
     }
 }

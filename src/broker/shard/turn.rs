@@ -42,7 +42,7 @@ impl Shard {
             let Some(envelope) = self.next() else { break };
             self.work += 1;
             self.handle(envelope, now, topology);
-            // Empty unless some channel has a limit of its own.
+            // Empty unless some channel has a limit of its own, or a connection is at that of streams.
             while let Some(connection) = self.resumed.pop() {
                 self.output.resumed.push(connection);
                 self.resume(connection, now, topology);
@@ -120,11 +120,8 @@ impl Shard {
             Envelope::CancelConsumer(consumer) => _ = self.cancel(consumer, now, topology),
             Envelope::ChannelDown(channel) => self.channel_down(channel, now, topology),
             Envelope::ConnectionDown(connection) => self.connection_down(connection, now, topology),
-            Envelope::NeverBack(connection) => {
-                for queue in self.claimed.remove(&connection).unwrap_or_default() {
-                    self.command(queue, Command::ConnectionDown(connection), None, now, topology);
-                }
-            }
+            Envelope::NodeLost(connection) => self.node_lost(connection, now, topology),
+            Envelope::NeverBack(connection) => self.never_back(connection, now, topology),
             Envelope::Join(channel) => {
                 self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
             }
@@ -134,7 +131,7 @@ impl Shard {
             Envelope::Adopt { queue, machine } => self.adopt(queue, *machine),
             Envelope::AdoptStream { queue, machine } => self.adopt_stream(queue, *machine),
             Envelope::Order { connection, queue, order } => self.order(connection, queue, *order, now, topology),
-            Envelope::Found { queue, found } => self.found(queue, found, now, topology),
+            Envelope::Found { queue, found } => self.found(queue, found),
             Envelope::Loaded { queue, first, last, entries } => {
                 self.output.loaded += 1;
                 self.command(queue, Command::Loaded { first, last, entries }, None, now, topology);
@@ -213,6 +210,7 @@ impl Shard {
             owned.machine.apply(now, Command::Tick, &mut gate, &mut self.effects);
             let is_waited_for = !owned.waiting.is_empty();
             self.after(queue, now, topology);
+            self.end_disconnected(queue, now, topology);
             if is_waited_for {
                 self.ask_again(queue, now, topology);
             }

@@ -21,6 +21,7 @@ pub(super) fn changes_consumers(command: &Command, topology: &Topology) -> bool 
             | Command::Cancel(_)
             | Command::ChannelDown(_)
             | Command::ConnectionDown(_)
+            | Command::NodeLost(_)
             | Command::Delete { .. }
     ) && topology.news.has_listeners()
 }

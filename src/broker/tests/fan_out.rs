@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::super::envelope::Envelope;
-use super::super::{Broker, Limits, Outbox};
+use super::super::{Broker, CreditPool, Limits, Outbox};
 use super::client::{Client, Mode, Oracle};
 use super::{NOW, broker};
 use crate::model::entity::Destination;
@@ -307,6 +307,30 @@ fn publishers_wait_while_shards_are_behind_with_what_they_made_themselves() {
 }
 
 #[test]
+fn connections_that_get_deliveries_share_what_may_be_on_its_way_to_all() {
+    const MIB: usize = 1 << 20;
+    let pool = Arc::new(CreditPool::default());
+    let outboxes: Vec<Outbox> = (0..1000).map(|_| Outbox::new(0, MIB as u64).sharing(&pool)).collect();
+    let mut on_the_way = 0;
+    // Each gets as much as it may, in pieces of a kilobyte, in turns.
+    while outboxes.iter().any(Outbox::admits_delivery) {
+        for outbox in outboxes.iter().filter(|outbox| outbox.admits_delivery()) {
+            outbox.spend_delivery_credit(1024);
+            on_the_way += 1024;
+        }
+    }
+    assert!(on_the_way <= 65 * MIB, "{on_the_way} bytes are under way");
+    let told = |outbox: &Outbox, pieces: usize| (0..pieces).filter(|_| outbox.return_delivery_credit(1024)).count();
+    assert_eq!((told(&outboxes[0], 8), told(&outboxes[0], 16)), (0, 1), "once, when there is room for more than a few");
+    assert!(outboxes[0].admits_delivery());
+    // Who is alone has all that one may have.
+    drop(outboxes);
+    let outbox = Outbox::new(0, MIB as u64).sharing(&pool);
+    outbox.spend_delivery_credit(MIB - 1);
+    assert!(outbox.admits_delivery());
+}
+
+#[test]
 fn what_shards_make_themselves_is_counted_until_it_is_handled() {
     let mut bench = Bench::new(3);
     bench.queues(10);
@@ -353,7 +377,7 @@ fn a_commit_waits_for_credit_and_requests_for_the_commit() {
     bench.client.session.submit(&mut requests, &mut events, NOW);
     let sent = bench.messages_on_their_way()[0];
     assert!((1..10).contains(&sent), "100,000 bytes of credit for messages that cost 12,800: {sent}");
-    assert!(bench.client.session.is_committing() && bench.client.session.is_waiting());
+    assert!(bench.client.session.is_sending() && bench.client.session.is_waiting());
     bench.client.session.submit(&mut requests, &mut events, NOW);
     assert_eq!(bench.messages_on_their_way()[0], sent, "there is no credit for more");
     drop(guard);
@@ -366,7 +390,7 @@ fn a_commit_waits_for_credit_and_requests_for_the_commit() {
     other.ask(1, declare);
     while other.work(&mut Oracle::default()) {}
     let mut rounds = 0;
-    while bench.client.session.is_committing() {
+    while bench.client.session.is_sending() {
         bench.client.session.submit(&mut requests, &mut events, NOW);
         bench.write();
         rounds += 1;
@@ -393,7 +417,7 @@ fn a_commit_whose_client_is_gone_is_whole() {
     requests.push(Request::Ask { channel: bench.channel, ask: Ask::Commit { settlements: Vec::new() } });
     let guards: Vec<_> = broker.shards.iter().map(|cell| cell.state.lock()).collect();
     bench.client.session.submit(&mut requests, &mut Vec::new(), NOW);
-    assert!(bench.client.session.is_committing());
+    assert!(bench.client.session.is_sending());
     bench.client.session.abandon(NOW);
     drop(guards);
     while broker.finish_turns(NOW) {}
@@ -511,4 +535,28 @@ fn a_large_message_for_many_queues_is_in_the_log_once() {
     assert!((3 << 20..4 << 20).contains(&written), "{written} bytes are on their way to the log");
     bench.write();
     assert_eq!(bench.verdicts(), [(1, 1, true)]);
+}
+
+#[test]
+fn the_copies_for_streams_wait_for_credit_and_requests_for_them() {
+    let mut bench = Bench::new(1);
+    for name in (0..20).map(|number| format!("s{number}")) {
+        bench.declare(&name, true, &[("x-queue-type", FieldValue::string("stream"))]);
+        bench.bind(&name);
+        while bench.broker.maintain_log().unwrap() {}
+    }
+    let Request::Publish(mut publish) = bench.request("amq.fanout", "", NO_PROPERTIES) else { unreachable!() };
+    publish.message.put_large_body(vec![0; 30_000].into());
+    let (mut requests, mut events) =
+        (vec![Request::Publish(publish), bench.request("", "s0", NO_PROPERTIES)], Vec::new());
+    let mut confirmed = Vec::new();
+    for _ in 0..10 {
+        bench.client.session.submit(&mut requests, &mut events, NOW);
+        bench.write();
+        let verdicts = bench.verdicts();
+        assert!(verdicts.len() <= 4, "100,000 bytes of credit: {verdicts:?}");
+        confirmed.extend(verdicts.into_iter().flat_map(|(first, last, _)| first..=last));
+    }
+    assert!(matches!(events[..], [Event::Routed { verdicts: 20, .. }]), "{events:?}");
+    assert_eq!(confirmed, [&[1; 20][..], &[2]].concat());
 }

@@ -172,7 +172,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("memory_monitor_interval", Key("memory.check_interval", Unit::MillisecondsWithin(10, 60_000))),
     // Queues
     ("consumer_timeout", Key("queues.consumer_timeout", Unit::Milliseconds)),
-    ("consumer_disconnected_timeout", Nothing(CLUSTER)),
+    ("consumer_disconnected_timeout", Nothing("it is set by the policy consumer-disconnected-timeout")),
     ("classic_queue.default_version", Nothing(STORE)),
     ("queue_index_embed_msgs_below", Nothing(STORE)),
     ("message_store_shutdown_timeout", Nothing(STORE)),
@@ -454,8 +454,10 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("cluster_formation.classic_config.nodes.*", Together(&["cluster.peers", "cluster.listen", "cluster.secret"])),
     (
         "cluster_formation.peer_discovery_backend",
-        Is(&["classic_config", "rabbit_peer_discovery_classic_config"], CLUSTER),
+        Is(&["classic_config", "rabbit_peer_discovery_classic_config", "dns", "rabbit_peer_discovery_dns"], CLUSTER),
     ),
+    ("cluster_formation.dns.hostname", Together(&["cluster.dns", "cluster.listen", "cluster.secret"])),
+    ("cluster_formation.target_cluster_size_hint", Key("cluster.size", Unit::Count)),
     ("cluster_formation.**", Nothing(CLUSTER)),
     ("cluster_partition_handling", Nothing(CLUSTER)),
     ("cluster_partition_handling.**", Nothing(CLUSTER)),

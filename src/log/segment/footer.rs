@@ -11,16 +11,18 @@
 //!                                 36 checksum u32 of 0..36
 //! identity: number u64, WAL u64, flushed u64, salt u32, count u32, that many u64
 //! footer:   identity, logs u32, then per log: log u64, flags u8, checkpoint, chunks u32, per chunk 48 bytes, and 8 more where
-//!           payloads are shared: what the chunk counts for u32, bytes that its references lead to u32
-//! checkpoint: next u64, delivered u64, through u64, length u32, live set in Roaring's 64-bit format; of a group also a
-//!           length u32 and so many bytes: see `outcome`
+//!           payloads are shared: what the chunk counts for u32, bytes that its references lead to u32; with members, their length u32
+//!           and their set
+//! checkpoint: next u64, delivered u64, through u64, length u32, live set in Roaring's 64-bit format; if abridged, up to
+//!           where it lists u64; of a stream with files what is dead u64 and filed u64;
+//!           of a group also a length u32 and so many bytes: see `outcome`
 //! ```
 
 use roaring::RoaringTreemap;
 
 use super::{
-    CHUNK_ENTRIES, CHUNK_HEAD, Checkpoint, ChunkPlace, ChunkSummary, Footer, GROUPS, HEADER_MAGIC, Identity, LogFooter,
-    PLAIN_VERSION, Part, SHARED, TRAILER, TRAILER_MAGIC, VERSION,
+    ABRIDGED, CHUNK_ENTRIES, CHUNK_HEAD, Checkpoint, ChunkPlace, ChunkSummary, Filed, Footer, GROUPS, HEADER_MAGIC,
+    Identity, LogFooter, PLAIN_VERSION, Part, SHARED, STREAM_FILES, TRAILER, TRAILER_MAGIC, VERSION,
 };
 use crate::log::entry::{HEADER_LENGTH, LogId};
 use crate::log::group::GroupState;
@@ -29,6 +31,9 @@ use crate::model::narrow::narrow;
 const CHECKPOINT: u8 = 1;
 const DROPPED: u8 = 2;
 const GROUP: u8 = 4;
+const LISTED: u8 = 8;
+const MEMBERS: u8 = 16;
+const FILED: u8 = 32;
 const MIXED: u8 = 1;
 const TRANSIENT: u8 = 2;
 const IN_WAL: u8 = 4;
@@ -107,7 +112,9 @@ pub(super) fn put_footer(out: &mut Vec<u8>, identity: &Identity, logs: &[LogFoot
     let is_group = |log: &LogFooter| log.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.group.is_some());
     let shares = |log: &LogFooter| log.chunks.iter().any(|chunk| chunk.place.shares());
     let groups = if logs.iter().any(is_group) { GROUPS } else { 0 };
-    let version = version(identity) + groups + if logs.iter().any(shares) { SHARED } else { 0 };
+    let abridged = if logs.iter().any(|log| abridged_flags(log) != 0) { ABRIDGED } else { 0 };
+    let filed = if logs.iter().any(is_filed) { STREAM_FILES } else { 0 };
+    let version = version(identity) + filed + groups + abridged + if logs.iter().any(shares) { SHARED } else { 0 };
     out.extend_from_slice(TRAILER_MAGIC);
     out.extend_from_slice(&version.to_le_bytes());
     out.extend_from_slice(&checksum.to_le_bytes());
@@ -195,19 +202,18 @@ fn put_log(out: &mut Vec<u8>, log: &LogFooter) {
     out.extend_from_slice(&log.log.0.to_le_bytes());
     let group = log.checkpoint.as_ref().and_then(|checkpoint| checkpoint.group.as_ref());
     let flags = u8::from(log.checkpoint.is_some()) * CHECKPOINT + u8::from(log.dropped) * DROPPED;
-    out.push(flags + u8::from(group.is_some()) * GROUP);
+    out.push(flags + u8::from(group.is_some()) * GROUP + u8::from(is_filed(log)) * FILED + abridged_flags(log));
     if let Some(checkpoint) = &log.checkpoint {
         out.extend_from_slice(&checkpoint.next_index.to_le_bytes());
         out.extend_from_slice(&checkpoint.delivered.to_le_bytes());
         out.extend_from_slice(&checkpoint.through.to_le_bytes());
-        let at = out.len();
-        out.extend_from_slice(&[0; 4]);
-        if !checkpoint.live.is_empty() {
-            // Writing to memory does not fail.
-            let _ = checkpoint.live.serialize_into(&mut *out);
+        put_set(out, &checkpoint.live);
+        if checkpoint.is_abridged() {
+            out.extend_from_slice(&checkpoint.listed.to_le_bytes());
         }
-        let length: u32 = narrow(out.len() - at - 4, "the set of a log's live entries is far below 4 GiB");
-        out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+        if let Some(Filed { dead, through }) = checkpoint.filed {
+            out.extend([dead, through].into_iter().flat_map(u64::to_le_bytes));
+        }
     }
     if let Some(bytes) = group.map(|group| group.bytes()) {
         out.extend_from_slice(&narrow::<_, u32>(bytes.len(), "a group has a few terms and members").to_le_bytes());
@@ -217,6 +223,37 @@ fn put_log(out: &mut Vec<u8>, log: &LogFooter) {
     for chunk in &log.chunks {
         put_chunk(out, chunk);
     }
+    if !log.members.is_empty() {
+        put_set(out, &log.members);
+    }
+}
+
+fn is_filed(log: &LogFooter) -> bool {
+    log.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.filed.is_some())
+}
+
+fn abridged_flags(log: &LogFooter) -> u8 {
+    let is_abridged = log.checkpoint.as_ref().is_some_and(Checkpoint::is_abridged);
+    u8::from(is_abridged) * LISTED + u8::from(!log.members.is_empty()) * MEMBERS
+}
+
+fn put_set(out: &mut Vec<u8>, set: &RoaringTreemap) {
+    let at = out.len();
+    out.extend_from_slice(&[0; 4]);
+    if !set.is_empty() {
+        // Writing to memory does not fail.
+        let _ = set.serialize_into(&mut *out);
+    }
+    let length: u32 = narrow(out.len() - at - 4, "the set of a log's live entries is far below 4 GiB");
+    out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+}
+
+fn read_set(cursor: &mut Cursor<'_>) -> Option<RoaringTreemap> {
+    let length = cursor.u32()? as usize;
+    match cursor.take(length)? {
+        [] => Some(RoaringTreemap::new()),
+        bytes => RoaringTreemap::deserialize_from(bytes).ok(),
+    }
 }
 
 fn read_log(cursor: &mut Cursor<'_>, data_end: u64) -> Option<LogFooter> {
@@ -225,18 +262,16 @@ fn read_log(cursor: &mut Cursor<'_>, data_end: u64) -> Option<LogFooter> {
     log.dropped = flags & DROPPED != 0;
     if flags & CHECKPOINT != 0 {
         let (next_index, delivered, through) = (cursor.u64()?, cursor.u64()?, cursor.u64()?);
-        let length = cursor.u32()? as usize;
-        let live = match cursor.take(length)? {
-            [] => RoaringTreemap::new(),
-            bytes => RoaringTreemap::deserialize_from(bytes).ok()?,
-        };
+        let live = read_set(cursor)?;
+        let listed = if flags & LISTED == 0 { through } else { cursor.u64().filter(|listed| *listed < through)? };
+        let filed = if flags & FILED == 0 { None } else { Some(Filed { dead: cursor.u64()?, through: cursor.u64()? }) };
         let group = if flags & GROUP != 0 {
             let length = cursor.u32()? as usize;
             Some(Box::new(GroupState::read(cursor.take(length)?)?))
         } else {
             None
         };
-        log.checkpoint = Some(Checkpoint { next_index, delivered, through, live, group });
+        log.checkpoint = Some(Checkpoint { next_index, delivered, through, listed, live, group, filed });
     }
     let count = cursor.u32()? as usize;
     log.chunks.reserve(count.min(cursor.bytes.len() / SUMMARY));
@@ -246,6 +281,9 @@ fn read_log(cursor: &mut Cursor<'_>, data_end: u64) -> Option<LogFooter> {
             return None;
         }
         log.chunks.push(chunk);
+    }
+    if flags & MEMBERS != 0 {
+        log.members = read_set(cursor)?;
     }
     Some(log)
 }

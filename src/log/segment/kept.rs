@@ -2,17 +2,17 @@
 //! that begins and ends with records of its log; between them may be others, and the headers of batches.
 
 use super::scan::{Damage, Visit, own_records};
-use super::{ChunkPlace, Part, wal_path};
+use super::{ChunkPlace, Name, Part, wal_path};
 use crate::log::LogError;
 use crate::log::entry::{Header, LogId, RecordKind};
 use crate::log::storage::Storage;
 use crate::log::wal::{self, WalFile};
 
-/// Reads the good records of a chunk of the segment `number`, in order. `bytes` is all of the chunk, or what could be read
+/// Reads the good records of a chunk of a segment, in order. `bytes` is all of the chunk, or what could be read
 /// of it.
 pub(in crate::log) fn chunk_records(
     disk: &dyn Storage,
-    number: u64,
+    name: impl Into<Name>,
     bytes: &[u8],
     log: LogId,
     place: &ChunkPlace,
@@ -20,13 +20,13 @@ pub(in crate::log) fn chunk_records(
 ) -> Result<Option<Damage>, LogError> {
     match place.part {
         Part::Own => Ok(own_records(bytes, log, place, visit)),
-        Part::Wal => kept_records(disk, number, bytes, log, place, visit),
+        Part::Wal => kept_records(disk, name.into(), bytes, log, place, visit),
     }
 }
 
 fn kept_records(
     disk: &dyn Storage,
-    number: u64,
+    name: Name,
     bytes: &[u8],
     log: LogId,
     place: &ChunkPlace,
@@ -51,7 +51,7 @@ fn kept_records(
     let mut found = 0;
     let mut least = place.first;
     let range = place.offset..place.offset + u64::from(place.length);
-    if let Some(file) = open(disk, number)? {
+    if let Some(file) = open(disk, name)? {
         wal::records_between(&file, range, &mut |record| {
             let start = (record.at - place.offset) as usize;
             let end = start + record.header.length;
@@ -65,7 +65,7 @@ fn kept_records(
 }
 
 /// Opens a segment's WAL file to read batches from; none when it cannot be told what it is.
-pub(super) fn open(disk: &dyn Storage, number: u64) -> Result<Option<WalFile>, LogError> {
-    let path = wal_path(number);
+pub(super) fn open(disk: &dyn Storage, name: Name) -> Result<Option<WalFile>, LogError> {
+    let path = wal_path(name);
     WalFile::open_kept(disk, &path).map_err(|error| LogError::Io { path, action: "open", error })
 }

@@ -8,7 +8,7 @@ use super::kept::{chunk_records, open as open_wal};
 use super::layout::{Entries, Fate, Layout};
 use super::scan::{ChunkHead, Damage, own_records, record_at, search};
 use super::{
-    CHUNK_BYTES, CHUNK_ENTRIES, ChunkPlace, ChunkSummary, Footer, Identity, LogFooter, Part, Reference, TRAILER,
+    CHUNK_BYTES, CHUNK_ENTRIES, ChunkPlace, ChunkSummary, Footer, Identity, LogFooter, Name, Part, Reference, TRAILER,
     VERSION, part_path, path, wal_path,
 };
 use crate::log::entry::{Head, Header, LogId, RecordKind};
@@ -30,8 +30,9 @@ pub(in crate::log) struct Load {
 }
 
 /// Reads all of a segment but its records; when the footer is damaged, those too.
-pub(in crate::log) fn load(disk: &dyn Storage, number: u64) -> Result<Load, LogError> {
-    let path = path(number);
+pub(in crate::log) fn load(disk: &dyn Storage, name: impl Into<Name>) -> Result<Load, LogError> {
+    let name = name.into();
+    let (path, number) = (path(name), name.number());
     let failed = |action: &'static str| {
         let path = path.clone();
         move |error| LogError::Io { path, action, error }
@@ -57,11 +58,11 @@ pub(in crate::log) fn load(disk: &dyn Storage, number: u64) -> Result<Load, LogE
         Read::Valid(_) | Read::Damaged => None,
     };
     let mut reports = Vec::new();
-    let wal_length = wal_length(disk, number)?;
+    let wal_length = wal_length(disk, name)?;
     if let Some(mut footer) = footer {
         footer.wal_length = wal_length.unwrap_or(0);
         if footer.identity.keeps_wal {
-            check_wal(disk, &mut footer, wal_length, &mut reports)?;
+            check_wal(disk, name, &mut footer, wal_length, &mut reports)?;
         }
         if header.is_none_or(|(identity, _)| identity != footer.identity) {
             footer.damaged = true;
@@ -75,7 +76,7 @@ pub(in crate::log) fn load(disk: &dyn Storage, number: u64) -> Result<Load, LogE
     let mut footer = rebuild(identity, start, &bytes);
     if let Some(length) = wal_length {
         footer.wal_length = length;
-        rebuild_wal(disk, &mut footer, &mut reports)?;
+        rebuild_wal(disk, name, &mut footer, &mut reports)?;
     }
     let length = length + footer.wal_length;
     let entries: u64 = footer.logs.iter().flat_map(|log| &log.chunks).map(|chunk| u64::from(chunk.place.count)).sum();
@@ -106,17 +107,18 @@ pub(in crate::log) fn read_up_to(file: &Arc<dyn File>, offset: u64, length: usiz
 /// are lost.
 pub(in crate::log) fn headers(
     disk: &dyn Storage,
-    number: u64,
+    name: impl Into<Name>,
     log: LogId,
     place: &ChunkPlace,
 ) -> Result<(Vec<Head>, Option<Damage>), LogError> {
-    let path = part_path(number, place.part);
+    let name = name.into();
+    let path = part_path(name, place.part);
     let bytes = disk.open(&path).and_then(|file| read_up_to(&file, place.offset, place.length as usize));
     let bytes = bytes.map_err(|error| LogError::Io { path, action: "read", error })?;
-    let wal_length = if place.shares() { wal_length(disk, number)?.unwrap_or(0) } else { 0 };
+    let wal_length = if place.shares() { wal_length(disk, name)?.unwrap_or(0) } else { 0 };
     let is_there = |reference: Reference| reference.part == Part::Own || reference.end() <= wal_length;
     let (mut heads, mut lost) = (Vec::with_capacity(usize::from(place.count)), 0);
-    let damage = chunk_records(disk, number, &bytes, log, place, &mut |header, range| {
+    let damage = chunk_records(disk, name, &bytes, log, place, &mut |header, range| {
         if Reference::of(header, &bytes[range]).is_none_or(is_there) {
             heads.push(header.head);
         } else {
@@ -128,11 +130,11 @@ pub(in crate::log) fn headers(
 }
 
 /// Bytes of the WAL file that is part of a segment; none when there is no such file.
-fn wal_length(disk: &dyn Storage, number: u64) -> Result<Option<u64>, LogError> {
-    match disk.open(&wal_path(number)).and_then(|file| file.length()) {
+fn wal_length(disk: &dyn Storage, name: Name) -> Result<Option<u64>, LogError> {
+    match disk.open(&wal_path(name)).and_then(|file| file.length()) {
         Ok(length) => Ok(Some(length)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(LogError::Io { path: wal_path(number), action: "open", error }),
+        Err(error) => Err(LogError::Io { path: wal_path(name), action: "open", error }),
     }
 }
 
@@ -209,11 +211,11 @@ fn rebuild(mut identity: Identity, start: usize, bytes: &[u8]) -> Footer {
 /// the footer.
 fn check_wal(
     disk: &dyn Storage,
+    name: Name,
     footer: &mut Footer,
     length: Option<u64>,
     reports: &mut Vec<Report>,
 ) -> Result<(), LogError> {
-    let number = footer.identity.number;
     let ends = |place: &ChunkPlace| place.offset.saturating_add(u64::from(place.length));
     let is_there = |place: &ChunkPlace| place.part == Part::Own || length.is_some_and(|length| ends(place) <= length);
     let mut lost = 0;
@@ -222,13 +224,13 @@ fn check_wal(
             if length.is_none() && chunk.place.part == Part::Own && chunk.place.shares() {
                 // Payloads that its entries refer to are gone: the records are asked which.
                 chunk.mixed = true;
-                lost += headers(disk, number, log.log, &chunk.place)?.1.map_or(0, |damage| damage.lost);
+                lost += headers(disk, name, log.log, &chunk.place)?.1.map_or(0, |damage| damage.lost);
             }
             if is_there(&chunk.place) {
                 log.chunks.push(chunk);
                 continue;
             }
-            let heads = if length.is_some() { headers(disk, number, log.log, &chunk.place)?.0 } else { Vec::new() };
+            let heads = if length.is_some() { headers(disk, name, log.log, &chunk.place)?.0 } else { Vec::new() };
             lost += usize::from(chunk.place.count).saturating_sub(heads.len());
             if let (Some(first), Some(last)) = (heads.first(), heads.last()) {
                 (chunk.place.first, chunk.place.last, chunk.place.count) =
@@ -242,16 +244,16 @@ fn check_wal(
     if lost > 0 {
         footer.damaged = true;
         let what = if length.is_some() { "is cut off" } else { "is missing" };
-        let text = format!("{}: the file {what}: {lost} entries are lost", wal_path(number));
+        let text = format!("{}: the file {what}: {lost} entries are lost", wal_path(name));
         reports.push(Report { severity: Severity::Loss, text });
     }
     Ok(())
 }
 
 /// Adds to a footer that was made again what the WAL file beside it has: all entries that were not copied.
-fn rebuild_wal(disk: &dyn Storage, footer: &mut Footer, reports: &mut Vec<Report>) -> Result<(), LogError> {
-    let Some(file) = open_wal(disk, footer.identity.number)? else {
-        let text = format!("{}: damaged: it cannot be told what it was", wal_path(footer.identity.number));
+fn rebuild_wal(disk: &dyn Storage, name: Name, footer: &mut Footer, reports: &mut Vec<Report>) -> Result<(), LogError> {
+    let Some(file) = open_wal(disk, name)? else {
+        let text = format!("{}: damaged: it cannot be told what it was", wal_path(name));
         reports.push(Report { severity: Severity::Loss, text });
         return Ok(());
     };

@@ -23,6 +23,7 @@ mod footer;
 mod kept;
 mod layout;
 mod load;
+mod name;
 mod scan;
 mod shared;
 mod writer;
@@ -34,13 +35,16 @@ use roaring::RoaringTreemap;
 pub(super) use self::kept::chunk_records;
 pub(super) use self::layout::{Entries, Fate, Layout, SharedPayload};
 pub(super) use self::load::{Load, headers, load, read_up_to};
+pub use self::name::STREAMS;
+use self::name::temporary_path;
+pub(super) use self::name::{Name, StreamFile, number_of, part_path, path, stream_directory, wal_number_of, wal_path};
 pub(super) use self::scan::Damage;
 pub(super) use self::shared::{Reference, SHARED_MIN, lost_payload, payloads};
 pub(super) use self::writer::{Reading, SegmentWriter, Written};
-use super::LogError;
 use super::entry::LogId;
 use super::group::GroupState;
 use super::storage::Storage;
+use super::{LogError, Report, Severity};
 
 /// The directory of segments.
 pub(super) const DIRECTORY: &str = "segments";
@@ -48,12 +52,15 @@ pub(super) const DIRECTORY: &str = "segments";
 pub(super) const DAMAGED: &str = "damaged";
 
 /// The newest version of segments that this code reads and writes.
-pub(super) const VERSION: u32 = 8;
+pub(super) const VERSION: u32 = 32;
 /// The version of those without a WAL file. One with a WAL file is one more; with checkpoints of groups its footer is of two
-/// more, with shared payloads of four more.
+/// more, with shared payloads of four more, with something abridged of eight more, with checkpoints of streams that have files
+/// of sixteen more.
 const PLAIN_VERSION: u32 = 1;
 const GROUPS: u32 = 2;
 const SHARED: u32 = 4;
+const ABRIDGED: u32 = 8;
+const STREAM_FILES: u32 = 16;
 /// Entries a chunk has at most.
 pub(super) const CHUNK_ENTRIES: usize = 256;
 /// Bytes of records a chunk has at most, unless it has one.
@@ -68,38 +75,21 @@ const CHUNK_HEAD: usize = 48;
 const TABLE_ENTRY: usize = 8;
 const TRAILER: usize = 40;
 
-/// The path of a segment's own file.
-pub(super) fn path(number: u64) -> String {
-    format!("{DIRECTORY}/{number:020}.seg")
+/// What the operator has to know of a damaged chunk.
+pub(super) fn damage_report(name: impl Into<Name>, log: LogId, place: &ChunkPlace, damage: Damage) -> Report {
+    let (path, offset) = (part_path(name, place.part), place.offset + damage.offset as u64);
+    let (lost, first, last, log) = (damage.lost, place.first, place.last, log.0);
+    let text = format!(
+        "{path}: damaged at byte {offset}: {lost} of the entries {first} to {last} of log {log} cannot be read"
+    );
+    Report { severity: if lost == 0 { Severity::Notice } else { Severity::Loss }, text }
 }
 
-/// The path of the WAL file that became part of a segment.
-pub(super) fn wal_path(number: u64) -> String {
-    format!("{DIRECTORY}/{number:020}.wal")
-}
-
-/// The path of one of a segment's files.
-pub(super) fn part_path(number: u64, part: Part) -> String {
-    match part {
-        Part::Own => path(number),
-        Part::Wal => wal_path(number),
-    }
-}
-
-fn temporary_path(number: u64) -> String {
-    format!("{DIRECTORY}/{number:020}.tmp")
-}
-
-/// The number in a segment's name.
-pub(super) fn number_of(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".seg")?;
-    (digits.len() == 20).then(|| digits.parse().ok()).flatten()
-}
-
-/// The number in the name of a WAL file that became part of a segment.
-pub(super) fn wal_number_of(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".wal")?;
-    (digits.len() == 20).then(|| digits.parse().ok()).flatten()
+/// Makes durable that a file has moved between the directory of segments and this path.
+pub(super) fn sync_both(disk: &dyn Storage, path: &str) -> Result<(), LogError> {
+    let other = Some(path.rsplit_once('/').map_or("", |(directory, _)| directory)).filter(|other| *other != DIRECTORY);
+    let synced = [DIRECTORY].into_iter().chain(other).try_for_each(|directory| disk.sync_directory(directory));
+    synced.map_err(|error| LogError::Io { path: path.to_owned(), action: "sync", error })
 }
 
 /// Puts a damaged segment where it can be looked at, durably.
@@ -161,8 +151,25 @@ pub(super) struct Checkpoint {
     pub(super) delivered: u64,
     /// It speaks of indexes up to this one.
     pub(super) through: u64,
+    /// `live` is complete up to this one. Of those above it has the last alone: see `abridged`.
+    pub(super) listed: u64,
     pub(super) live: RoaringTreemap,
     pub(super) group: Option<Box<GroupState>>,
+    /// Of a stream that has had files of its own.
+    pub(super) filed: Option<Filed>,
+}
+
+/// Which entries of a stream are in its own files: those above `dead`, up to `through`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Filed {
+    pub(super) dead: u64,
+    pub(super) through: u64,
+}
+
+impl Checkpoint {
+    pub(super) fn is_abridged(&self) -> bool {
+        self.listed < self.through
+    }
 }
 
 /// Which of a segment's files.
@@ -225,11 +232,13 @@ pub(super) struct LogFooter {
     pub(super) dropped: bool,
     /// Ascending.
     pub(super) chunks: Vec<ChunkSummary>,
+    /// What checkpoints leave out: the indexes that lived in its chunks, and the one before each chunk. Mostly empty.
+    pub(super) members: RoaringTreemap,
 }
 
 impl LogFooter {
     pub(super) fn new(log: LogId) -> Self {
-        Self { log, checkpoint: None, dropped: false, chunks: Vec::new() }
+        Self { log, checkpoint: None, dropped: false, chunks: Vec::new(), members: RoaringTreemap::new() }
     }
 
     /// The lowest index it has an entry of.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::footer::{put_footer, put_header};
 use super::{
-    CHUNK_BYTES, CHUNK_ENTRIES, CHUNK_HEAD, CHUNK_MAGIC, Checkpoint, ChunkPlace, ChunkSummary, DIRECTORY, Footer,
-    Identity, LogFooter, Part, Reference, TABLE_ENTRY, path, temporary_path, wal_path,
+    CHUNK_BYTES, CHUNK_ENTRIES, CHUNK_HEAD, CHUNK_MAGIC, Checkpoint, ChunkPlace, ChunkSummary, Footer, Identity,
+    LogFooter, Name, Part, Reference, TABLE_ENTRY, path, sync_both, temporary_path, wal_path,
 };
 use crate::log::entry::{HEADER_LENGTH, Head, LogId, RecordKind, control, put_record};
 use crate::log::storage::{File, Storage};
@@ -40,6 +40,7 @@ pub(in crate::log) struct SegmentWriter<'a> {
     disk: &'a dyn Storage,
     file: Arc<dyn File>,
     identity: Identity,
+    name: Name,
     buffer: Vec<u8>,
     /// Bytes of the file before those in the buffer.
     offset: u64,
@@ -153,7 +154,17 @@ impl<'a> SegmentWriter<'a> {
         let mut buffer = Vec::new();
         put_header(&mut buffer, &identity);
         let (chunk, logs) = (OpenChunk::default(), Vec::new());
-        Ok(Self { disk, file, identity, buffer, offset: 0, chunk, logs, is_finished: false })
+        Ok(Self {
+            disk,
+            file,
+            name: identity.number.into(),
+            identity,
+            buffer,
+            offset: 0,
+            chunk,
+            logs,
+            is_finished: false,
+        })
     }
 
     /// Adds an entry, behind all that were added by (log, index). `record` are all its bytes, of kind Entry.
@@ -234,6 +245,18 @@ impl<'a> SegmentWriter<'a> {
         Ok(())
     }
 
+    /// What the footer is to say of the logs that have entries here, once all of those are added.
+    pub(in crate::log) fn footers(&mut self) -> Result<&mut [LogFooter], CommitError> {
+        self.end_chunk()?;
+        Ok(&mut self.logs)
+    }
+
+    /// Gives it another name than that of a shared segment.
+    pub(in crate::log) fn set_name(&mut self, name: Name) {
+        assert_eq!(name.number(), self.identity.number, "a segment's name has its number");
+        self.name = name;
+    }
+
     /// Ends the segment, makes it durable and gives it its name. `before_publishing` is called when everything is written
     /// and nothing is to be seen yet. `kept` is the path of the WAL file that becomes part of it, and its length.
     pub(in crate::log) fn finish(
@@ -248,7 +271,7 @@ impl<'a> SegmentWriter<'a> {
         put_footer(&mut self.buffer, &self.identity, &self.logs, at);
         self.write()?;
         before_publishing()?;
-        let (temporary, path) = (temporary_path(self.identity.number), path(self.identity.number));
+        let (temporary, path) = (temporary_path(self.identity.number), path(self.name));
         self.file.sync().map_err(|error| io_failed(&temporary, "sync", error))?;
         if let Some((from, _)) = kept {
             self.take_wal(from)?;
@@ -261,8 +284,7 @@ impl<'a> SegmentWriter<'a> {
         }
         self.is_finished = true;
         // The file may have its name or not: nothing can be undone any more.
-        let synced = self.disk.sync_directory(DIRECTORY);
-        synced.map_err(|error| LogError::Io { path: DIRECTORY.to_owned(), action: "sync", error })?;
+        sync_both(self.disk, &path)?;
         let (identity, logs) = (std::mem::take(&mut self.identity), std::mem::take(&mut self.logs));
         let wal_length = kept.map_or(0, |(_, length)| length);
         Ok(Footer { identity, logs, file_length: self.offset, wal_length, damaged: false })
@@ -273,19 +295,13 @@ impl<'a> SegmentWriter<'a> {
     fn take_wal(&self, from: &str) -> Result<(), CommitError> {
         let to = wal_path(self.identity.number);
         self.disk.rename(from, &to).map_err(|error| io_failed(from, "rename", error))?;
-        Ok(self.sync_both(from)?)
+        Ok(sync_both(self.disk, from)?)
     }
 
     fn give_back_wal(&self, to: &str) -> Result<(), LogError> {
         let from = wal_path(self.identity.number);
         self.disk.rename(&from, to).map_err(|error| LogError::Io { path: from, action: "rename", error })?;
-        self.sync_both(to)
-    }
-
-    fn sync_both(&self, path: &str) -> Result<(), LogError> {
-        let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
-        let synced = self.disk.sync_directory(DIRECTORY).and_then(|()| self.disk.sync_directory(directory));
-        synced.map_err(|error| LogError::Io { path: path.to_owned(), action: "sync", error })
+        sync_both(self.disk, to)
     }
 
     fn add_logs(&mut self, logs: Vec<Written>) {

@@ -234,3 +234,30 @@ fn what_is_damaged_at_the_end_of_a_log_that_was_ended_is_missed() {
         assert_eq!(!losses(&opened.reports).is_empty(), is_ended, "{:?}", opened.reports);
     }
 }
+
+#[test]
+fn a_scrub_reads_what_lives_and_finds_what_is_damaged() {
+    for (part, size) in [(".seg", 100), (".wal", 100), (".seg", 300_000)] {
+        let (disk, live) = filled(KEEPING, size);
+        let opened = || Log::open(Arc::new(disk.clone()), KEEPING).expect("the log opens");
+        let scrubbed = |log: &Log| {
+            let (mut scrub, mut bytes, mut found) = (log.begin_scrub(), 0, 0);
+            while let Some(read) = log.scrub(&mut scrub).expect("the disk can be read") {
+                (bytes, found) = (bytes + read.bytes, found + read.reports.len());
+            }
+            (bytes, found)
+        };
+        let (bytes, found) = scrubbed(&opened().log);
+        let there: usize = live.values().map(Vec::len).sum();
+        assert!(bytes >= there as u64 / 2 && found == 0, "{bytes} of {there} bytes, {found} reports");
+        disk.kill();
+        let log = opened().log;
+        let is_such = |path: &String| path.starts_with("segments/") && path.ends_with(part);
+        let length = |path: &String| disk.bytes(path).map_or(0, |bytes| bytes.len() as u64);
+        let path = disk.paths().into_iter().filter(is_such).max_by_key(length);
+        let path = path.expect("there is one");
+        // Some of it lives.
+        (1..8).for_each(|eighth| assert!(disk.flip_bit(&path, length(&path) / 8 * eighth, 3)));
+        assert!(scrubbed(&log).1 > 0, "{path} is damaged");
+    }
+}

@@ -18,7 +18,7 @@ fn proposal(at: Position, commit: u64, entries: std::ops::Range<u64>) -> Proposa
     for index in entries {
         records.append(&head(GROUP.0, index), &[&at.term.to_le_bytes(), &[1; 100]], &[]);
     }
-    Proposal::new(GROUP, at, commit, &records)
+    Proposal::new(GROUP, at, commit, &[&records])
 }
 
 fn propose(writer: &mut Writer, at: Position, commit: u64, entries: std::ops::Range<u64>) {
@@ -195,7 +195,7 @@ fn a_member_gets_whole_payloads_in_pieces() {
         records.append(&head(GROUP.0, index), &[&payload(8, index, SIZE)], &[]);
         assert!(records.append_again(&head(QUEUE.0, index)));
     }
-    batch.propose(GROUP, &Proposal::new(GROUP, position(1, 1), 1, &records));
+    batch.propose(GROUP, &Proposal::new(GROUP, position(1, 1), 1, &[&records]));
     commit(&mut writer, &batch);
     flush(&log, &mut writer);
     let Opened { log: to, writer: mut into, .. } = open(&other);
@@ -227,7 +227,7 @@ fn a_proposal_is_for_several_logs() {
     assert!(records.append_again(&head(QUEUE.0, 1)));
     records.append(&head(QUEUE.0, 2), &[&[2; 600]], &[]);
     let mut batch = Batch::default();
-    batch.propose(GROUP, &Proposal::new(GROUP, position(1, 1), 0, &records));
+    batch.propose(GROUP, &Proposal::new(GROUP, position(1, 1), 0, &[&records]));
     commit(&mut writer, &batch);
     assert_eq!(log.live(GROUP).unwrap().0, []);
     disk.kill();
@@ -239,7 +239,7 @@ fn a_proposal_is_for_several_logs() {
     records.clear();
     records.drop_log(QUEUE);
     batch.clear();
-    batch.propose(GROUP, &Proposal::new(GROUP, position(1, 2), 2, &records));
+    batch.propose(GROUP, &Proposal::new(GROUP, position(1, 2), 2, &[&records]));
     commit(&mut writer, &batch);
     flush(&log, &mut writer);
     drop(writer);
@@ -250,7 +250,7 @@ fn a_proposal_is_for_several_logs() {
 fn settle_proposed(writer: &mut Writer, index: u64, first: u64, last: u64) {
     let (mut records, mut batch) = (Batch::default(), Batch::default());
     records.settle(GROUP, &[Range { first, last }]);
-    batch.propose(GROUP, &Proposal::new(GROUP, position(1, index), index - 1, &records));
+    batch.propose(GROUP, &Proposal::new(GROUP, position(1, index), index - 1, &[&records]));
     commit(writer, &batch);
 }
 

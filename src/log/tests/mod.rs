@@ -4,9 +4,11 @@ mod basic;
 mod churn;
 mod damage;
 mod groups;
+mod long;
 mod model;
 mod property;
 mod sharing;
+mod streams;
 
 use std::sync::Arc;
 
@@ -14,8 +16,13 @@ use super::memory::MemoryDisk;
 use super::{Batch, CommitError, Head, Keeping, Log, LogId, Maintained, Opened, Options, Severity, SyncMode, Writer};
 
 /// Small files, so that everything happens often.
-const OPTIONS: Options =
-    Options { sync: SyncMode::Always, wal_file_bytes: 16 * 1024, segment_bytes: 16 * 1024, keeping: Keeping::USUAL };
+const OPTIONS: Options = Options {
+    sync: SyncMode::Always,
+    wal_file_bytes: 16 * 1024,
+    segment_bytes: 16 * 1024,
+    stream_bytes: 32 * 1024,
+    keeping: Keeping::USUAL,
+};
 /// Every WAL file in which something lives becomes part of a segment.
 const KEEP_ALL: Keeping = Keeping { share_min: 0, stretch_min: 1, batch_min: 0 };
 /// The same, and entries that lie alone are copied.
@@ -26,7 +33,16 @@ fn open(disk: &MemoryDisk) -> Opened {
 }
 
 fn head(log: u64, index: u64) -> Head {
-    Head { log: LogId(log), index, time: index * 10, deadline: u64::MAX, cost: 1, class: 0, transient: false }
+    Head {
+        log: LogId(log),
+        index,
+        time: index * 10,
+        deadline: u64::MAX,
+        cost: 1,
+        class: 0,
+        transient: false,
+        of_stream: false,
+    }
 }
 
 /// Maintains until there is nothing to do.

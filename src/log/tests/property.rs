@@ -303,6 +303,7 @@ impl Run {
                 cost: self.chance.below(500) as u32,
                 class: self.chance.below(classes) as u8,
                 transient: self.chance.one_in(10),
+                of_stream: false,
             };
             let last = steps.iter().rev().find_map(|step| match step {
                 Step::Append(entry) => Some(entry.payload.clone()),

@@ -46,6 +46,8 @@ pub(super) struct WalFile {
     pub(super) last: u64,
     /// Something in it is lost: to be kept for whoever investigates, and not to be used again.
     pub(super) damaged: bool,
+    /// Something in it is likely to be read from its segment soon, and again.
+    pub(super) is_reread: bool,
     /// See `header`. None when the file has no good header.
     salt: Option<u32>,
 }
@@ -122,14 +124,14 @@ impl WalFile {
         file.sync()?;
         // Large pieces of cached zeros or of an earlier life would count as written anew with each block that changes.
         file.release_cache();
-        Ok(Self { sequence, file, length, last: 0, damaged: false, salt: Some(salt) })
+        Ok(Self { sequence, file, length, last: 0, damaged: false, is_reread: false, salt: Some(salt) })
     }
 
     /// Opens a file that is no longer, or not yet again, under its name of the WAL. None when it cannot be told what it is.
     pub(super) fn open_kept(disk: &dyn Storage, path: &str) -> io::Result<Option<Self>> {
         let file = disk.open(path)?;
         let length = file.length()?;
-        let mut file = Self { sequence: 0, file, length, last: u64::MAX, damaged: false, salt: None };
+        let mut file = Self { sequence: 0, file, length, last: u64::MAX, damaged: false, is_reread: false, salt: None };
         let block = |at| read_up_to(&*file.file, at, BATCH_HEADER);
         let found = match FileHeader::read(&block(0)?) {
             header::Read::Valid(header) => Some((header.sequence, Some(header.salt))),
@@ -201,6 +203,7 @@ impl WalWriter {
         if length == 0 {
             return Ok(());
         }
+        self.file.is_reread |= batches.iter().any(|batch| batch.is_reread);
         let grouped = grouped(batches, self.group_min);
         let tables = match &grouped {
             Some(runs) => vec![runs.iter().flat_map(|run| run.table).copied().collect::<Vec<u8>>().into()],

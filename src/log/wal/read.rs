@@ -322,7 +322,9 @@ impl<'a> Reader<'a> {
             return Ok(self.piece.slice(begin..end));
         }
         let left = usize::try_from(self.length.saturating_sub(at)).unwrap_or(usize::MAX);
-        let mut buffer = vec![0; length.max(self.piece_length).min(left)];
+        // Mostly nobody has anything of the last piece any more: then its memory needs no zeros.
+        let mut buffer = std::mem::take(&mut self.piece).try_into_mut().unwrap_or_default();
+        buffer.resize(length.max(self.piece_length).min(left), 0);
         let mut filled = 0;
         while filled < buffer.len() {
             let failed = |error| LogError::Io { path: path(self.sequence), action: "read", error };
@@ -332,7 +334,7 @@ impl<'a> Reader<'a> {
             }
         }
         buffer.truncate(filled);
-        (self.piece, self.start) = (buffer.into(), at);
+        (self.piece, self.start) = (buffer.freeze(), at);
         Ok(self.piece.slice(..length.min(filled)))
     }
 }

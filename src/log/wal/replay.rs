@@ -290,7 +290,7 @@ fn open(disk: &dyn Storage, sequence: u64, flushed: u64) -> Result<Candidate, Lo
     let failed = |action| move |error| LogError::Io { path: self::path(sequence), action, error };
     let file = disk.open(&path).map_err(failed("open"))?;
     let length = file.length().map_err(failed("open"))?;
-    let mut file = WalFile { sequence, file, length, last: 0, damaged: false, salt: None };
+    let mut file = WalFile { sequence, file, length, last: 0, damaged: false, is_reread: false, salt: None };
     if sequence <= flushed {
         return Ok(Candidate { file, survey: Survey::default(), is_unknown: false });
     }

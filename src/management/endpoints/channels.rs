@@ -91,7 +91,7 @@ fn render(call: &Call, rates: &Rates<'_>, open: &Open) -> Map<String, Value> {
     put("messages_uncommitted", get(Number::Uncommitted).into());
     put("messages_unconfirmed", get(Number::Unconfirmed).into());
     put("name", open.name.as_str().into());
-    put("node", call.management.settings.node_name.as_str().into());
+    put("node", call.node_of(facts).into());
     put("number", open.record.number.into());
     put("pending_raft_commands", 0.into());
     put("prefetch_count", get(Number::Prefetch).into());
@@ -227,7 +227,7 @@ pub(crate) fn consumer(
         "channel_details": {
             "connection_name": &*facts.name,
             "name": format!("{} ({number})", facts.name),
-            "node": call.management.settings.node_name,
+            "node": call.node_of(facts),
             "number": number,
             "peer_host": facts.peer_host,
             "peer_port": facts.peer_port,

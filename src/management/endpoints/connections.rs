@@ -89,7 +89,7 @@ fn render(call: &Call, rates: &Rates<'_>, Shown { connection, facts }: &Shown) -
     put("frame_max", facts.frame_max.into());
     put("host", facts.host.as_str().into());
     put("name", (*facts.name).into());
-    put("node", call.management.settings.node_name.as_str().into());
+    put("node", call.node_of(facts).into());
     let tls = facts.tls.as_ref();
     let peer = tls.and_then(|tls| tls.peer.as_ref());
     put("peer_cert_issuer", peer.map(|peer| peer.issuer.as_str()).into());

@@ -15,7 +15,7 @@ fn ok() -> Result<Answer, Failure> {
 
 /// 503 while the broker is stopped: then no check succeeds, whatever it is about.
 fn needs_app(call: &Call) -> Result<(), Failure> {
-    let state = call.management.node.service();
+    let state = call.target.node.service();
     match state.reason() {
         Some(reason) if state.stopped => Err(Failure::unhealthy(reason)),
         _ => Ok(()),
@@ -24,13 +24,13 @@ fn needs_app(call: &Call) -> Result<(), Failure> {
 
 /// 503 while clients cannot connect.
 fn needs_service(call: &Call) -> Result<(), Failure> {
-    call.management.node.service().reason().map_or(Ok(()), |reason| Err(Failure::unhealthy(reason)))
+    call.target.node.service().reason().map_or(Ok(()), |reason| Err(Failure::unhealthy(reason)))
 }
 
 /// Alarms of all nodes.
 pub(crate) async fn alarms(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
-    let mut found = own_alarms(&call);
+    let mut found = alarms_of(&call.management.settings.node_name, &call.management.node.facts());
     for node in call.management.node.cluster().iter().filter(|node| node.is_running) {
         found.extend(node.report.iter().flat_map(|report| alarms_of(&node.name, &report.facts)));
     }
@@ -43,7 +43,7 @@ pub(crate) async fn local_alarms(call: Call) -> Result<Answer, Failure> {
 }
 
 fn own_alarms(call: &Call) -> Vec<Value> {
-    alarms_of(&call.management.settings.node_name, &call.management.node.facts())
+    alarms_of(&call.target.name, &call.target.node.facts())
 }
 
 fn alarms_of(node: &str, facts: &NodeFacts) -> Vec<Value> {
@@ -75,7 +75,11 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let nodes = call.management.node.cluster();
     let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes));
-    let has_all = |node: &&ClusterNode| node.is_running && node.behind < BEHIND_MAX;
+    // The one that is asked may go with its full disk.
+    let is_full = |node: &ClusterNode| {
+        node.name != *call.target.name && node.report.as_ref().is_some_and(|report| report.facts.disk_alarm)
+    };
+    let has_all = |node: &&ClusterNode| node.is_running && node.behind < BEHIND_MAX && !is_full(node);
     let (all, running) = (voters.clone().count(), voters.filter(has_all).count());
     if all < 2 {
         return Ok(Answer::json(json!({"status": "ok", "reason": "single node cluster"})));
@@ -87,20 +91,21 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     Ok(Answer::unhealthy(json!({"nodes": all, "running": running}), text))
 }
 
-/// All nodes of the cluster are there and count.
-pub(crate) async fn all_are_there(call: Call) -> Result<Answer, Failure> {
+/// All nodes that are known belong to the cluster, whether they run or not.
+pub(crate) async fn all_belong(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let nodes = call.management.node.cluster();
-    let away: Vec<&str> = nodes.iter().filter(|node| !node.is_running).map(|node| node.name.as_str()).collect();
-    if away.is_empty() {
+    let outside: Vec<&str> =
+        nodes.iter().filter(|node| node.part == Part::Outside).map(|node| node.name.as_str()).collect();
+    if outside.is_empty() {
         return ok();
     }
-    Ok(Answer::unhealthy(json!({"nodes": away}), "There are nodes that are not running"))
+    Ok(Answer::unhealthy(json!({"nodes": outside}), "There are nodes that do not belong to the cluster yet"))
 }
 
 pub(crate) async fn port_listener(call: Call) -> Result<Answer, Failure> {
     let port: u16 = call.name(0).parse().map_err(|_| Failure::bad_request("Invalid port"))?;
-    let ports: Vec<u16> = call.management.node.listeners().iter().map(|listener| listener.port).collect();
+    let ports: Vec<u16> = call.target.node.listeners().iter().map(|listener| listener.port).collect();
     if ports.contains(&port) {
         needs_app(&call)?;
         return Ok(Answer::json(json!({"status": "ok", "port": port})));
@@ -109,7 +114,7 @@ pub(crate) async fn port_listener(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn protocol_listener(call: Call) -> Result<Answer, Failure> {
-    let listeners = call.management.node.listeners();
+    let listeners = call.target.node.listeners();
     let mut active: Vec<&str> = listeners.iter().map(|listener| &*listener.protocol).collect();
     active.sort_unstable();
     active.dedup();
@@ -148,7 +153,7 @@ pub(crate) async fn certificate_expiration(call: Call) -> Result<Answer, Failure
     };
     let until = call.management.now().0.saturating_add(within.saturating_mul(days).saturating_mul(86_400_000));
     let expiring: Vec<Value> = call
-        .management
+        .target
         .node
         .certificates()
         .into_iter()
@@ -168,7 +173,7 @@ pub(crate) async fn certificate_expiration(call: Call) -> Result<Answer, Failure
 /// Connections of clients are accepted.
 pub(crate) async fn ready_to_serve(call: Call) -> Result<Answer, Failure> {
     needs_service(&call)?;
-    if !call.management.node.listeners().iter().any(|listener| listener.protocol.starts_with("amqp")) {
+    if !call.target.node.listeners().iter().any(|listener| listener.protocol.starts_with("amqp")) {
         return Ok(Answer::unhealthy(json!({}), "No AMQP listener is active"));
     }
     below_connection_limit(call).await
@@ -195,7 +200,7 @@ pub(crate) async fn aliveness(call: Call) -> Result<Answer, Failure> {
 /// The old check of a node.
 pub(crate) async fn node(call: Call) -> Result<Answer, Failure> {
     needs_service(&call)?;
-    if call.names.first().is_some_and(|node| *node != call.management.settings.node_name) {
+    if call.names.first().is_some_and(|node| **node != *call.target.name) {
         return Err(Failure::not_found());
     }
     ok()

@@ -82,10 +82,10 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
 fn render_other(call: &Call, node: &ClusterNode) -> Map<String, Value> {
     let mut map = Map::new();
     let report = node.report.as_ref().filter(|_| node.is_running);
-    if let Some(NodeReport { facts, listeners, .. }) = report {
+    if let Some(NodeReport { facts, listeners, service, .. }) = report {
         put_facts(&mut map, call, facts);
         map.insert("contexts".into(), contexts_of(listeners, None));
-        map.insert("being_drained".into(), false.into());
+        map.insert("being_drained".into(), service.drained.into());
         // Its clients are connected to the node that leads.
         let row = [facts.memory_used, facts.open_files, 0, facts.threads, facts.disk_free];
         for ((name, _), number) in NODE.iter().zip(row) {
@@ -245,13 +245,22 @@ fn put_counters(call: &Call, map: &mut Map<String, Value>) {
 }
 
 pub(crate) async fn memory(call: Call) -> Result<Answer, Failure> {
-    check_name(&call)?;
-    Ok(Answer::json(json!({"memory": Memory::of(&call.management).json()})))
+    Ok(Answer::json(json!({"memory": memory_of(&call)?.json()})))
 }
 
 pub(crate) async fn memory_relative(call: Call) -> Result<Answer, Failure> {
-    check_name(&call)?;
-    Ok(Answer::json(json!({"memory": Memory::of(&call.management).shares()})))
+    Ok(Answer::json(json!({"memory": memory_of(&call)?.shares()})))
+}
+
+/// What the node that the path names uses memory for.
+fn memory_of(call: &Call) -> Result<Memory, Failure> {
+    let others = others(call);
+    let other = others.iter().find(|node| node.name == call.name(0) && node.is_running);
+    if let Some(report) = other.and_then(|node| node.report.as_ref()) {
+        return Ok(Memory::of_another(&report.facts));
+    }
+    check_name(call)?;
+    Ok(Memory::of(&call.management))
 }
 
 /// The sockets that are listened on.
@@ -282,7 +291,8 @@ pub(crate) fn listeners(call: &Call) -> Value {
 
 /// The HTTP listeners.
 pub(crate) fn contexts(call: &Call, node: Option<&str>) -> Value {
-    contexts_of(&call.management.node.listeners(), node)
+    let of = node.map_or_else(|| call.management.node.listeners(), |_| call.target.node.listeners());
+    contexts_of(&of, node)
 }
 
 fn contexts_of(listeners: &[Listener], node: Option<&str>) -> Value {

@@ -42,14 +42,14 @@ pub(crate) async fn overview(call: Call) -> Result<Answer, Failure> {
     put("is_op_policy_updating_enabled", true.into());
     put("enable_queue_totals", call.query.is_true("enable_queue_totals").into());
     put("require_definition_json_extension", false.into());
-    put("node", settings.node_name.as_str().into());
+    put("node", (*call.target.name).into());
     put("object_totals", object_totals(&call, without_stats));
     if !without_stats {
         put_stats(&call, &mut map)?;
         map.insert("statistics_db_event_queue".into(), 0.into());
         if call.identity.may_monitor() {
             map.insert("listeners".into(), nodes::listeners(&call));
-            map.insert("contexts".into(), nodes::contexts(&call, Some(&settings.node_name)));
+            map.insert("contexts".into(), nodes::contexts(&call, Some(&call.target.name)));
         }
     }
     Ok(listing::one(Value::Object(map), &call.query))

@@ -41,13 +41,13 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, options: &QuorumOptions, r
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     put("delayed_retry", options.delayed_retry.map_or_else(|| "disabled".to_owned(), describe).into());
     put("message_bytes", bytes.into());
-    put("message_bytes_dlx", 0.into());
+    put("message_bytes_dlx", get(QuorumNumber::DeadBytes).into());
     put("message_bytes_persistent", bytes.into());
     put("message_bytes_ram", 0.into());
     put("messages_active_priorities", by_priority.len().into());
     put("messages_by_priority", by_priority.into());
     put("messages_delayed", delayed.into());
-    put("messages_dlx", 0.into());
+    put("messages_dlx", get(QuorumNumber::Dead).into());
     put("messages_persistent", messages.into());
     put("messages_ram", 0.into());
     put("messages_ready_returned", get(QuorumNumber::Returned).into());

@@ -6,7 +6,7 @@ use crate::model::ids::Timestamp;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
-use super::super::node::ServiceState;
+use super::super::node::{Order, ServiceState};
 
 /// How long closed connections have to be gone, and how often that is looked at, in milliseconds.
 const GONE_WITHIN_MS: u64 = 5_000;
@@ -16,17 +16,22 @@ const MAINTENANCE: &str = "Node was put into maintenance mode";
 const SHUTDOWN: &str = "broker forced connection closure with reason 'shutdown'";
 
 async fn set(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answer, Failure> {
-    let mut state = call.management.node.service();
+    let mut state = call.target.node.service();
     change(&mut state);
-    call.management.node.set_service(state).await.map_err(Failure::unavailable)?;
+    call.target.node.order(Order::SetService(state)).await.map_err(Failure::unavailable)?;
     Ok(Answer::done())
 }
 
-/// Closes all connections and waits until they are gone, for a while.
+/// Closes all connections of the node that was asked, and waits until they are gone, for a while.
 async fn close_connections(call: &Call, text: &str) {
-    call.management.broker.close_connections(text, |_, _| true);
+    let are_there = || {
+        let mut connections = call.management.broker.registry.all();
+        connections.retain(|connection| connection.id.node() == call.target.number);
+        connections
+    };
+    are_there().iter().for_each(|connection| connection.close(text));
     let Timestamp(began) = call.management.node.now();
-    while !call.management.broker.registry.is_empty() {
+    while !are_there().is_empty() {
         if call.management.node.now().0.saturating_sub(began) > GONE_WITHIN_MS {
             return;
         }
@@ -72,7 +77,7 @@ pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
              forget_cluster_node, and start it with an empty node.data_dir",
         ));
     }
-    if !call.management.node.service().stopped && !call.query.is_true("force") {
+    if !call.target.node.service().stopped && !call.query.is_true("force") {
         return Err(Failure::precondition_failed("the broker runs: stop it with stop_app first"));
     }
     call.management.broker.remove_definitions();

@@ -159,7 +159,7 @@ fn readers_where(call: &Call, chosen: impl Fn(&ConnectionFacts) -> bool) -> Vec<
 fn connection_details(call: &Call, facts: &ConnectionFacts) -> Value {
     json!({
         "name": &*facts.name,
-        "node": call.management.settings.node_name,
+        "node": call.node_of(facts),
         "peer_host": facts.peer_host,
         "peer_port": facts.peer_port,
         "user": facts.user.as_ref().map_or("", |user| user.as_str()),

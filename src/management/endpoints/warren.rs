@@ -9,54 +9,69 @@ use crate::model::names::UserName;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
+use super::super::node::Order;
 
 pub(crate) async fn ping(_call: Call) -> Result<Answer, Failure> {
     Ok(Answer::json(json!({"status": "ok"})))
 }
 
+/// Has the node that was asked do something, and answers when that is done.
+async fn order(call: &Call, order: Order) -> Result<Answer, Failure> {
+    call.target.node.order(order).await.map(|_| Answer::done()).map_err(Failure::bad_request)
+}
+
+/// The same, with what came of it.
+async fn ask(call: &Call, order: Order) -> Result<Value, Failure> {
+    call.target.node.order(order).await.map_err(Failure::bad_request)
+}
+
 pub(crate) async fn stop(call: Call) -> Result<Answer, Failure> {
-    call.management.node.stop();
-    Ok(Answer::done())
+    order(&call, Order::Stop).await
+}
+
+pub(crate) async fn begin_scrub(call: Call) -> Result<Answer, Failure> {
+    ask(&call, Order::Scrub).await.map(Answer::json)
+}
+
+pub(crate) async fn scrub(call: Call) -> Result<Answer, Failure> {
+    Ok(Answer::json(json!(call.target.node.facts().scrub)))
 }
 
 pub(crate) async fn environment(call: Call) -> Result<Answer, Failure> {
-    Ok(Answer::json(call.management.node.configuration()))
+    ask(&call, Order::Configuration).await.map(Answer::json)
 }
 
 /// Reads the configuration again: the keys that have changed, and those whose other value needs a restart.
 pub(crate) async fn reload(call: Call) -> Result<Answer, Failure> {
-    let reloaded = call.management.node.reload().await.map_err(Failure::bad_request)?;
-    Ok(Answer::json(json!({"changed": reloaded.changed, "needs_restart": reloaded.needs_restart})))
+    ask(&call, Order::Reload).await.map(Answer::json)
 }
 
 /// The configuration, as text for those who read RabbitMQ's.
 pub(crate) async fn effective_configuration(call: Call) -> Result<Answer, Failure> {
-    let configuration = call.management.node.configuration();
+    let configuration = ask(&call, Order::Configuration).await?;
     Ok(Answer::json(Value::String(serde_json::to_string_pretty(&configuration).unwrap_or_default())))
 }
 
 pub(crate) async fn set_log_level(call: Call) -> Result<Answer, Failure> {
     let object = call.object_with(&["level"])?;
     let level = object.get("level").and_then(Value::as_str).unwrap_or_default();
-    call.management.node.set_log_level(level).map_err(Failure::bad_request)?;
-    Ok(Answer::done())
+    order(&call, Order::SetLogLevel(level.to_owned())).await
 }
 
 pub(crate) async fn rotate_logs(call: Call) -> Result<Answer, Failure> {
-    call.management.node.rotate_logs().await;
-    Ok(Answer::done())
+    order(&call, Order::RotateLogs).await
 }
 
 /// The last lines of the log's file, 50 unless `lines` says how many. 400 when there is none.
 pub(crate) async fn log_tail(call: Call) -> Result<Answer, Failure> {
     let count = call.query.number("lines").unwrap_or(50);
-    let lines = call.management.node.log_tail(usize::try_from(count).unwrap_or(usize::MAX)).await;
-    Ok(Answer::json(json!({"lines": lines.map_err(Failure::bad_request)?})))
+    let lines = ask(&call, Order::LogTail(usize::try_from(count).unwrap_or(usize::MAX))).await?;
+    Ok(Answer::json(json!({"lines": lines})))
 }
 
 pub(crate) async fn set_memory_watermark(call: Call) -> Result<Answer, Failure> {
     let object = call.object()?;
-    let total = call.management.node.facts().memory_total;
+    let total = call.target.node.facts().memory_total;
     let relative = object.get("relative").and_then(Value::as_f64);
     let absolute = object.get("absolute").and_then(Value::as_u64);
     let bytes = match (relative, absolute) {
@@ -64,13 +79,12 @@ pub(crate) async fn set_memory_watermark(call: Call) -> Result<Answer, Failure> 
         (Some(share), None) if share > 0.0 && share <= 1.0 => (total as f64 * share) as u64,
         _ => return Err(Failure::bad_request("a watermark is relative (above 0, up to 1) or absolute (bytes)")),
     };
-    call.management.node.set_memory_limit(bytes);
-    Ok(Answer::done())
+    order(&call, Order::SetMemoryLimit(bytes)).await
 }
 
 pub(crate) async fn set_disk_limit(call: Call) -> Result<Answer, Failure> {
     let object = call.object()?;
-    let total = call.management.node.facts().memory_total;
+    let total = call.target.node.facts().memory_total;
     let relative = object.get("mem_relative").and_then(Value::as_f64);
     let absolute = object.get("absolute").and_then(Value::as_u64);
     let bytes = match (relative, absolute) {
@@ -78,8 +92,7 @@ pub(crate) async fn set_disk_limit(call: Call) -> Result<Answer, Failure> {
         (Some(share), None) if share > 0.0 => (total as f64 * share) as u64,
         _ => return Err(Failure::bad_request("a limit is mem_relative (above 0) or absolute (bytes)")),
     };
-    call.management.node.set_disk_limit(bytes);
-    Ok(Answer::done())
+    order(&call, Order::SetDiskLimit(bytes)).await
 }
 
 /// Whether somebody could log in so. 401 when not.

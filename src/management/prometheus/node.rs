@@ -1,6 +1,7 @@
 //! The families of the node as a whole.
 
 use crate::model::durations::{DURATION_BOUNDS_MS, Durations};
+use crate::model::entity::QueueType;
 use crate::model::statistics::{
     COMMIT_BOUNDS_MICROS, ChannelNumber, ChurnNumber, ExchangeNumber, LogNumber, QueueNumber, StreamNumber, StreamTotal,
 };
@@ -14,8 +15,12 @@ use super::text::Text;
 const PROTOCOL: (&str, &str) = ("protocol", "amqp091");
 const STREAM: (&str, &str) = ("protocol", "stream");
 const STREAM_TYPE: (&str, &str) = ("queue_type", "rabbit_stream_queue");
-/// What all other queues count as.
-pub(super) const QUEUE_TYPE: (&str, &str) = ("queue_type", "rabbit_classic_queue");
+const QUORUM_TYPE: (&str, &str) = ("queue_type", "rabbit_quorum_queue");
+const QUEUE_TYPES: [(QueueType, (&str, &str)); 3] = [
+    (QueueType::Classic, ("queue_type", "rabbit_classic_queue")),
+    (QueueType::Quorum, QUORUM_TYPE),
+    (QueueType::Stream, STREAM_TYPE),
+];
 /// Bounds of the classes of publishes by size, in bytes.
 const SIZE_BOUNDS: [u64; 8] = [100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 50_000_000, 100_000_000];
 
@@ -240,38 +245,42 @@ pub(super) fn stream_errors(scrape: &Scrape, text: &mut Text) {
 
 /// `rabbitmq_global_*` of consumers.
 pub(super) fn global_consuming(scrape: &Scrape, text: &mut Text) {
-    use ChannelNumber::{Acked, Delivered, DeliveredAutoAck, GetEmpty, Got, GotAutoAck, Redelivered};
-    let channels = |number: ChannelNumber| scrape.sums.channels.0[number as usize];
+    use QueueNumber::{Acked, Delivered, DeliveredAutoAck, DeliveredSingly, GetEmpty, Got, GotAutoAck, Redelivered};
     let streams = &scrape.management.broker.registry.stream_totals;
-    let delivered = [Delivered, DeliveredAutoAck, Got, GotAutoAck].map(channels).iter().sum();
-    for (name, help, value) in [
-        ("acknowledged_total", "messages acknowledged by consumers", channels(Acked)),
+    for (name, help, numbers) in [
+        ("acknowledged_total", "messages acknowledged by consumers", &[Acked][..]),
         (
             "delivered_consume_auto_ack_total",
             "messages delivered to consumers using basic.consume with automatic acknowledgment",
-            channels(DeliveredAutoAck),
+            &[DeliveredAutoAck],
         ),
         (
             "delivered_consume_manual_ack_total",
             "messages delivered to consumers using basic.consume with manual acknowledgment",
-            channels(Delivered),
+            &[Delivered],
         ),
         (
             "delivered_get_auto_ack_total",
             "messages delivered to consumers using basic.get with automatic acknowledgment",
-            channels(GotAutoAck),
+            &[GotAutoAck],
         ),
         (
             "delivered_get_manual_ack_total",
             "messages delivered to consumers using basic.get with manual acknowledgment",
-            channels(Got),
+            &[Got],
         ),
-        ("delivered_total", "messages delivered to consumers", delivered),
-        ("get_empty_total", "times basic.get operations fetched no message", channels(GetEmpty)),
-        ("redelivered_total", "messages redelivered to consumers", channels(Redelivered)),
+        ("delivered_total", "messages delivered to consumers", &[Delivered, DeliveredAutoAck, Got, GotAutoAck]),
+        ("get_empty_total", "times basic.get operations fetched no message", &[GetEmpty]),
+        ("redelivered_total", "messages redelivered to consumers", &[Redelivered]),
     ] {
         text.family(&format!("global_messages_{name}"), Counter, &format!("Total number of {help}"));
-        text.sample(&[PROTOCOL, QUEUE_TYPE], value);
+        for (kind, label) in QUEUE_TYPES {
+            let counted = numbers.iter().map(|number| match (kind, *number) {
+                (QueueType::Stream, Delivered) => scrape.sums.of_queues.counter(kind, DeliveredSingly),
+                (_, number) => scrape.sums.of_queues.counter(kind, number),
+            });
+            text.sample(&[PROTOCOL, label], counted.sum::<u64>());
+        }
         let of_streams = if name == "delivered_total" { streams.get(StreamTotal::Delivered) } else { 0 };
         text.sample(&[STREAM, STREAM_TYPE], of_streams);
     }
@@ -280,18 +289,25 @@ pub(super) fn global_consuming(scrape: &Scrape, text: &mut Text) {
 /// Why messages left, whether or not as dead letters: the strategy tells which.
 pub(super) fn dead_letters(scrape: &Scrape, text: &mut Text) {
     use QueueNumber::{DroppedDeadLettered, DroppedDiscarded, ExpiredDeadLettered, ExpiredDiscarded};
-    use QueueNumber::{RejectedDeadLettered, RejectedDiscarded};
-    for (name, help, dead_lettered, discarded) in [
-        ("expired", "message TTL exceeded", ExpiredDeadLettered, ExpiredDiscarded),
-        ("maxlen", "overflow drop-head or reject-publish-dlx", DroppedDeadLettered, DroppedDiscarded),
-        ("rejected", "basic.reject or basic.nack", RejectedDeadLettered, RejectedDiscarded),
+    use QueueNumber::{LettersArrived, PoisonDeadLettered, PoisonDiscarded, RejectedDeadLettered, RejectedDiscarded};
+    let (both, quorum) = (&QUEUE_TYPES[..2], &QUEUE_TYPES[1..2]);
+    for (name, kinds, help, dead_lettered, discarded) in [
+        ("expired", both, "message TTL exceeded", ExpiredDeadLettered, ExpiredDiscarded),
+        ("maxlen", both, "overflow drop-head or reject-publish-dlx", DroppedDeadLettered, DroppedDiscarded),
+        ("delivery_limit", quorum, "delivery-limit exceeded", PoisonDeadLettered, PoisonDiscarded),
+        ("rejected", both, "basic.reject or basic.nack", RejectedDeadLettered, RejectedDiscarded),
     ] {
         let help = format!("Total number of messages dead-lettered due to {help}");
         text.family(&format!("global_messages_dead_lettered_{name}_total"), Counter, &help);
-        let queues = |number| scrape.sums.queues.get(number);
-        text.sample(&[QUEUE_TYPE, ("dead_letter_strategy", "at_most_once")], queues(dead_lettered));
-        text.sample(&[QUEUE_TYPE, ("dead_letter_strategy", "disabled")], queues(discarded));
+        for &(kind, label) in kinds {
+            let queues = |number| scrape.sums.of_queues.counter(kind, number);
+            text.sample(&[label, ("dead_letter_strategy", "at_most_once")], queues(dead_lettered));
+            text.sample(&[label, ("dead_letter_strategy", "disabled")], queues(discarded));
+        }
     }
+    let help = "Total number of messages dead-lettered and confirmed by target queues";
+    text.family("global_messages_dead_lettered_confirmed_total", Counter, help);
+    text.sample(&[QUORUM_TYPE, ("dead_letter_strategy", "at_least_once")], scrape.sums.queues.get(LettersArrived));
 }
 
 pub(super) fn message_sizes(scrape: &Scrape, text: &mut Text) {
@@ -368,11 +384,19 @@ pub(super) fn log(scrape: &Scrape, text: &mut Text) {
     text.single("log_live_bytes", Gauge, "Bytes of entries in segment files that are in use", usage.live);
     let help = "Bytes of memory that the messages in all queues take, roughly";
     text.single("message_memory_bytes", Gauge, help, broker.held());
+    scrub_of(&scrape.facts, text);
+}
+
+pub(super) fn scrub_of(facts: &NodeFacts, text: &mut Text) {
+    text.single("log_scrubs_total", Counter, "Times that all segments were read and checked", facts.scrub.rounds);
+    text.single("log_scrub_damage_total", Counter, "Places of damage that were found by that", facts.scrub.damaged);
+    let help = "Times that the node has given up its data, to get those of the others";
+    text.single("log_repairs_total", Counter, help, facts.scrub.repairs);
 }
 
 /// Of all queues together, those that are gone included.
 pub(super) fn durations_of_all(scrape: &Scrape, text: &mut Text) {
-    let sums = &scrape.sums.durations;
+    let sums = &scrape.sums.of_queues;
     for (family, durations) in [(&IN_QUEUE, &sums.in_queue), (&PROCESSING, &sums.processing)] {
         text.family(family.0, Histogram, family.1);
         duration(text, &[], durations);

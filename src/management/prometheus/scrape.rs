@@ -74,7 +74,7 @@ pub(super) struct ChannelItem {
 /// What everything comes to. Counters include what is gone and never go down.
 pub(super) struct Sums {
     pub(super) queues: QueueRow,
-    pub(super) durations: QueueSum,
+    pub(super) of_queues: QueueSum,
     pub(super) queue_count: u64,
     pub(super) exchanges: ExchangeRow,
     pub(super) channels: ChannelRow,
@@ -222,14 +222,14 @@ impl Scrape {
 
 impl Sums {
     fn of(management: &Management, topology: &Topology, now_ms: u64) -> Self {
-        let mut durations = topology.removed.queues;
+        let mut of_queues = topology.removed.queues;
         let mut exchanges = topology.removed.exchanges;
         let mut queue_count = 0;
         let mut head_arrived = u64::MAX;
         for (_, vhost) in topology.vhosts() {
             for queue in vhost.queues.values() {
                 queue_count += 1;
-                durations.add(&queue.statistics);
+                of_queues.add(queue.queue_type(), &queue.statistics);
                 let arrived = queue.statistics.numbers.get(QueueNumber::HeadArrived);
                 head_arrived = head_arrived.min(if arrived == 0 { u64::MAX } else { arrived });
             }
@@ -237,13 +237,13 @@ impl Sums {
                 add_all(&mut exchanges, &statistics.snapshot());
             }
         }
-        durations.numbers[QueueNumber::HeadArrived as usize] = if head_arrived == u64::MAX { 0 } else { head_arrived };
+        of_queues.numbers[QueueNumber::HeadArrived as usize] = if head_arrived == u64::MAX { 0 } else { head_arrived };
         let registry = &management.broker.registry;
         let (channels, channel_count) = registry.channel_totals();
         let (traffic, connection_count) = registry.traffic_totals();
         let mut sums = Self {
-            queues: QueueRow { numbers: durations.numbers, now_ms },
-            durations,
+            queues: QueueRow { numbers: of_queues.numbers, now_ms },
+            of_queues,
             queue_count,
             exchanges: ExchangeRow(exchanges),
             channels: ChannelRow(channels),

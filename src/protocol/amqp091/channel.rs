@@ -748,6 +748,8 @@ fn check_assembling(turn: &Turn<'_>) -> Result<(), Exception> {
     Err(Exception::new(ReplyCode::ResourceError, text))
 }
 
+// Inlined, with the parser: to hand the result over costs more than to make it.
+#[inline(always)]
 fn parse_properties(raw: &[u8]) -> Result<Properties<'_>, Exception> {
     let properties = Properties::parse(raw).map_err(|_| method::cannot_decode(raw))?;
     if let Some(headers) = properties.headers {

@@ -3,7 +3,7 @@
 mod kept;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ pub struct Connection {
     /// Bytes of the protocol header so far, then input that must wait: for a login, an open, or credit.
     held: Vec<u8>,
     output: Output,
-    channels: HashMap<u16, Channel>,
+    channels: BTreeMap<u16, Box<Channel>>,
     consumers: Consumers,
     tuned: Tuned,
     limit: PayloadMax,
@@ -126,7 +126,7 @@ impl Connection {
             requests_max: usize::MAX,
             held: Vec::new(),
             output: Output::default(),
-            channels: HashMap::new(),
+            channels: BTreeMap::new(),
             consumers: Consumers::default(),
             tuned: Tuned::default(),
             limit: PayloadMax::of(4096),
@@ -258,7 +258,7 @@ impl Connection {
                 && !self.blocked
                 && decoder.at_boundary()
                 && let Some(publish) = WholePublish::parse(input, decoder.payload_max)
-                && self.channels.get(&publish.channel).is_some_and(Channel::takes_publishes)
+                && self.channels.get(&publish.channel).is_some_and(|channel| channel.takes_publishes())
             {
                 input = &input[publish.length..];
                 self.with_channel(publish.channel, now, requests, |channel, turn| {
@@ -394,7 +394,7 @@ impl Connection {
         let serial = self.consumers.next_serial();
         let reference = ChannelRef { connection: self.id, serial, number };
         let record = self.record.open_channel(number);
-        self.channels.insert(number, Channel::new(reference, self.settings.default_prefetch, record));
+        self.channels.insert(number, Box::new(Channel::new(reference, self.settings.default_prefetch, record)));
         requests.push(Request::OpenChannel(reference));
         let reply = channel_class::AMQPMethod::OpenOk(channel_class::OpenOk {});
         self.send(number, &AMQPClass::Channel(reply));
@@ -503,7 +503,7 @@ impl Connection {
     }
 
     fn drop_channels(&mut self) {
-        self.channels = HashMap::new();
+        self.channels = BTreeMap::new();
         self.record.close_all_channels();
         self.record.facts.lock().state = ConnectionState::Closing;
         self.kept = 0;
@@ -763,6 +763,7 @@ impl Connection {
     fn open_channel(&mut self, reference: ChannelRef) -> Option<&mut Channel> {
         self.channels
             .get_mut(&reference.number)
+            .map(Box::as_mut)
             .filter(|channel| channel.reference == reference && channel.phase == Phase::Open)
     }
 
@@ -877,7 +878,7 @@ impl Connection {
     pub fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
         let numbers = self.record.channels().into_iter().map(|record| record.number);
         let open = numbers.filter_map(|number| self.channels.get(&number)).filter(|open| open.phase == Phase::Open);
-        open.flat_map(Channel::deliveries).map(|Unacked { queue, consumer, index }| (queue, consumer, index))
+        open.flat_map(|channel| channel.deliveries()).map(|Unacked { queue, consumer, index }| (queue, consumer, index))
     }
 
     /// Whether the connection has said its last word: the driver may close its side once all is written.

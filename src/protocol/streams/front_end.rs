@@ -82,8 +82,4 @@ impl FrontEnd for Connection {
     fn take_reason(&mut self) -> Option<String> {
         self.take_reason()
     }
-
-    fn goes_on_elsewhere(&self) -> bool {
-        false
-    }
 }

@@ -20,9 +20,8 @@ impl Fifo {
         let (discarded, dead_lettered) = match reason {
             Reason::Expired => (&mut tally.expired_discarded, &mut tally.expired_dead_lettered),
             Reason::MaxLength => (&mut tally.dropped_discarded, &mut tally.dropped_dead_lettered),
-            Reason::Rejected | Reason::DeliveryLimit => {
-                (&mut tally.rejected_discarded, &mut tally.rejected_dead_lettered)
-            }
+            Reason::Rejected => (&mut tally.rejected_discarded, &mut tally.rejected_dead_lettered),
+            Reason::DeliveryLimit => (&mut tally.poison_discarded, &mut tally.poison_dead_lettered),
         };
         if self.options.dead_letter.is_none() {
             *discarded += 1;
@@ -52,7 +51,7 @@ impl Fifo {
     /// Sends letters on their way that are to arrive, as many as may be.
     pub(super) fn send_letters(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         let Some(letters) = &mut self.letters else { return };
-        while let Some(Letter { index, entry, reason }) = letters.send(now) {
+        while let Some(Letter { index, entry, reason }) = letters.send(now, effects) {
             effects.push(Effect::DeadLetter {
                 message: entry.message.clone(),
                 reason: *reason,
@@ -73,7 +72,7 @@ impl Fifo {
     }
 
     /// Takes the dead letters out from among messages that were loaded.
-    pub(super) fn find_letters(&mut self, now: Timestamp, range: IndexRange, effects: &mut Vec<Effect>) {
+    pub(super) fn find_letters(&mut self, now: Timestamp, range: IndexRange) {
         if !self.records.has_attempts() {
             return;
         }
@@ -82,7 +81,6 @@ impl Fifo {
             let reason = if entry.expires <= now { Reason::Expired } else { Reason::Rejected };
             self.letters.get_or_insert_default().push(Letter { index, entry, reason });
         }
-        self.send_letters(now, effects);
     }
 
     /// The letters of a message that died are in their queues, so its record is needed no more.
@@ -91,7 +89,10 @@ impl Fifo {
             return;
         }
         match self.letters.as_mut().and_then(|letters| letters.arrived(index.0)) {
-            Some(letter) => self.records.left(index.0, &letter.entry.message),
+            Some(letter) => {
+                self.tally.letters_arrived += 1;
+                self.records.left(index.0, &letter.entry.message);
+            }
             None => self.records.settle_one(index.0),
         }
         self.forget_letters();

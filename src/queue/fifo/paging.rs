@@ -84,14 +84,24 @@ impl Fifo {
     /// be read back and are not within `reach` of being delivered: to a consumer, or to somebody who got one since the last
     /// time. The bytes freed. Cheap when there is nothing to be done.
     pub fn page_out(&mut self, bytes_max: u64, reach: Reach) -> u64 {
+        let delayed = self.delayed.iter_mut().map(|delayed| &mut delayed.parked);
+        let parked = self.letters.iter_mut().map(|letters| &mut letters.parked).chain(delayed);
+        let freed =
+            parked.fold(0, |freed, parked| freed + parked.page_out(bytes_max.saturating_sub(freed), self.flushed));
         if !self.may_page_out && reach == Reach::Window {
-            return 0;
+            return freed;
         }
         let window = if self.is_read() { Window::of(reach) } else { Window::none(reach) };
         self.is_polled = false;
-        let freed = self.ready.page_out(window, bytes_max, self.flushed);
+        let freed = freed + self.ready.page_out(window, bytes_max.saturating_sub(freed), self.flushed);
         self.may_page_out = freed >= bytes_max;
         freed
+    }
+
+    /// Whether messages are delayed, or wait as dead letters.
+    #[must_use]
+    pub fn has_parked(&self) -> bool {
+        self.delayed.is_some() || self.letters.is_some()
     }
 
     /// How far ahead of the head messages are loaded from now on.
@@ -138,11 +148,17 @@ impl Fifo {
         effects: &mut Vec<Effect>,
     ) {
         self.may_page_out = true;
-        let count = self.ready.load(range, entries, &mut self.records);
+        let mut lost = self.delayed.as_mut().map_or_else(Vec::new, |delayed| delayed.load(range, &entries));
+        lost.extend(self.letters.iter_mut().flat_map(|letters| letters.load(range, &entries)));
+        lost.iter().for_each(|index| self.records.settle_one(*index));
+        let count = lost.len() as u64 + self.ready.load(range, entries, &mut self.records);
         if count > 0 {
             effects.push(Effect::Lost { count });
         }
-        self.find_letters(now, range, effects);
+        self.find_letters(now, range);
+        // Before what was loaded for them leaves memory again.
+        self.end_delays(now, effects);
+        self.send_letters(now, effects);
         self.trim(now, effects);
         self.checkout(now, gate, effects);
     }

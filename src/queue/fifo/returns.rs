@@ -66,10 +66,10 @@ impl Fifo {
     }
 
     /// Makes messages ready again that have waited long enough.
-    pub(super) fn end_delays(&mut self, now: Timestamp) {
+    pub(super) fn end_delays(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         let Some(delayed) = &mut self.delayed else { return };
         for _ in 0..DROPS_MAX {
-            let Some((index, entry)) = delayed.take_due(now) else { break };
+            let Some((index, entry)) = delayed.take_due(now, self.ready.returned(), effects) else { break };
             self.ready.give_back(index, entry);
             // What waits is never dropped for want of room; what is ready may be.
             self.untrimmed = true;

@@ -22,6 +22,7 @@ mod segments;
 mod tests;
 mod tracking;
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub use tracking::{Kind, Tracked};
 const RECENT_BYTES: u64 = 4 << 20;
 /// Bytes of chunks that were read from the log and are kept for other readers.
 const LOADED_BYTES: u64 = 16 << 20;
-/// Deliveries after which others than a stream's readers have their turn.
+/// Deliveries of a shard's streams after which others have their turn.
 pub const DELIVERIES_MAX: usize = 16 * 1024;
 /// Messages that are shown at once to those who look without reading.
 const SHOWN_AT_ONCE: usize = 256;
@@ -248,10 +249,10 @@ impl Stream {
         match command {
             Command::Enqueue(publish) => self.take(publish.message),
             Command::Settle { consumer, indexes, outcome } => {
-                self.settle(consumer, indexes.len(), outcome, gate, effects)
+                self.settle(consumer, indexes.len(), outcome, gate);
             }
             Command::Subscribe(subscription) => {
-                return Reply::Reading(self.subscribe(subscription, now, gate, effects));
+                return Reply::Reading(self.subscribe(subscription, now, gate));
             }
             Command::Cancel(consumer) => {
                 self.cancel(consumer, now);
@@ -279,11 +280,10 @@ impl Stream {
                 let of_channel = |id: ConsumerId| id.connection == channel.connection && id.channel == channel.number;
                 self.end_readers(of_channel, now, gate);
             }
-            Command::ConnectionDown(connection) => {
+            Command::ConnectionDown(connection) | Command::NodeLost(connection) => {
                 self.publishers.retain(|(other, _), _| *other != connection);
                 self.end_readers(|id| id.connection == connection, now, gate);
             }
-            Command::Resume(connection) => self.serve_connection(connection, gate, effects),
             Command::Touch => return Reply::Counts(self.counts()),
             Command::Configure(options) => {
                 self.options = options;
@@ -291,18 +291,13 @@ impl Stream {
             }
             // What is too old goes at the end of each turn.
             Command::Tick => self.tell_overdue(now),
-            Command::Loaded { .. } => {}
+            // Readers get what there is at the end of each turn.
+            Command::Resume(_) | Command::Loaded { .. } => {}
         }
         Reply::None
     }
 
-    fn subscribe(
-        &mut self,
-        subscription: Subscription,
-        now: Timestamp,
-        gate: &mut impl Gate,
-        effects: &mut Vec<Effect>,
-    ) -> Option<u64> {
+    fn subscribe(&mut self, subscription: Subscription, now: Timestamp, gate: &mut impl Gate) -> Option<u64> {
         let consumer = subscription.consumer;
         // It was checked; what another version had let through begins at the end.
         let spec = OffsetSpec::of(&subscription.arguments).unwrap_or(OffsetSpec::Next);
@@ -311,8 +306,11 @@ impl Stream {
         let held = self.held.remove(&consumer).unwrap_or_default();
         (0..held).for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
         self.readers.push(Reader::of_amqp(subscription, place, held));
-        self.serve(self.readers.len() - 1, gate, effects);
-        if let Place::At(offset) = place { Some(offset) } else { None }
+        match place {
+            // With another leader the last chunk would be a later one.
+            Place::At(offset) | Place::ChunkOf(offset) => Some(offset),
+            Place::Since(_) => None,
+        }
     }
 
     /// Ends a consumer, or as good as ends one that may still settle something.
@@ -364,14 +362,7 @@ impl Stream {
         self.recent.front().map_or(self.end, |chunk| chunk.first())
     }
 
-    fn settle(
-        &mut self,
-        consumer: ConsumerId,
-        count: usize,
-        outcome: SettleOutcome,
-        gate: &mut impl Gate,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn settle(&mut self, consumer: ConsumerId, count: usize, outcome: SettleOutcome, gate: &mut impl Gate) {
         if outcome == SettleOutcome::Ack {
             self.tally.acked += count as u64;
         }
@@ -391,8 +382,6 @@ impl Stream {
         }
         if reader.is_cancelled && reader.unsettled() == 0 {
             self.readers.remove(place);
-        } else {
-            self.serve(place, gate, effects);
         }
     }
 
@@ -409,26 +398,20 @@ impl Stream {
         self.trim_loaded();
     }
 
-    fn serve_connection(&mut self, connection: ConnectionId, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
-        for place in 0..self.readers.len() {
-            if self.readers[place].id.connection == connection {
-                self.serve(place, gate, effects);
-            }
-        }
-    }
-
-    /// Hands every reader what it can take of what is in memory, in turns, until that are so many deliveries. Whether all had their turn:
-    /// otherwise it is to be called again.
-    pub fn serve_round(&mut self, most: usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> bool {
-        let before = effects.len() + self.told.len();
-        for _ in 0..self.readers.len() {
+    /// Hands every reader what it can take of what is in memory, in turns, until that are `left` deliveries, which are taken off. Whether
+    /// all had their turn: otherwise it is to be called again. To be called at the end of each turn, whatever the stream was told: nothing
+    /// else hands out messages to clients of AMQP.
+    pub fn serve_round(&mut self, left: &mut usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> bool {
+        let mut turns = self.readers.len();
+        while turns > 0 && *left > 0 {
+            turns -= 1;
+            let before = effects.len() + self.told.len();
             self.served = (self.served + 1) % self.readers.len();
             self.serve(self.served, gate, effects);
-            if effects.len() + self.told.len() - before >= most {
-                return false;
-            }
+            *left = left.saturating_sub(effects.len() + self.told.len() - before);
         }
-        true
+        self.trim_loaded();
+        turns == 0
     }
 
     /// Hands a reader what follows for it, as far as it can take that and memory has it. The only place where that happens.
@@ -439,7 +422,13 @@ impl Stream {
         {
             // What it wanted first has gone.
             let next = next.max(self.first);
-            let Some(chunk) = self.find(next) else { return self.want(next) };
+            let Some(chunk) = self.find(next) else {
+                // What it cannot take now may be forgotten again at once, and read again and again.
+                if gate.admits_copy(self.readers[place].id, self.readers[place].refused_cost) {
+                    self.want(next);
+                }
+                return;
+            };
             let reader = &mut self.readers[place];
             let next = if matches!(reader.place, Place::ChunkOf(_)) { chunk.first().max(self.first) } else { next };
             reader.place = Place::At(next);
@@ -450,6 +439,9 @@ impl Stream {
                     Pace::Chunks { .. } => hand_over(reader, &chunk, gate, &mut self.told),
                 };
                 self.tally.delivered += delivered;
+                if matches!(reader.pace, Pace::Messages { .. }) {
+                    self.tally.delivered_singly += delivered;
+                }
                 is_done
             } else {
                 true
@@ -513,25 +505,24 @@ impl Stream {
         mem::take(&mut self.wanted).into_iter()
     }
 
-    /// Takes what the log had, and hands it to readers. How many messages were not there that should be.
-    pub fn found(&mut self, found: Found, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> u64 {
+    /// Takes what the log had. How many messages were not there that should be.
+    pub fn found(&mut self, found: Found) -> u64 {
         let mut lost = 0;
         match found {
             Found::Chunks { from, chunks } => {
                 self.loading.retain(|loading| *loading != from);
                 let there = chunks.first().map_or_else(|| self.recent_first(), |chunk| chunk.first());
                 // Readers go on behind what is not there.
-                let (gap, from) = (from.max(self.first)..there, from.max(self.first));
+                let gap = from.max(self.first)..there;
                 for reader in &mut self.readers {
-                    if reader.offset().is_some_and(|offset| gap.contains(&offset.max(from))) {
+                    if reader.offset().is_some_and(|offset| gap.contains(&offset.max(self.first))) {
                         reader.place = Place::At(there);
                     }
                 }
                 lost = gap.end.saturating_sub(gap.start);
                 for chunk in chunks.into_iter().filter(|chunk| chunk.first() >= self.first) {
-                    let memory = chunk.memory();
-                    if self.loaded.insert(chunk.first(), chunk).is_none() {
-                        self.loaded_memory += memory;
+                    if let Entry::Vacant(place) = self.loaded.entry(chunk.first()) {
+                        self.loaded_memory += place.insert(chunk).memory();
                     }
                 }
             }
@@ -543,9 +534,6 @@ impl Stream {
                 }
             }
         }
-        // The end of the turn sees to the others.
-        self.serve_round(DELIVERIES_MAX, gate, effects);
-        self.trim_loaded();
         lost
     }
 
@@ -573,11 +561,18 @@ impl Stream {
         if self.loaded.is_empty() {
             return;
         }
-        let behind = self.readers.iter().filter(|reader| !reader.is_cancelled).filter_map(Reader::offset);
-        let slowest = behind.min().unwrap_or(u64::MAX);
+        let slowest = self.consumers().filter_map(Reader::offset).min().unwrap_or(u64::MAX);
         self.forget_loaded(|chunk| chunk.end() <= slowest);
+        if self.loaded_memory <= LOADED_BYTES {
+            return;
+        }
+        // By how far the next reader has to come: one that stands still must not take the room of those ahead of it.
+        let offsets: BTreeSet<u64> = self.consumers().filter_map(Reader::offset).collect();
+        let way = |chunk: &Chunk| offsets.range(..chunk.end()).next_back().map(|at| chunk.first().saturating_sub(*at));
+        let mut ways: Vec<_> = self.loaded.iter().map(|(first, chunk)| (way(chunk), *first)).collect();
+        ways.sort_unstable();
         while self.loaded_memory > LOADED_BYTES
-            && let Some((_, chunk)) = self.loaded.pop_last()
+            && let Some(chunk) = ways.pop().and_then(|(_, first)| self.loaded.remove(&first))
         {
             self.loaded_memory -= chunk.memory();
         }
@@ -678,13 +673,15 @@ fn hand_out(
     effects: &mut Vec<Effect>,
 ) -> (u64, bool) {
     let (consumer, mut delivered) = (reader.id, 0);
+    reader.refused_cost = 0;
     let start = reader.offset().unwrap_or_else(|| chunk.first());
     for (offset, message) in chunk.messages_from(stream.as_str(), start) {
         if reader.filter.as_ref().is_none_or(|filter| filter.wants_of(chunk, message)) {
-            if !reader.has_room() || !gate.admits(consumer) {
+            let cost = message.cost();
+            if !reader.has_room() || !gate.admits_copy(consumer, cost) {
+                reader.refused_cost = cost;
                 return (delivered, false);
             }
-            let cost = message.cost();
             gate.spend(consumer, cost, AckMode::Manual);
             if let Pace::Messages { unsettled, .. } = &mut reader.pace {
                 *unsettled += 1;

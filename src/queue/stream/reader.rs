@@ -56,6 +56,8 @@ pub(super) struct Reader {
     pub(super) pace: Pace,
     /// Its client has ended it, and may still settle what it has.
     pub(super) is_cancelled: bool,
+    /// What the next message costs, if it was refused; otherwise 0.
+    pub(super) refused_cost: usize,
     view: ConsumerView,
 }
 
@@ -66,7 +68,15 @@ impl Reader {
         let Subscription { consumer, tag, prefetch, arguments, .. } = subscription;
         let view = view(consumer, tag, arguments);
         let pace = Pace::Messages { prefetch, unsettled };
-        Self { id: consumer, place, filter, pace, is_cancelled: false, view: ConsumerView { prefetch, ..view } }
+        Self {
+            id: consumer,
+            place,
+            filter,
+            pace,
+            is_cancelled: false,
+            refused_cost: 0,
+            view: ConsumerView { prefetch, ..view },
+        }
     }
 
     pub(super) fn of_protocol(request: ReadRequest, place: Place) -> Self {
@@ -78,6 +88,7 @@ impl Reader {
             filter: Filter::new(values, match_unfiltered),
             pace: Pace::Chunks { subscription, credit: credit.into(), group, turn },
             is_cancelled: false,
+            refused_cost: 0,
             view: ConsumerView {
                 no_ack: true,
                 ..view(consumer, ConsumerTag::new(&format!("stream.subid-{subscription}")), properties)

@@ -32,6 +32,8 @@ struct Segment {
 pub(super) struct Segments {
     /// Ascending. The last is the one that grows.
     all: VecDeque<Segment>,
+    /// Of all of them.
+    bytes: u64,
     /// Another one was begun since it was last looked whether some can go.
     has_rolled: bool,
 }
@@ -52,6 +54,7 @@ impl Segments {
     /// A chunk was written.
     pub(super) fn add(&mut self, end: u64, bytes: u64, now: Timestamp, options: &QueueOptions) {
         let segment_bytes = options.stream.unwrap_or_default().segment_bytes;
+        self.bytes += bytes;
         match self.all.back_mut().filter(|last| last.bytes < segment_bytes) {
             Some(last) => *last = Segment { end, bytes: last.bytes + bytes, until: now.max(last.until) },
             None => {
@@ -85,19 +88,21 @@ impl Segments {
         if std::mem::take(&mut self.has_rolled)
             && let Some(limit) = options.max_length_bytes
         {
-            let mut sum: u64 = self.all.iter().map(|segment| segment.bytes).sum();
             let usual = options.stream.unwrap_or_default().segment_bytes.saturating_mul(2);
-            while sum > limit && self.all.len() > 1 {
+            while self.bytes > limit && self.all.len() > 1 {
                 // One that is several, since nobody knows where they end, goes when nothing is lost by that which may stay.
-                let may_go = |first: &Segment| first.bytes <= usual || sum - first.bytes >= limit;
+                let may_go = |first: &Segment| first.bytes <= usual || self.bytes - first.bytes >= limit;
                 let Some(segment) = self.all.front().copied().filter(may_go) else { break };
                 self.all.pop_front();
-                sum -= segment.bytes;
+                self.bytes -= segment.bytes;
                 end = Some(segment.end);
             }
         }
-        while self.next_deadline(options).is_some_and(|due| due <= now) {
-            end = self.all.pop_front().map(|segment| segment.end);
+        while self.next_deadline(options).is_some_and(|due| due <= now)
+            && let Some(segment) = self.all.pop_front()
+        {
+            self.bytes -= segment.bytes;
+            end = Some(segment.end);
         }
         end
     }
@@ -115,7 +120,7 @@ impl Segments {
 
     /// Bytes that the log has.
     pub(super) fn bytes(&self) -> u64 {
-        self.all.iter().map(|segment| segment.bytes).sum()
+        self.bytes
     }
 }
 

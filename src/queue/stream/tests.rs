@@ -145,7 +145,7 @@ impl World {
                     self.published += 1;
                 }
             }
-            Step::Seal => self.seal(&mut effects),
+            Step::Seal => self.seal(),
             Step::Flush(percent) => {
                 let end = self.log.last().map_or(0, |chunk| chunk.end());
                 self.readable = self.readable.max(end * u64::from(percent) / 255);
@@ -154,7 +154,7 @@ impl World {
                 self.readable = ends.max().unwrap_or(0);
                 self.stream.flushed(self.readable);
             }
-            Step::Answer(which) => self.answer(which, &mut effects),
+            Step::Answer(which) => self.answer(which),
             Step::Subscribe(spec, prefetch) => self.subscribe(spec, prefetch, &mut effects),
             Step::Settle(which, count) => {
                 if let Some(at) = usize::from(which).checked_rem(self.clients.len()) {
@@ -182,20 +182,20 @@ impl World {
             }
             Step::Wait(ms) => self.now = self.now.plus(ms.into()),
         }
+        while !self.stream.serve_round(&mut 3, &mut self.gate, &mut effects) {}
         self.asked.extend(self.stream.take_wanted());
         self.deliver(effects);
     }
 
-    fn seal(&mut self, effects: &mut Vec<Effect>) {
+    fn seal(&mut self) {
         while let Some(chunk) = self.stream.seal(self.now) {
             self.stream.note_written(chunk.end(), chunk.bytes());
             self.log.push(chunk);
         }
         self.stream.drop_old(self.now);
-        while !self.stream.serve_round(3, &mut self.gate, effects) {}
     }
 
-    fn answer(&mut self, which: u8, effects: &mut Vec<Effect>) {
+    fn answer(&mut self, which: u8) {
         let Some(at) = usize::from(which).checked_rem(self.asked.len()) else { return };
         let (first, _) = self.stream.offsets();
         let there: Vec<&Arc<Chunk>> =
@@ -210,7 +210,7 @@ impl World {
                 Found::Since { consumer, time, offset: since.map_or(to, |chunk| chunk.first()).min(to) }
             }
         };
-        assert_eq!(self.stream.found(found, &mut self.gate, effects), 0, "nothing is lost");
+        assert_eq!(self.stream.found(found), 0, "nothing is lost");
     }
 
     fn subscribe(&mut self, spec: OffsetSpec, prefetch: u16, effects: &mut Vec<Effect>) {
@@ -332,7 +332,8 @@ fn what_the_log_has_lost_is_told_and_passed_over() {
     assert_eq!(world.asked, [Wanted::Chunks { from: 0 }]);
     let mut effects = Vec::new();
     let chunks = vec![Arc::clone(&world.log[1])];
-    assert_eq!(world.stream.found(Found::Chunks { from: 0, chunks }, &mut world.gate, &mut effects), 5);
+    assert_eq!(world.stream.found(Found::Chunks { from: 0, chunks }), 5);
+    world.stream.serve_round(&mut 100, &mut world.gate, &mut effects);
     let offsets: Vec<u64> = effects
         .iter()
         .map(|effect| if let Effect::Deliver(delivery) = effect { delivery.index.0 - 1 } else { panic!("{effect:?}") })
@@ -391,7 +392,7 @@ mod protocol {
 
         fn end_turn(&mut self) -> Vec<(u64, StreamEvent)> {
             while self.stream.seal(self.now).is_some() {}
-            while !self.stream.serve_round(3, &mut self.gate, &mut Vec::new()) {}
+            while !self.stream.serve_round(&mut 3, &mut self.gate, &mut Vec::new()) {}
             self.told()
         }
 
@@ -532,10 +533,50 @@ mod protocol {
         };
         let mut effects = Vec::new();
         world.stream.apply(world.now, Command::Subscribe(subscription), &mut world.gate, &mut effects);
+        assert!(world.stream.serve_round(&mut 100, &mut world.gate, &mut effects));
         assert_eq!(effects.len(), 3);
         assert!(world.stream.memory() > 0);
         world.stream.flushed(3);
         world.stream.page_out();
         assert_eq!(world.stream.memory(), 0, "both forms are counted");
+    }
+}
+
+/// A stream that has so many messages on the disk, and readers at these offsets who take one at a time.
+fn read_at(next: u64, offsets: [u64; 2]) -> Stream {
+    let mut stream =
+        Stream::recovered(QueueName::new("s"), Arc::default(), RecoveredStream { next, ..RecoveredStream::default() });
+    let mut world = World::new(QueueOptions::default());
+    offsets.into_iter().for_each(|offset| world.subscribe(OffsetSpec::At(offset), 1, &mut Vec::new()));
+    stream.readers = world.stream.readers;
+    stream
+}
+
+fn large_chunk(offset: u64) -> Arc<Chunk> {
+    let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), &vec![0; 1 << 20]);
+    Arc::new(Chunk::new(offset, Timestamp(0), Content::Messages(vec![message])))
+}
+
+#[test]
+fn what_one_reader_finds_lost_does_not_move_another_that_is_before_it() {
+    let mut stream = read_at(100, [3, 50]);
+    assert_eq!(stream.found(Found::Chunks { from: 50, chunks: vec![large_chunk(52)] }), 2);
+    assert!(stream.readers.iter().filter_map(Reader::offset).eq([3, 52]));
+}
+
+#[test]
+fn a_reader_that_stands_still_leaves_memory_to_those_ahead() {
+    let mut stream = read_at(100, [0, 30]);
+    stream.found(Found::Chunks { from: 0, chunks: (0..33).map(large_chunk).collect() });
+    stream.trim_loaded();
+    assert!(stream.loaded_memory <= LOADED_BYTES && [0, 30, 32].iter().all(|offset| stream.find(*offset).is_some()));
+}
+
+#[test]
+fn nothing_is_read_for_readers_that_cannot_take_it() {
+    let mut stream = read_at(10_000, [0, 9000]);
+    for (credit, reads) in [(0, 0), (1, 2)] {
+        stream.serve_round(&mut 100, &mut Limited { credit, ..Limited::default() }, &mut Vec::new());
+        assert_eq!(stream.take_wanted().count(), reads);
     }
 }

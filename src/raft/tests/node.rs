@@ -27,6 +27,7 @@ const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 8 * 1024,
     segment_bytes: 16 * 1024,
+    stream_bytes: 32 * 1024,
     keeping: Keeping { share_min: 30, stretch_min: 200, batch_min: 0 },
 };
 /// Beats without a sign of life before a node is gone.
@@ -55,7 +56,16 @@ impl Queue {
     fn turn(&mut self, log: LogId, records: &mut Batch, random: &mut Random) {
         let (bits, term) = (random.next_bits(), records.term());
         for _ in 0..(bits % 4).max(u64::from(self.next == 1)) {
-            let head = Head { log, index: self.next, time: 1, deadline: u64::MAX, cost: 1, class: 0, transient: false };
+            let head = Head {
+                log,
+                index: self.next,
+                time: 1,
+                deadline: u64::MAX,
+                cost: 1,
+                class: 0,
+                transient: false,
+                of_stream: false,
+            };
             if !random.next_bits().is_multiple_of(4) || !records.append_again(&head) {
                 // Large ones are not copied into batches.
                 let most = if random.next_bits().is_multiple_of(32) { 20_000 } else { 900 };
@@ -210,7 +220,7 @@ impl Process {
             }
         }
         queues.retain(|log, _| gone != Some(*log));
-        self.groups.propose(group, &records).expect("it was prepared in this turn");
+        self.groups.propose(group, records.term(), &[&records]).expect("it was prepared in this turn");
     }
 
     /// Writes what waits, with one write and one sync.

@@ -9,10 +9,15 @@ use super::super::group::Group;
 use super::super::{Event, Frame, Groups, Node, Turn};
 use super::node::founding;
 use crate::log::memory::MemoryDisk;
-use crate::log::{Batch, Keeping, Log, LogId, Opened, Options, SyncMode, Writer};
+use crate::log::{Batch, Head, Keeping, Log, LogId, Opened, Options, SyncMode, Writer};
 
-const OPTIONS: Options =
-    Options { sync: SyncMode::Always, wal_file_bytes: 64 * 1024, segment_bytes: 64 * 1024, keeping: Keeping::USUAL };
+const OPTIONS: Options = Options {
+    sync: SyncMode::Always,
+    wal_file_bytes: 64 * 1024,
+    segment_bytes: 64 * 1024,
+    stream_bytes: 32 * 1024,
+    keeping: Keeping::USUAL,
+};
 
 struct Member {
     groups: Groups,
@@ -26,8 +31,12 @@ struct Cluster(Vec<Member>);
 
 impl Cluster {
     fn new(nodes: u16) -> Self {
+        Self::with(nodes, OPTIONS)
+    }
+
+    fn with(nodes: u16, options: Options) -> Self {
         let member = |node| {
-            let opened = Log::open(Arc::new(MemoryDisk::new()), OPTIONS).unwrap();
+            let opened = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
             let Opened { log, writer, .. } = opened;
             Member { groups: Groups::new(Node(node)), log, writer, events: Vec::new() }
         };
@@ -104,7 +113,7 @@ fn many_groups_of_a_turn_are_one_frame_for_each_node() {
         let mut records = Batch::default();
         leader.groups.prepare(log, &mut records).unwrap();
         records.delivered(log, 5);
-        leader.groups.propose(log, &records).unwrap();
+        leader.groups.propose(log, records.term(), &[&records]).unwrap();
     }
     let turn = leader.groups.end_turn();
     assert_eq!(turn.frames.iter().map(|frame| frame.to).collect::<Vec<_>>(), [Node(2), Node(3)]);
@@ -152,4 +161,54 @@ fn a_leader_hands_over() {
     cluster.beats(5);
     assert!(cluster.0.iter().all(|member| member.groups.leader(LogId::of_group(16)) == Some(Node(3))));
     assert!(matches!(cluster.0[0].events.last(), Some(Event::Follows { .. })));
+}
+
+/// A late proposal reaches a member that is being filled, and it drops the piece that comes behind.
+#[test]
+fn a_piece_that_was_not_answered_does_not_count_as_had() {
+    use super::super::Members;
+    use super::super::work::{Asks, Work};
+    use crate::log::{GroupState, Missing, NextEntries};
+    let members = Members::founding(1, &[(Node(1), ""), (Node(2), ""), (Node(3), "")]);
+    let (other, _) = members.of(Node(2)).unwrap();
+    let (mut group, mut work) = (Group::open(LogId(0), Node(1), &GroupState::founded(members.bytes())), Work::begin());
+    group.lead(&mut work);
+    (0..2).for_each(|_| group.add_own(&[], false, &mut work));
+    group.on_written(work.turn, &mut work);
+    for matched in 1..=2 {
+        group.on_appended(other, matched, 0, &mut work);
+        group.serve(&mut work);
+        let asks = work.questions.pop().unwrap().asks;
+        assert!(matches!(asks, Asks::Missing { next: None, .. }), "the member has to say what it has");
+        let piece = Missing::Entries { records: Bytes::new(), next: NextEntries::default() };
+        group.on_missing(asks, Some(piece), &mut work);
+    }
+}
+
+/// With a log that seems empty it would vote for anybody.
+#[test]
+fn a_member_that_has_lost_even_who_belongs_to_its_group_takes_no_part() {
+    let mut groups = Groups::new(Node(1));
+    let mut state = crate::log::GroupState::default();
+    state.is_broken = true;
+    groups.open(LogId(0), &state);
+    assert!(groups.groups.is_empty() && groups.dropped.contains(&LogId(0)));
+}
+
+#[test]
+fn a_member_that_does_not_answer_is_sent_only_so_much() {
+    let (mut cluster, log) = (Cluster::with(2, Options { wal_file_bytes: 32 << 20, ..OPTIONS }), LogId::of_group(16));
+    cluster.0.iter_mut().for_each(|member| member.groups.found(log, &founding(&[Node(1), Node(2)])));
+    cluster.beats(20);
+    let (leader, mut sent) = (&mut cluster.0[0], 0);
+    for index in 1..=24 {
+        let mut records = Batch::default();
+        leader.groups.prepare(log, &mut records).unwrap();
+        let head = Head { log, index, time: 0, deadline: 0, cost: 0, class: 0, transient: false, of_stream: false };
+        records.append(&head, &[&vec![0; 1 << 20]], &[]);
+        leader.groups.propose(log, records.term(), &[&records]).unwrap();
+        sent +=
+            (0..3).flat_map(|_| leader.turn()).flat_map(|frame| frame.pieces).map(|piece| piece.len()).sum::<usize>();
+    }
+    assert_eq!(sent >> 20, 12);
 }

@@ -48,6 +48,8 @@ const LEAVING: Duration = Duration::from_secs(2);
 const NEWS: Duration = Duration::from_secs(1);
 /// Once fewer bytes than this wait for the socket, the deliveries among them count as sent.
 const OUTPUT_LOW: usize = 64 * 1024;
+/// With so many the node that leads is not heard: what it has once for many channels would be here for each.
+const OUTPUT_MAX: usize = 8 * 1024 * 1024;
 const NOBODY: &str = "no node of the cluster leads";
 
 /// Who leads, as clients have to know it.
@@ -280,8 +282,14 @@ impl Client {
     async fn live(mut self: Box<Self>, id: ConnectionId) {
         self.cluster.clients.state.lock().claims.insert(id, None);
         let outcome = self.run().await;
-        self.cluster.clients.leave(id, self.link.is_some());
-        self.end_link().await;
+        self.session.leave();
+        self.write_to_link();
+        // Before it is waited for: writing may find that the link has ended, which is counted once.
+        let link = self.link.take();
+        self.cluster.clients.leave(id, link.is_some());
+        if let Some(link) = link {
+            self.end_link(link).await;
+        }
         let peer = self.guest.peer;
         match (self.protocol.take_reason(), &outcome) {
             (Some(reason), _) => tracing::warn!(connection = id.0, %peer, reason, "connection closed"),
@@ -296,17 +304,17 @@ impl Client {
     }
 
     /// Sees to it that the node that leads gets what the client has said.
-    async fn end_link(&mut self) {
+    async fn end_link(&mut self, mut link: Stream) {
         let until = Instant::now() + LEAVING;
-        while let Some(link) = self.link.as_ref().filter(|_| !self.session.output().is_empty()) {
-            match tokio::time::timeout_at(until, link.socket().writable()).await {
-                Ok(Ok(())) => self.write_to_link(),
-                Ok(Err(_)) | Err(_) => return,
+        while !self.session.output().is_empty() {
+            let is_writable = matches!(tokio::time::timeout_at(until, link.socket().writable()).await, Ok(Ok(())));
+            if !is_writable
+                || unless_blocked(self.session.output().drain(|slices| link.try_write_vectored(slices))).is_err()
+            {
+                return;
             }
         }
-        if let Some(link) = &mut self.link {
-            link.close().await;
-        }
+        link.close().await;
     }
 
     async fn run(&mut self) -> io::Result<()> {
@@ -324,6 +332,11 @@ impl Client {
             self.write_to_link();
             if self.protocol.status() == Status::Closed || self.end_of_input {
                 return Ok(());
+            }
+            if self.session.takes_requests() && self.protocol.can_go_on() {
+                // Writing has made room, which nobody would tell.
+                let_others_run().await;
+                continue;
             }
             let wake = self.wait(&mut era, &mut ending).await?;
             match wake {
@@ -552,7 +565,8 @@ impl Client {
         if is_heard && self.stream.has_input() {
             return Ok(Wake::Client);
         }
-        if self.link.as_ref().is_some_and(Stream::has_input) {
+        let has_room = self.protocol.output().len() < OUTPUT_MAX;
+        if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
         }
         let deadline = self.protocol.deadline().map(|deadline| self.clock.instant(deadline));
@@ -576,7 +590,7 @@ impl Client {
             _ = ending.changed() => Ok(Wake::Ending),
             () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
             stream = finding => Ok(Wake::Found(stream)),
-            ready = ready(self.link.as_ref(), true, is_telling) => {
+            ready = ready(self.link.as_ref(), has_room, is_telling) => {
                 // What is wrong with it is found when it is read.
                 Ok(if ready.is_ok_and(|is_readable| !is_readable) { Wake::Time } else { Wake::Link })
             }

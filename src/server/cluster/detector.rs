@@ -127,6 +127,13 @@ impl Detector {
         self.peers.get(&node).is_some_and(|peer| peer.is_there && peer.past == Some(Past::Nothing as u8))
     }
 
+    /// Whether a node is there and has said that it has data: one that is a voter by its name may have lost its disk.
+    pub(super) fn has_data(&self, node: u16) -> bool {
+        self.peers
+            .get(&node)
+            .is_some_and(|peer| peer.is_there && peer.past.is_some_and(|past| past != Past::Nothing as u8))
+    }
+
     /// Looks at the time.
     pub(super) fn tick(&mut self, is_leading: bool, now_ms: u64) -> Vec<Change> {
         let mut changes = Vec::new();

@@ -7,25 +7,26 @@ use std::time::Duration;
 
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream as Tunnel;
 
-use crate::config::Config;
+use crate::config::{Config, Listening};
 use crate::model::statistics::Protocol;
-use crate::raft::{Node, Standing};
+use crate::raft::Node;
 
 use super::super::admission::{Accepting, Admission, Place};
+use super::super::listener::ListenerPlace;
 use super::super::opening::{Link, Opened, Opening};
+use super::super::ports::Ports;
 use super::super::stream::{Stream, TlsStream};
-use super::super::tls::Tls;
+use super::super::tls::{Certificates, Tls};
 use super::super::{ServerError, http, listener, settings};
 use super::hello::{Guest, Purpose};
-use super::{Cluster, clients, links};
+use super::{Cluster, clients, links, observer};
 
 /// How long a request waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(3);
-const NOBODY_LEADS: &str =
-    r#"{"error":"service_unavailable","reason":"no node leads: most of the nodes of the cluster have to be there"}"#;
 /// Before a node is tried again that does not let anybody in yet.
 const RETRY: Duration = Duration::from_millis(50);
 /// For the handshake of HTTPS.
@@ -36,104 +37,171 @@ enum Entrance {
     Amqp(Opening, Arc<clients::Settings>),
     Stream(Opening),
     Http(Option<Arc<Tls>>),
+    Metrics(Option<Arc<Tls>>),
 }
 
-/// Opens all that this node would listen on if it led.
-pub(super) fn open(cluster: &Arc<Cluster>, config: &Config) -> Result<Vec<JoinHandle<()>>, ServerError> {
-    let certificates = cluster.observer.certificates();
-    let (amqp, api) = (certificates.amqp.clone(), certificates.management.clone());
-    let mut doors = vec![cluster.observer.serve_metrics(cluster, config)?];
-    doors.push(tokio::spawn(serve_local(Arc::clone(cluster), http::bind_local(&config.node.data_dir)?)));
-    let amqp_places = Admission::new("amqp", settings::amqp_places(config));
-    let http_places = Admission::new("http", settings::http_places(config));
-    let of_clients = Arc::new(clients::Settings {
-        amqp: Arc::new(settings::amqp(config)),
-        credit_worth: usize::try_from(config.memory.connection_delivery_credit / 4).unwrap_or(usize::MAX),
-    });
-    let secure = |has_tls: bool, addresses| if has_tls { addresses } else { Vec::new() };
-    for (protocol, addresses, tls, is_amqp) in [
-        ("amqp", config.amqp.addresses(), None, true),
-        ("amqp/ssl", secure(amqp.is_some(), config.amqps_addresses()), amqp, true),
-        ("http", config.management.addresses(), None, false),
-        ("https", secure(api.is_some(), config.management.tls_addresses()), api, false),
-    ] {
-        let places = if is_amqp { &amqp_places } else { &http_places };
-        for listening in addresses {
-            let (listener, bound) = listener::open(listening, config.amqp.backlog)?;
-            tracing::info!(listener = protocol, address = %bound, "clients are passed on to the node that leads");
-            cluster.observer.add_listener(protocol, bound, tls.is_some());
-            let entrance = match is_amqp {
-                true => Entrance::Amqp(Opening::new(config, Protocol::Amqp091, tls.clone()), Arc::clone(&of_clients)),
-                false => Entrance::Http(tls.clone()),
-            };
-            doors.push(tokio::spawn(serve(Arc::clone(cluster), Arc::new(entrance), listener, Arc::clone(places))));
-        }
-    }
-    open_to_streams(cluster, config, &amqp_places, &mut doors);
-    Ok(doors)
+/// See the module's documentation.
+pub(super) struct Doors {
+    cluster: Arc<Cluster>,
+    backlog: u32,
+    /// Each ends with its socket, unless that is closed.
+    tasks: Vec<(Listening, JoinHandle<Option<TcpListener>>)>,
+    local: JoinHandle<UnixListener>,
+    /// The tasks end when this is dropped.
+    open: watch::Sender<()>,
 }
 
-/// The same for the stream protocol. Nodes that share a machine may have its usual port in common: one of them gets it.
-fn open_to_streams(cluster: &Arc<Cluster>, config: &Config, places: &Arc<Admission>, doors: &mut Vec<JoinHandle<()>>) {
-    let tls = cluster.observer.certificates().amqp.clone();
-    let with_tls = if tls.is_some() { config.streams_addresses() } else { Vec::new() };
-    let plain = config.stream.addresses().into_iter().map(|listening| (listening, "stream", None));
-    for (listening, protocol, tls) in
-        plain.chain(with_tls.into_iter().map(|listening| (listening, "stream/ssl", tls.clone())))
-    {
-        match listener::open(listening, config.amqp.backlog) {
-            Ok((listener, bound)) => {
-                cluster.observer.add_listener(protocol, bound, tls.is_some());
-                let entrance = Arc::new(Entrance::Stream(Opening::new(config, Protocol::Stream, tls)));
-                doors.push(tokio::spawn(serve(Arc::clone(cluster), entrance, listener, Arc::clone(places))));
-            }
-            Err(error) => tracing::info!(%error, "no stream protocol on this node"),
-        }
-    }
-}
-
-async fn serve(cluster: Arc<Cluster>, entrance: Arc<Entrance>, listener: TcpListener, places: Arc<Admission>) {
-    let mut accepting = Accepting::new(places.what());
-    let mut guests = tokio::task::JoinSet::new();
-    loop {
-        let (socket, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                accepting.failed(&error).await;
-                continue;
-            }
-        };
-        accepting.succeeded();
-        while guests.try_join_next().is_some() {}
-        let Some(mut place) = places.enter(&socket, Some(peer.ip().to_canonical())) else { continue };
-        let (cluster, entrance) = (Arc::clone(&cluster), Arc::clone(&entrance));
-        guests.spawn(async move {
-            let opened = tokio::select! {
-                opened = entrance.open(socket, peer, &place) => opened,
-                () = place.is_taken() => return,
-            };
-            let Some(opened) = opened else { return };
-            if let Entrance::Amqp(_, settings) = &*entrance {
-                // It stays when this node leads itself.
-                tokio::spawn(clients::serve(cluster, Arc::clone(settings), opened, place));
-                return;
-            }
-            let Link { peer, local, tls } = opened.link;
-            let tls = tls.map(|facts| (*facts).clone());
-            let guest = Guest { peer, local, tls, connection: 0, seed: 0, resumes: false };
-            let purpose = if matches!(&*entrance, Entrance::Stream(_)) { Purpose::Stream } else { Purpose::Http };
-            // Whether it may stay is for the node that leads to say.
-            place.log_in();
-            pass_on(&cluster, purpose, Some(guest), opened.stream).await;
+impl Doors {
+    /// Opens all that this node would listen on if it led.
+    pub(super) fn open(cluster: &Arc<Cluster>, config: &Config) -> Result<Self, ServerError> {
+        let (open, ended) = watch::channel(());
+        let local = tokio::spawn(serve_local(Arc::clone(cluster), http::bind_local(&config.node.data_dir)?, ended));
+        let mut doors =
+            Self { cluster: Arc::clone(cluster), backlog: config.amqp.backlog, tasks: Vec::new(), local, open };
+        let Certificates { amqp: tls, management, prometheus } = cluster.observer.certificates();
+        let clients = Admission::new("amqp", settings::amqp_places(config));
+        let [callers, scrapers] =
+            ["http", "http/prometheus"].map(|what| Admission::new(what, settings::http_places(config)));
+        let of_clients = Arc::new(clients::Settings {
+            amqp: Arc::new(settings::amqp(config)),
+            credit_worth: settings::credit_worth(config),
         });
+        let amqp = |tls| Entrance::Amqp(Opening::new(config, Protocol::Amqp091, tls), Arc::clone(&of_clients));
+        let stream = |tls| Entrance::Stream(Opening::new(config, Protocol::Stream, tls));
+        let plain = [
+            ("http/prometheus", config.prometheus.addresses(), Some(Entrance::Metrics(None)), &scrapers),
+            ("amqp", config.amqp.addresses(), Some(amqp(None)), &clients),
+            ("http", config.management.addresses(), Some(Entrance::Http(None)), &callers),
+            ("stream", config.stream.addresses(), Some(stream(None)), &clients),
+        ];
+        let (metrics, api) = (prometheus.clone().map(Some), management.clone().map(Some));
+        let secure = [
+            ("https/prometheus", config.prometheus.tls_addresses(), metrics.map(Entrance::Metrics), &scrapers),
+            ("amqp/ssl", config.amqps_addresses(), tls.clone().map(Some).map(amqp), &clients),
+            ("https", config.management.tls_addresses(), api.map(Entrance::Http), &callers),
+            ("stream/ssl", config.streams_addresses(), tls.clone().map(Some).map(stream), &clients),
+        ];
+        let all = plain.map(|door| (door, false)).into_iter().chain(secure.map(|door| (door, true)));
+        for ((protocol, addresses, entrance, places), has_tls) in all {
+            let Some(entrance) = entrance.map(Arc::new) else { continue };
+            for listening in addresses {
+                match doors.add(listening, &entrance, places) {
+                    Ok(bound) => cluster.observer.add_listener(protocol, bound, has_tls),
+                    // Nodes that share a machine may have its usual port in common: one of them gets it.
+                    Err(error) if matches!(*entrance, Entrance::Stream(_)) => {
+                        tracing::info!(%error, "no stream protocol on this node");
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(doors)
+    }
+
+    fn add(
+        &mut self,
+        listening: Listening,
+        entrance: &Arc<Entrance>,
+        places: &Arc<Admission>,
+    ) -> Result<SocketAddr, ServerError> {
+        let (listener, bound) = listener::open(listening, self.backlog)?;
+        tracing::info!(listener = listening.key, address = %bound, "listening");
+        let door =
+            Door { cluster: Arc::clone(&self.cluster), entrance: Arc::clone(entrance), places: Arc::clone(places) };
+        let place = ListenerPlace { bound, backlog: self.backlog };
+        self.tasks.push((listening, tokio::spawn(door.serve(listener, place, self.open.subscribe()))));
+        Ok(bound)
+    }
+
+    /// Takes no more connections: this node is to lead. Those that it has go on.
+    pub(super) async fn hand_over(self) -> Ports {
+        drop(self.open);
+        let ports = Ports::default();
+        for (listening, task) in self.tasks {
+            task.await.into_iter().flatten().for_each(|listener| ports.keep(listening, listener));
+        }
+        self.local.await.into_iter().for_each(|listener| ports.keep_local(listener));
+        ports
+    }
+}
+
+/// What is behind one socket.
+struct Door {
+    cluster: Arc<Cluster>,
+    entrance: Arc<Entrance>,
+    places: Arc<Admission>,
+}
+
+impl Door {
+    async fn serve(
+        self,
+        mut listener: TcpListener,
+        place: ListenerPlace,
+        mut ended: watch::Receiver<()>,
+    ) -> Option<TcpListener> {
+        let sockets = &self.cluster.observer.sockets;
+        let mut state = sockets.follow();
+        let is_for_clients = matches!(*self.entrance, Entrance::Amqp(..) | Entrance::Stream(_));
+        if is_for_clients {
+            sockets.add_socket();
+        }
+        loop {
+            tokio::select! {
+                () = self.accept(&listener) => {}
+                _ = state.wait_for(|state| state.is_closed()), if is_for_clients => {}
+                _ = ended.changed() => return Some(listener),
+            }
+            listener = tokio::select! {
+                listener = listener::rest(sockets, listener, place, &mut state) => listener,
+                _ = ended.changed() => return None,
+            };
+        }
+    }
+
+    async fn accept(&self, listener: &TcpListener) {
+        let mut accepting = Accepting::new(self.places.what());
+        loop {
+            match listener.accept().await {
+                Ok((socket, peer)) => {
+                    accepting.succeeded();
+                    if let Some(place) = self.places.enter(&socket, Some(peer.ip().to_canonical())) {
+                        tokio::spawn(Arc::clone(&self.entrance).serve(Arc::clone(&self.cluster), socket, peer, place));
+                    }
+                }
+                Err(error) => accepting.failed(&error).await,
+            }
+        }
     }
 }
 
 impl Entrance {
+    async fn serve(self: Arc<Self>, cluster: Arc<Cluster>, socket: TcpStream, peer: SocketAddr, mut place: Place) {
+        let opened = tokio::select! {
+            opened = self.open(socket, peer, &place) => opened,
+            () = place.is_taken() => return,
+        };
+        let Some(opened) = opened else { return };
+        let purpose = match &*self {
+            // A task of its own is smaller than this one, and there may be very many.
+            Self::Amqp(_, settings) => {
+                return drop(tokio::spawn(clients::serve(cluster, Arc::clone(settings), opened, place)));
+            }
+            Self::Metrics(_) => return observer::serve_metrics(&cluster, opened.stream, &place).await,
+            Self::Stream(_) => Purpose::Stream,
+            Self::Http(_) => Purpose::Http,
+        };
+        let Link { peer, local, tls } = opened.link;
+        let tls = tls.map(|facts| (*facts).clone());
+        let guest = Guest { peer, local, tls, connection: cluster.clients.numbers().next().0, seed: 0, resumes: false };
+        // Whether it may stay is for the node that leads to say.
+        place.log_in();
+        pass_on(&cluster, purpose, Some(guest), opened.stream).await;
+    }
+
     async fn open(&self, socket: TcpStream, peer: SocketAddr, place: &Place) -> Option<Opened> {
         let tls = match self {
             Self::Amqp(opening, _) | Self::Stream(opening) => return opening.open(socket, peer, place).await,
-            Self::Http(tls) => tls,
+            Self::Http(tls) | Self::Metrics(tls) => tls,
         };
         let _ = socket.set_nodelay(true);
         let link = Link { peer, local: socket.local_addr().ok()?, tls: None };
@@ -150,11 +218,15 @@ impl Entrance {
     }
 }
 
-async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener) {
+async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: watch::Receiver<()>) -> UnixListener {
     let mut accepting = Accepting::new(http::SOCKET);
     let mut guests = tokio::task::JoinSet::new();
     loop {
-        match listener.accept().await {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = ended.changed() => break,
+        };
+        match accepted {
             Ok((stream, _)) => {
                 accepting.succeeded();
                 while guests.try_join_next().is_some() {}
@@ -166,6 +238,8 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener) {
             Err(error) => accepting.failed(&error).await,
         }
     }
+    guests.detach_all();
+    listener
 }
 
 async fn pass_on(
@@ -175,28 +249,42 @@ async fn pass_on(
     mut client: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
 ) {
     let found = tokio::time::timeout(PATIENCE, find(cluster, purpose, guest));
-    if let Ok(mut leader) = found.await {
-        // Whoever ends it is told by the end.
-        let _ = copy_bidirectional(&mut client, &mut leader).await;
+    if let Ok((leader, mut tunnel)) = found.await {
+        tokio::select! {
+            // Whoever ends it is told by the end.
+            _ = copy_bidirectional(&mut client, &mut tunnel) => {}
+            () = replaced(cluster, leader) => {}
+        }
     } else if purpose != Purpose::Stream {
         let head = "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nconnection: close";
-        let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{NOBODY_LEADS}", NOBODY_LEADS.len());
+        let body =
+            serde_json::json!({"error": "service_unavailable", "reason": cluster.why_nobody_leads()}).to_string();
+        let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         let _ = client.write_all(answer.as_bytes()).await;
         let _ = client.shutdown().await;
     }
 }
 
-/// A connection to the node that leads.
-async fn find(cluster: &Cluster, purpose: Purpose, guest: Option<Guest>) -> Tunnel<TcpStream> {
+/// Returns when another node leads than this one. One that is frozen or cut off ends no connection.
+async fn replaced(cluster: &Cluster, leader: Node) {
+    // Its sender lives as long as the cluster.
+    let _ = cluster.standing().wait_for(|(_, now)| now.is_some_and(|now| now != leader)).await;
+}
+
+/// The node that leads, which may have become this one, and a connection to it.
+async fn find(cluster: &Cluster, purpose: Purpose, guest: Option<Guest>) -> (Node, Tunnel<TcpStream>) {
     let mut standing = cluster.standing();
     for attempt in 0.. {
-        let is_known =
-            |(standing, leader): &(Standing, Option<Node>)| *standing == Standing::Follows && leader.is_some();
-        let leader = standing.wait_for(is_known).await.ok().and_then(|known| known.1);
-        if let Some(leader) = leader
-            && let Ok((stream, _)) = links::open(cluster, leader.0, attempt, (purpose, guest.clone())).await
-        {
-            return stream;
+        let leader = standing.wait_for(|(_, leader)| leader.is_some()).await.ok().and_then(|known| known.1);
+        if let Some(leader) = leader {
+            tokio::select! {
+                opened = links::open(cluster, leader.0, attempt, (purpose, guest.clone())) => {
+                    if let Ok((stream, _)) = opened {
+                        return (leader, stream);
+                    }
+                }
+                () = replaced(cluster, leader) => {}
+            }
         }
         tokio::time::sleep(RETRY).await;
     }

@@ -16,11 +16,13 @@ use tokio_rustls::client::TlsStream;
 use crate::model::tls::TlsFacts;
 
 use super::super::stream::{HandshakeError, Stream, TlsStream as Accepted};
-use super::keys::{Keys, is_other_secret};
+use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 2;
+const NEWEST: u32 = 3;
+/// From this one on nodes take the order to check their disks.
+pub(super) const SCRUBS: u32 = 3;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -40,6 +42,8 @@ pub(in crate::server) enum Purpose {
     Local,
     /// One of the stream protocol.
     Stream,
+    /// What operators want of the node that is connected to.
+    Order,
 }
 
 /// A node as it introduces itself.
@@ -54,6 +58,17 @@ pub(super) struct Introduction {
     pub(super) cluster: u64,
     /// Whether it knows of a cluster at all.
     pub(super) is_empty: bool,
+    /// Milliseconds since the epoch, by its clock.
+    #[serde(default)]
+    pub(super) time_ms: Option<u64>,
+}
+
+impl Introduction {
+    /// Seconds that its clock is ahead, or behind, if that is more than a greeting may take.
+    pub(super) fn clock_ahead(&self, now_ms: u64) -> Option<i64> {
+        let ahead_ms = self.time_ms?.wrapping_sub(now_ms).cast_signed();
+        (Duration::from_millis(ahead_ms.unsigned_abs()) > TIMEOUT).then_some(ahead_ms / 1000)
+    }
 }
 
 /// A client that another node passes on.
@@ -87,6 +102,9 @@ pub(super) struct Greeting {
 pub(super) struct Reply {
     /// Why the connection is closed, if it is.
     pub(super) refused: Option<String>,
+    /// The newest version that both speak; 0 from a node that does not say.
+    #[serde(default)]
+    pub(super) version: u32,
     pub(super) from: Introduction,
     /// The nodes it knows, and where they are reached.
     pub(super) others: Vec<(String, String)>,
@@ -100,6 +118,8 @@ pub(super) enum HelloError {
     TimedOut,
     #[error("its cluster.secret is not that of this node")]
     Secret,
+    #[error("the certificate of one of the two nodes does not do for the cluster.ca_file of the other: {0}")]
+    Certificate(String),
     #[error("it is no node of a cluster: {0}")]
     Foreign(String),
     #[error("{0}")]
@@ -109,6 +129,11 @@ pub(super) enum HelloError {
 impl Greeting {
     pub(super) fn new(from: Introduction, purpose: Purpose, guest: Option<Guest>) -> Self {
         Self { oldest: OLDEST, newest: NEWEST, purpose, from, guest }
+    }
+
+    /// The newest version that both may speak.
+    pub(super) fn version(&self) -> u32 {
+        self.newest.min(NEWEST)
     }
 
     /// Whether both speak one version.
@@ -121,7 +146,10 @@ impl Greeting {
             return Ok(());
         }
         let (theirs, ours) = ((self.oldest, self.newest), (OLDEST, NEWEST));
-        Err(format!("it speaks versions {theirs:?} of what nodes tell each other, and this one {ours:?}"))
+        Err(format!(
+            "{} speaks versions {theirs:?} of what nodes tell each other, and the other node {ours:?}",
+            self.from.name
+        ))
     }
 }
 
@@ -134,13 +162,17 @@ pub(super) async fn greet(
     in_time(async {
         let name = "node".try_into().expect("it is a name");
         let connected = TlsConnector::from(Arc::clone(&keys.client)).connect(name, socket).await;
-        let mut stream = connected.map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(inner) if is_other_secret(inner) => HelloError::Secret,
-            Some(inner) => HelloError::Foreign(inner.to_string()),
+        let told = |error: io::Error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(inner) => keys.refusal(inner),
             None => HelloError::Io(error),
-        })?;
+        };
+        let mut stream = connected.map_err(told)?;
         say(&mut stream, greeting).await?;
-        let reply: Reply = hear(&mut stream).await?;
+        // That the other side does not take this one's certificate comes after the handshake.
+        let reply: Reply = match hear(&mut stream).await {
+            Err(HelloError::Io(error)) => Err(told(error)),
+            heard => heard,
+        }?;
         match reply.refused {
             Some(reason) => Err(HelloError::Refused(reason)),
             None => Ok((stream, reply)),
@@ -154,7 +186,7 @@ pub(super) async fn listen(keys: &Keys, socket: TcpStream) -> Result<(Stream, Gr
     in_time(async {
         let accepted = Accepted::accept(socket, Arc::clone(&keys.server)).await;
         let mut stream = Stream::Tls(accepted.map_err(|error| match error {
-            HandshakeError::Refused(inner) if is_other_secret(&inner) => HelloError::Secret,
+            HandshakeError::Refused(inner) => keys.refusal(&inner),
             HandshakeError::Closed => HelloError::Io(io::ErrorKind::UnexpectedEof.into()),
             HandshakeError::Socket(error) => HelloError::Io(error),
             other => HelloError::Foreign(other.to_string()),
@@ -170,7 +202,7 @@ pub(super) async fn answer(stream: &mut Stream, reply: &Reply) -> Result<(), Hel
     in_time(say(stream, reply)).await
 }
 
-async fn say(stream: &mut (impl AsyncWrite + Unpin), what: &impl Serialize) -> Result<(), HelloError> {
+pub(super) async fn say(stream: &mut (impl AsyncWrite + Unpin), what: &impl Serialize) -> Result<(), HelloError> {
     let text = serde_json::to_vec(what).map_err(io::Error::from)?;
     let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
     stream.write_all(&[&length.to_le_bytes(), text.as_slice()].concat()).await?;
@@ -178,14 +210,22 @@ async fn say(stream: &mut (impl AsyncWrite + Unpin), what: &impl Serialize) -> R
     Ok(())
 }
 
-async fn hear<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> Result<T, HelloError> {
+/// Reads what the other one says, in so many bytes at most.
+pub(super) async fn hear_of<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+    length_max: usize,
+) -> Result<T, HelloError> {
     let length = stream.read_u32_le().await? as usize;
-    if length > LENGTH_MAX {
+    if length > length_max {
         return Err(HelloError::Foreign("it says too much".to_owned()));
     }
     let mut text = vec![0; length];
     stream.read_exact(&mut text).await?;
     serde_json::from_slice(&text).map_err(|error| HelloError::Foreign(error.to_string()))
+}
+
+async fn hear<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> Result<T, HelloError> {
+    hear_of(stream, LENGTH_MAX).await
 }
 
 async fn in_time<T>(hello: impl Future<Output = Result<T, HelloError>>) -> Result<T, HelloError> {
@@ -199,7 +239,14 @@ mod tests {
     use super::*;
 
     fn from(name: &str) -> Introduction {
-        Introduction { name: name.into(), address: format!("{name}:1"), process: 7, cluster: 0, is_empty: true }
+        Introduction {
+            name: name.into(),
+            address: format!("{name}:1"),
+            process: 7,
+            cluster: 0,
+            is_empty: true,
+            time_ms: Some(100_000),
+        }
     }
 
     async fn meet(one: &[u8], other: &[u8]) -> (Result<Reply, HelloError>, Result<Greeting, HelloError>) {
@@ -213,7 +260,7 @@ mod tests {
         };
         let answering = async {
             let (mut stream, greeting) = Box::pin(listen(&other, listener.accept().await.unwrap().0)).await?;
-            let reply = Reply { refused: None, from: from("b"), others: Vec::new() };
+            let reply = Reply { refused: None, version: greeting.version(), from: from("b"), others: Vec::new() };
             answer(&mut stream, &reply).await?;
             Ok(greeting)
         };
@@ -237,9 +284,15 @@ mod tests {
     }
 
     #[test]
+    fn clocks_that_differ_are_told() {
+        let ahead = [40_000, 100_000, 102_000, 160_000].map(|now_ms| from("a").clock_ahead(now_ms));
+        assert_eq!(ahead, [Some(60), None, None, Some(-60)]);
+    }
+
+    #[test]
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (3, 4)"));
+        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (4, 5)"));
     }
 }

@@ -1,25 +1,39 @@
 //! Encryption between nodes: whoever knows cluster.secret has the key that follows from it, and shows it. Nobody else gets as far
-//! as a first word, and nobody needs to make certificates.
+//! as a first word, and nobody needs to make certificates. Who has some uses those instead.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
-use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::client::{
+    AlwaysResolvesClientRawPublicKeys, ResolvesClientCert, verify_server_cert_signed_by_trust_anchor,
+};
+use rustls::crypto::{
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{
     CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
 };
-use rustls::server::AlwaysResolvesServerRawPublicKeys;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::sign::CertifiedKey;
+use rustls::server::{AlwaysResolvesServerRawPublicKeys, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, RootCertStore,
+    ServerConfig, SignatureScheme,
 };
 
+use crate::config;
+use crate::model::tls::ServerCertificate;
+
+use super::super::tls::{self, Fingerprint};
+use super::Cluster;
+use super::hello::HelloError;
+
+/// Between two looks at the files of certificates.
+const RENEWAL: Duration = Duration::from_secs(2);
 /// Whoever connects sees what was made of the secret, and may try others: each attempt costs a tenth of a second.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(200_000).expect("it is more than 0");
 const SALT: &[u8] = b"warren: the key of a cluster";
@@ -30,6 +44,9 @@ const KEY_HEADER: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x
 pub(super) struct Keys {
     pub(super) client: Arc<ClientConfig>,
     pub(super) server: Arc<ServerConfig>,
+    /// None where there is a secret instead.
+    pub(super) certificate: Option<ServerCertificate>,
+    verifier: Arc<NodeVerifier>,
 }
 
 impl Keys {
@@ -47,38 +64,98 @@ impl Keys {
         let public =
             key.public_key().ok_or_else(|| Error::General("a key has no public half".to_owned()))?.into_owned();
         let shown = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.to_vec())], key));
-        let same = Arc::new(SameKey { public, algorithms: provider.signature_verification_algorithms });
+        let client = Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&shown)));
+        Self::with(Trust::Key(public), client, Arc::new(AlwaysResolvesServerRawPublicKeys::new(shown)))
+    }
+
+    /// From the secret, or from the files.
+    pub(super) async fn of(settings: &config::Cluster) -> Result<Self, String> {
+        let settings = settings.clone();
+        let read = move || {
+            let keys = match tls::read_for_nodes(&settings).map_err(|error| error.to_string())? {
+                Some((shown, said, authorities)) => {
+                    let shown = Arc::new(SingleCertAndKey::from(shown));
+                    Self::with(Trust::Authorities(authorities), Arc::clone(&shown) as _, shown)
+                        .map(|keys| Self { certificate: Some(said), ..keys })
+                }
+                None => Self::new(settings.secret.as_ref().expect("one of them is set").expose().as_bytes()),
+            };
+            keys.map_err(|error| error.to_string())
+        };
+        tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
+    }
+
+    fn with(
+        trust: Trust,
+        client: Arc<dyn ResolvesClientCert>,
+        server: Arc<dyn ResolvesServerCert>,
+    ) -> Result<Self, Error> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let verifier = Arc::new(NodeVerifier { trust, algorithms: provider.signature_verification_algorithms });
         let client = ClientConfig::builder_with_provider(Arc::<CryptoProvider>::clone(&provider))
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::clone(&same) as _)
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&shown))));
+            .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
+            .with_client_cert_resolver(client);
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(same)
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(shown)));
+            .with_client_cert_verifier(Arc::clone(&verifier) as _)
+            .with_cert_resolver(server);
         // Nodes connect once, and stay.
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server) })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), certificate: None, verifier })
+    }
+
+    /// What it means that a handshake has failed.
+    pub(super) fn refusal(&self, error: &Error) -> HelloError {
+        match self.verifier.trust {
+            _ if !matches!(error, Error::InvalidCertificate(_) | Error::AlertReceived(_)) => {
+                HelloError::Foreign(error.to_string())
+            }
+            Trust::Key(_) => HelloError::Secret,
+            Trust::Authorities(_) => HelloError::Certificate(error.to_string()),
+        }
     }
 }
 
-/// Whether an error says that the other side has another secret.
-pub(super) fn is_other_secret(error: &Error) -> bool {
-    matches!(error, Error::InvalidCertificate(_) | Error::AlertReceived(_))
+/// Reads certificates again when their files change: each client of a node that follows needs a handshake.
+pub(super) async fn renew(cluster: Arc<Cluster>, settings: config::Cluster) {
+    let mut known = Fingerprint::for_nodes(&settings);
+    loop {
+        tokio::time::sleep(RENEWAL).await;
+        if std::mem::replace(&mut known, Fingerprint::for_nodes(&settings)) != known {
+            match Keys::of(&settings).await {
+                Ok(keys) => cluster.keys.store(Arc::new(keys)),
+                Err(error) => tracing::error!("{error}: the certificates in use stay"),
+            }
+        }
+    }
 }
 
-/// Accepts who has the same key.
+/// Who is a node.
 #[derive(Debug)]
-struct SameKey {
-    public: SubjectPublicKeyInfoDer<'static>,
+enum Trust {
+    /// Who has the same one.
+    Key(SubjectPublicKeyInfoDer<'static>),
+    /// Who has a server's certificate from one of them. Its name says nothing: nodes are found by addresses that change.
+    Authorities(RootCertStore),
+}
+
+#[derive(Debug)]
+struct NodeVerifier {
+    trust: Trust,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl SameKey {
-    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_same = shown.as_ref() == self.public.as_ref();
-        is_same.then_some(()).ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))
+impl NodeVerifier {
+    fn check(&self, shown: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        match &self.trust {
+            Trust::Key(public) if shown.as_ref() == public.as_ref() => Ok(()),
+            Trust::Key(_) => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
+            Trust::Authorities(roots) => {
+                verify_server_cert_signed_by_trust_anchor(&shown.try_into()?, roots, chain, now, self.algorithms.all)
+            }
+        }
     }
 
     fn check_signature(
@@ -87,23 +164,25 @@ impl SameKey {
         shown: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = SubjectPublicKeyInfoDer::from(shown.as_ref());
-        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+        match &self.trust {
+            Trust::Key(public) => verify_tls13_signature_with_raw_key(message, public, signature, &self.algorithms),
+            Trust::Authorities(_) => verify_tls13_signature(message, shown, signature, &self.algorithms),
+        }
     }
 }
 
 const NOT_OFFERED: Error = Error::PeerIncompatible(PeerIncompatible::Tls12NotOffered);
 
-impl ServerCertVerifier for SameKey {
+impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
         shown: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
+        chain: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
-        _: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(shown).map(|()| ServerCertVerified::assertion())
+        self.check(shown, chain, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -129,11 +208,11 @@ impl ServerCertVerifier for SameKey {
     }
 
     fn requires_raw_public_keys(&self) -> bool {
-        true
+        matches!(self.trust, Trust::Key(_))
     }
 }
 
-impl ClientCertVerifier for SameKey {
+impl ClientCertVerifier for NodeVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -141,10 +220,10 @@ impl ClientCertVerifier for SameKey {
     fn verify_client_cert(
         &self,
         shown: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(shown).map(|()| ClientCertVerified::assertion())
+        self.check(shown, chain, now).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -170,6 +249,6 @@ impl ClientCertVerifier for SameKey {
     }
 
     fn requires_raw_public_keys(&self) -> bool {
-        true
+        matches!(self.trust, Trust::Key(_))
     }
 }

@@ -24,7 +24,7 @@ use crate::raft::Past;
 use super::super::stream::Stream;
 use super::detector::LEADS;
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
-use super::{Cluster, number_of};
+use super::{Cluster, number_of, orders};
 
 /// Frames that wait for a connection. What is more is lost, and sent again later.
 const WAITING_MAX: usize = 256;
@@ -140,7 +140,8 @@ fn front(kind: u8, length: usize) -> Vec<u8> {
 /// Keeps a connection to a node, and sends on it what there is, until the node is forgotten.
 pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::Receiver<Vec<Bytes>>) {
     let (mut told, mut attempt) = (String::new(), 0);
-    while let Some(name) = cluster.links.name_of(node) {
+    // A node that was forgotten and met again has another task.
+    while let Some(name) = cluster.links.name_of(node).filter(|_| !frames.is_closed()) {
         match open(&cluster, node, attempt, (Purpose::Frames, None)).await {
             Ok((stream, reply)) => {
                 let mut stream = BufWriter::with_capacity(BUFFER, stream);
@@ -148,6 +149,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
                 reply.others.iter().for_each(|(name, address)| cluster.meet(name, address));
                 // That was for a connection that is not there any more.
                 while frames.try_recv().is_ok() {}
+                cluster.report();
                 while let Some(frame) = frames.recv().await {
                     let written = tokio::time::timeout(WRITE_TIMEOUT, async {
                         for piece in &frame {
@@ -181,27 +183,36 @@ pub(super) async fn open(
     cluster: &Cluster,
     node: u16,
     attempt: usize,
-    (purpose, guest): (Purpose, Option<Guest>),
+    way: (Purpose, Option<Guest>),
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let gone = || HelloError::Refused("the node was taken out of the cluster".to_owned());
     // Clients of this node speak with it in the same way when it leads itself.
     let is_own = node == number_of(&cluster.own.0);
     let address = if is_own { Some(cluster.own.1.clone()) } else { cluster.links.address_of(node, attempt) };
     let address = address.ok_or_else(gone)?;
-    let connected = tokio::time::timeout(WRITE_TIMEOUT, TcpStream::connect(&address));
-    let socket = connected.await.map_err(|_| HelloError::TimedOut)??;
-    let _ = socket.set_nodelay(true);
-    let greeting = Greeting::new(cluster.introduction(), purpose, guest);
-    let (stream, reply) = hello::greet(&cluster.keys, socket, &greeting).await?;
+    let (stream, reply) = open_at(cluster, &address, way).await?;
     if number_of(&reply.from.name) == node {
         return Ok((stream, reply));
     }
     Err(HelloError::Refused(format!("at {address} is a node with another name: {}", reply.from.name)))
 }
 
+/// The same to whoever is at an address.
+pub(super) async fn open_at(
+    cluster: &Cluster,
+    address: &str,
+    (purpose, guest): (Purpose, Option<Guest>),
+) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
+    let connected = tokio::time::timeout(WRITE_TIMEOUT, TcpStream::connect(address));
+    let socket = connected.await.map_err(|_| HelloError::TimedOut)??;
+    let _ = socket.set_nodelay(true);
+    let greeting = Greeting::new(cluster.introduction(), purpose, guest);
+    hello::greet(&cluster.keys.load_full(), socket, &greeting).await
+}
+
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
     let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
-    let told = Arc::new(Mutex::new((String::new(), 0)));
+    let told = Arc::new(Told::default());
     loop {
         // It is never closed.
         let Ok(place) = Arc::clone(&strangers).acquire_owned().await else { return };
@@ -212,20 +223,16 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
         let (cluster, told) = (Arc::clone(&cluster), Arc::clone(&told));
         tokio::spawn(async move {
             let _ = socket.set_nodelay(true);
-            let heard = hello::listen(&cluster.keys, socket).await;
+            let heard = hello::listen(&cluster.keys.load_full(), socket).await;
             match heard {
                 Ok((stream, greeting)) => {
                     drop(place);
-                    serve(&cluster, stream, greeting).await;
+                    serve(&cluster, stream, greeting, &told).await;
                 }
                 Err(HelloError::Io(_) | HelloError::TimedOut) => {}
                 Err(error) => {
-                    // It tries again five times a second.
-                    let (text, now) = (format!("{} {error}", address.ip()), cluster.now_ms());
-                    let mut told = told.lock();
-                    if told.0 != text || now > told.1 + TELL_AGAIN_MS {
+                    if told.is_news(format!("{} {error}", address.ip()), cluster.now_ms()) {
                         tracing::error!(%address, "a connection from another node was refused: {error}");
-                        *told = (text, now);
                     }
                 }
             }
@@ -233,15 +240,30 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
     }
 }
 
+/// Refusals that are in the log, and since when: who is refused tries again five times a second.
+#[derive(Default)]
+struct Told(Mutex<BTreeMap<String, u64>>);
+
+impl Told {
+    fn is_news(&self, text: String, now_ms: u64) -> bool {
+        let mut told = self.0.lock();
+        told.retain(|_, since_ms| now_ms < *since_ms + TELL_AGAIN_MS);
+        told.len() < STRANGERS_MAX && !told.contains_key(&text) && told.insert(text, now_ms).is_none()
+    }
+}
+
 /// Lets a node in, or tells it why not.
-async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting) {
+async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, told: &Told) {
     let refused = cluster.judge(&greeting).err();
-    let reply = Reply { refused, from: cluster.introduction(), others: cluster.links.places() };
+    let reply =
+        Reply { refused, version: greeting.version(), from: cluster.introduction(), others: cluster.links.places() };
     if hello::answer(&mut stream, &reply).await.is_err() {
         return;
     }
     if let Some(reason) = reply.refused {
-        if greeting.purpose == Purpose::Frames {
+        if greeting.purpose == Purpose::Frames
+            && told.is_news(format!("{} {reason}", greeting.from.name), cluster.now_ms())
+        {
             tracing::warn!(node = greeting.from.name, "another node was refused: {reason}");
         }
         return;
@@ -251,8 +273,11 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting) {
         Purpose::Claims => cluster.take_claims(number_of(&greeting.from.name), stream).await,
         purpose => {
             let _entered = cluster.others.enter();
-            if let (Some(house), Ok(stream)) = (cluster.house.get(), stream.moved()) {
-                (house.door)(purpose, greeting.guest, stream);
+            let Ok(stream) = stream.moved() else { return };
+            if purpose == Purpose::Order {
+                tokio::spawn(orders::obey(Arc::clone(cluster), stream));
+            } else if let Some(house) = cluster.house.get() {
+                (house.door)(purpose, greeting.guest, &greeting.from.name, stream);
             }
         }
     }
@@ -262,6 +287,13 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting) {
 async fn listen(cluster: &Arc<Cluster>, other: &Introduction, stream: Stream) {
     let node = number_of(&other.name);
     cluster.meet(&other.name, &other.address);
+    if let Some(seconds) = other.clock_ahead(cluster.now_ms()) {
+        tracing::warn!(
+            node = other.name,
+            seconds_ahead = seconds,
+            "the clock of another node differs: messages expire so much earlier or later when the lead passes between the two"
+        );
+    }
     cluster.forget_report(node);
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
@@ -276,7 +308,11 @@ async fn listen(cluster: &Arc<Cluster>, other: &Introduction, stream: Stream) {
                 cluster.renew_lease();
             }
             GROUPS => cluster.journal.tell(Letter::Frame(body)),
-            REPORT => cluster.note_report(node, &body),
+            REPORT => {
+                if let Ok(report) = serde_json::from_slice(&body) {
+                    cluster.note_report(node, report);
+                }
+            }
             kind => tracing::debug!(kind, "a frame of a later version"),
         }
     }

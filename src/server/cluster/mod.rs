@@ -11,20 +11,26 @@
 //! cluster when all are there and none has anything, and whoever leads takes in those who have nothing.
 
 mod clients;
+mod data;
 mod detector;
+mod discovery;
 mod doors;
 mod hello;
 mod keys;
 mod links;
 mod observer;
+mod orders;
+mod relief;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -34,30 +40,38 @@ use tokio::sync::{Notify, watch};
 use crate::broker::{Journal, Letter};
 use crate::config::Config;
 use crate::disk::Disk;
-use crate::log::storage::is_shortage;
-use crate::log::{self, CommitError, Copies, GroupState, Log, LogError, Opened, Report, Severity, Writer};
+use crate::log::{self, CommitError, Copies, Log, LogError};
 use crate::management::{ClusterNode, NodeReport, Part};
 use crate::model::claim::{Claims, Digest};
 use crate::model::ids::{ConnectionId, ConnectionNumbers};
-use crate::raft::{ALL, Errand, Members, Node, Past, Replica, Role, Standing};
+use crate::model::tls::ServerCertificate;
+use crate::raft::{ALL, Errand, Members, Node, Past, Question, Replica, Role, Standing};
 
 use super::clock::Clock;
+use super::ports::Ports;
 use super::stream::Stream;
-use super::{Ended, ServerError, Waiting};
+use super::{Ended, ServerError};
 use clients::Clients;
+pub(super) use data::note_damage;
+use data::open_log;
 use detector::{Change, Detector};
+use doors::Doors;
 use hello::{Greeting, Introduction};
 pub(super) use hello::{Guest, Purpose};
 use keys::Keys;
 use links::Links;
 pub(super) use observer::Observer;
+pub(super) use orders::target;
+use upkeep::Upkeep;
 
 /// How often nodes tell each other that they are there.
 const BEAT: Duration = Duration::from_millis(100);
 /// Beats between two reports of a node.
 const REPORT_BEATS: u64 = 10;
-/// Beats between two attempts of a node without disk space to have another one lead.
-const RELIEF_BEATS: u64 = 50;
+/// How often the node that leads looks at how all are.
+const OVERSIGHT: Duration = Duration::from_millis(200);
+/// Between two attempts to have another one lead.
+const RELIEF: Duration = Duration::from_secs(5);
 /// Beats until a node that names no others begins alone.
 const ALONE_BEATS: u64 = 20;
 /// Beats without a node that leads after which that is told.
@@ -68,8 +82,6 @@ const RETRY: Duration = Duration::from_millis(100);
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// How long it may take to take a node out.
 const REMOVAL: Duration = Duration::from_secs(5);
-/// The file that says that something in the data directory is damaged.
-const DAMAGED: &str = "damaged";
 /// Bytes of what the clients of a node have, at most.
 const CLAIMS_MAX: u64 = 1 << 30;
 /// How long nodes have to say what their clients have.
@@ -79,14 +91,21 @@ const FORGETTING_BEATS: u64 = 100;
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
 
+/// Takes a client of the node with that name.
+pub(super) type Door = Box<dyn Fn(Purpose, Option<Guest>, &str, Stream) + Send + Sync>;
+
 /// The broker of the node that leads, as the others need it.
 pub(super) struct House {
     /// Lets a client of theirs in.
-    pub(super) door: Box<dyn Fn(Purpose, Option<Guest>, Stream) + Send + Sync>,
+    pub(super) door: Door,
     /// The cluster's name, and the one that stays when it is renamed.
     pub(super) names: Box<dyn Fn() -> (String, String) + Send + Sync>,
     /// Whether there is too little disk space here.
     pub(super) is_short: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Whether this node is under maintenance, and its own clients are gone.
+    pub(super) is_drained: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Blocks publishers for the sake of other nodes, or ends that.
+    pub(super) heed: Box<dyn Fn(relief::OtherAlarms) + Send + Sync>,
     /// Ends what the clients of a node have that is gone.
     pub(super) forget: Box<dyn Fn(u16) + Send + Sync>,
 }
@@ -108,9 +127,11 @@ pub(super) struct Cluster {
     /// Its name and the address where others reach it.
     own: (String, String),
     process: u64,
-    keys: Keys,
+    keys: ArcSwap<Keys>,
     /// Those of the configuration, by name.
     seeds: BTreeMap<String, String>,
+    /// How many nodes a cluster begins with.
+    founders: usize,
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
@@ -146,6 +167,11 @@ fn number_of(name: &str) -> u16 {
     u16::try_from(number).unwrap_or_default() + 1
 }
 
+/// A node's name as the configuration has it.
+fn short_name(name: &str) -> &str {
+    name.strip_prefix("rabbit@").unwrap_or(name)
+}
+
 /// What the log has of a node besides its number.
 fn label(name: &str, address: &str) -> String {
     format!("{name}={address}")
@@ -161,16 +187,13 @@ impl Cluster {
         runtime: &Handle,
     ) -> Result<Option<Arc<Self>>, ServerError> {
         let (name, seeds) = (&config.node.name, config.cluster.peers.clone());
-        let Some(address) = seeds.get(name).cloned() else { return Ok(None) };
+        let Some(address) = discovery::own_address(config).await else { return Ok(None) };
         let process = getrandom::u64().map_err(ServerError::Random)?;
         let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
         let (log, writer, is_damaged) =
             open_log(&config.node.data_dir, disk, options, &founder).map_err(|error| failed(config, error))?;
         let replica = Replica::open(Node(number_of(name)), log.clone(), writer);
-        let secret = config.cluster.secret.as_ref().map_or("", |secret| secret.expose()).to_owned();
-        let keys = tokio::task::spawn_blocking(move || Keys::new(secret.as_bytes())).await;
-        let keys = keys.map_err(|error| error.to_string()).and_then(|keys| keys.map_err(|error| error.to_string()));
-        let keys = keys.map_err(ServerError::Cluster)?;
+        let keys = ArcSwap::from_pointee(Keys::of(&config.cluster).await.map_err(ServerError::Cluster)?);
         let links = Links::default();
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
             let (outgoing, reader, blocking) = (links.clone(), itself.clone(), Handle::current());
@@ -178,16 +201,7 @@ impl Cluster {
                 Errand::Send(frame) => outgoing.send(frame.to.0, frame.pieces),
                 Errand::Ask(question) => {
                     let Some(cluster) = reader.upgrade() else { return };
-                    blocking.spawn_blocking(move || match question.ask(&cluster.log) {
-                        Ok(answer) => cluster.journal.tell(Letter::Answer(answer)),
-                        Err(error @ LogError::Damaged { are_there: true, .. }) => {
-                            tracing::error!("{error}: this node gets everything anew from the others");
-                            let noted = note_damage(&cluster.data_dir);
-                            let _ = noted.is_ok() && cluster.begins_anew.send_replace(true);
-                        }
-                        // Whoever asked asks again.
-                        Err(error) => tracing::error!(%error, "the log cannot be read for another node"),
-                    });
+                    blocking.spawn_blocking(move || cluster.answer(question));
                 }
             };
             Self {
@@ -199,6 +213,7 @@ impl Cluster {
                 process,
                 keys,
                 seeds: seeds.clone(),
+                founders: if seeds.is_empty() { config.cluster.size as usize } else { seeds.len() },
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
@@ -222,6 +237,31 @@ impl Cluster {
         Ok(Some(cluster))
     }
 
+    /// Reads the log for another node.
+    fn answer(&self, question: Question) {
+        warren_allocator::reclaim();
+        match question.ask(&self.log) {
+            Ok(answer) => self.journal.tell(Letter::Answer(answer)),
+            // Whoever asked asks again.
+            Err(error) => {
+                tracing::error!(%error, "the log cannot be read for another node");
+                self.replace_lost(&error);
+            }
+        }
+    }
+
+    /// Gets everything anew, if the error says that something is lost here that others have.
+    fn replace_lost(&self, error: &LogError) {
+        if let LogError::Damaged { are_there: true, .. } = error
+            // The log knows of a beat ago.
+            && self.copies(&self.members()) == Copies::There
+            && note_damage(&self.data_dir).is_ok()
+        {
+            tracing::error!("this node gets everything anew from the others");
+            self.begins_anew.send_replace(true);
+        }
+    }
+
     /// Listens for other nodes, connects to them, and looks after their clients and its own.
     fn begin(self: &Arc<Self>, config: &Config) -> Result<(), ServerError> {
         for address in &config.cluster.listen {
@@ -237,6 +277,17 @@ impl Cluster {
                 )));
             }
             self.meet(name, address);
+        }
+        let itself = self.itself.clone();
+        let lost = move |error: &LogError| itself.upgrade().iter().for_each(|cluster| cluster.replace_lost(error));
+        if !(self.is_damaged && self.log.is_broken(ALL)) {
+            self.observer.scrubber.start(self.log.clone(), &config.storage, lost).map_err(ServerError::Thread)?;
+        }
+        if let Some(listen) = config.cluster.listen.first().filter(|_| !config.cluster.dns.is_empty()) {
+            self.others.spawn(discovery::search(Arc::clone(self), config.cluster.dns.clone(), listen.port()));
+        }
+        if config.cluster.certificate_file.is_some() {
+            self.others.spawn(keys::renew(Arc::clone(self), config.cluster.clone()));
         }
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
@@ -289,6 +340,7 @@ impl Cluster {
             process: self.process,
             cluster: members.id(),
             is_empty: Past::of(&self.log) == Past::Nothing,
+            time_ms: Some(self.now_ms()),
         }
     }
 
@@ -306,12 +358,12 @@ impl Cluster {
         greeting.check_version()?;
         let Introduction { name, process, cluster, is_empty, .. } = &greeting.from;
         let node = number_of(name);
-        let is_about_clients = matches!(greeting.purpose, Purpose::Claims | Purpose::Amqp);
+        let is_about_clients = !matches!(greeting.purpose, Purpose::Frames | Purpose::Order);
         if *process == self.process && is_about_clients {
             return if greeting.purpose == Purpose::Claims { Ok(()) } else { self.judge_client() };
         }
         if *process == self.process {
-            return Err("that is this node itself: cluster.peers has its address under another name".to_owned());
+            return Err("that is this node itself: its address is known under another name, by cluster.peers or as node.name has changed".to_owned());
         }
         if *name == self.own.0 {
             return Err(format!("both nodes have the name {name}: node.name has to be another one"));
@@ -328,7 +380,7 @@ impl Cluster {
         }
         match greeting.purpose {
             Purpose::Frames => {}
-            Purpose::Claims => return Ok(()),
+            Purpose::Claims | Purpose::Order => return Ok(()),
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
         if self.house.get().is_some() && members.of(Node(node)).is_none() && !is_empty {
@@ -453,9 +505,6 @@ impl Cluster {
             self.beat();
             self.renew_lease();
             self.log.set_copies(self.copies(&members.borrow()));
-            if self.is_damaged && self.detector.lock().has_leader() {
-                self.begin_with_nothing();
-            }
             if Past::of(&self.log) == Past::Nothing && self.is_first(count) {
                 tracing::info!("all nodes are there, and none has anything: the cluster begins");
                 let founder = (Node(number_of(&self.own.0)), &*label(&self.own.0, &self.own.1));
@@ -463,14 +512,7 @@ impl Cluster {
             }
             leaderless = if self.standing().borrow().1.is_some() { 0 } else { leaderless + 1 };
             if leaderless == LEADERLESS_BEATS {
-                let there: Vec<String> =
-                    self.nodes().into_iter().filter(|node| node.is_running).map(|node| node.name).collect();
-                let why = if Past::of(&self.log) == Past::Nothing {
-                    "the cluster has not begun: the first time all nodes of cluster.peers have to be there"
-                } else {
-                    "no node leads: clients wait until most of those are there that belong to the cluster"
-                };
-                tracing::warn!(?there, "{why}");
+                tracing::warn!("{}", self.why_nobody_leads());
             }
             if members.has_changed().unwrap_or(false) {
                 self.look_at(&members.borrow_and_update().clone());
@@ -481,22 +523,45 @@ impl Cluster {
             if count.is_multiple_of(REPORT_BEATS) {
                 self.report();
             }
-            if count.is_multiple_of(RELIEF_BEATS) && self.house.get().is_some_and(|house| (house.is_short)()) {
-                self.find_relief(&members.borrow());
-            }
             self.journal.tell(Letter::Beat);
         }
     }
 
-    /// This node leads and has no disk space: another one is to lead that has.
-    fn find_relief(&self, members: &Members) {
-        let alive: Vec<u16> = self.detector.lock().alive().collect();
-        let reports = self.reports.lock();
-        let has_space = |node: &Node| reports.get(&node.0).is_some_and(|(report, _)| !report.facts.disk_alarm);
-        let mut voters = members.voters().map(|voter| voter.node).filter(|node| alive.contains(&node.0));
-        if let Some(node) = voters.find(has_space) {
-            tracing::warn!(node = self.name_of(node), "the disk is full here: another node is to lead");
-            self.journal.tell(Letter::HandOver(node));
+    /// For the log, and for whoever asks this node anything meanwhile.
+    fn why_nobody_leads(&self) -> String {
+        let there: Vec<String> =
+            self.nodes().into_iter().filter(|node| node.is_running).map(|node| node.name).collect();
+        let why = if Past::of(&self.log) == Past::Nothing {
+            "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or cluster.size"
+        } else {
+            "no node leads: clients wait until most of those are there that belong to the cluster"
+        };
+        let last = self.log.group(ALL).map_or(0, |group| group.last);
+        format!("{why}; there: {}; this node has the log up to entry {last}", there.join(", "))
+    }
+
+    /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
+    async fn oversee(self: Arc<Self>) {
+        let Some(house) = self.house.get() else { return };
+        let (mut was_drained, mut was_short) = (false, false);
+        loop {
+            tokio::time::sleep(OVERSIGHT).await;
+            let nodes = self.nodes();
+            (house.heed)(relief::alarms(&nodes));
+            // Not at the first look: who has asked for it gets an answer before.
+            let is_drained = std::mem::replace(&mut was_drained, (house.is_drained)()) && was_drained;
+            let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
+            let Some((heir, report)) = relief::heir(&nodes) else { continue };
+            let why = if is_short {
+                "the disk is full here, or cannot be read"
+            } else if is_drained && !report.service.drained {
+                "this node is under maintenance"
+            } else {
+                continue;
+            };
+            tracing::warn!(node = heir.name, "{why}: another node is to lead");
+            self.journal.tell(Letter::HandOver(Node(number_of(short_name(&heir.name)))));
+            tokio::time::sleep(RELIEF).await;
         }
     }
 
@@ -519,28 +584,24 @@ impl Cluster {
 
     /// Whether others have what this node has, and can do without it.
     fn copies(&self, members: &Members) -> Copies {
-        let alive: Vec<u16> = self.detector.lock().alive().collect();
-        let voters = members.voters().filter(|voter| alive.contains(&voter.node.0)).count();
+        let voters = members.voters().filter(|voter| self.detector.lock().has_data(voter.node.0)).count();
         match members.iter().count() {
             0 | 1 => Copies::None,
+            // Learners can give nothing back: to wait for them would be to wait for ever.
+            _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => Copies::None,
             _ if voters > members.voters().count() / 2 => Copies::There,
             _ => Copies::Away,
         }
     }
 
     /// Removes what this node has: all of it is with the others, one of whom leads.
-    fn begin_with_nothing(&self) {
-        for name in ["wal", "segments", "definitions", DAMAGED] {
-            let path = self.data_dir.join(name);
-            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
-            if let Err(error) = removed
-                && error.kind() != std::io::ErrorKind::NotFound
-            {
-                tracing::error!(%error, path = %path.display(), "what is damaged cannot be removed");
-                return;
-            }
-        }
+    fn begin_with_nothing(&self) -> Result<(), ServerError> {
+        data::remove_all(&self.data_dir).map_err(|error| {
+            ServerError::Cluster(format!("{}: what is damaged cannot be removed: {error}", self.data_dir.display()))
+        })?;
+        self.observer.scrubber.note_repair();
         self.begins_anew.send_replace(true);
+        Ok(())
     }
 
     /// Returns when the process is to begin anew: another node leads, or what this one has is damaged.
@@ -558,10 +619,15 @@ impl Cluster {
     /// the only one waits for others who know it: its disk may be a new one.
     fn is_first(&self, beats: u64) -> bool {
         let nodes = self.links.nodes();
+        let comes_first = match self.seeds.keys().next() {
+            Some(first) => *first == self.own.0,
+            None => self.links.places().iter().all(|(name, _)| self.own.0 < *name),
+        };
         let detector = self.detector.lock();
-        self.seeds.keys().next() == Some(&self.own.0)
+        comes_first
+            && nodes.len() + 1 >= self.founders
             && nodes.iter().all(|node| detector.has_nothing(*node))
-            && (self.seeds.len() > 1 || beats >= ALONE_BEATS)
+            && (self.founders > 1 || beats >= ALONE_BEATS)
     }
 
     /// Connects to nodes that others have taken in, and forgets those that were taken out and are not there.
@@ -608,13 +674,17 @@ impl Cluster {
     /// so that what is confirmed is on the disks of most from the start.
     fn is_forming(&self, members: &Members) -> bool {
         let voters = members.voters().count();
-        let wanted = self.seeds.len() - usize::from(self.seeds.len().is_multiple_of(2));
+        let wanted = self.founders - usize::from(self.founders.is_multiple_of(2));
         members.id() == self.process && self.house.get().is_none() && voters < wanted
     }
 
     /// Tells the others how this one is.
     fn report(&self) {
-        if let Ok(text) = serde_json::to_vec(&self.own_report()) {
+        let report = self.own_report();
+        if self.house.get().is_none() {
+            self.observer.tell_alarms(&report);
+        }
+        if let Ok(text) = serde_json::to_vec(&report) {
             self.links.nodes().into_iter().for_each(|node| self.links.report(node, &text));
         }
     }
@@ -628,7 +698,7 @@ impl Cluster {
     fn own_report(&self) -> NodeReport {
         let position = self.log.group(ALL).map_or(0, |group| group.last);
         let cluster = self.house.get().map(|house| (house.names)());
-        NodeReport { position, cluster, ..self.observer.report() }
+        NodeReport { position, cluster, ..self.observer.report(self) }
     }
 
     /// Another process of a node is there: what the one before had may be gone.
@@ -636,11 +706,14 @@ impl Cluster {
         self.reports.lock().remove(&node);
     }
 
-    fn note_report(&self, node: u16, text: &[u8]) {
-        if let Ok(report) = serde_json::from_slice::<NodeReport>(text) {
-            let position = self.log.group(ALL).map_or(0, |group| group.last);
-            let behind = position.saturating_sub(report.position);
-            self.reports.lock().insert(node, (report, behind));
+    fn note_report(&self, node: u16, report: NodeReport) {
+        let position = self.log.group(ALL).map_or(0, |group| group.last);
+        let behind = position.saturating_sub(report.position);
+        let alarms = |report: &NodeReport| (report.facts.memory_alarm, report.facts.disk_alarm);
+        let (memory, disk) = alarms(&report);
+        let before = self.reports.lock().insert(node, (report, behind));
+        if before.map(|(report, _)| alarms(&report)).unwrap_or_default() != (memory, disk) {
+            tracing::warn!(node = self.name_of(Node(node)), memory, disk, "the alarms of another node have changed");
         }
     }
 
@@ -684,14 +757,19 @@ impl Cluster {
     ///
     /// Why that cannot be done.
     pub(super) async fn forget(&self, name: &str) -> Result<(), String> {
-        let name = name.strip_prefix("rabbit@").unwrap_or(name);
+        let name = short_name(name);
         let node = Node(number_of(name));
         let mut members = self.journal.members();
         if self.members().of(node).is_none() || self.clashes(name) {
             return Err(format!("{name} does not belong to the cluster"));
         }
-        if name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0) {
-            return Err(format!("{name} is running: stop it first"));
+        // Of two voters none can be stopped first: the other one could not go on.
+        let is_needed = self.members().voters().count() == 2 && self.members().voters().any(|voter| voter.node == node);
+        if is_needed && name == self.own.0 {
+            return Err(format!("{name} leads: drain it first, and leave it running until it is taken out"));
+        }
+        if !is_needed && (name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0)) {
+            return Err(format!("{name} is running: stop it first (shutdown; stop_app leaves its process running)"));
         }
         self.journal.tell(Letter::Remove(node));
         let removed = members.wait_for(|members| members.of(node).is_none());
@@ -704,14 +782,25 @@ impl Cluster {
         }
     }
 
+    /// What this node shows to the others, unless they have a secret.
+    pub(super) fn certificate(&self) -> Option<ServerCertificate> {
+        self.keys.load().certificate.clone()
+    }
+
+    /// What this node says and can be told while it follows.
+    pub(super) fn observer(&self) -> &Observer {
+        &self.observer
+    }
+
     /// Lets clients in that come from other nodes.
-    pub(super) fn open(&self, house: House) {
+    pub(super) fn open(self: &Arc<Self>, house: House) {
         let _ = self.house.set(house);
+        self.others.spawn(Arc::clone(self).oversee());
     }
 
     /// Writes what the node that leads sends, and passes clients on to it, until this node is to lead.
-    pub(super) async fn follow(self: &Arc<Self>, config: &Config) -> Result<Claims, ServerError> {
-        let doors = doors::open(self, config)?;
+    pub(super) async fn follow(self: &Arc<Self>, config: &Config) -> Result<(Claims, Ports), ServerError> {
+        let doors = Doors::open(self, config)?;
         let ready = self.observer.ready();
         super::announce(&ready);
         super::notify::Supervisor::from_environment().ready(&ready);
@@ -720,7 +809,20 @@ impl Cluster {
             matches!(self.standing().borrow().0, Standing::Leads(_))
                 && !self.is_forming(&self.journal.members().borrow())
         };
-        while !is_to_lead() {
+        // What is damaged is removed soon, and would only be found again.
+        let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
+            Ok(Upkeep::default())
+        } else {
+            Upkeep::start(self.log.clone())
+        };
+        let mut upkeep = upkeep.map_err(ServerError::Thread)?;
+        while !is_to_lead() && !upkeep.has_failed() {
+            // One that was only unfinished may have got the rest since, and count.
+            if self.is_damaged && !data::is_whole(&self.log) && self.detector.lock().has_leader() {
+                drop(upkeep);
+                self.begin_with_nothing()?;
+                return std::future::pending().await;
+            }
             self.journal.wait(BEAT).await;
             match self.journal.follow() {
                 Ok(_) => {}
@@ -731,28 +833,24 @@ impl Cluster {
                     tokio::time::sleep(RETRY).await;
                 }
             }
-            while self.log.wants_maintenance() {
-                match self.log.maintain() {
-                    Ok(done) if done.worked => {}
-                    Ok(_) | Err(CommitError::Full | CommitError::NoSpace { .. }) => break,
-                    Err(CommitError::Failed(error)) => return Err(failed(config, error)),
-                }
+            if self.log.wants_maintenance() {
+                upkeep.wake();
             }
             let leader = self.standing().borrow().1;
             if leader != told {
                 told = leader;
+                if leader.is_some() {
+                    data::cancel_force_boot(&self.data_dir);
+                }
                 if let Some(leader) = leader.filter(|leader| leader.0 != number_of(&self.own.0)) {
                     tracing::info!(leader = self.name_of(leader), "another node leads");
                 }
             }
         }
-        // Their sockets are needed.
-        for door in doors {
-            door.abort();
-            let _ = door.await;
-        }
+        upkeep.end().map_err(|error| failed(config, error))?;
+        let ports = doors.hand_over().await;
         tracing::info!("this node leads");
-        Ok(self.gather_claims().await)
+        Ok((self.gather_claims().await, ports))
     }
 
     /// This node stops while it follows.
@@ -765,7 +863,9 @@ impl Cluster {
 
     /// Lets another node lead, if there is one that can.
     pub(super) async fn hand_over(&self) {
-        let others: Vec<u16> = self.detector.lock().alive().collect();
+        let mut others: Vec<u16> = self.detector.lock().alive().collect();
+        let heir = relief::heir(&self.nodes()).map(|(heir, _)| number_of(short_name(&heir.name)));
+        others.sort_by_key(|node| Some(*node) != heir);
         let mut standing = self.standing();
         let members = self.members();
         let is_voter = |node: &u16| members.voters().any(|voter| voter.node.0 == *node);
@@ -776,94 +876,6 @@ impl Cluster {
                 tracing::info!(node = self.name_of(Node(node)), "another node leads from now on");
                 return;
             }
-        }
-    }
-}
-
-/// Opens the log, whose only member this node is if it was alone before. Also whether something is lost that others have: then this
-/// node takes no part.
-fn open_log(
-    data_dir: &Path,
-    disk: &Arc<Disk>,
-    options: log::Options,
-    founder: &Members,
-) -> Result<(Log, Writer, bool), LogError> {
-    let mut waiting = Waiting::default();
-    let Opened { log, mut writer, reports, logs } = loop {
-        match Log::open(Arc::clone(disk) as _, options) {
-            Err(LogError::Io { error, .. }) if is_shortage(&error) => {
-                if !disk.release_reserve() {
-                    waiting.pause(&error);
-                }
-            }
-            opened => break opened?,
-        }
-    };
-    tell_all(&reports);
-    if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
-        found_on(&log, &mut writer, founder)?;
-        tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
-    }
-    let is_shared = log.group(ALL).is_some_and(|group| is_shared(&group));
-    if is_shared && data_dir.join(DAMAGED).exists() {
-        log.give_up(ALL);
-    }
-    let is_damaged = is_shared && log.group(ALL).is_some_and(|group| group.is_broken);
-    // Who belongs to the cluster is the last that a node is told: it counted for nothing yet.
-    let is_unfinished = log.group(ALL).is_some_and(|group| member_count(&group) == 0);
-    if is_damaged {
-        tracing::error!("something is lost here that other nodes have: it is got from them as soon as one leads");
-    } else if is_unfinished {
-        tracing::warn!("this node had not got all that others have: it begins with that again as soon as one leads");
-    }
-    Ok((log, writer, is_damaged || is_unfinished))
-}
-
-/// Notes for the next start that something is damaged that other nodes have.
-///
-/// # Errors
-///
-/// When the disk refuses.
-pub(super) fn note_damage(data_dir: &Path) -> std::io::Result<()> {
-    std::fs::File::create(data_dir.join(DAMAGED))?.sync_all()?;
-    std::fs::File::open(data_dir)?.sync_all()
-}
-
-/// Founds a cluster of this node alone on what its log has.
-fn found_on(log: &Log, writer: &mut Writer, members: &Members) -> Result<(), LogError> {
-    let batch = log.founding(ALL, &members.bytes());
-    loop {
-        match writer.commit(&[&batch]) {
-            Ok(_) => return Ok(()),
-            Err(CommitError::Failed(error)) => return Err(error),
-            // Nothing else runs yet: the thread may sleep.
-            Err(CommitError::NoSpace { path, error }) => {
-                tracing::error!(path, %error, "no space to found a cluster");
-                std::thread::sleep(RETRY);
-            }
-            Err(CommitError::Full) => {
-                if let Err(CommitError::Failed(error)) = log.maintain() {
-                    return Err(error);
-                }
-            }
-        }
-    }
-}
-
-/// Whether a group has other members than this node.
-fn is_shared(group: &GroupState) -> bool {
-    member_count(group) > 1
-}
-
-fn member_count(group: &GroupState) -> usize {
-    group.members.last().map_or(0, |(_, members)| Members::read(members).iter().count())
-}
-
-fn tell_all(reports: &[Report]) {
-    for report in reports {
-        match report.severity {
-            Severity::Notice => tracing::warn!("{}", report.text),
-            Severity::Loss => tracing::error!("{}", report.text),
         }
     }
 }

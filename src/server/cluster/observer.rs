@@ -11,17 +11,21 @@ use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::task::JoinHandle;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
 
-use crate::config::{Config, Loaded};
+use crate::config::Loaded;
 use crate::logging::Logging;
 use crate::management::prometheus::of_follower;
-use crate::management::{Listener, NodeReport};
+use crate::management::{Listener, NodeReport, Order, Reloaded, ServiceState};
 
-use super::super::admission::{Accepting, Admission};
+use super::super::admission::Place;
 use super::super::clock::Clock;
+use super::super::listening::Sockets;
+use super::super::scrubber::Scrubber;
+use super::super::stream::Stream;
 use super::super::tls::Certificates;
-use super::super::{ServerError, listener, process, settings};
+use super::super::{Adjustments, process, reload};
 use super::Cluster;
 
 /// How long a scraper may take to send its request's head.
@@ -31,10 +35,19 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(in crate::server) struct Observer {
     clock: Clock,
     started_ms: u64,
-    loaded: Loaded,
+    loaded: Mutex<Loaded>,
+    /// Also while the node leads.
+    pub(in crate::server) adjustments: Arc<Mutex<Adjustments>>,
     logging: Arc<Logging>,
     certificates: Certificates,
+    pub(in crate::server) scrubber: Arc<Scrubber>,
     listeners: Mutex<Vec<Listener>>,
+    /// Of memory and disk, as the log has them.
+    alarms: Mutex<(bool, bool)>,
+    /// Those that clients of AMQP and streams connect to.
+    pub(super) sockets: Sockets,
+    /// Somebody wants the process to stop.
+    pub(in crate::server) stop: Notify,
 }
 
 impl Observer {
@@ -43,14 +56,60 @@ impl Observer {
         loaded: &Loaded,
         logging: &Arc<Logging>,
         certificates: &Certificates,
+        adjustments: &Arc<Mutex<Adjustments>>,
     ) -> Self {
+        let mut adjusted = loaded.clone();
+        adjustments.lock().limit(&mut adjusted);
         Self {
             clock,
             started_ms: clock.now().0,
-            loaded: loaded.clone(),
+            loaded: Mutex::new(adjusted),
+            adjustments: Arc::clone(adjustments),
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
+            scrubber: Scrubber::open(&loaded.config.node.data_dir),
             listeners: Mutex::default(),
+            alarms: Mutex::default(),
+            sockets: Sockets::new(adjustments.lock().service),
+            stop: Notify::new(),
+        }
+    }
+
+    /// The configuration as it is in force.
+    pub(in crate::server) fn loaded(&self) -> Loaded {
+        self.loaded.lock().clone()
+    }
+
+    pub(in crate::server) fn service(&self) -> ServiceState {
+        self.sockets.state()
+    }
+
+    /// Reads the configuration and the certificates again.
+    pub(in crate::server) fn reload(&self) -> Result<Reloaded, String> {
+        let reloaded = reload::read_again(&mut self.loaded.lock(), &self.logging);
+        self.certificates.read_again();
+        reloaded.inspect(|reloaded| self.adjustments.lock().note_reload(reloaded))
+    }
+
+    /// Does what operators want of this node while it follows.
+    pub(super) async fn obey(&self, order: Order) -> Result<Value, String> {
+        self.adjustments.lock().note(&order);
+        match order {
+            Order::Reload => tokio::task::block_in_place(|| self.reload()).map(|reloaded| json!(reloaded)),
+            Order::SetMemoryLimit(_) | Order::SetDiskLimit(_) => {
+                self.adjustments.lock().limit(&mut self.loaded.lock());
+                Ok(Value::Null)
+            }
+            Order::SetService(state) => self.sockets.set(state).await.map(|()| Value::Null),
+            Order::Scrub => Ok(json!(self.scrubber.ask())),
+            Order::Stop => {
+                self.stop.notify_one();
+                Ok(Value::Null)
+            }
+            Order::Configuration => Ok(process::describe(&self.loaded.lock())),
+            Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
+                process::order_log(Arc::clone(&self.logging), order).await
+            }
         }
     }
 
@@ -69,7 +128,15 @@ impl Observer {
 
     /// The line that says that clients can connect.
     pub(super) fn ready(&self) -> String {
-        let names = [("amqp", "amqp"), ("amqp/ssl", "amqps"), ("http", "management"), ("https", "management-tls")];
+        let names = [
+            ("amqp", "amqp"),
+            ("amqp/ssl", "amqps"),
+            ("stream", "stream"),
+            ("stream/ssl", "streams"),
+            ("http", "management"),
+            ("https", "management-tls"),
+            ("https/prometheus", "prometheus-tls"),
+        ];
         let named = |listener: &Listener| {
             let name = names
                 .iter()
@@ -80,74 +147,64 @@ impl Observer {
         format!("ready{}", self.listeners.lock().iter().map(named).collect::<String>())
     }
 
+    fn open_listeners(&self) -> Vec<Listener> {
+        let mut listeners = self.listeners.lock().clone();
+        listeners.retain(|listener| !self.service().is_closed() || listener.protocol.starts_with("http"));
+        listeners
+    }
+
     /// All but its position in the log.
-    pub(super) fn report(&self) -> NodeReport {
+    pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let uptime_ms = self.clock.now().0.saturating_sub(self.started_ms);
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            facts: process::seen(&self.loaded, &self.logging, uptime_ms),
-            listeners: self.listeners.lock().clone(),
+            facts: process::seen(&self.loaded.lock(), &self.logging, &self.scrubber, uptime_ms),
+            listeners: self.open_listeners(),
+            certificates: process::shown(&self.certificates, Some(cluster)),
+            service: self.service(),
             position: 0,
             cluster: None,
         }
     }
 
-    /// Metrics of this node, where Prometheus looks for them.
-    pub(super) fn serve_metrics(&self, cluster: &Arc<Cluster>, config: &Config) -> Result<JoinHandle<()>, ServerError> {
-        let places = Admission::new("http/prometheus", settings::http_places(config));
-        let mut tasks = tokio::task::JoinSet::new();
-        for listening in config.prometheus.addresses() {
-            let (listener, bound) = listener::open(listening, config.amqp.backlog)?;
-            self.add_listener("http/prometheus", bound, false);
-            tasks.spawn(scrapes(Arc::clone(cluster), listener, Arc::clone(&places)));
+    /// Logs when they have changed.
+    pub(super) fn tell_alarms(&self, report: &NodeReport) {
+        let (memory, disk) = (report.facts.memory_alarm, report.facts.disk_alarm);
+        if std::mem::replace(&mut *self.alarms.lock(), (memory, disk)) != (memory, disk) {
+            tracing::warn!(memory, disk, "the alarms of this node have changed");
         }
-        Ok(tokio::spawn(async move { while tasks.join_next().await.is_some() {} }))
     }
 
     fn metrics(&self, cluster: &Cluster) -> String {
-        let config = &self.loaded.config;
+        let config = self.loaded().config;
         let (cluster_name, permanent) =
             cluster.leaders_names().unwrap_or_else(|| (config.cluster_name(), config.node_name()));
         of_follower(
             [&config.node_name(), &cluster_name, &permanent],
-            &self.loaded.config.compatibility.version,
+            &config.compatibility.version,
             &cluster.own_report(),
             &cluster.nodes(),
         )
     }
 }
 
-async fn scrapes(cluster: Arc<Cluster>, listener: tokio::net::TcpListener, places: Arc<Admission>) {
-    let mut accepting = Accepting::new(places.what());
-    let mut scrapers = tokio::task::JoinSet::new();
-    loop {
-        let (socket, peer) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                accepting.failed(&error).await;
-                continue;
-            }
-        };
-        accepting.succeeded();
-        while scrapers.try_join_next().is_some() {}
-        let Some(place) = places.enter(&socket, Some(peer.ip().to_canonical())) else { continue };
-        let cluster = Arc::clone(&cluster);
-        scrapers.spawn(async move {
-            let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-                let is_known = request.method() == Method::GET && request.uri().path().starts_with("/metrics");
-                let body = if is_known { cluster.observer.metrics(&cluster) } else { String::new() };
-                let status = if is_known { StatusCode::OK } else { StatusCode::NOT_FOUND };
-                let answer = Response::builder().status(status).header("content-type", "text/plain; version=0.0.4");
-                async move { Ok::<_, Infallible>(answer.body(body).unwrap_or_default()) }
-            });
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(HEAD_TIMEOUT)
-                .serve_connection(TokioIo::new(socket), service);
-            tokio::select! {
-                _ = connection => {}
-                () = place.is_taken() => {}
-            }
-        });
+/// Answers a scraper with the metrics of this node, until it leads and has others.
+pub(super) async fn serve_metrics(cluster: &Cluster, socket: Stream, place: &Place) {
+    let mut begun = cluster.begun.subscribe();
+    let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
+        let is_known = request.method() == Method::GET && request.uri().path().starts_with("/metrics");
+        let body = if is_known { cluster.observer.metrics(cluster) } else { String::new() };
+        let status = if is_known { StatusCode::OK } else { StatusCode::NOT_FOUND };
+        let answer = Response::builder().status(status).header("content-type", "text/plain; version=0.0.4");
+        async move { Ok::<_, Infallible>(answer.body(body).unwrap_or_default()) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .serve_connection(TokioIo::new(socket), service);
+    tokio::select! {
+        _ = connection => {}
+        () = place.is_taken() => {}
+        _ = begun.wait_for(Option::is_some) => {}
     }
 }

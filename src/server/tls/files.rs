@@ -75,7 +75,7 @@ enum Sessions {
 
 /// What tells that one of the files is another than before. None for a file that is not there.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Fingerprint(Vec<Option<Version>>);
+pub(in crate::server) struct Fingerprint(Vec<Option<Version>>);
 
 /// Where a file lies on the disk, its size, and when it was written.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,12 +103,24 @@ impl Fingerprint {
     pub(super) fn of(settings: &config::Tls) -> Self {
         let pairs = pairs(settings, "");
         let paths = pairs.iter().flat_map(|pair| [pair.certificate.path, pair.key.path]);
+        Self::of_paths(paths.chain(settings.ca_file.as_deref()))
+    }
+
+    pub(in crate::server) fn for_nodes(settings: &config::Cluster) -> Self {
+        Self::of_paths(
+            [&settings.certificate_file, &settings.key_file, &settings.ca_file]
+                .into_iter()
+                .filter_map(Option::as_deref),
+        )
+    }
+
+    fn of_paths<'a>(paths: impl Iterator<Item = &'a Path>) -> Self {
         let look = |path: &Path| {
             let found = std::fs::metadata(path).ok()?;
             let modified = (found.mtime(), found.mtime_nsec());
             Some(Version { device: found.dev(), inode: found.ino(), bytes: found.len(), modified })
         };
-        Self(paths.chain(settings.ca_file.as_deref()).map(look).collect())
+        Self(paths.map(look).collect())
     }
 }
 
@@ -148,6 +160,22 @@ pub(super) fn read(settings: &config::Tls, section: &str) -> Result<ServerConfig
     let amqp = build(authorities, Sessions::NotResumed)?;
     let https = build(None, Sessions::Resumed)?;
     Ok(ServerConfigs { amqp, https, certificates: said })
+}
+
+/// What a node shows to the others of its cluster, and whom it believes; none where they have a secret instead.
+pub(in crate::server) fn read_for_nodes(
+    settings: &config::Cluster,
+) -> Result<Option<(Arc<CertifiedKey>, ServerCertificate, RootCertStore)>, TlsError> {
+    let (Some(certificate), Some(key), Some(authorities)) =
+        (settings.certificate_file.as_deref(), settings.key_file.as_deref(), settings.ca_file.as_deref())
+    else {
+        return Ok(None);
+    };
+    let source = |key: &str, path| Source { key: format!("cluster.{key}"), path };
+    let pair =
+        Pair { certificate: source("certificate_file", certificate), key: source("key_file", key), server_names: &[] };
+    let (named, said) = read_pair(&pair, &aws_lc_rs::default_provider())?;
+    Ok(Some((named.key, said, read_authorities(&source("ca_file", authorities))?)))
 }
 
 /// All that is wrong with the files, each by itself.

@@ -28,6 +28,12 @@
       <version>5.14.1</version>
       <scope>test</scope>
     </dependency>
+    <dependency>
+      <groupId>org.springframework.amqp</groupId>
+      <artifactId>spring-rabbit</artifactId>
+      <version>4.2.0</version>
+      <scope>test</scope>
+    </dependency>
     <!-- The client logs every error it is given; the tests provoke hundreds and assert each of them. -->
     <dependency>
       <groupId>org.slf4j</groupId>

@@ -1,4 +1,7 @@
-"""prometheus.return_per_object_metrics, for those who scrape /metrics alone."""
+"""prometheus.return_per_object_metrics, for those who scrape /metrics alone; what is counted of dead letters."""
+
+import re
+import time
 
 from warren import Case
 
@@ -18,3 +21,45 @@ class Aggregated(Case):
         text = self.broker.client.send("GET", "/metrics").body
         self.assertRegex(text, r"(?m)^rabbitmq_queue_messages_ready 0$")
         self.assertNotIn("a-queue", text)
+
+
+class Poison(Case):
+    def test_letters_are_counted_while_they_wait_and_when_they_arrive(self) -> None:
+        arguments = {"x-queue-type": "quorum", "x-delivery-limit": 0, "x-overflow": "reject-publish",
+                     "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "later",
+                     "x-dead-letter-strategy": "at-least-once"}
+        self.put(f"queues/{self.vhost}/q", {"arguments": arguments})
+        with self.connect() as connection:
+            channel = connection.channel()
+            channel.basic_publish("", "q", b"poison")
+            channel.basic_reject(channel.basic_get("q")[0].delivery_tag, requeue=True)
+        queue = self.get(f"queues/{self.vhost}/q")
+        self.assertEqual((queue["messages_dlx"], queue["message_bytes_dlx"]), (1, 6))
+        self.put(f"queues/{self.vhost}/later")
+        end = time.monotonic() + 20
+        while self.get(f"queues/{self.vhost}/q")["messages_dlx"]:
+            self.assertLess(time.monotonic(), end)
+            time.sleep(0.1)
+        text = self.broker.client.send("GET", "/metrics").body
+        counted = re.findall(r"(?m)^rabbitmq_global_messages_dead_lettered_(\w+)_total\{.*\} 1$", text)
+        self.assertEqual(counted, ["delivery_limit", "confirmed"])
+
+
+class ByType(Case):
+    def test_deliveries_count_under_the_type_of_their_queue_also_when_it_is_gone(self) -> None:
+        counts = {"classic": 1, "quorum": 2, "stream": 3}
+        with self.connect() as connection:
+            for kind, count in counts.items():
+                channel = connection.channel()
+                channel.basic_qos(prefetch_count=10)
+                channel.queue_declare(kind, durable=True, arguments={"x-queue-type": kind})
+                for _ in range(count):
+                    channel.basic_publish("", kind, b"")
+                messages = channel.consume(kind, arguments={"x-stream-offset": 0} if kind == "stream" else {})
+                for _ in range(count):
+                    channel.basic_ack(next(messages)[0].delivery_tag)
+                channel.queue_delete(kind)
+        text = self.broker.client.send("GET", "/metrics").body
+        for name in ("delivered", "acknowledged"):
+            found = re.findall('_' + name + r'_total\{protocol="amqp091",queue_type="rabbit_(\w+)_queue"\} (\d+)', text)
+            self.assertEqual({kind: int(count) for kind, count in found}, counts, name)

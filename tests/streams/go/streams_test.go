@@ -2,6 +2,8 @@
 package streams
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"os"
@@ -14,7 +16,11 @@ import (
 
 func connect(t *testing.T, name string) *stream.Environment {
 	t.Helper()
-	options := stream.NewEnvironmentOptions().SetUri(os.Getenv("TEST_STREAM_URL"))
+	return connectWith(t, name, stream.NewEnvironmentOptions().SetUri(os.Getenv("TEST_STREAM_URL")))
+}
+
+func connectWith(t *testing.T, name string, options *stream.EnvironmentOptions) *stream.Environment {
+	t.Helper()
 	environment, err := stream.NewEnvironment(options)
 	if err != nil {
 		t.Fatal(err)
@@ -34,8 +40,28 @@ func connect(t *testing.T, name string) *stream.Environment {
 }
 
 func TestMessagesAreReadFromAnOffset(t *testing.T) {
-	environment := connect(t, "go")
-	producer, err := environment.NewProducer("go", stream.NewProducerOptions())
+	writeAndRead(t, connect(t, "go"), "go")
+}
+
+func TestAConnectionHasTLS(t *testing.T) {
+	authority, err := os.ReadFile(os.Getenv("TEST_CA_FILE"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	trusted := x509.NewCertPool()
+	if !trusted.AppendCertsFromPEM(authority) {
+		t.Fatal("no certificate")
+	}
+	url := fmt.Sprintf("rabbitmq-stream+tls://guest:guest@localhost:%s/%%2f", os.Getenv("TEST_STREAM_TLS_PORT"))
+	config := &tls.Config{RootCAs: trusted, ServerName: "localhost"}
+	options := stream.NewEnvironmentOptions().SetUri(url).SetTLSConfig(config)
+	writeAndRead(t, connectWith(t, "go-tls", options), "go-tls")
+}
+
+// writeAndRead publishes 1,000 numbers and reads the second half of them.
+func writeAndRead(t *testing.T, environment *stream.Environment, name string) {
+	t.Helper()
+	producer, err := environment.NewProducer(name, stream.NewProducerOptions())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +96,7 @@ func TestMessagesAreReadFromAnOffset(t *testing.T) {
 	read := make(chan string, 1000)
 	receive := func(_ stream.ConsumerContext, message *amqp.Message) { read <- string(message.GetData()) }
 	options := stream.NewConsumerOptions().SetOffset(stream.OffsetSpecification{}.Offset(500))
-	consumer, err := environment.NewConsumer("go", receive, options)
+	consumer, err := environment.NewConsumer(name, receive, options)
 	if err != nil {
 		t.Fatal(err)
 	}

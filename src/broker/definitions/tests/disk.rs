@@ -91,6 +91,10 @@ impl MemoryDisk {
 }
 
 impl Storage for MemoryDisk {
+    fn directories(&self, _directory: &str) -> io::Result<Vec<String>> {
+        unreachable!("definitions have one directory")
+    }
+
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
         let state = self.0.lock();
         let inside = state.names.keys().filter(|name| directory_of(name) == directory);

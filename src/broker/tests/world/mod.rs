@@ -38,8 +38,13 @@ const STEPS: usize = 400;
 const LIVES: usize = 3;
 /// Files of which next to nothing lives become part of segments too, so that it happens often.
 const KEEPING: Keeping = Keeping { share_min: 2, stretch_min: 200, batch_min: 0 };
-const OPTIONS: Options =
-    Options { sync: SyncMode::Always, wal_file_bytes: 64 * 1024, segment_bytes: 256 * 1024, keeping: KEEPING };
+const OPTIONS: Options = Options {
+    sync: SyncMode::Always,
+    wal_file_bytes: 64 * 1024,
+    segment_bytes: 256 * 1024,
+    stream_bytes: 32 * 1024,
+    keeping: KEEPING,
+};
 
 struct World {
     random: Random,

@@ -7,6 +7,7 @@ use super::super::super::raw::{Raw, RawEntry, RawValue};
 use super::super::Translator;
 
 const NODES: &str = "cluster_formation.classic_config.nodes";
+const DNS: &str = "cluster_formation.dns.hostname";
 /// What Erlang's nodes know and nobody else. Here it is the nodes' secret.
 const COOKIE: &str = "RABBITMQ_ERLANG_COOKIE";
 const PORT: &str = "RABBITMQ_DIST_PORT";
@@ -19,7 +20,9 @@ const ONE_HOST: &str = "nodes of one host are joined with cluster.peers, which h
 
 pub(super) fn translate(translator: &mut Translator<'_>) {
     let nodes = translator.list(NODES);
-    let Some(place) = nodes.first().map(|(line, _)| line.origin.clone()) else { return };
+    let conf = translator.conf;
+    let dns = conf.get(DNS).and_then(|line| Some((line, translator.text(line)?)));
+    let Some(place) = nodes.iter().chain(&dns).next().map(|(line, _)| line.origin.clone()) else { return };
     let environment = translator.environment;
     let variable = |name: &str| environment.iter().find(|(known, text)| known == name && !text.is_empty());
     let hosts: BTreeSet<&str> =
@@ -30,7 +33,7 @@ pub(super) fn translate(translator: &mut Translator<'_>) {
         Some(_) => None,
     };
     if let Some(reason) = reason {
-        return nodes.iter().for_each(|(line, _)| translator.no_effect(line, reason));
+        return nodes.iter().chain(&dns).for_each(|(line, _)| translator.no_effect(line, reason));
     }
     let port = variable(PORT).map_or(USUAL_PORT, |(_, port)| port);
     translator.used.extend([COOKIE, PORT].map(str::to_owned));
@@ -44,8 +47,12 @@ pub(super) fn translate(translator: &mut Translator<'_>) {
         let value = text(&line.origin, format!("{host}:{port}"));
         Some(RawEntry { name: host.to_owned(), origin: line.origin.clone(), value })
     });
-    let peers = RawValue::Table(entries.collect());
-    translator.set("cluster.peers", place.clone(), peers);
+    if !nodes.is_empty() {
+        translator.set("cluster.peers", place.clone(), RawValue::Table(entries.collect()));
+    }
+    if let Some((line, name)) = dns {
+        translator.set("cluster.dns", line.origin.clone(), RawValue::Text(name));
+    }
     translator.set_list(
         "cluster.listen",
         place,

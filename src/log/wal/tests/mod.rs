@@ -59,6 +59,7 @@ fn head(log: u64, index: u64) -> Head {
         cost: index as u32,
         class: log as u8,
         transient: index.is_multiple_of(5),
+        of_stream: false,
     }
 }
 

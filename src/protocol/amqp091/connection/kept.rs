@@ -19,18 +19,22 @@ impl Connection {
     /// Whether there is something to be done by `go_on` before the socket is read, and it can be done.
     #[must_use]
     pub fn can_go_on(&self) -> bool {
-        let has_frames = !self.held_back.is_empty() && !self.blocked && self.output.len() < OUTPUT_MAX;
+        let has_frames = self.has_frames() && self.output.len() < OUTPUT_MAX;
         has_frames || !self.held.is_empty() && self.state != State::Header && self.wants_input()
     }
 
     /// Handles frames that were kept for want of credit, as far as they make requests to be handled at once. Returns input
     /// that was kept and is to be received before any other, once no frames are left; to be called while `can_go_on`.
     pub fn go_on(&mut self, now: Timestamp, requests: &mut Vec<Request>) -> Vec<u8> {
-        if !self.blocked {
-            self.replay_held_back(now, requests);
-        }
-        let has_frames = !self.held_back.is_empty() && !self.blocked;
-        if has_frames || !self.wants_input() { Vec::new() } else { mem::take(&mut self.held) }
+        self.replay_held_back(now, requests);
+        if self.has_frames() || !self.wants_input() { Vec::new() } else { mem::take(&mut self.held) }
+    }
+
+    /// Whether frames are held back by something else than an alarm.
+    fn has_frames(&self) -> bool {
+        let publishes =
+            |number| self.channels.get(number).and_then(|channel| channel.kept.front()).is_some_and(Kept::is_publish);
+        self.held_back.iter().any(|number| !(self.blocked && publishes(number)))
     }
 
     /// Handles the frames a channel kept while it waited, until it waits again.
@@ -41,7 +45,9 @@ impl Connection {
                 return;
             }
             let is_publish = channel.kept.front().is_some_and(Kept::is_publish);
-            if self.blocked && is_publish || requests.len() >= self.requests_max && !channel.kept.is_empty() {
+            // A few bytes can ask for a message of any size.
+            let is_enough = requests.len() >= self.requests_max || self.output.len() >= OUTPUT_MAX;
+            if self.blocked && is_publish || is_enough && !channel.kept.is_empty() {
                 return self.hold_back(number);
             }
             let Some(kept) = channel.kept.pop_front() else { return };

@@ -157,3 +157,32 @@ fn a_body_on_channel_zero_and_a_heartbeat_elsewhere_are_refused() {
         assert_eq!(methods(&written(&mut connection)), [(0, 10, 50)]);
     }
 }
+
+#[test]
+fn requests_that_were_kept_wait_until_the_answers_before_are_written() {
+    for is_blocked in [false, true] {
+        let (mut connection, mut requests) = (running(), Vec::new());
+        let channel = open(&mut connection, 1);
+        if is_blocked {
+            open(&mut connection, 2);
+            connection.handle(Event::Blocked { reason: "low on memory".into() }, NOW, &mut requests);
+            let publish = [method(2, (60, 40), &[0; 5]), frame(2, 2, &[&[0, 60][..], &[0; 12]].concat())].concat();
+            connection.receive(&publish.repeat(2), NOW, &mut Vec::new());
+        }
+        connection.receive(&method(1, (60, 70), &[0, 0, 1, b'q', 1]).repeat(20), NOW, &mut requests);
+        let body = vec![vec![0; 1 << 20].into()];
+        let message = Message::with_slices(&mut Vec::new(), Envelope::default(), &Properties::default(), body);
+        for _ in 0..5 {
+            while requests.pop().is_some() {
+                let (queue, index, message) = (QueueId(1), MessageIndex(1), message.clone());
+                let answer = Answer::Got { queue, index, redelivered: false, message, ready: 0 };
+                connection.handle(Event::Answer { channel, answer }, NOW, &mut requests);
+            }
+            assert!(!connection.can_go_on());
+            assert_eq!(written(&mut connection).len() >> 20, 4);
+            if connection.can_go_on() {
+                connection.go_on(NOW, &mut requests);
+            }
+        }
+    }
+}

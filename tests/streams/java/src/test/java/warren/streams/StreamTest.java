@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.rabbitmq.stream.BackOffDelayPolicy;
 import com.rabbitmq.stream.ByteCapacity;
 import com.rabbitmq.stream.Consumer;
 import com.rabbitmq.stream.Environment;
@@ -14,7 +15,12 @@ import com.rabbitmq.stream.Producer;
 import com.rabbitmq.stream.StreamDoesNotExistException;
 import com.rabbitmq.stream.StreamException;
 import com.rabbitmq.stream.compression.Compression;
+import io.netty.handler.ssl.SslContextBuilder;
+import java.io.File;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashSet;
@@ -23,7 +29,9 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 import java.util.function.BooleanSupplier;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
@@ -37,7 +45,13 @@ class StreamTest {
 
   @BeforeEach
   void connect(TestInfo test) {
-    environment = Environment.builder().uri(System.getenv("TEST_STREAM_URL")).build();
+    var soon = BackOffDelayPolicy.fixed(Duration.ofMillis(200));
+    environment =
+        Environment.builder()
+            .uri(System.getenv("TEST_STREAM_URL"))
+            .recoveryBackOffDelayPolicy(soon)
+            .topologyUpdateBackOffDelayPolicy(soon)
+            .build();
     stream = test.getTestMethod().orElseThrow().getName();
     environment.streamCreator().stream(stream).maxLengthBytes(ByteCapacity.GB(1)).create();
   }
@@ -94,7 +108,8 @@ class StreamTest {
   @Test
   void messagesAreReadAsOftenAsWished() throws Exception {
     try (var producer = environment.producerBuilder().stream(stream).build()) {
-      publish(producer, 0, 10_000);
+      publish(producer, 0, 9_999);
+      publish(producer, 9_999, 10_000); // a batch of its own
     }
     var all = read(OffsetSpecification.first(), 10_000);
     assertEquals(10_000, all.size());
@@ -103,7 +118,7 @@ class StreamTest {
     }
     assertEquals(all, read(OffsetSpecification.first(), 10_000));
     assertEquals("7000", read(OffsetSpecification.offset(7000), 3000).get(0));
-    assertEquals("9999", read(OffsetSpecification.last(), 1).get(read(OffsetSpecification.last(), 1).size() - 1));
+    assertEquals(List.of("9999"), read(OffsetSpecification.last(), 1));
     var statistics = environment.queryStreamStats(stream);
     assertEquals(0, statistics.firstOffset());
     assertEquals(9999, statistics.committedOffset());
@@ -327,6 +342,77 @@ class StreamTest {
       await("the second", () -> counts.get(1).get() == 10);
     }
     consumers.get(1).close();
+  }
+
+  @Test
+  void aConnectionHasTls() throws Exception {
+    var trusted = SslContextBuilder.forClient().trustManager(new File(System.getenv("TEST_CA_FILE"))).build();
+    var address = "rabbitmq-stream+tls://guest:guest@localhost:" + System.getenv("TEST_STREAM_TLS_PORT") + "/%2f";
+    try (var secure = Environment.builder().uri(address).tls().sslContext(trusted).environmentBuilder().build();
+        var producer = secure.producerBuilder().stream(stream).build()) {
+      publish(producer, 0, 100);
+      List<String> read = Collections.synchronizedList(new ArrayList<>());
+      try (var consumer =
+          secure
+              .consumerBuilder()
+              .stream(stream)
+              .offset(OffsetSpecification.first())
+              .messageHandler((context, message) -> read.add(text(message)))
+              .build()) {
+        await("100 messages", () -> read.size() == 100);
+      }
+    }
+  }
+
+  /** The broker is killed while both are at work; whoever started it starts it again. */
+  @Test
+  void bothSidesGoOnAfterAKill() throws Exception {
+    Set<String> confirmed = ConcurrentHashMap.newKeySet();
+    Set<String> followed = ConcurrentHashMap.newKeySet();
+    var writing = new AtomicBoolean(true);
+    try (var consumer =
+            environment
+                .consumerBuilder()
+                .stream(stream)
+                .offset(OffsetSpecification.first())
+                .messageHandler((context, message) -> followed.add(text(message)))
+                .build();
+        var producer = environment.producerBuilder().stream(stream).name("app").build()) {
+      var writer =
+          new Thread(
+              () -> {
+                for (int number = 0; writing.get(); number++) {
+                  var text = Integer.toString(number);
+                  var body = text.getBytes(StandardCharsets.UTF_8);
+                  producer.send(
+                      producer.messageBuilder().publishingId(number).addData(body).build(),
+                      status -> {
+                        if (status.isConfirmed()) {
+                          confirmed.add(text);
+                        }
+                      });
+                  LockSupport.parkNanos(100_000);
+                }
+              });
+      writer.start();
+      try {
+        for (int kill = 0; kill < 2; kill++) {
+          int before = confirmed.size();
+          await("confirms", () -> confirmed.size() > before + 1000);
+          var broker = Long.parseLong(Files.readString(Path.of(System.getenv("TEST_PID_FILE"))).strip());
+          assertTrue(ProcessHandle.of(broker).orElseThrow().destroyForcibly());
+        }
+        int before = confirmed.size();
+        await("confirms", () -> confirmed.size() > before + 1000);
+      } finally {
+        writing.set(false);
+        writer.join();
+      }
+      await("all that is confirmed", () -> followed.containsAll(confirmed));
+    }
+    var kept = read(OffsetSpecification.first(), (int) environment.queryStreamStats(stream).committedOffset() + 1);
+    assertTrue(new HashSet<>(kept).containsAll(confirmed), "something confirmed is missing");
+    assertEquals(kept.size(), new HashSet<>(kept).size(), "something is there twice");
   }
 
   @Test

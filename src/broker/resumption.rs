@@ -1,0 +1,128 @@
+//! The first moments of a node that leads: clients of the other nodes come back, one after the other. Until all have their consumers
+//! again queues look less used than they are, so nobody may do anything else: a queue would be deleted for want of consumers, an
+//! exclusive one would lose its place, a reply would find nobody.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::Arc;
+
+use crate::model::claim::Claims;
+use crate::model::entity::Queue;
+use crate::model::ids::{ConnectionId, QueueId, Timestamp};
+use crate::model::names::VhostName;
+use crate::model::request::{Event, Internal};
+use crate::queue::Command;
+
+use super::Broker;
+use super::envelope::Envelope;
+use super::outbox::Outbox;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Resumption {
+    /// Connections that other nodes have, or had, and that have not come back since this one leads.
+    awaited: BTreeSet<ConnectionId>,
+    /// Those of them that were waited for in vain.
+    given_up: BTreeSet<ConnectionId>,
+    /// Those whose consumers all others wait for.
+    unready: BTreeSet<ConnectionId>,
+    /// Connections and consumers that have come back.
+    progress: u64,
+    /// Answers that let their clients go on; each waits for one.
+    held: Vec<(Arc<Outbox>, Event)>,
+    /// Queues that end with their last consumer, and had one.
+    consumed: Vec<QueueId>,
+}
+
+impl Resumption {
+    pub(super) fn new(claims: &Claims, consumed: Vec<QueueId>) -> Self {
+        let awaited: BTreeSet<ConnectionId> = claims.connections.iter().map(|claim| claim.connection).collect();
+        Self { unready: awaited.clone(), awaited, consumed, ..Self::default() }
+    }
+
+    fn release(&mut self) {
+        self.unready.clear();
+        mem::take(&mut self.held).into_iter().for_each(|(outbox, event)| outbox.push_one(event));
+    }
+}
+
+impl Broker {
+    /// Connections that go on here, whose clients hold what this broker thinks they do.
+    #[must_use]
+    pub fn awaited(&self) -> Vec<ConnectionId> {
+        self.resumption.lock().awaited.iter().copied().collect()
+    }
+
+    /// A connection goes on here. Whether it is in time for what it held.
+    pub(super) fn returned(&self, connection: ConnectionId) -> bool {
+        let mut resumption = self.resumption.lock();
+        resumption.progress += 1;
+        resumption.awaited.remove(&connection);
+        !resumption.given_up.contains(&connection)
+    }
+
+    pub(super) fn consumer_returned(&self) {
+        self.resumption.lock().progress += 1;
+    }
+
+    /// A connection has all its consumers again, or has ended.
+    pub(super) fn resumed(&self, connection: ConnectionId) {
+        let mut resumption = self.resumption.lock();
+        if resumption.unready.remove(&connection) && resumption.unready.is_empty() {
+            resumption.release();
+        }
+    }
+
+    /// The event, if nobody's consumers are waited for; otherwise the outbox gets it when that is so.
+    pub(super) fn once_resumed(&self, outbox: &Arc<Outbox>, event: Event) -> Option<Event> {
+        let mut resumption = self.resumption.lock();
+        if resumption.unready.is_empty() {
+            return Some(event);
+        }
+        resumption.held.push((Arc::clone(outbox), event));
+        None
+    }
+
+    /// Waits until nobody's consumers are waited for.
+    pub async fn wait_until_resumed(&self) {
+        let outbox = Arc::new(Outbox::new(0, 0));
+        if self.once_resumed(&outbox, Event::Internal(Internal::Durable)).is_none() {
+            outbox.changed().await;
+        }
+    }
+
+    /// Lets everybody go on if nobody has come back since the last call: some never do. Whether they wait on.
+    pub fn look_at_resumption(&self) -> bool {
+        let mut resumption = self.resumption.lock();
+        if mem::take(&mut resumption.progress) == 0 {
+            resumption.release();
+        }
+        !resumption.unready.is_empty()
+    }
+
+    /// Connections that have not come back by now do not: what they hold is for others, and what they alone used is deleted.
+    pub fn await_no_more(&self, now: Timestamp) {
+        let mut resumption = self.resumption.lock();
+        resumption.release();
+        let (gone, consumed) = (mem::take(&mut resumption.awaited), mem::take(&mut resumption.consumed));
+        resumption.given_up.extend(&gone);
+        drop(resumption);
+        for queue in consumed {
+            let command = Command::Delete { if_unused: true, if_empty: false };
+            self.post(self.shard_of(queue), Envelope::Command { queue, command, ask: None });
+        }
+        for connection in gone {
+            let metadata = self.metadata.lock();
+            let vhosts: Vec<VhostName> = metadata.topology().vhosts.keys().cloned().collect();
+            let exclusive = vhosts.iter().flat_map(|vhost| metadata.exclusive_queues(vhost, connection));
+            let exclusive: Vec<Arc<Queue>> = exclusive.collect();
+            drop(metadata);
+            for queue in exclusive {
+                let command = Command::Delete { if_unused: false, if_empty: false };
+                self.post(self.shard_of(queue.id), Envelope::Command { queue: queue.id, command, ask: None });
+            }
+            (0..self.shard_count()).for_each(|shard| self.post(shard, Envelope::NeverBack(connection)));
+        }
+        self.finish_turns(now);
+    }
+}

@@ -1,0 +1,133 @@
+//! Messages that come for queues: alone, in runs, one for many queues, or from a history.
+
+use std::sync::Arc;
+
+use crate::model::ids::{QueueId, Timestamp};
+use crate::model::message::Message;
+use crate::queue::{DeathHistory, Publish, PublishOrigin, Verdict};
+
+use super::super::envelope::{Arrival, Envelope, FanOut, Replayed, Run, Ticket};
+use super::super::topology::Topology;
+use super::Shard;
+use super::ledger::Put;
+use super::tickets::{Waits, owed_for};
+
+impl Shard {
+    /// Gives a message to a queue; of a dead letter the ticket.
+    pub(super) fn enqueue(
+        &mut self,
+        queue: QueueId,
+        publish: Publish,
+        ticket: Option<Ticket>,
+        now: Timestamp,
+        topology: &Topology,
+    ) {
+        let origin = publish.origin;
+        let is_persistent = publish.message.is_persistent();
+        match self.put(queue, publish, now) {
+            Put::Durably => self.hold_confirm(origin, Verdict::Confirmed),
+            Put::Otherwise => self.confirm_origin(origin, Verdict::Confirmed),
+            Put::Known => return self.hold_confirm(origin, Verdict::Confirmed),
+            Put::Refused => {
+                self.refuse_letter(ticket, queue);
+                self.confirm_origin(origin, Verdict::Rejected);
+            }
+            Put::Overflowed { durably: false } => self.confirm_origin(origin, Verdict::Rejected),
+            Put::Overflowed { durably: true } => {
+                return self.died_as_it_came(queue, (origin, Verdict::Rejected), ticket, now, topology);
+            }
+            Put::Died => return self.died_as_it_came(queue, (origin, Verdict::Confirmed), ticket, now, topology),
+            Put::Nowhere if !is_persistent => {
+                self.confirm_origin(origin, Verdict::Confirmed);
+                return self.keep_letter(ticket, now, topology);
+            }
+            Put::Nowhere => {
+                if let Some(owed) = owed_for(ticket, origin, Verdict::Confirmed) {
+                    let number = self.came_too_late(queue, &mut Arrival::None);
+                    self.owe(number, Some(owed), now, topology);
+                }
+                return;
+            }
+        }
+        self.after(queue, now, topology);
+        self.keep_letter(ticket, now, topology);
+    }
+
+    /// Gives a queue one message after the other until it has all or the turn has done enough.
+    pub(super) fn run(&mut self, mut run: Run, now: Timestamp, topology: &Topology) {
+        while let Some(publish) = run.publishes.pop_front() {
+            self.enqueue(run.queue, publish, None, now, topology);
+            if run.publishes.is_empty() {
+                return;
+            }
+            self.work += 1;
+            if self.has_done_enough() {
+                return self.unfinished.push_front(Envelope::Run(run));
+            }
+        }
+    }
+
+    /// Gives the message to one queue after the other until all have it or the turn has done enough.
+    pub(super) fn fan_out(&mut self, mut fan_out: FanOut, now: Timestamp, topology: &Topology) {
+        let is_awaited = fan_out.ticket.is_some() || fan_out.publish.origin != PublishOrigin::Untracked;
+        while let Some(queue) = fan_out.queues.get(fan_out.done as usize).copied() {
+            // While the log has the message already, however large it is, another queue adds next to nothing.
+            if self.has_done_enough() && !self.continues(&fan_out.publish) {
+                return self.unfinished.push_front(Envelope::FanOut(fan_out));
+            }
+            self.work += 1;
+            fan_out.done += 1;
+            let put = self.put(queue, fan_out.publish.clone(), now);
+            if matches!(put, Put::Nowhere) {
+                if is_awaited && fan_out.publish.message.is_persistent() {
+                    self.came_too_late(queue, &mut fan_out.arrival);
+                }
+                continue;
+            }
+            if matches!(put, Put::Known) {
+                fan_out.logged = true;
+                continue;
+            }
+            if matches!(put, Put::Refused) {
+                self.refuse_letter(fan_out.ticket, queue);
+            }
+            fan_out.logged |= matches!(put, Put::Durably);
+            fan_out.rejected |= matches!(put, Put::Refused | Put::Overflowed { .. });
+            let mut waits = Waits { arrival: fan_out.arrival, ticket: None, is_awaited };
+            self.after_arrival(queue, Some(&mut waits), now, topology);
+            fan_out.arrival = waits.arrival;
+        }
+        let verdict = if fan_out.rejected { Verdict::Rejected } else { Verdict::Confirmed };
+        let origin = fan_out.publish.origin;
+        match (fan_out.arrival, origin) {
+            (Arrival::Waits(number), _) => {
+                self.owe(number, owed_for(fan_out.ticket, origin, verdict), now, topology);
+                return;
+            }
+            (_, PublishOrigin::Channel { channel, sequence }) if fan_out.logged => {
+                self.confirm_durably(channel, sequence, verdict);
+            }
+            (_, origin) => self.confirm_origin(origin, verdict),
+        }
+        self.keep_letter(fan_out.ticket, now, topology);
+    }
+
+    /// Whether the turn may go on with a message although its batch is large: that has the message, which another turn's batch
+    /// would have to have once more.
+    fn continues(&self, publish: &Publish) -> bool {
+        let is_last = |(last, _): &(Message, Option<Arc<DeathHistory>>)| last.is_same(&publish.message);
+        !self.has_worked_enough() && self.arriving == 0 && self.last_logged.as_ref().is_some_and(is_last)
+    }
+
+    /// Gives a queue what a recent-history exchange remembers, until it has all or the turn has done enough.
+    pub(super) fn replay(&mut self, mut replayed: Replayed, now: Timestamp, topology: &Topology) {
+        while let Some(publish) = replayed.history.get(replayed.done).cloned() {
+            if self.has_done_enough() {
+                return self.unfinished.push_front(Envelope::Replayed(replayed));
+            }
+            self.work += 1;
+            replayed.done += 1;
+            self.enqueue(replayed.queue, publish, None, now, topology);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! What clients of the stream protocol and operators want of a stream, and what they are told.
+
+use std::sync::Arc;
+
+use crate::model::ids::{ConnectionId, MessageIndex, QueueId, Timestamp};
+use crate::model::request::{Event, Internal};
+use crate::model::stream::{Append, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal};
+
+use super::super::link::LinkGate;
+use super::super::outbox::Outbox;
+use super::super::topology::Topology;
+use super::Shard;
+use super::queues::note_consumer;
+
+/// So many entries of the stream protocol are as much work as one envelope.
+const ENTRIES_AS_ONE: usize = 16;
+
+impl Shard {
+    /// Carries out what a client of the stream protocol wants of a stream.
+    pub(super) fn order(
+        &mut self,
+        connection: ConnectionId,
+        queue: QueueId,
+        order: StreamOrder,
+        now: Timestamp,
+        topology: &Topology,
+    ) {
+        let Some(owned) = self.streams.get_mut(&queue) else {
+            let event = match order {
+                StreamOrder::Append(Append { publisher, ids, .. }) => StreamEvent::Lost { publisher, ids },
+                StreamOrder::DeclarePublisher { number, .. }
+                | StreamOrder::Subscribe { number, .. }
+                | StreamOrder::Ask { number, .. } => {
+                    StreamEvent::Answer { number, answer: StreamAnswer::Refused(StreamRefusal::NoStream) }
+                }
+                StreamOrder::DeletePublisher { .. }
+                | StreamOrder::Unsubscribe { .. }
+                | StreamOrder::Credit { .. }
+                | StreamOrder::Acknowledged { .. }
+                | StreamOrder::StoreOffset { .. } => return,
+            };
+            return self.tell(connection, Event::Stream(Box::new(event)));
+        };
+        match &order {
+            StreamOrder::Append(append) => {
+                self.arriving += append.entries.bytes.len();
+                self.output.logged += u64::from(append.entries.messages);
+                self.work += append.ids.len() / ENTRIES_AS_ONE;
+            }
+            StreamOrder::Subscribe { request, .. } => note_consumer(&mut self.links, request.consumer, queue),
+            StreamOrder::DeclarePublisher { .. } => {
+                if let Some(link) = self.links.get_mut(&connection) {
+                    link.queues.insert(queue);
+                }
+            }
+            StreamOrder::DeletePublisher { .. }
+            | StreamOrder::Unsubscribe { .. }
+            | StreamOrder::Credit { .. }
+            | StreamOrder::Acknowledged { .. }
+            | StreamOrder::StoreOffset { .. }
+            | StreamOrder::Ask { .. } => {}
+        }
+        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading();
+        owned.machine.order((connection, queue), order, now, &mut gate, &mut self.effects);
+        self.touch_stream(queue);
+        self.after(queue, now, topology);
+        self.tell_told(queue);
+    }
+
+    /// Tells connections what a stream has for them.
+    pub(super) fn tell_told(&mut self, queue: QueueId) {
+        let Some(owned) = self.streams.get_mut(&queue) else { return };
+        for (connection, event) in owned.machine.take_told() {
+            let may_go = match &event {
+                StreamEvent::Confirmed { .. } => {
+                    self.tell_durably(connection, Event::Stream(Box::new(event)));
+                    continue;
+                }
+                StreamEvent::Chunk { chunk, .. } => {
+                    self.is_durable_in_stream(queue, MessageIndex(chunk.first + u64::from(chunk.messages)))
+                }
+                _ => true,
+            };
+            let event = Event::Stream(Box::new(event));
+            if may_go { self.tell(connection, event) } else { self.tell_in_order(connection, event) }
+        }
+    }
+
+    pub(super) fn list_tracked(&mut self, queue: QueueId, outbox: Arc<Outbox>) {
+        let tracked = self.streams.get(&queue).into_iter().flat_map(|owned| owned.machine.tracked());
+        let tracked = tracked.map(|(kind, name, value)| (kind, name.to_owned(), value)).collect();
+        self.output.events.push((outbox, vec![Event::Internal(Internal::Tracked(tracked))]));
+    }
+
+    pub(super) fn list_recent(&mut self, queue: QueueId, from: u64, outbox: Arc<Outbox>) {
+        let (first, mut messages) =
+            self.streams.get(&queue).map_or((0, Vec::new()), |owned| owned.machine.recent(from));
+        // What may not be on the disk yet is nobody's business.
+        messages.retain(|(offset, _)| self.is_durable_in_stream(queue, MessageIndex(offset + 1)));
+        self.output.events.push((outbox, vec![Event::Internal(Internal::Recent { first, messages })]));
+    }
+}

@@ -1,0 +1,102 @@
+//! Dead letters that are under way, by the numbers of their tickets, and what is owed when they have arrived.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::model::hash::IdMap;
+use crate::model::ids::{ChannelRef, MessageIndex, QueueId};
+use crate::queue::{PublishOrigin, Verdict};
+
+use super::super::envelope::{Arrival, Ticket};
+use super::super::outbox::Outbox;
+
+/// What is to be done once all letters of a message are in their queues for good.
+#[derive(Clone, Debug)]
+pub(super) enum Owed {
+    /// Its record is settled.
+    Record(QueueId, MessageIndex),
+    /// Its publish is answered.
+    Confirm(ChannelRef, u64, Verdict),
+    /// It was a letter itself, and somebody waits for it.
+    Letter(Ticket),
+    /// It was moved here by somebody who waits.
+    Move(Arc<Outbox>),
+}
+
+/// Messages whose letters are on their way, by number.
+#[derive(Debug, Default)]
+pub(super) struct Letters {
+    last: u64,
+    pub(super) open: IdMap<u64, Open>,
+    /// Letters that are to arrive, with the queues that did not take them when they were last sent.
+    pub(super) refused: BTreeMap<(QueueId, MessageIndex), Vec<QueueId>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Open {
+    /// Letters that are not kept yet.
+    left: u32,
+    pub(super) owed: Option<Owed>,
+    /// Queues that refused it: they are full.
+    pub(super) refused_by: Vec<QueueId>,
+}
+
+/// Who waits for the letters of a message that comes to a queue and dies at once.
+pub(super) struct Waits {
+    pub(super) arrival: Arrival,
+    /// The message's own ticket, which an only letter may take over.
+    pub(super) ticket: Option<Ticket>,
+    pub(super) is_awaited: bool,
+}
+
+impl Letters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Waits for this many letters; the number that they are to carry.
+    pub(super) fn open(&mut self, left: u32, owed: Option<Owed>) -> u64 {
+        self.last += 1;
+        self.open.insert(self.last, Open { left, owed, refused_by: Vec::new() });
+        self.last
+    }
+
+    /// Waits for more.
+    pub(super) fn add(&mut self, number: u64, count: u32) {
+        self.open.get_mut(&number).expect("only what is waited for gets more letters").left += count;
+    }
+
+    /// A letter is in its queues for good, but those that refused it. If it was the last: what is owed, and who refused.
+    pub(super) fn kept(&mut self, number: u64) -> Option<(Owed, Vec<QueueId>)> {
+        let open = self.open.get_mut(&number).expect("a letter is kept once");
+        open.left -= 1;
+        if open.left > 0 {
+            return None;
+        }
+        let open = self.open.remove(&number)?;
+        open.owed.map(|owed| (owed, open.refused_by))
+    }
+}
+
+impl Arrival {
+    /// The number under which more letters are waited for; one letter is the message itself, until all is known of it.
+    pub(super) fn number(&mut self, letters: &mut Letters) -> u64 {
+        match *self {
+            Self::Waits(number) => number,
+            Self::None | Self::Passed => {
+                let number = letters.open(1, None);
+                *self = Self::Waits(number);
+                number
+            }
+        }
+    }
+}
+
+/// What is owed for a message: to whoever published it, or to whoever waits for it as a letter.
+pub(super) fn owed_for(ticket: Option<Ticket>, origin: PublishOrigin, verdict: Verdict) -> Option<Owed> {
+    match (ticket, origin) {
+        (Some(ticket), _) => Some(Owed::Letter(ticket)),
+        (None, PublishOrigin::Channel { channel, sequence }) => Some(Owed::Confirm(channel, sequence, verdict)),
+        (None, PublishOrigin::Untracked) => None,
+    }
+}

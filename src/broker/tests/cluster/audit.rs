@@ -1,0 +1,139 @@
+//! Looks into the logs, disks and memory of nodes, for what no client can see. It changes nothing that a history depends on.
+
+use super::World;
+use super::faults::used;
+use super::machine::members_of;
+use super::oracle::{Committed, Kind};
+use super::tally::Seen;
+use crate::broker::Broker;
+use crate::model::ids::QueueId;
+use crate::raft::ALL;
+
+/// Bytes that a message takes besides its body, at most.
+const OVERHEAD: usize = 400;
+/// Bytes of memory that do not depend on the messages there are: for queues, and as much for the log.
+const MEMORY_BASE: u64 = 64 * 1024;
+/// WAL files, at most.
+const WAL_FILES: u64 = 8;
+
+impl World {
+    /// What a node has committed is what all others had at the same index.
+    pub(super) fn compare_log(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        let (process, drive) = (machine.process.as_mut().unwrap(), &mut machine.drive);
+        let Some(group) = process.log.group(ALL) else { return };
+        assert!(drive.is_rotten || !group.is_broken, "a good disk has lost something: {at}");
+        drive.members = members_of(&group);
+        if drive.filling.take_if(|last| *last < group.last).is_some() {
+            drive.ahead = self.oracle.highest_commit();
+            self.oracle.tally.note(Seen::FilledFromSegments);
+        }
+        let is_new = std::mem::replace(&mut process.compared, group.commit) != group.commit;
+        if !is_new || group.is_broken || drive.filling.is_some() || group.commit < drive.ahead {
+            return;
+        }
+        let Some((live, true)) = process.log.live(ALL) else { return };
+        let state = Committed { term: group.term_of(group.commit), live, filed: process.log.filed() };
+        self.oracle.compare(group.commit, state);
+    }
+
+    /// Reads all messages of the latest leader. Of a rotten disk that is left to its broker, which has to notice by itself.
+    pub(super) fn take_stock(&mut self, at: usize) {
+        if self.machines[at].drive.is_rotten {
+            return;
+        }
+        let broker = std::sync::Arc::clone(&self.house(at).unwrap().broker);
+        let mut stock = Vec::new();
+        for kind in Kind::ALL {
+            let Some((queue, live)) = live_of(&broker, kind) else {
+                assert!(!self.oracle.declared[kind as usize], "{kind:?} was declared and is lost");
+                continue;
+            };
+            let (Some(first), Some(last)) = (live.first(), live.last()) else { continue };
+            if kind != Kind::Stream {
+                let mut read = broker.read_back(queue, *first, *last).unwrap();
+                read.retain(|loaded| live.binary_search(&loaded.index.0).is_ok());
+                stock.extend(read.iter().map(|loaded| self.oracle.see(kind, loaded.index.0, &loaded.message)));
+                continue;
+            }
+            let mut next = 0;
+            while next < *last {
+                let chunks = broker.read_chunks(queue, next).unwrap();
+                assert!(!chunks.is_empty(), "the stream has a gap at {next}");
+                for (offset, message) in chunks.iter().flat_map(|chunk| chunk.messages_from(kind.name(), 0)) {
+                    assert!(offset == next, "the stream has a gap at {next}");
+                    next += 1;
+                    stock.push(self.oracle.see(kind, next, message));
+                }
+            }
+        }
+        stock.sort_unstable();
+        self.oracle.check_stock(&stock);
+    }
+
+    /// Memory goes with the messages that there are, and the WAL does not grow.
+    pub(super) fn check_bounds(&self, at: usize) {
+        if !self.beat.is_multiple_of(8) {
+            return;
+        }
+        let log = &self.process(at).log;
+        let (wal, index) = (log.usage().wal, log.memory());
+        assert!(wal <= WAL_FILES * self.options.wal_file_bytes, "the WAL grows: {wal} bytes on {at}");
+        assert!(index <= MEMORY_BASE, "the log's memory grows: {index} bytes on {at}");
+        if let Some(house) = self.house(at).filter(|_| self.leader() == Some(at)) {
+            // In its queue, and on its way to the log.
+            let (held, there) = (house.broker.held(), 2 * self.oracle.bytes(&Kind::ALL, OVERHEAD));
+            assert!(held <= MEMORY_BASE + there, "memory grows: {held} bytes for {there}");
+        }
+    }
+
+    /// Whether all nodes have all there is and count as they should, the queues are empty, and no client waits for anything.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let Some(leader) = self.leader().filter(|_| self.are_members_agreed()) else { return false };
+        let (house, members) = (self.house(leader).unwrap(), &self.machines[leader].drive.members);
+        let last = self.process(leader).log.group(ALL).unwrap().last;
+        let processes = || self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let has_all = |log: &crate::log::Log| log.group(ALL).is_some_and(|it| it.commit == last && !it.is_broken);
+        let count = members.iter().count();
+        if processes().filter(|process| has_all(&process.log)).count() < count || house.broker.journal.bytes() > 0 {
+            return false;
+        }
+        let ends =
+            Kind::ALL.map(|kind| live_of(&house.broker, kind).map(|(_, live)| live.last().copied().unwrap_or(0)));
+        let [Some(0), Some(0), Some(end)] = ends else { return false };
+        members.voters().count() >= count - usize::from(count.is_multiple_of(2))
+            && house.resident.client.is_content(end)
+            && processes()
+                .all(|it| it.guest.is_heard() && it.guest.client.term == house.term && it.guest.client.is_content(end))
+    }
+
+    /// Nothing is left but the stream, of which a client has read all: not in the queues, not in memory, not on the disks.
+    pub(super) fn check_rest(&mut self) {
+        let broker = &self.house(self.leader().unwrap()).unwrap().broker;
+        let end = live_of(broker, Kind::Stream).and_then(|(_, live)| live.last().copied()).unwrap_or(0);
+        let mut stock: Vec<_> = (1..=end).map(|offset| self.oracle.before_offset(offset).unwrap()).collect();
+        stock.sort_unstable();
+        self.oracle.check_stock(&stock);
+        let (held, stream) = (broker.held(), self.oracle.bytes(&[Kind::Stream], OVERHEAD));
+        assert!(held <= stream + 4096, "memory stays taken: {held} bytes for {stream}");
+        for machine in self.machines.iter().filter(|machine| !machine.is_doomed && !machine.drive.is_rotten) {
+            let Some(process) = &machine.process else { continue };
+            while process.log.maintain().unwrap().worked {}
+            let usage = process.log.usage();
+            let used = used(&machine.drive.disk) - usage.wal;
+            // Where almost empty WAL files are kept, which no server does, the gaps between entries count as alive.
+            let stream = if self.options.keeping.share_min < 50 { stream.max(usage.live) } else { stream };
+            assert!(
+                used <= 2 * stream + self.options.segment_bytes,
+                "a disk stays taken: {used} bytes for {stream}, {usage:?}"
+            );
+        }
+    }
+}
+
+/// A queue, and the indexes of its committed entries.
+fn live_of(broker: &Broker, kind: Kind) -> Option<(QueueId, Vec<u64>)> {
+    let queue = broker.topology().vhost(&"/".into())?.queues.get(kind.name())?.id;
+    let (live, _) = broker.log.live(ALL)?;
+    Some((queue, live.into_iter().filter(|(log, _)| log.0 == queue.0).map(|(_, index)| index).collect()))
+}

@@ -1,0 +1,395 @@
+//! A client with one channel: what it asks for, and what it expects to hear. How that gets to a broker is not its business.
+
+use std::collections::BTreeMap;
+
+use super::oracle::{Kind, Number, Oracle, Receipt};
+use super::tally::Seen;
+use super::{Dice, Mood};
+use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId};
+use crate::model::message::Message;
+use crate::model::request::{
+    Answer, Ask, ConsumeRequest, DeclareQueue, Delivery, Event, Mechanism, PublishRequest, Request, SettleOutcome,
+    Settlement,
+};
+use crate::model::table::{FieldTable, FieldValue};
+
+/// Publishes without a confirm, at most.
+const OWED_MAX: usize = 24;
+
+/// How a client reaches the broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Seat {
+    Leader,
+    Relay,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Action {
+    Declare,
+    Publish,
+    Get,
+    Consume,
+    Cancel,
+    Acknowledge,
+    Requeue,
+    Reject,
+}
+
+impl Action {
+    pub(super) const WEIGHTS: [(Self, usize); 8] = [
+        (Self::Publish, 12),
+        (Self::Acknowledge, 12),
+        (Self::Requeue, 4),
+        (Self::Reject, 2),
+        (Self::Get, 2),
+        (Self::Consume, 3),
+        (Self::Cancel, 1),
+        (Self::Declare, 1),
+    ];
+
+    pub(super) fn suits(self, kind: Kind) -> bool {
+        kind != Kind::Stream || self != Self::Get
+    }
+
+    fn draw(dice: &mut Dice) -> Self {
+        let mut lots = Self::WEIGHTS.into_iter().flat_map(|(action, weight)| std::iter::repeat_n(action, weight));
+        lots.nth(dice.below(Self::WEIGHTS.iter().map(|(_, weight)| weight).sum())).unwrap()
+    }
+}
+
+/// Where a reader of the stream begins.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Start {
+    At(u64),
+    Last,
+    Next,
+}
+
+#[derive(Debug)]
+struct Consumer {
+    id: ConsumerId,
+    prefetch: u16,
+    /// In which it began.
+    term: u64,
+    /// The offset that it has to get next.
+    next: Option<u64>,
+    /// It began at the end of the stream: it has to get all that was published after this.
+    since: Option<Number>,
+    /// It begins with the last chunk, and has got nothing yet.
+    wants_last: bool,
+}
+
+#[derive(Debug)]
+struct Holding {
+    kind: Kind,
+    number: Number,
+    delivery: (QueueId, ConsumerId, MessageIndex),
+}
+
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) id: ConnectionId,
+    seat: Seat,
+    /// Of the leader that it speaks with.
+    pub(super) term: u64,
+    /// To be sent.
+    pub(super) requests: Vec<Request>,
+    pub(super) is_closed: bool,
+    /// A leader has given to others what it held, and does not count that any more.
+    pub(super) has_lapsed: bool,
+    sequence: u64,
+    serial: u32,
+    owed: BTreeMap<u64, Number>,
+    asked: Option<(Action, Kind)>,
+    consumers: [Option<Consumer>; 3],
+    /// By kind, the term and the index of the latest message that came for the first time.
+    newest: [(u64, u64); 3],
+    held: Vec<Holding>,
+    /// Acknowledged or rejected, and not known to be committed.
+    ended: Vec<(Kind, Number)>,
+}
+
+impl Client {
+    pub(super) fn new(id: ConnectionId, seat: Seat, term: u64) -> Self {
+        let mechanism =
+            Mechanism::Password { user: "guest".into(), password: b"guest".to_vec(), mechanism: "PLAIN".into() };
+        let opening = Request::OpenChannel(channel(id));
+        Self {
+            id,
+            seat,
+            term,
+            requests: vec![Request::Login { mechanism }, Request::OpenVhost("/".into()), opening],
+            is_closed: false,
+            has_lapsed: false,
+            sequence: 0,
+            serial: 1,
+            owed: BTreeMap::new(),
+            asked: None,
+            consumers: [None, None, None],
+            newest: [(0, 0); 3],
+            held: Vec::new(),
+            ended: Vec::new(),
+        }
+    }
+
+    pub(super) fn act(&mut self, mood: Mood, dice: &mut Dice, oracle: &mut Oracle) {
+        match mood {
+            Mood::Idle => {}
+            Mood::Busy if !dice.one_in(4) => {}
+            Mood::Busy => {
+                for _ in 0..dice.up_to(8) {
+                    self.perform(Action::draw(dice), dice.pick(&Kind::ALL), dice, oracle);
+                }
+            }
+            Mood::Draining => Kind::ALL.into_iter().for_each(|kind| self.drain(kind, dice, oracle)),
+        }
+    }
+
+    /// Does it if it can be done; a channel waits for its answers.
+    pub(super) fn perform(&mut self, action: Action, kind: Kind, dice: &mut Dice, oracle: &mut Oracle) {
+        if self.asked.is_some() || !action.suits(kind) {
+            return;
+        }
+        let action = if oracle.declared[kind as usize] { action } else { Action::Declare };
+        let (consumer, before) = (self.consumers[kind as usize].as_ref().map(|it| it.id), self.requests.len());
+        match (action, consumer) {
+            (Action::Declare, _) => self.declare(kind),
+            (Action::Publish, _) => self.publish(kind, dice.below(600), oracle),
+            (Action::Get, _) => {
+                let holder = self.consumer(channel(self.id).serial);
+                self.ask(action, kind, Ask::Get { queue: kind.name().into(), no_ack: false, holder });
+            }
+            (Action::Consume, None) => {
+                let offset = dice.up_to(oracle.stream_end() + 3) - 1;
+                let start = dice.pick(&[Start::At(0), Start::At(offset), Start::Last, Start::Next]);
+                self.consume(kind, dice.pick(&[1, 3, 8]), start);
+            }
+            (Action::Cancel, Some(consumer)) => {
+                self.ask(action, kind, Ask::Cancel { consumer, tag: kind.name().into() })
+            }
+            (Action::Consume | Action::Cancel, _) => {}
+            (Action::Acknowledge, _) => {
+                (0..dice.up_to(3)).for_each(|_| self.settle(kind, SettleOutcome::Ack, dice, oracle))
+            }
+            (Action::Requeue, _) => {
+                self.settle(kind, dice.pick(&[SettleOutcome::Requeue, SettleOutcome::Fail]), dice, oracle)
+            }
+            (Action::Reject, _) => self.settle(kind, SettleOutcome::Reject, dice, oracle),
+        }
+        if self.requests.len() > before {
+            oracle.tally.note(Seen::Action(self.seat, kind, action));
+        }
+    }
+
+    pub(super) fn consume(&mut self, kind: Kind, prefetch: u16, start: Start) {
+        self.serial += 1;
+        let (id, mut arguments, mut next) = (self.consumer(self.serial), FieldTable::default(), None);
+        match start {
+            _ if kind != Kind::Stream => {}
+            Start::At(offset) => {
+                arguments.push("x-stream-offset", FieldValue::I64(i64::try_from(offset).unwrap()));
+                next = Some(offset);
+            }
+            Start::Last => arguments.push("x-stream-offset", FieldValue::string("last")),
+            Start::Next => {}
+        }
+        self.consumers[kind as usize] = Some(Consumer {
+            id,
+            prefetch,
+            term: self.term,
+            next,
+            since: None,
+            wants_last: matches!(start, Start::Last),
+        });
+        let (queue, tag) = (kind.name().into(), kind.name().into());
+        let (no_ack, exclusive, resumes) = (false, false, false);
+        let request = ConsumeRequest { consumer: id, queue, tag, prefetch, no_ack, exclusive, arguments, resumes };
+        self.ask(Action::Consume, kind, Ask::Consume(request));
+    }
+
+    pub(super) fn hear(&mut self, event: Event, oracle: &mut Oracle) {
+        match event {
+            Event::Confirm { first, last, confirmed: true, .. } => {
+                for sequence in first..=last {
+                    oracle.confirm(self.owed.remove(&sequence).expect("a publish is confirmed once"));
+                }
+            }
+            Event::Deliver { queue, delivery } => self.delivered(queue, &delivery, oracle),
+            Event::Answer { answer, .. } => self.answered(answer, oracle),
+            Event::ForceClose { .. } => self.is_closed = true,
+            Event::Unblocked | Event::LoggedIn | Event::VhostOpened => {}
+            other => panic!("nobody expects {other:?}"),
+        }
+    }
+
+    /// All is committed that it has settled in these queues.
+    pub(super) fn know_settled(&mut self, kinds: &[Kind], oracle: &mut Oracle) {
+        for (_, number) in self.ended.extract_if(.., |(kind, _)| kinds.contains(kind)) {
+            oracle.know_gone(number, self.term);
+        }
+    }
+
+    pub(super) fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
+        self.held.iter().map(|holding| holding.delivery)
+    }
+
+    pub(super) fn waits(&self) -> bool {
+        !self.owed.is_empty() || self.asked.is_some()
+    }
+
+    /// Whether it has all that it asked for, of a stream that ends there.
+    pub(super) fn is_content(&self, stream_end: u64) -> bool {
+        let has_read = match &self.consumers[Kind::Stream as usize] {
+            Some(reader) => reader.next.is_some_and(|next| next >= stream_end),
+            None => self.seat == Seat::Relay,
+        };
+        !self.waits() && self.held.is_empty() && has_read
+    }
+
+    fn drain(&mut self, kind: Kind, dice: &mut Dice, oracle: &mut Oracle) {
+        if self.asked.is_some() {
+            return;
+        }
+        (0..self.held.len()).for_each(|_| self.settle(kind, SettleOutcome::Ack, dice, oracle));
+        match &self.consumers[kind as usize] {
+            _ if self.seat == Seat::Relay => {}
+            _ if !oracle.declared[kind as usize] => self.declare(kind),
+            None => self.consume(kind, 100, Start::At(0)),
+            Some(consumer) if consumer.prefetch < 100 => self.perform(Action::Cancel, kind, dice, oracle),
+            Some(_) => {}
+        }
+    }
+
+    fn consumer(&self, serial: u32) -> ConsumerId {
+        ConsumerId { connection: self.id, serial, channel: 1 }
+    }
+
+    fn ask(&mut self, action: Action, kind: Kind, ask: Ask) {
+        self.asked = Some((action, kind));
+        self.requests.push(Request::Ask { channel: channel(self.id), ask });
+    }
+
+    fn declare(&mut self, kind: Kind) {
+        let mut arguments = FieldTable::default();
+        arguments.push("x-queue-type", FieldValue::string(kind.name()));
+        if kind == Kind::Quorum {
+            arguments.push("x-delivery-limit", FieldValue::I64(1000));
+        }
+        let (queue, passive, exclusive, auto_delete) = (kind.name().into(), false, false, false);
+        let declare = DeclareQueue { queue, passive, durable: true, exclusive, auto_delete, arguments };
+        self.ask(Action::Declare, kind, Ask::DeclareQueue(declare));
+    }
+
+    fn publish(&mut self, kind: Kind, size: usize, oracle: &mut Oracle) {
+        if self.owed.len() == OWED_MAX {
+            return;
+        }
+        let (number, message) = oracle.publish(self.id, kind, size);
+        self.sequence += 1;
+        self.owed.insert(self.sequence, number);
+        let (channel, sequence) = (channel(self.id), Some(self.sequence));
+        let request = PublishRequest { channel, message, mandatory: true, sequence, transactional: false };
+        self.requests.push(Request::Publish(request));
+    }
+
+    /// Settles one of the messages that it holds of a queue, if there is any.
+    fn settle(&mut self, kind: Kind, outcome: SettleOutcome, dice: &mut Dice, oracle: &mut Oracle) {
+        let from = dice.below(self.held.len() + 1);
+        let Some(at) = (from..self.held.len()).chain(0..from).find(|at| self.held[*at].kind == kind) else { return };
+        let Holding { number, delivery: (queue, consumer, index), .. } = self.held.swap_remove(at);
+        match outcome {
+            _ if kind == Kind::Stream => {}
+            SettleOutcome::Requeue | SettleOutcome::Fail => oracle.requeue(number, self.id),
+            SettleOutcome::Ack | SettleOutcome::Reject => {
+                oracle.end(number, self.id);
+                self.ended.push((kind, number));
+            }
+        }
+        match self.requests.last_mut() {
+            Some(Request::Settle(last)) if (last.queue, last.consumer, last.outcome) == (queue, consumer, outcome) => {
+                last.indexes.push(index);
+            }
+            _ => self.requests.push(Request::Settle(Settlement { queue, consumer, indexes: vec![index], outcome })),
+        }
+    }
+
+    fn answered(&mut self, answer: Answer, oracle: &mut Oracle) {
+        let (action, kind) = self.asked.take().expect("what is answered was asked");
+        match (action, answer) {
+            (Action::Declare, Answer::QueueDeclared { .. }) => {
+                oracle.declared[kind as usize] = true;
+                // The answer has waited for all that the queue did before.
+                self.know_settled(&[kind], oracle);
+            }
+            (Action::Get, Answer::Got { queue, index, redelivered, message, .. }) => {
+                let receipt = Receipt { client: self.id, term: self.term, redelivered };
+                self.take(kind, (queue, self.consumer(channel(self.id).serial), index), &message, receipt, oracle);
+                self.requests.push(Request::DeliveriesSent { bytes: message.cost() });
+            }
+            (Action::Consume, Answer::Reading(offset)) => {
+                let reader = self.consumers[kind as usize].as_mut().unwrap();
+                if reader.next.is_none() {
+                    (reader.next, reader.since) = (offset, Some(oracle.last()));
+                }
+            }
+            (Action::Cancel, Answer::Done) => self.consumers[kind as usize] = None,
+            (Action::Get, Answer::Empty) | (Action::Consume, Answer::Done) => {}
+            (action, answer) => panic!("{answer:?} is no answer to {action:?}"),
+        }
+    }
+
+    fn delivered(&mut self, queue: QueueId, delivery: &Delivery, oracle: &mut Oracle) {
+        let Delivery { consumer: id, index, redelivered, cost, .. } = *delivery;
+        let mut consumers = Kind::ALL.into_iter().zip(&mut self.consumers);
+        let found = consumers.find_map(|(kind, consumer)| Some((kind, consumer.as_mut().filter(|it| it.id == id)?)));
+        let (kind, consumer) = found.expect("what is delivered is for a consumer");
+        let held = self.held.iter().filter(|holding| holding.delivery.1 == id).count();
+        assert!(
+            self.has_lapsed || held < usize::from(consumer.prefetch),
+            "more than the prefetch: {kind:?}, {consumer:?}"
+        );
+        if consumer.term != self.term {
+            oracle.tally.note(Seen::WentOn(kind));
+        }
+        if kind == Kind::Stream {
+            let offset = index.0 - 1;
+            let mut expected = consumer.next.replace(offset + 1).unwrap_or(offset);
+            if std::mem::take(&mut consumer.wants_last) {
+                // It may be told of the last message alone, and get its whole chunk.
+                expected = expected.min(offset);
+            }
+            assert!(offset == expected, "a reader gets offset {offset} instead of {expected}");
+            if let Some((since, before)) = consumer.since.take().zip(oracle.before_offset(offset)) {
+                assert!(before <= since, "{before} is passed over by a reader that was there before it: {id:?}");
+            }
+        }
+        let receipt = Receipt { client: self.id, term: self.term, redelivered };
+        self.take(kind, (queue, id, index), &delivery.message, receipt, oracle);
+        self.requests.push(Request::DeliveriesSent { bytes: cost });
+    }
+
+    fn take(
+        &mut self,
+        kind: Kind,
+        delivery: (QueueId, ConsumerId, MessageIndex),
+        message: &Message,
+        receipt: Receipt,
+        oracle: &mut Oracle,
+    ) {
+        let MessageIndex(index) = delivery.2;
+        let number = oracle.see(kind, index, message);
+        oracle.tally.note(if receipt.redelivered { Seen::Redelivered(kind) } else { Seen::Delivered(kind) });
+        if kind != Kind::Stream {
+            oracle.deliver(number, receipt);
+            if !receipt.redelivered {
+                let newest = std::mem::replace(&mut self.newest[kind as usize], (self.term, index));
+                assert!(newest < (self.term, index), "{number} is overtaken in {kind:?}: {index} after {newest:?}");
+            }
+        }
+        self.held.push(Holding { kind, number, delivery });
+    }
+}
+
+fn channel(connection: ConnectionId) -> ChannelRef {
+    ChannelRef { connection, serial: 1, number: 1 }
+}

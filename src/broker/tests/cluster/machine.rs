@@ -1,0 +1,405 @@
+//! A machine with its disk and its clock, and the process on it: how that begins, writes, looks after the cluster, and ends.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::guest::Guest;
+use super::house::House;
+use super::network::Peer;
+use super::tally::Seen;
+use super::{BEAT_MS, World, node, place, watch};
+use crate::broker::{Journal, Letter};
+use crate::log::memory::MemoryDisk;
+use crate::log::{Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Writer};
+use crate::model::claim::Claim;
+use crate::model::ids::{ConnectionNumbers, Timestamp};
+use crate::raft::{ALL, Errand, Members, Node, Past, Replica, Standing, check_peers};
+
+#[derive(Default)]
+pub(super) struct Machine {
+    pub(super) drive: Drive,
+    pub(super) now: Timestamp,
+    pub(super) process: Option<Process>,
+    /// It is not to belong to the cluster.
+    pub(super) is_retired: bool,
+    /// Beats at which faults end.
+    pub(super) down_until: u64,
+    pub(super) paused_until: u64,
+    pub(super) slow_until: u64,
+    pub(super) full_until: u64,
+    /// The power fails in one of the next operations of the disk.
+    pub(super) is_doomed: bool,
+}
+
+/// A disk, and what goes with its data.
+#[derive(Default)]
+pub(super) struct Drive {
+    pub(super) disk: MemoryDisk,
+    /// A bit is flipped, whether anybody has noticed or not.
+    pub(super) is_rotten: bool,
+    is_known_damaged: bool,
+    /// As the disk has them.
+    pub(super) members: Members,
+    /// It gets entries without their proposals, and had so many proposals then.
+    pub(super) filling: Option<u64>,
+    /// Up to this commit it may have entries that others got later.
+    pub(super) ahead: u64,
+}
+
+pub(super) struct Process {
+    pub(super) life: u64,
+    pub(super) log: Log,
+    pub(super) journal: Arc<Journal>,
+    errands: Arc<Mutex<Vec<Errand>>>,
+    pub(super) standing: (Standing, Option<Node>),
+    pub(super) peers: Vec<Peer>,
+    pub(super) numbers: ConnectionNumbers,
+    /// It gives up its data as soon as another one leads.
+    is_damaged: bool,
+    /// The log may have something to maintain.
+    wants_care: bool,
+    /// The commit at which its log was compared last.
+    pub(super) compared: u64,
+    /// What the clients of each node have, until its broker begins.
+    pub(super) claims: BTreeMap<usize, Option<Claim>>,
+    /// It is to lead, and waits for claims until this beat.
+    pub(super) claiming: Option<u64>,
+    pub(super) house: Option<House>,
+    pub(super) guest: Guest,
+}
+
+/// How a process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// The power is lost, and nobody is told.
+    Crash,
+    Kill,
+}
+
+impl Machine {
+    pub(super) fn new() -> Self {
+        Self { now: Timestamp(1_000_000_000), ..Self::default() }
+    }
+}
+
+impl std::fmt::Debug for Machine {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Some(Process { log, standing, guest, house, is_damaged, .. }) = &self.process else {
+            return write!(formatter, "down");
+        };
+        let group = log.group(ALL).map(|it| (it.promise.term, it.base.index, it.commit, it.last, it.is_broken));
+        let members: Vec<_> = self.drive.members.iter().map(|(it, role)| (place(it.node), it.since, role)).collect();
+        let is_rotten = self.drive.is_rotten;
+        writeln!(formatter, "{standing:?}, {group:?}, {members:?}, rotten {is_rotten}, damaged {is_damaged}")?;
+        write!(formatter, "  {:?}\n  {:?}", guest.client, house.as_ref().map(|house| &house.resident.client))
+    }
+}
+
+impl Process {
+    /// Whether its broker lets clients in.
+    fn is_open(&self) -> bool {
+        self.house.as_ref().is_some_and(|house| house.age.is_some())
+    }
+
+    /// In which it leads, as far as it knows.
+    pub(super) fn term(&self) -> Option<u64> {
+        if let Standing::Leads(term) = self.standing.0 { Some(term) } else { None }
+    }
+}
+
+pub(super) fn members_of(group: &GroupState) -> Members {
+    group.members.last().map(|(_, members)| Members::read(members)).unwrap_or_default()
+}
+
+impl World {
+    pub(super) fn process(&self, at: usize) -> &Process {
+        self.machines[at].process.as_ref().unwrap()
+    }
+
+    pub(super) fn process_mut(&mut self, at: usize) -> &mut Process {
+        self.machines[at].process.as_mut().unwrap()
+    }
+
+    pub(super) fn is_awake(&self, at: usize) -> bool {
+        self.machines[at].process.is_some() && self.machines[at].paused_until <= self.beat
+    }
+
+    /// A beat passes for a machine.
+    pub(super) fn tick(&mut self, at: usize) {
+        let machine = &mut self.machines[at];
+        machine.now = machine.now.plus(BEAT_MS);
+        if machine.full_until == self.beat {
+            machine.drive.disk.set_capacity(None);
+        }
+        let may_start = !machine.is_retired && machine.down_until.max(machine.full_until) <= self.beat;
+        if machine.process.is_none()
+            && may_start
+            && let Err(error) = self.start(at)
+        {
+            self.fail(at, &error);
+        }
+        if !self.is_awake(at) {
+            return;
+        }
+        self.detect(at);
+        let process = self.process(at);
+        process.log.set_copies(self.copies(at));
+        let is_whole = |group: GroupState| !group.is_broken && members_of(&group).iter().count() > 0;
+        if process.is_damaged
+            && !process.log.group(ALL).is_some_and(is_whole)
+            && self.others(at).any(|(_, other)| other.is_open())
+        {
+            self.oracle.tally.note(Seen::GaveUpData);
+            return self.wipe(at);
+        }
+        self.arrange_members(at);
+        process.journal.tell(Letter::Beat);
+        self.check_bounds(at);
+        self.forget_absent(at);
+    }
+
+    pub(super) fn end(&mut self, at: usize, end: End) {
+        watch(0, &(self.beat, at, end));
+        let machine = &mut self.machines[at];
+        if let Some(Process { guest, house, log, .. }) = machine.process.take() {
+            machine.drive.members = log.group(ALL).as_ref().map(members_of).unwrap_or_default();
+            guest.leave(&mut self.oracle);
+            house.inspect(|house| self.oracle.release(|holder| holder == house.resident.client.id));
+            self.oracle.tally.note(Seen::ClientLostNode);
+        }
+        (machine.is_doomed, machine.paused_until) = (false, 0);
+        if end == End::Crash {
+            return machine.drive.disk.crash(&mut self.dice.0);
+        }
+        machine.drive.disk.kill();
+        for other in 0..self.machines.len() {
+            if self.is_awake(other) && self.is_open(at, other) {
+                self.note_peer(other, at, None);
+            }
+        }
+    }
+
+    /// The node comes back without anything.
+    pub(super) fn wipe(&mut self, at: usize) {
+        self.end(at, End::Kill);
+        watch(0, &(at, "has nothing"));
+        self.machines[at].drive = Drive::default();
+    }
+
+    /// The log cannot go on: for no other reason than a fault that was made.
+    pub(super) fn fail(&mut self, at: usize, error: &LogError) {
+        watch(0, &(at, error));
+        let machine = &mut self.machines[at];
+        if let LogError::Damaged { .. } = error {
+            assert!(machine.drive.is_rotten, "a good disk is called damaged: {error}");
+            machine.drive.is_known_damaged = true;
+            return self.end(at, End::Kill);
+        }
+        assert!(machine.is_doomed, "{error}");
+        self.oracle.tally.note(Seen::DiedWriting);
+        self.end(at, End::Crash);
+    }
+
+    /// A node writes, and does what follows from that.
+    pub(super) fn write(&mut self, at: usize) {
+        if self.process(at).claiming.is_some() {
+            return self.lead(at);
+        }
+        if self.is_disk_busy(at) {
+            return;
+        }
+        let process = self.process_mut(at);
+        if !process.journal.is_due() {
+            return;
+        }
+        let written = match &process.house {
+            Some(house) => house.broker.write_log(),
+            None => process.journal.follow(),
+        };
+        process.standing = *process.journal.standing().borrow();
+        process.wants_care |= process.log.wants_maintenance();
+        if !matches!(written, Ok(false)) {
+            self.compare_log(at);
+        }
+        let done = self.run_errands(at);
+        if self.survives(at, written.and(done)) {
+            self.look_at_standing(at);
+        }
+    }
+
+    /// A node keeps its log in order, and reads what queues ask for.
+    pub(super) fn maintain(&mut self, at: usize) {
+        if self.is_disk_busy(at) {
+            return;
+        }
+        let is_due = self.dice.one_in(24);
+        let process = self.process_mut(at);
+        let worked = match &process.house {
+            _ if !process.wants_care && !is_due => Ok(false),
+            Some(house) => house.broker.maintain_log(),
+            None => process.log.maintain().map(|done| done.worked),
+        };
+        process.wants_care = matches!(worked, Ok(true));
+        if self.survives(at, worked.map(drop))
+            && let Some(house) = &self.process(at).house
+        {
+            let read = (0..3).try_for_each(|_| house.broker.serve_load(Duration::ZERO).map(drop));
+            self.survives(at, read);
+        }
+        if is_due && self.machines[at].drive.is_rotten && self.is_awake(at) && self.dice.one_in(4) {
+            self.scrub(at);
+        }
+    }
+
+    /// Whether the process goes on after this.
+    pub(super) fn survives(&mut self, at: usize, outcome: Result<(), CommitError>) -> bool {
+        match outcome {
+            Ok(()) | Err(CommitError::Full) => {}
+            Err(CommitError::NoSpace { .. }) => self.oracle.tally.note(Seen::NoSpace),
+            Err(CommitError::Failed(error)) => self.fail(at, &error),
+        }
+        self.machines[at].process.is_some()
+    }
+
+    /// The processes that a node knows to be there.
+    pub(super) fn others(&self, at: usize) -> impl Iterator<Item = (usize, &Process)> {
+        let all = self.process(at).peers.iter().zip(&self.machines).enumerate();
+        all.filter_map(|(at, (peer, it))| Some((at, it.process.as_ref().filter(|it| Some(it.life) == peer.life)?)))
+    }
+
+    fn is_disk_busy(&mut self, at: usize) -> bool {
+        self.machines[at].slow_until > self.beat && !self.dice.one_in(10)
+    }
+
+    fn start(&mut self, at: usize) -> Result<(), LogError> {
+        self.lives += 1;
+        let (life, drive) = (self.lives, &mut self.machines[at].drive);
+        let Opened { log, mut writer, logs, reports } = Log::open(Arc::new(drive.disk.clone()), self.options)?;
+        check_peers(&log, node(at));
+        if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
+            assert!(self.oracle.latest_term() == 0, "a member founds a cluster of its own: {reports:?}");
+            found_on(&log, &mut writer, &Members::founding(!life, &[(node(at), "")]))?;
+        }
+        drive.members = log.group(ALL).as_ref().map(members_of).unwrap_or_default();
+        let count = drive.members.iter().count();
+        if count > 1 && drive.is_known_damaged {
+            log.give_up(ALL);
+        }
+        let is_damaged = log.group(ALL).is_some_and(|group| count == 0 || count > 1 && group.is_broken);
+        watch(0, &(self.beat, at, "starts", log.group(ALL).map(|it| (it.commit, it.last)), is_damaged, reports));
+        let errands = Arc::new(Mutex::new(Vec::new()));
+        let (list, replica) = (Arc::clone(&errands), Replica::open(node(at), log.clone(), writer));
+        let journal = Arc::new(Journal::shared(replica, move |errand| list.lock().push(errand)));
+        (0..self.machines.len()).filter(|other| *other != at).for_each(|other| journal.tell(Letter::Gone(node(other))));
+        let numbers = ConnectionNumbers::of_node(node(at).0, Timestamp(life));
+        self.network.reset(at);
+        self.machines[at].process = Some(Process {
+            life,
+            log,
+            journal,
+            errands,
+            standing: (Standing::Follows, None),
+            peers: vec![Peer::default(); self.machines.len()],
+            guest: Guest::new(numbers.next()),
+            numbers,
+            is_damaged,
+            wants_care: true,
+            compared: 0,
+            claims: BTreeMap::new(),
+            claiming: None,
+            house: None,
+        });
+        self.compare_log(at);
+        Ok(())
+    }
+
+    fn copies(&self, at: usize) -> Copies {
+        let (members, peers) = (&self.machines[at].drive.members, &self.process(at).peers);
+        let there = members.voters().filter(|voter| peers[place(voter.node)].life.is_some()).count();
+        match members.iter().count() {
+            0 | 1 => Copies::None,
+            _ if members.voters().map(|voter| voter.node).eq([node(at)]) => Copies::None,
+            _ if there > members.voters().count() / 2 => Copies::There,
+            _ => Copies::Away,
+        }
+    }
+
+    /// The first node founds the cluster when all are there and none has anything. Whoever leads takes in those who have nothing,
+    /// and is told to take out those who have left.
+    fn arrange_members(&self, at: usize) {
+        let (process, members) = (self.process(at), &self.machines[at].drive.members);
+        let has_nothing = |process: &Process| Past::of(&process.log) == Past::Nothing;
+        let mut new = self.others(at).filter(|(at, other)| members.of(node(*at)).is_none() && has_nothing(other));
+        if process.is_open() || process.term().is_some() && self.is_forming(at) {
+            let left = members.iter().find(|(member, _)| self.machines[place(member.node)].is_retired);
+            left.inspect(|(member, _)| process.journal.tell(Letter::Remove(member.node)));
+            new.next().inspect(|(at, _)| process.journal.tell(Letter::Add(node(*at), "".into())));
+        } else if at == 0 && new.count() + 1 == self.founders && has_nothing(process) {
+            process.journal.tell(Letter::Found(Members::founding(process.life, &[(node(at), "")])));
+        }
+    }
+
+    fn is_forming(&self, at: usize) -> bool {
+        let members = &self.machines[at].drive.members;
+        members.id() == self.process(at).life && members.voters().count() < self.founders
+    }
+
+    fn run_errands(&mut self, at: usize) -> Result<(), CommitError> {
+        let errands = std::mem::take(&mut *self.process(at).errands.lock());
+        let mut outcome = Ok(());
+        for errand in errands {
+            match errand {
+                Errand::Send(frame) => self.send(at, place(frame.to), frame.pieces.concat().into()),
+                Errand::Ask(question) => {
+                    let Process { log, journal, standing, .. } = self.process(at);
+                    let asked = question.ask(log).map(|answer| journal.tell(Letter::Answer(answer)));
+                    outcome = outcome.and(asked);
+                    if standing.1 != Some(node(at)) {
+                        self.machines[at].drive.filling = log.group(ALL).map(|group| group.last);
+                    }
+                }
+            }
+        }
+        Ok(outcome?)
+    }
+
+    fn look_at_standing(&mut self, at: usize) {
+        let Process { standing, life, .. } = *self.process(at);
+        match standing {
+            (Standing::Follows, leader) if leader == Some(node(at)) => {}
+            (Standing::Follows, _) => self.process_mut(at).claims.clear(),
+            (Standing::Leads(term), _) => {
+                self.oracle.leads(term, life);
+                if self.process(at).house.is_none() && !self.is_forming(at) {
+                    self.process_mut(at).claiming = Some(self.beat + 3);
+                }
+            }
+            (Standing::Deposed, _) => self.end(at, End::Kill),
+        }
+    }
+
+    fn scrub(&mut self, at: usize) {
+        let log = &self.process(at).log;
+        let mut scrub = log.begin_scrub();
+        let read = std::iter::from_fn(|| log.scrub(&mut scrub).transpose()).try_for_each(|step| step.map(drop));
+        self.survives(at, read.map_err(CommitError::from));
+    }
+}
+
+/// Founds a cluster of one node on what its log has, all of which is in segments then.
+fn found_on(log: &Log, writer: &mut Writer, members: &Members) -> Result<(), LogError> {
+    let mut next = Batch::default();
+    next.promise(ALL, Promise { term: 1, candidate: 0 });
+    let mut found = || {
+        while log.maintain()?.worked {}
+        writer.commit(&[&log.founding(ALL, &members.bytes())])?;
+        log.seal();
+        writer.commit(&[&next])?;
+        while log.maintain()?.worked {}
+        Ok(())
+    };
+    found().map_err(|error| if let CommitError::Failed(error) = error { error } else { panic!("{error}") })
+}

@@ -1,0 +1,231 @@
+//! Several nodes, each with a broker on its disk, a network and clients, in a world that follows from a seed. A history has faults
+//! while clients work, then none: in a bounded time all nodes have to be alike and all queues empty. The oracle judges what clients
+//! hear and what logs have as it happens.
+//!
+//! What `src/server/cluster` does with tasks and sockets is done here in steps, by `machine`, `network`, `house` and `guest`.
+
+mod audit;
+mod client;
+mod faults;
+mod guest;
+mod house;
+mod machine;
+mod mutations;
+mod network;
+mod oracle;
+mod scripts;
+mod tally;
+
+use std::panic;
+use std::sync::LazyLock;
+
+use crate::log::{Keeping, Options, SyncMode};
+use crate::model::random::Random;
+use crate::raft::Node;
+
+use faults::Fault;
+use machine::Machine;
+use mutations::Mutation;
+use network::Network;
+use oracle::{Number, Oracle};
+use tally::Tally;
+
+const SEEDS: u64 = 2000;
+/// So many seeds have everything that can happen.
+const SEEDS_FOR_ALL: u64 = 1000;
+const FAILURES_MAX: usize = 50;
+const BEAT_MS: u64 = 100;
+/// Beats with faults.
+const BEATS: u64 = 80;
+/// Steps of each machine in a beat, on the average.
+const STEPS: usize = 14;
+/// Beats in which everything has come to rest once there are no faults.
+const PATIENCE: u64 = 300;
+
+struct World {
+    dice: Dice,
+    beat: u64,
+    options: Options,
+    machines: Vec<Machine>,
+    /// So many of them begin the cluster.
+    founders: usize,
+    network: Network,
+    /// Those that can happen. Each seed has some kinds only: all at once would hide each other.
+    faults: Vec<Fault>,
+    mood: Mood,
+    lives: u64,
+    oracle: Oracle,
+    mutation: Mutation,
+}
+
+/// What clients do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mood {
+    /// What a script tells them.
+    Idle,
+    Busy,
+    /// They take out all there is.
+    Draining,
+}
+
+struct Dice(Random);
+
+impl Dice {
+    fn below(&mut self, bound: usize) -> usize {
+        usize::try_from(self.0.next_bits() % bound as u64).unwrap()
+    }
+
+    fn up_to(&mut self, highest: u64) -> u64 {
+        1 + self.0.next_bits() % highest
+    }
+
+    fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len())]
+    }
+}
+
+impl World {
+    /// Machines of which none runs yet: the founders, and one that may join.
+    fn new(mut dice: Dice, founders: usize) -> Self {
+        let keeping = Keeping { share_min: dice.pick(&[2, 75, 75]), stretch_min: 200, batch_min: 0 };
+        let wal_file_bytes = dice.pick(&[32, 64, 64]) * 1024;
+        let mut machines: Vec<Machine> = (0..=founders).map(|_| Machine::new()).collect();
+        machines[founders].is_retired = true;
+        Self {
+            dice,
+            beat: 0,
+            options: Options {
+                sync: SyncMode::Always,
+                wal_file_bytes,
+                segment_bytes: 128 * 1024,
+                stream_bytes: wal_file_bytes / 16,
+                keeping,
+            },
+            machines,
+            founders,
+            network: Network::default(),
+            faults: Vec::new(),
+            mood: Mood::Idle,
+            lives: 0,
+            oracle: Oracle::default(),
+            mutation: Mutation::None,
+        }
+    }
+
+    /// 100 ms pass, in which machines do their things in any order.
+    fn pass_beat(&mut self) {
+        self.beat += 1;
+        (0..self.machines.len()).for_each(|at| self.tick(at));
+        let steps = STEPS * self.machines.len();
+        for _ in 0..steps {
+            if !self.faults.is_empty() && self.dice.one_in(7 * steps) {
+                self.strike();
+            }
+            let at = self.dice.below(self.machines.len());
+            if !self.is_awake(at) {
+                continue;
+            }
+            match self.dice.below(12) {
+                0..=2 => self.receive(at),
+                3 | 4 => self.write(at),
+                5 | 6 => self.maintain(at),
+                7 | 8 => self.serve(at),
+                _ => self.attend(at),
+            }
+        }
+    }
+
+    fn wait_until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
+        let until = self.beat + PATIENCE;
+        while !is_so(self) {
+            assert!(self.beat < until, "it takes too long until {what}:\n{:#?}", self.machines);
+            self.pass_beat();
+        }
+    }
+
+    /// Faults end, and everything has to come out and to rest.
+    fn drain(&mut self) {
+        watch(0, &"faults end");
+        self.heal();
+        self.mood = Mood::Draining;
+        self.wait_until("all is at rest", Self::is_at_rest);
+        self.check_rest();
+    }
+}
+
+fn run(seed: u64, mutation: Mutation) -> Tally {
+    let mut dice = Dice(Random::new(seed));
+    let founders = if dice.one_in(5) { 5 } else { 3 };
+    let mut world = World { mutation, mood: Mood::Busy, ..World::new(dice, founders) };
+    if world.dice.one_in(4) {
+        world.be_alone();
+    }
+    if !world.dice.one_in(8) {
+        world.wait_until("the cluster begins", |world| world.leader().is_some());
+    }
+    world.choose_faults();
+    (0..BEATS).for_each(|_| world.pass_beat());
+    world.drain();
+    world.oracle.tally
+}
+
+fn variable(name: &str) -> Option<u64> {
+    std::env::var(name).ok().and_then(|text| text.parse().ok())
+}
+
+/// Tells what happens to nodes (0) and to one message, for finding out why a seed fails: WARREN_WATCH=number.
+fn watch(number: Number, what: &dyn std::fmt::Debug) {
+    static WATCHED: LazyLock<Option<Number>> = LazyLock::new(|| variable("WARREN_WATCH"));
+    if WATCHED.is_some_and(|watched| number == 0 || watched == number) {
+        eprintln!("{number}: {what:?}");
+    }
+}
+
+fn node(at: usize) -> Node {
+    Node(u16::try_from(at + 1).unwrap())
+}
+
+fn place(node: Node) -> usize {
+    usize::from(node.0) - 1
+}
+
+#[test]
+fn what_a_cluster_confirmed_survives_whatever_happens() {
+    let (first, count) = (variable("WARREN_SEED").unwrap_or(0), variable("WARREN_SEEDS").unwrap_or(SEEDS));
+    let (mut tally, mut failed) = (Tally::default(), Vec::new());
+    for seed in first..first + count {
+        match panic::catch_unwind(|| run(seed, Mutation::None)) {
+            Ok(more) => tally.add(&more),
+            Err(_) => {
+                eprintln!("WARREN_SEED={seed} WARREN_SEEDS=1");
+                failed.push(seed);
+            }
+        }
+        if failed.len() == FAILURES_MAX {
+            break;
+        }
+    }
+    eprintln!("{tally:?}");
+    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+    if count >= SEEDS_FOR_ALL {
+        tally.check(count);
+    }
+}
+
+#[test]
+fn a_seed_is_the_same_history_every_time() {
+    (0..20).for_each(|seed| assert_eq!(run(seed, Mutation::None), run(seed, Mutation::None), "seed {seed}"));
+}
+
+/// Of long runs: a damaged node voted; a reader of the last chunk passed over messages with the next leader; a damaged
+/// founder led alone (three).
+#[test]
+fn seeds_that_have_failed() {
+    for seed in [109_840, 116_633, 118_113, 124_762, 134_750] {
+        run(seed, Mutation::None);
+    }
+}

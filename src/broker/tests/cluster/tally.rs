@@ -1,0 +1,64 @@
+//! How often things have happened: a simulation in which something never does says nothing of it.
+
+use std::collections::BTreeMap;
+
+use super::client::{Action, Seat};
+use super::faults::Fault;
+use super::oracle::Kind;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Seen {
+    Fault(Fault),
+    Action(Seat, Kind, Action),
+    Confirmed(Kind),
+    Delivered(Kind),
+    Redelivered(Kind),
+    /// A consumer got something from another leader than the one it began with.
+    WentOn(Kind),
+    KnownGone,
+    ClientLostNode,
+    ClientTurnedAway,
+    Leader,
+    DiedWriting,
+    NoSpace,
+    GaveUpData,
+    FilledFromSegments,
+    ComparedLogs,
+    /// The same while the stream had files of its own.
+    Filed,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Tally(BTreeMap<Seen, u64>);
+
+impl Tally {
+    pub(super) fn note(&mut self, seen: Seen) {
+        *self.0.entry(seen).or_default() += 1;
+    }
+
+    pub(super) fn count(&self, seen: Seen) -> u64 {
+        self.0.get(&seen).copied().unwrap_or(0)
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        other.0.iter().for_each(|(seen, count)| *self.0.entry(*seen).or_default() += count);
+    }
+
+    /// Everything has happened once in a hundred seeds at least, and the usual history is no trivial one.
+    pub(super) fn check(&self, seeds: u64) {
+        let mut all = vec![Seen::KnownGone, Seen::ClientLostNode, Seen::ClientTurnedAway, Seen::DiedWriting];
+        all.extend([Seen::NoSpace, Seen::GaveUpData, Seen::FilledFromSegments, Seen::ComparedLogs, Seen::Filed]);
+        all.extend([Kind::Classic, Kind::Quorum].map(Seen::Redelivered));
+        all.extend(Fault::ALL.map(Seen::Fault));
+        for kind in Kind::ALL {
+            all.extend([Seen::Delivered(kind), Seen::WentOn(kind)]);
+            for (action, _) in Action::WEIGHTS.into_iter().filter(|(action, _)| action.suits(kind)) {
+                all.extend([Seat::Leader, Seat::Relay].map(|seat| Seen::Action(seat, kind, action)));
+            }
+            assert!(self.count(Seen::Confirmed(kind)) >= 20 * seeds, "little is confirmed of {kind:?}");
+        }
+        all.retain(|seen| self.count(*seen) < seeds / 100);
+        assert!(all.is_empty(), "these hardly happen: {all:?}");
+        assert!(self.count(Seen::Leader) >= 2 * seeds, "leaders seldom change");
+    }
+}

@@ -1,0 +1,95 @@
+//! Reading a file of a stream: its footer, then the chunks that are wanted. Nothing of it stays in memory, or open.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::log::segment::{self, Load, Name, StreamFile};
+use crate::log::state::Shared;
+use crate::log::{LogError, LogId, Range, Read, Report, Severity, Stored};
+
+/// Whether what the system has of a file in memory will do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::log) enum Cache {
+    Used,
+    Bypassed,
+}
+
+impl Shared {
+    /// Entries of a range, as far as the file has them, until that are about so many bytes and at least one entry. Nothing of a file
+    /// that has died meanwhile.
+    pub(in crate::log) fn read_file(
+        &self,
+        (log, file): (LogId, StreamFile),
+        range: Range,
+        bytes_max: u64,
+        cache: Cache,
+    ) -> Result<Read, LogError> {
+        let range = Range { first: range.first.max(file.first), last: range.last.min(file.last) };
+        let read = self.read_chunks(log, Name::OfStream(log, file), range, bytes_max, cache);
+        if self.state.lock().index.file_from(log, file.last) != Some(file) {
+            return Ok(Read::default());
+        }
+        let read = match read {
+            Err(LogError::Io { path, error, .. }) if error.kind() == ErrorKind::NotFound => {
+                let text = format!("{path}: the file is missing: its entries are lost");
+                Read { entries: Vec::new(), reports: vec![Report { severity: Severity::Loss, text }] }
+            }
+            read => read?,
+        };
+        self.check(&read.reports)?;
+        Ok(read)
+    }
+
+    fn load_file(&self, name: Name) -> Result<Arc<Load>, LogError> {
+        if let Some((_, loaded)) = self.rebuilt.lock().as_ref().filter(|(known, _)| *known == name) {
+            return Ok(Arc::clone(loaded));
+        }
+        let loaded = Arc::new(segment::load(&*self.disk, name)?);
+        if loaded.is_rebuilt {
+            *self.rebuilt.lock() = Some((name, Arc::clone(&loaded)));
+        }
+        Ok(loaded)
+    }
+
+    fn read_chunks(
+        &self,
+        log: LogId,
+        name: Name,
+        range: Range,
+        bytes_max: u64,
+        cache: Cache,
+    ) -> Result<Read, LogError> {
+        let loaded = self.load_file(name)?;
+        let mut read = Read { entries: Vec::new(), reports: loaded.reports.clone() };
+        let chunks = loaded.footer.logs.iter().filter(|footer| footer.log == log).flat_map(|footer| &footer.chunks);
+        let (mut open, mut bytes_read) = ([None, None], 0);
+        for place in chunks.map(|chunk| chunk.place).filter(|place| place.last >= range.first) {
+            if place.first > range.last || (bytes_read >= bytes_max && !read.entries.is_empty()) {
+                break;
+            }
+            let failed = |error| LogError::Io { path: segment::part_path(name, place.part), action: "read", error };
+            let file = match &mut open[place.part as usize] {
+                Some(file) => file,
+                closed => {
+                    let file = self.disk.open(&segment::part_path(name, place.part)).map_err(failed)?;
+                    if cache == Cache::Bypassed {
+                        file.release_cache();
+                    }
+                    closed.insert(file)
+                }
+            };
+            let bytes: Bytes = segment::read_up_to(file, place.offset, place.length as usize).map_err(failed)?.into();
+            bytes_read += u64::from(place.length);
+            let damage = segment::chunk_records(&*self.disk, name, &bytes, log, &place, &mut |header, record| {
+                if (range.first..=range.last).contains(&header.head.index) {
+                    let payload = bytes.slice(record.start + header.payload_start..record.end);
+                    read.entries.push(Stored { head: header.head, payload });
+                }
+            })?;
+            read.reports.extend(damage.map(|damage| segment::damage_report(name, log, &place, damage)));
+        }
+        Ok(read)
+    }
+}

@@ -1,0 +1,103 @@
+//! Messages of a quorum queue that wait beside the ready ones, delayed or as dead letters. A whole deep queue can come here, so they
+//! leave memory like others, one by one, and are loaded when it is their turn.
+
+use std::collections::BTreeMap;
+
+use super::Effect;
+use super::backlog::{Entry, NEVER};
+use super::record::{IndexRange, Loaded};
+use super::weight::Weight;
+
+/// Bytes of memory that a message takes while it is in the log only, with its place in the order of its owner.
+const COLD_MEMORY: u64 = 96;
+/// Bytes of memory that one load brings, about.
+const LOAD_MEMORY: u64 = 1 << 20;
+
+/// Messages by their indexes.
+#[derive(Debug, Default)]
+pub(super) struct Parked {
+    hot: BTreeMap<u64, Entry>,
+    cold: BTreeMap<u64, Weight>,
+    weight: Weight,
+    loading: Option<IndexRange>,
+}
+
+impl Parked {
+    pub(super) fn insert(&mut self, index: u64, entry: Entry) {
+        self.weight += Weight::of(&entry);
+        self.hot.insert(index, entry);
+    }
+
+    /// Takes a message out. If it is not in memory it is asked for, with those right behind it.
+    pub(super) fn take(&mut self, index: u64, effects: &mut Vec<Effect>) -> Option<Entry> {
+        if let Some(entry) = self.hot.remove(&index) {
+            self.weight -= Weight::of(&entry);
+            return Some(entry);
+        }
+        if self.loading.is_none() {
+            let (mut last, mut bytes) = (index, self.cold.get(&index).expect("only what is parked is taken").memory);
+            while let Some(next) = self.cold.get(&(last + 1)).filter(|_| bytes < LOAD_MEMORY) {
+                (last, bytes) = (last + 1, bytes + next.memory);
+            }
+            self.loading = Some(IndexRange { first: index, last });
+            effects.push(Effect::Load { first: index, last, bytes });
+        }
+        None
+    }
+
+    pub(super) fn is_cold(&self, index: u64) -> bool {
+        self.cold.contains_key(&index)
+    }
+
+    /// Whether nothing can be done for a message until a load is answered.
+    pub(super) fn awaits(&self, index: u64) -> bool {
+        self.loading.is_some() && self.is_cold(index)
+    }
+
+    /// Takes what was found of its load, if it is that one. The indexes of what is lost, ascending.
+    pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
+        let mut lost = Vec::new();
+        if self.loading.take_if(|loading| *loading == range).is_none() {
+            return lost;
+        }
+        for index in range.first..=range.last {
+            self.weight -= as_cold(self.cold.remove(&index).expect("what is being loaded stays"));
+            match entries.binary_search_by_key(&index, |loaded| loaded.index.0) {
+                Ok(at) => {
+                    let Loaded { message, expires, deaths, .. } = entries[at].clone();
+                    self.insert(index, Entry { message, expires: expires.unwrap_or(NEVER), deaths });
+                }
+                Err(_) => lost.push(index),
+            }
+        }
+        lost
+    }
+
+    /// Leaves messages up to the index `flushed` to the log, the latest first, until so many bytes are freed. The bytes freed.
+    pub(super) fn page_out(&mut self, bytes_max: u64, flushed: u64) -> u64 {
+        let before = self.weight.memory;
+        while before - self.weight.memory < bytes_max
+            && let Some((&index, entry)) = self.hot.range(..=flushed).next_back()
+        {
+            let weight = Weight::of(entry);
+            self.weight = self.weight - weight + as_cold(weight);
+            self.hot.remove(&index);
+            self.cold.insert(index, weight);
+        }
+        before - self.weight.memory
+    }
+
+    pub(super) fn weight(&self) -> Weight {
+        self.weight
+    }
+
+    /// `count` is how many its owner knows of.
+    pub(super) fn check_invariants(&self, count: usize) {
+        let weight: Weight = self.hot.values().map(Weight::of).chain(self.cold.values().copied().map(as_cold)).sum();
+        assert_eq!((weight, self.hot.len() + self.cold.len()), (self.weight, count), "what is parked");
+    }
+}
+
+fn as_cold(weight: Weight) -> Weight {
+    Weight { memory: weight.memory.min(COLD_MEMORY), ..weight }
+}

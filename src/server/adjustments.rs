@@ -1,0 +1,54 @@
+//! What operators have changed of a running node. It holds until they restart the node: also when its process begins anew by itself,
+//! which is no restart to them.
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::{FreeLimit, HighWatermark, Loaded};
+use crate::logging::Logging;
+use crate::management::{Order, Reloaded, ServiceState};
+
+/// See the module's documentation. A start begins with none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Adjustments {
+    pub(super) service: ServiceState,
+    memory_limit: Option<u64>,
+    disk_limit: Option<u64>,
+    log_level: Option<String>,
+}
+
+impl Adjustments {
+    /// To be called before the order is carried out: it may be the reason why the process ends.
+    pub(super) fn note(&mut self, order: &Order) {
+        match order {
+            Order::SetService(service) => self.service = *service,
+            Order::SetMemoryLimit(bytes) => self.memory_limit = Some(*bytes),
+            Order::SetDiskLimit(bytes) => self.disk_limit = Some(*bytes),
+            Order::SetLogLevel(level) if Logging::is_level(level) => self.log_level = Some(level.clone()),
+            Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {}
+            Order::Configuration | Order::Reload | Order::Scrub | Order::Stop => {}
+        }
+    }
+
+    /// What the configuration has changed since is the later word.
+    pub(super) fn note_reload(&mut self, reloaded: &Reloaded) {
+        self.memory_limit.take_if(|_| reloaded.changed.contains(&"memory.high_watermark"));
+        self.disk_limit.take_if(|_| reloaded.changed.contains(&"storage.disk_free_limit"));
+        self.log_level.take_if(|_| reloaded.changed.contains(&"log.level"));
+    }
+
+    /// Puts the limits in place of those of the configuration.
+    pub(super) fn limit(&self, loaded: &mut Loaded) {
+        if let Some(bytes) = self.memory_limit {
+            loaded.config.memory.high_watermark = HighWatermark::Bytes(bytes);
+        }
+        if let Some(bytes) = self.disk_limit {
+            loaded.config.storage.disk_free_limit = FreeLimit::Bytes(bytes);
+        }
+    }
+
+    pub(super) fn set_level(&self, logging: &Logging) {
+        if let Some(Err(error)) = self.log_level.as_ref().map(|level| logging.set_level(level)) {
+            tracing::warn!(error, "the level of the log is that of the configuration again");
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The data directory of a node of a cluster: opened, made the first of a cluster, or given up when it is damaged.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::disk::Disk;
+use crate::log::storage::is_shortage;
+use crate::log::{self, Batch, CommitError, GroupState, Log, LogError, Opened, Promise, Report, Severity, Writer};
+use crate::raft::{ALL, Members, Node, check_peers};
+
+use super::super::Waiting;
+use super::RETRY;
+
+/// The file that says that something is lost here which other nodes have. Not the log's directory of damaged files: what a broker
+/// has lost while it was alone, nobody has.
+const DAMAGED: &str = "repair";
+/// The file that says that the node is to go on without the others that it knows. `warren ctl force_boot` makes it.
+const FORCE_BOOT: &str = "force_boot";
+/// Opens the log, whose only member this node is if it was alone before. Also whether something is lost that others have: then this
+/// node takes no part.
+pub(super) fn open_log(
+    data_dir: &Path,
+    disk: &Arc<Disk>,
+    options: log::Options,
+    founder: &Members,
+) -> Result<(Log, Writer, bool), LogError> {
+    // The node would vote without what it has promised to keep.
+    if data_dir.join(log::PEERS).exists() && log::missing_wal(&**disk).is_some() {
+        note_damage(data_dir).map_err(|error| LogError::Io { path: DAMAGED.to_owned(), action: "write", error })?;
+    }
+    let mut waiting = Waiting::default();
+    let Opened { log, mut writer, reports, logs } = loop {
+        match Log::open(Arc::clone(disk) as _, options) {
+            Err(LogError::Io { error, .. }) if is_shortage(&error) => {
+                if !disk.release_reserve() {
+                    waiting.pause(&error);
+                }
+            }
+            opened => break opened?,
+        }
+    };
+    tell_all(&reports);
+    founder.iter().for_each(|(own, _)| check_peers(&log, own.node));
+    if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
+        // None may vote before the broker has put its definitions into the log.
+        found_on(&log, &mut writer, &alone(founder))?;
+        tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
+    }
+    if data_dir.join(FORCE_BOOT).exists() {
+        go_on_alone(data_dir, &log, &mut writer, founder)?;
+    }
+    let is_shared = log.has_peers() || log.group(ALL).is_some_and(|group| is_shared(&group));
+    if is_shared && data_dir.join(DAMAGED).exists() {
+        log.give_up(ALL);
+    }
+    let is_damaged = is_shared && log.group(ALL).is_some_and(|group| group.is_broken);
+    // Who belongs to the cluster is the last that a node is told: it counted for nothing yet.
+    let is_unfinished = log.group(ALL).is_some_and(|group| member_count(&group) == 0);
+    if is_damaged {
+        tracing::error!("something is lost here that other nodes have: it is got from them as soon as one leads");
+    } else if is_unfinished {
+        tracing::warn!("this node had not got all that others have: it begins with that again as soon as one leads");
+    }
+    Ok((log, writer, is_damaged || is_unfinished))
+}
+
+/// Makes this node the only one of a cluster with all that it has, if it has enough.
+fn go_on_alone(data_dir: &Path, log: &Log, writer: &mut Writer, founder: &Members) -> Result<(), LogError> {
+    // What is damaged is more than nothing, if the others are gone for good.
+    let has_had_all = log.group(ALL).is_some_and(|group| member_count(&group) > 0);
+    if let Some(batch) = log.taking_over(ALL, &alone(founder).bytes()).filter(|_| has_had_all) {
+        if log.is_broken(ALL) {
+            tracing::error!("something was lost here that only other nodes have: force_boot gives that up");
+        }
+        persist(log, || log.note_peers(false))?;
+        commit(log, writer, &batch)?;
+        // Mostly there is none; one that stays makes the node get everything anew from those who join it.
+        let _ = std::fs::remove_file(data_dir.join(DAMAGED));
+        tracing::warn!(
+            "this node goes on alone with what it has, as force_boot said: other nodes can join it with an empty node.data_dir"
+        );
+    } else {
+        tracing::error!("this node cannot go on alone, as force_boot said: it has not got all that the others had");
+    }
+    let removed =
+        std::fs::remove_file(data_dir.join(FORCE_BOOT)).and_then(|()| std::fs::File::open(data_dir)?.sync_all());
+    removed.map_err(|error| LogError::Io { path: FORCE_BOOT.to_owned(), action: "remove", error })
+}
+
+/// Some node leads: an order to go on alone would split the cluster at the next start.
+pub(super) fn cancel_force_boot(data_dir: &Path) {
+    if std::fs::remove_file(data_dir.join(FORCE_BOOT)).and_then(|()| std::fs::File::open(data_dir)?.sync_all()).is_ok()
+    {
+        tracing::warn!("force_boot is cancelled: most nodes are there again");
+    }
+}
+
+/// Another cluster than the one that this process would found, which would wait for all of its nodes.
+fn alone(founder: &Members) -> Members {
+    let labels: Vec<(Node, &str)> = founder.labels().map(|(node, _, label)| (node, label)).collect();
+    Members::founding(!founder.id(), &labels)
+}
+
+/// Whether a node has a state of the cluster that it can lead with.
+pub(super) fn is_whole(log: &Log) -> bool {
+    log.group(ALL).is_some_and(|group| !group.is_broken && member_count(&group) > 0)
+}
+
+/// Notes for the next start that something is damaged that other nodes have.
+///
+/// # Errors
+///
+/// When the disk refuses.
+pub(in crate::server) fn note_damage(data_dir: &Path) -> std::io::Result<()> {
+    std::fs::File::create(data_dir.join(DAMAGED))?.sync_all()?;
+    std::fs::File::open(data_dir)?.sync_all()
+}
+
+/// Removes all that other nodes have, too. What says that the rest is not to be relied on is there first and goes last.
+pub(super) fn remove_all(data_dir: &Path) -> std::io::Result<()> {
+    std::fs::File::create(data_dir.join(log::PEERS))?;
+    note_damage(data_dir)?;
+    for name in ["wal", "segments", log::STREAMS, "definitions", DAMAGED, log::PEERS] {
+        let path = data_dir.join(name);
+        match if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) } {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+            _ => std::fs::File::open(data_dir)?.sync_all()?,
+        }
+    }
+    Ok(())
+}
+
+/// Founds a cluster of this node alone on what its log has.
+fn found_on(log: &Log, writer: &mut Writer, members: &Members) -> Result<(), LogError> {
+    commit(log, writer, &log.founding(ALL, &members.bytes()))?;
+    // Nodes that join get what is in segments: all there is has to be there, however long nobody writes anything.
+    log.seal();
+    let mut next = Batch::default();
+    next.promise(ALL, Promise { term: 1, candidate: 0 });
+    commit(log, writer, &next)?;
+    loop {
+        match log.maintain() {
+            Ok(done) if done.worked => {}
+            Err(CommitError::Failed(error)) => return Err(error),
+            // What is left is done while the node runs.
+            Ok(_) | Err(CommitError::Full | CommitError::NoSpace { .. }) => return Ok(()),
+        }
+    }
+}
+
+/// Writes a batch, however long there is no space.
+fn commit(log: &Log, writer: &mut Writer, batch: &Batch) -> Result<(), LogError> {
+    persist(log, || writer.commit(&[batch]).map(drop))
+}
+
+fn persist(log: &Log, mut attempt: impl FnMut() -> Result<(), CommitError>) -> Result<(), LogError> {
+    loop {
+        match attempt() {
+            Ok(()) => return Ok(()),
+            Err(CommitError::Failed(error)) => return Err(error),
+            // Nothing else runs yet: the thread may sleep.
+            Err(CommitError::NoSpace { path, error }) => {
+                tracing::error!(path, %error, "no space to found a cluster");
+                std::thread::sleep(RETRY);
+            }
+            Err(CommitError::Full) => {
+                if let Err(CommitError::Failed(error)) = log.maintain() {
+                    return Err(error);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a group has other members than this node.
+fn is_shared(group: &GroupState) -> bool {
+    member_count(group) > 1
+}
+
+fn member_count(group: &GroupState) -> usize {
+    group.members.last().map_or(0, |(_, members)| Members::read(members).iter().count())
+}
+
+pub(super) fn tell_all(reports: &[Report]) {
+    for report in reports {
+        match report.severity {
+            Severity::Notice => tracing::warn!("{}", report.text),
+            Severity::Loss => tracing::error!("{}", report.text),
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Nodes that are found by one name, `cluster.dns`: it has their addresses, and each says itself what it is called.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+
+use crate::config::Config;
+
+use super::hello::{HelloError, Purpose};
+use super::{Cluster, NODES_MAX, links};
+
+/// Between two looks at the name.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Where the others reach this node; none if it is alone. Waits until the name has an address of this machine.
+pub(super) async fn own_address(config: &Config) -> Option<String> {
+    let (name, listen) = (&config.cluster.dns, config.cluster.listen.first()?);
+    if name.is_empty() {
+        return config.cluster.peers.get(&config.node.name).cloned();
+    }
+    let is_own = |address: &&SocketAddr| {
+        let is_heard =
+            listen.ip() == address.ip() || listen.ip().is_unspecified() && (listen.is_ipv6() || address.is_ipv4());
+        is_heard && UdpSocket::bind((address.ip(), 0)).is_ok()
+    };
+    let mut told = None;
+    loop {
+        let found = addresses(name, listen.port()).await;
+        if let Some(own) = found.iter().find(is_own) {
+            return Some(own.to_string());
+        }
+        if told.as_ref() != Some(&found) {
+            tracing::warn!(name, ?found, "cluster.dns has no address of this node yet: it waits for that");
+            told = Some(found);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Asks who is at addresses of the name where no node is known to be, as long as this one runs.
+pub(super) async fn search(cluster: Arc<Cluster>, name: String, port: u16) {
+    let mut told = BTreeSet::new();
+    loop {
+        let known: Vec<String> =
+            cluster.nodes().into_iter().filter(|node| node.is_running).map(|node| node.address).collect();
+        let mut asked = JoinSet::new();
+        for address in
+            addresses(&name, port).await.iter().map(ToString::to_string).filter(|address| !known.contains(address))
+        {
+            let cluster = Arc::clone(&cluster);
+            // No order follows: the answer to the greeting is all that is wanted.
+            asked.spawn(async move { (links::open_at(&cluster, &address, (Purpose::Order, None)).await, address) });
+        }
+        let mut refusals = BTreeSet::new();
+        while let Some(Ok((answer, address))) = asked.join_next().await {
+            match answer {
+                Ok((_, reply)) => cluster.meet(&reply.from.name, &reply.from.address),
+                Err(HelloError::Io(_) | HelloError::TimedOut) => {}
+                Err(error) => _ = refusals.insert((address, error.to_string())),
+            }
+        }
+        for (address, text) in refusals.difference(&told) {
+            tracing::error!(address, "another node cannot be spoken with: {text}");
+        }
+        told = refusals;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// None while the name is not known.
+async fn addresses(name: &str, port: u16) -> BTreeSet<SocketAddr> {
+    lookup_host((name, port)).await.into_iter().flatten().take(NODES_MAX).collect()
+}

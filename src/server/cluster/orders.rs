@@ -1,0 +1,97 @@
+//! What operators want of a node that follows. They ask any node, the one that leads knows who they are and what they may do, and tells
+//! the node that was asked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::broker::Eventually;
+use crate::management::{Certificate, Listener, NodeFacts, NodeReport, Order, ServiceState, Target, TargetNode};
+
+use super::super::stream::Stream;
+use super::hello::{self, HelloError, Purpose};
+use super::{Cluster, links, number_of};
+
+/// How long a node may take for what it was told.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// Bytes of an answer: lines of a log, for the most part.
+const ANSWER_MAX: usize = 64 << 20;
+const ORDER_MAX: usize = 64 << 10;
+
+/// A node that follows, as the one that leads sees it.
+struct Follower {
+    cluster: Arc<Cluster>,
+    name: String,
+}
+
+/// The node that a client has asked; none if that is this one.
+pub(in crate::server) fn target(cluster: &Arc<Cluster>, name: &str) -> Option<Target> {
+    let follower = Follower { cluster: Arc::clone(cluster), name: name.to_owned() };
+    let is_other = name != cluster.own.0;
+    is_other.then(|| Target {
+        name: format!("rabbit@{name}").into(),
+        number: number_of(name),
+        node: Arc::new(follower),
+    })
+}
+
+impl Follower {
+    /// What it has said of itself last.
+    fn report(&self) -> NodeReport {
+        let reports = self.cluster.reports.lock();
+        reports.get(&number_of(&self.name)).map(|(report, _)| report.clone()).unwrap_or_default()
+    }
+}
+
+impl TargetNode for Follower {
+    fn facts(&self) -> NodeFacts {
+        self.report().facts
+    }
+
+    fn listeners(&self) -> Vec<Listener> {
+        self.report().listeners
+    }
+
+    fn certificates(&self) -> Vec<Certificate> {
+        self.report().certificates
+    }
+
+    fn service(&self) -> ServiceState {
+        self.report().service
+    }
+
+    fn order(&self, order: Order) -> Eventually<Result<Value, String>> {
+        let (cluster, name) = (Arc::clone(&self.cluster), self.name.clone());
+        Box::pin(async move {
+            let asked = async {
+                let node = number_of(&name);
+                let (mut stream, reply) = links::open(&cluster, node, 0, (Purpose::Order, None)).await?;
+                if order == Order::Scrub && reply.version < hello::SCRUBS {
+                    return Err(HelloError::Refused("its version cannot do that yet".to_owned()));
+                }
+                hello::say(&mut stream, &order).await?;
+                hello::hear_of::<(Result<Value, String>, NodeReport)>(&mut stream, ANSWER_MAX).await
+            };
+            let answer = tokio::time::timeout(PATIENCE, asked).await;
+            let unanswered = |why: &dyn std::fmt::Display| Err(format!("the node {name} does not answer: {why}"));
+            match answer {
+                Ok(Ok((answer, report))) => {
+                    cluster.note_report(number_of(&name), report);
+                    answer
+                }
+                Ok(Err(error)) => unanswered(&error),
+                Err(error) => unanswered(&error),
+            }
+        })
+    }
+}
+
+/// Does what the node that leads has been asked for.
+pub(super) async fn obey(cluster: Arc<Cluster>, mut stream: Stream) {
+    if let Ok(Ok(order)) = tokio::time::timeout(PATIENCE, hello::hear_of::<Order>(&mut stream, ORDER_MAX)).await {
+        tracing::info!(?order, "an operator wants this of the node");
+        let answer = cluster.observer.obey(order).await;
+        let _ = hello::say(&mut stream, &(answer, cluster.own_report())).await;
+    }
+}

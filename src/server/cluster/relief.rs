@@ -1,0 +1,70 @@
+//! What follows for the node that leads from how the others are: whose alarms block publishers, and who could lead instead.
+
+use crate::management::{ClusterNode, NodeReport, Part};
+
+/// Alarms of other nodes that block publishers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::server) struct OtherAlarms {
+    pub(in crate::server) memory: bool,
+    pub(in crate::server) disk: bool,
+}
+
+/// Any node's memory counts: it holds what its clients publish. Disks count when those with room are no majority; until then a
+/// full one is like a node that is away, and wakes nobody at night.
+pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
+    let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes)).count();
+    let there = || heard(nodes).filter(|(node, _)| node.part == Part::Votes);
+    let short = there().filter(|(_, report)| report.facts.disk_alarm).count();
+    OtherAlarms {
+        memory: heard(nodes).any(|(_, report)| report.facts.memory_alarm),
+        disk: short > 0 && 1 + there().count() - short <= voters / 2,
+    }
+}
+
+/// The voter with disk space that is to lead next: one in service before others, then the one that lacks least.
+pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
+    let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm);
+    able.min_by_key(|(node, report)| (report.service.drained, node.behind))
+}
+
+fn heard(nodes: &[ClusterNode]) -> impl Iterator<Item = (&ClusterNode, &NodeReport)> {
+    let there = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
+    there.filter_map(|node| Some((node, node.report.as_ref()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A leader, and a voter for each word.
+    fn nodes(others: &str) -> Vec<ClusterNode> {
+        let node = |word: &str| {
+            let mut report = NodeReport::default();
+            (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
+            report.service.drained = word == "drained";
+            let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
+            let (is_running, behind) = (word != "away", u64::from(word == "behind"));
+            ClusterNode { name: word.to_owned(), address: String::new(), part, is_running, behind, report }
+        };
+        ["leader"].into_iter().chain(others.split(' ')).map(node).collect()
+    }
+
+    #[test]
+    fn alarms_and_heirs() {
+        for (others, memory, disk, next) in [
+            ("behind well", false, false, Some("well")),
+            ("well memory", true, false, Some("well")),
+            ("drained behind", false, false, Some("behind")),
+            ("disk drained", false, false, Some("drained")),
+            ("disk disk", false, true, None),
+            ("disk away", false, true, None),
+            ("away away", false, false, None),
+            ("disk disk well well", false, false, Some("well")),
+            ("disk disk away well", false, true, Some("well")),
+        ] {
+            let nodes = nodes(others);
+            assert_eq!(alarms(&nodes), OtherAlarms { memory, disk }, "{others}");
+            assert_eq!(heir(&nodes).map(|(node, _)| &*node.name), next, "{others}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The thread that keeps the log in order while this node follows. Whoever writes what the leader sends does not wait for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crate::log::{CommitError, Log, LogError};
+
+use super::super::ripening::Ripening;
+use super::RETRY;
+use super::data::tell_all;
+
+/// How long the log is left alone when there is nothing to do.
+const REST: Duration = Duration::from_secs(1);
+
+/// See the module's documentation. The thread has ended when this is dropped.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    thread: Option<JoinHandle<Result<(), LogError>>>,
+    is_ending: Arc<AtomicBool>,
+}
+
+impl Upkeep {
+    pub(super) fn start(log: Log) -> std::io::Result<Self> {
+        let is_ending = Arc::<AtomicBool>::default();
+        let ends = Arc::clone(&is_ending);
+        let thread = thread::Builder::new().name("log".to_owned()).spawn(move || maintain(&log, &ends))?;
+        Ok(Self { thread: Some(thread), is_ending })
+    }
+
+    /// The log has work.
+    pub(super) fn wake(&self) {
+        self.thread.iter().for_each(|thread| thread.thread().unpark());
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.thread.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
+    /// Waits for the step that is under way.
+    ///
+    /// # Errors
+    ///
+    /// What has made the thread fail.
+    pub(super) fn end(&mut self) -> Result<(), LogError> {
+        self.is_ending.store(true, Ordering::Release);
+        self.wake();
+        self.thread.take().map_or(Ok(()), |thread| thread.join().expect("a panic ends the process"))
+    }
+}
+
+impl Drop for Upkeep {
+    fn drop(&mut self) {
+        if let Err(error) = self.end() {
+            tracing::error!("{error}");
+        }
+    }
+}
+
+fn maintain(log: &Log, is_ending: &AtomicBool) -> Result<(), LogError> {
+    let mut ripening = Ripening::new(Instant::now());
+    while !is_ending.load(Ordering::Acquire) {
+        ripening.wait(log);
+        match log.maintain() {
+            Ok(done) if done.worked => tell_all(&done.reports),
+            Ok(_) => {
+                thread::park_timeout(REST);
+                ripening = Ripening::new(Instant::now());
+            }
+            Err(CommitError::Full | CommitError::NoSpace { .. }) => thread::sleep(RETRY),
+            Err(CommitError::Failed(error)) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+"""What operators do to the members of a cluster, as docs/cluster.md tells them: one thing at a time, when all are there."""
+
+import contextlib
+import http.client
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+
+from nodes import Cluster, Node, get
+
+PATIENCE = 60
+
+
+def restart_in_turn(cluster: Cluster, *nodes: Node) -> None:
+    for node in nodes:
+        with _away(cluster, node, signal.SIGTERM):
+            pass
+
+
+@contextlib.contextmanager
+def emptied(cluster: Cluster, node: Node) -> Iterator[None]:
+    """It is killed, and comes back with nothing on its disk."""
+    with _away(cluster, node, signal.SIGKILL):
+        shutil.rmtree(node.data)
+        yield
+
+
+@contextlib.contextmanager
+def forgotten(cluster: Cluster, node: Node) -> Iterator[None]:
+    """It is taken out of the cluster, and joins as a new one."""
+    name = f"rabbit@{node.name}"
+
+    def forget() -> bool:
+        leader = cluster.leader(PATIENCE)
+        command = [*leader.within, leader.binary, "ctl", "--quiet", "--data-dir", leader.data, "forget_cluster_node", name]
+        subprocess.run(command, timeout=PATIENCE)
+        return name not in [member["name"] for member in get(leader, "nodes")]
+
+    with emptied(cluster, node):
+        _wait_until(forget, f"{node.name} is forgotten")
+        yield
+
+
+def wait_until_whole(cluster: Cluster) -> None:
+    def is_whole() -> bool:
+        members = get(cluster.leader(PATIENCE), "nodes")
+        return sum(member["running"] and member["cluster_part"] != "learner" for member in members) == len(cluster.nodes)
+
+    _wait_until(is_whole, "all nodes are there, and count")
+
+
+@contextlib.contextmanager
+def _away(cluster: Cluster, node: Node, number: int) -> Iterator[None]:
+    wait_until_whole(cluster)
+    process = node.process
+    node.end(number)
+    assert number == signal.SIGKILL or process.returncode == 0, f"{node.name} has stopped with {process.returncode}"
+    # Or what the others remember of it would be taken for its return.
+    _wait_until(lambda: node.name not in cluster.parts(), f"{node.name} is missed")
+    yield
+    cluster.start(node.name)
+    wait_until_whole(cluster)
+
+
+def _wait_until(holds: Callable[[], bool], what: str) -> None:
+    end = time.monotonic() + PATIENCE
+    while True:
+        # Requests end with the node that leads.
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            if holds():
+                return
+        assert time.monotonic() < end, f"not within {PATIENCE} s: {what}"
+        time.sleep(0.2)

@@ -1,0 +1,47 @@
+"""What runs of test_nemesis.py came to, in the form of docs/guarantees.md."""
+
+import collections
+
+FAULTS = {
+    "partitioned": ("a node is cut off", ""),
+    "deaf": ("a node hears nobody, and is heard", ""),
+    "mute": ("a node is heard by nobody, and hears", ""),
+    "lossy": ("packets are lost (5 %)", ""),
+    "flapping": ("a network that comes and goes", "every 200 to 700 ms"),
+    "delayed": ("100 ms of delay", ""),
+    "frozen": ("a node is frozen for seconds", "when it goes on it says nothing old"),
+    "frozen for long": ("a node is frozen for 30 s (`SIGSTOP`)", "the others serve all clients meanwhile"),
+    "killed": ("a node is killed (`kill -9`)", ""),
+    "without power": ("a node loses its power", ""),
+    "full": ("a full disk", "if it is that of the node that leads, another one leads"),
+    "full and started again": ("a full disk, and a restart on it", "the node waits for space"),
+    "all without power": ("all nodes lose their power at once", "what was not synced is gone from the disks"),
+    "restarted in turn": ("all nodes are restarted, one after the other", "with `SIGTERM`, as for an update"),
+    "emptied": ("a node comes back with an empty disk", "it counts again once it has everything"),
+    "forgotten": ("a node is taken out, and joins again", "`forget_cluster_node`, then an empty disk"),
+}
+COLUMNS = ["connections", "confirmed", "deliveries", "redeliveries"]
+
+
+class Report:
+    def __init__(self) -> None:
+        self.faults: collections.Counter[str] = collections.Counter()
+        self.counts: collections.Counter[tuple[str, str]] = collections.Counter()
+        """By library and column."""
+        self.verdicts: dict[int, str] = {}
+        """By number of nodes."""
+
+    def __str__(self) -> str:
+        faults = [[FAULTS[name][0], times, FAULTS[name][1]] for name, times in self.faults.most_common()]
+        libraries = sorted({library for library, _ in self.counts})
+        totals = [[library, *(self.counts[library, column] for column in COLUMNS)] for library in libraries]
+        totals.append(["all", *(sum(self.counts[library, column] for library in libraries) for column in COLUMNS)])
+        tables = [_table(["Fault", "Times", ""], faults), _table(["Client", *map(str.title, COLUMNS)], totals)]
+        return "\n\n".join([*tables, *(f"{size} nodes: {verdict}" for size, verdict in self.verdicts.items())])
+
+
+def _table(heads: list[str], rows: list[list]) -> str:
+    def cell(value: int | str) -> str:
+        return (f" {value:,}" if isinstance(value, int) else f" {value}".rstrip()) + " |"
+
+    return "\n".join("|" + "".join(map(cell, row)) for row in [heads, ["---"] * len(heads), *rows])

@@ -1,0 +1,171 @@
+"""The disks of nodes that follow: kept small, checked on request, and mended."""
+
+import shutil
+import subprocess
+import urllib.request
+
+from nodes import BINARY, Cluster, Node
+from test_cluster import patiently
+from test_operation import ctl, eventually, one_that
+from traffic import PERSISTENT, connect
+
+
+def filled(cluster: Cluster) -> Node:
+    """A following node with 40 MB in the queue `many`, and a little of `few` in each file of that."""
+    for node in cluster.nodes.values():
+        node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB"}
+        cluster.start(node.name)
+    cluster.wait_for_voters(3)
+    with connect(cluster.leader().amqp) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for queue in ("few", "many"):
+            channel.queue_declare(queue, durable=True)
+        for _ in range(200):
+            channel.basic_publish("", "few", b"stays", PERSISTENT)
+            channel.basic_publish("", "many", bytes(200_000), PERSISTENT)
+    follower = one_that(cluster, "follows")
+    eventually(lambda: megabytes(follower) > 30, True)
+    return follower
+
+
+def megabytes(node: Node) -> int:
+    said = subprocess.run(["du", "-sm", node.data / "segments"], capture_output=True).stdout
+    return int(said.split()[0]) if said else 0
+
+
+def verify(node: Node) -> subprocess.CompletedProcess:
+    return subprocess.run([BINARY, "log", "verify", "--data-dir", node.data], capture_output=True, text=True, timeout=60)
+
+
+def metric(node: Node, name: str) -> str | None:
+    try:
+        with urllib.request.urlopen(f"http://{node.host}:{node.metrics}/metrics", timeout=5) as answer:
+            return answer.read().decode().split(f"\nrabbitmq_{name} ")[1].split()[0]
+    except OSError:
+        return None
+
+
+def test_a_few_old_messages_keep_no_disk_full():
+    with Cluster(begins=False) as cluster:
+        follower = filled(cluster)
+        with connect(follower.amqp) as connection:
+            connection.channel().queue_purge("many")
+        eventually(lambda: megabytes(follower) < 15, True)
+
+
+def test_a_running_node_is_verified_and_mended():
+    with Cluster(begins=False) as cluster:
+        follower = filled(cluster)
+        for node in cluster.running():
+            done = verify(node)
+            assert (done.returncode, done.stdout[-5:]) == (0, ": ok\n"), done
+        segment = max((follower.data / "segments").iterdir(), key=lambda path: path.stat().st_size)
+        with segment.open("r+b") as file:
+            file.seek(segment.stat().st_size // 2)
+            file.write(b"rot")
+        done = verify(follower)
+        assert done.returncode == 1 and segment.name in done.stderr, done
+        eventually(lambda: metric(follower, "log_repairs_total"), "1")
+        assert metric(follower, "log_scrub_damage_total") != "0"
+        eventually(lambda: megabytes(follower) > 30, True)
+        cluster.wait_for_voters(3)
+        assert verify(follower).returncode == 0
+
+
+def test_a_leader_that_lacks_a_file_does_not_count_on_an_empty_node():
+    """If it gave up its data as well, no majority would be left."""
+    with Cluster(begins=False) as cluster:
+        follower, leader = filled(cluster), cluster.leader()
+        follower.end()
+        shutil.rmtree(follower.data)
+        max((leader.data / "segments").iterdir(), key=lambda path: path.stat().st_size).unlink()
+        cluster.start(follower.name)
+        eventually(lambda: cluster.says(leader.name).count("the log cannot be read for another node") > 2, True)
+        assert cluster.leader() is leader
+        with connect(leader.amqp) as connection:
+            connection.channel().queue_declare("new", durable=True)
+
+
+def write_stream(node: Node) -> list:
+    """Writes 60 messages to the stream `s`; the files of its own that the node has then."""
+    with patiently(node) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        for _ in range(60):
+            channel.basic_publish("", "s", b"x" * 100_000)
+    eventually(lambda: len(list(node.data.glob("streams/*/*.seg"))) > 1, True)
+    return list(node.data.glob("streams/*/1-*"))
+
+
+def count_stream(node: Node) -> int:
+    with patiently(node) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=100)
+        messages = channel.consume("s", arguments={"x-stream-offset": "first"}, inactivity_timeout=20)
+        return next(count for count, (_, said, _) in enumerate(messages, 1) if said.headers["x-stream-offset"] == 59)
+
+
+def with_small_files() -> Cluster:
+    cluster = Cluster(begins=False)
+    for node in cluster.nodes.values():
+        node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
+    return cluster
+
+
+def test_a_broker_that_has_lost_a_message_alone_grows_to_three_and_back():
+    with with_small_files() as cluster:
+        first = cluster.nodes["a"]
+        first.start(None)
+        with max(write_stream(first), key=lambda path: path.stat().st_size).open("r+b") as file:
+            file.seek(50_000)
+            file.write(b"y")
+        first.end()
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        first.end()
+        assert ctl(cluster.leader(), "forget_cluster_node", "rabbit@a").returncode == 0
+        last, other = cluster.leader(), one_that(cluster, "follows")
+        assert "drain it first" in ctl(last, "forget_cluster_node", f"rabbit@{last.name}").stderr
+        assert ctl(last, "forget_cluster_node", f"rabbit@{other.name}").returncode == 0
+        other.end()
+        last.end()
+        cluster.start(last.name)
+        assert count_stream(cluster.leader()) == 59
+
+
+def test_the_last_node_goes_on_with_what_is_left_when_told_to():
+    with with_small_files() as cluster:
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        last = cluster.leader()
+        lost = write_stream(last)
+        for node in cluster.running():
+            node.end()
+        for path in lost:
+            path.unlink()
+        assert ctl(last, "force_boot").returncode == 0
+        for _ in range(2):
+            cluster.start(last.name)
+            assert count_stream(cluster.leader()) == 60 - int(lost[0].name.split("-")[1])
+            last.end()
+        assert "force_boot gives that up" in cluster.says(last.name)
+
+
+def test_a_node_without_its_wal_counts_only_when_it_has_everything_anew():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        # A start puts all it had into segments.
+        node.end()
+        cluster.start(node.name)
+        eventually(lambda: metric(node, "log_repairs_total") is None, False)
+        cluster.wait_for_voters(3)
+        node.end()
+        shutil.rmtree(node.data / "wal")
+        cluster.start(node.name)
+        eventually(lambda: metric(node, "log_repairs_total") in (None, "0"), False)
+        cluster.wait_for_voters(3)

@@ -1,0 +1,103 @@
+"""How nodes find each other and know each other."""
+
+import os
+import shutil
+import signal
+import subprocess
+
+import pytest
+
+from nodes import Cluster, free_ports
+from test_operation import Authority, check, ctl, eventually, one_that
+from traffic import connect
+
+
+def can_mount() -> bool:
+    return os.geteuid() == 0 and subprocess.run(["unshare", "--mount", "true"]).returncode == 0
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can give a process names of its own")
+def test_nodes_are_found_by_one_name():
+    with Cluster(begins=False) as cluster:
+        (port,), hosts = free_ports(1), cluster.folder / "hosts"
+        hosts.touch()
+        for number, node in enumerate(cluster.nodes.values(), 2):
+            node.within = ["unshare", "--mount", "sh", "-c", f'mount --bind {hosts} /etc/hosts && exec "$0" "$@"']
+            node.options = ["--cluster-listen", f"127.0.0.{number}:{port}", "--set", "cluster.dns=nodes.test"]
+            node.environment = {"RESOLV_MULTI": "on"}
+        hosts.write_text("127.0.0.3 nodes.test\n127.0.0.4 nodes.test\n")
+        cluster.peers = None
+        for name in "cba":
+            cluster.start(name)
+        eventually(lambda: "has no address of this node yet" in cluster.says("a"), True)
+        eventually(lambda: "another node is there" in cluster.says("b"), True)
+        with hosts.open("a") as file:
+            file.write("127.0.0.2 nodes.test\n")
+        cluster.wait_for_voters(3)
+        assert ["the cluster begins" in cluster.says(name) for name in "abc"] == [True, False, False]
+        assert "already a member" in ctl(cluster.nodes["b"], "join_cluster", "rabbit@a").stdout
+
+        # It comes back elsewhere.
+        cluster.nodes["c"].end()
+        cluster.nodes["c"].options[1] = f"127.0.0.9:{port}"
+        hosts.write_text(hosts.read_text().replace(".4 ", ".9 "))
+        cluster.start("c")
+        cluster.wait_for_voters(3)
+
+
+def test_nodes_know_each_other_by_certificates():
+    with Cluster(begins=False) as cluster:
+        ours, theirs = Authority(cluster.folder, "ours"), Authority(cluster.folder, "theirs")
+        for name, node in cluster.nodes.items():
+            certificate, key = (theirs if name == "c" else ours).server(name)
+            files = {"CERTIFICATE": certificate, "KEY": key, "CA": ours.file}
+            node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files.items()}
+            node.start(cluster.peers, secret="")
+        for name in "abc":
+            eventually(lambda: "does not do for the cluster.ca_file" in cluster.says(name), True)
+        assert "another node is there" not in cluster.says("c")
+        ours.server("c")
+        cluster.wait_for_voters(3)
+        connect(one_that(cluster, "follows").amqp).close()
+        for node in cluster.running():
+            assert [check(node, f"certificate-expiration/{years}/years") for years in (0, 100)] == [200, 503]
+
+
+def test_force_boot_is_void_when_the_others_are_back():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        last = one_that(cluster, "follows")
+        others = [node for node in cluster.running() if node is not last]
+        assert ctl(last, "-n", f"rabbit@{others[0].name}", "shutdown").returncode == 65, "it is not that node"
+        for node in reversed(others):
+            node.end()
+        eventually(lambda: f"there: rabbit@{last.name}; this node has the log" in ctl(last, "-q", "cluster_status").stderr, True)
+        assert ctl(last, "force_boot").returncode == 0
+        for node in others:
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        last.end()
+        cluster.start(last.name)
+        cluster.wait_for_voters(3)
+        assert "goes on alone" not in cluster.says(last.name)
+
+
+def test_a_broker_that_was_alone_is_a_node_like_others():
+    """Damage of that time is no reason to give up its data, and it gets them back when its disk is lost."""
+    with Cluster(begins=False) as cluster:
+        first = cluster.nodes["a"]
+        first.start(None)
+        eventually(lambda: ctl(first, "add_vhost", "old").returncode, 0)
+        first.end(signal.SIGTERM)
+        (first.data / "damaged").mkdir(exist_ok=True)
+        for name in "abc":
+            cluster.start(name)
+        for loses_disk in (False, True):
+            cluster.wait_for_voters(3)
+            first.end(signal.SIGTERM)
+            if loses_disk:
+                shutil.rmtree(first.data)
+            cluster.start("a")
+        cluster.wait_for_voters(3)
+        assert "something is lost here" not in cluster.says("a")
+        assert "old" in ctl(first, "list_vhosts").stdout

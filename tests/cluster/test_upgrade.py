@@ -1,0 +1,54 @@
+"""Node after node gets another binary, as docs/cluster.md says, while clients work.
+
+WARREN_PREVIOUS_BIN names that of an earlier release, which `upgrade` builds; without it both are the same."""
+
+import os
+import shutil
+import signal
+import time
+
+import pytest
+
+from nodes import BINARY, Cluster, Node
+from test_cluster import begin
+from test_operation import ctl
+from traffic import PERSISTENT, check, connect
+
+PREVIOUS = os.environ.get("WARREN_PREVIOUS_BIN")
+
+
+def install(node: Node, binary) -> None:
+    """As a package does it: under the feet of the process."""
+    node.binary = node.data.with_suffix(".bin")
+    node.binary.unlink(missing_ok=True)
+    shutil.copy(binary, node.binary)
+
+
+@pytest.mark.parametrize("order", ["abc", "cba"] if PREVIOUS else ["abc"])
+@pytest.mark.parametrize(("old", "new"), [(PREVIOUS, BINARY), (BINARY, PREVIOUS)] if PREVIOUS else [(BINARY, BINARY)])
+def test_node_after_node(old, new, order):
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            install(node, old)
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        publisher = begin(cluster)
+        for node in map(cluster.nodes.get, order):
+            stays = [connect(other.amqp).channel() for other in cluster.running() if other is not node]
+            install(node, new)
+            for verb in ("await_online_quorum_plus_one", "drain"):
+                done = ctl(node, verb, binary=old)
+                assert done.returncode == 0, done
+            node.end(signal.SIGTERM)
+            cluster.start(node.name)
+            cluster.wait_for_voters(3)
+            publisher.wait_for_confirm(time.monotonic())
+            for channel in stays:
+                channel.confirm_delivery()
+                channel.queue_declare("mixed", durable=True, arguments={"x-queue-type": "quorum"})
+                channel.basic_publish("", "mixed", node.name.encode(), PERSISTENT)
+                assert channel.basic_get("mixed", auto_ack=True)[2] == node.name.encode()
+                channel.queue_delete("mixed")
+                channel.connection.close()
+        publisher.stop()
+        check(publisher, cluster.leader().amqp)
