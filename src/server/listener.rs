@@ -8,33 +8,34 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
-use crate::config::Listening;
+use crate::config::{Listening, Loaded};
 use crate::management::ServiceState;
 
 use super::admission::Accepting;
-use super::listening::Sockets;
+use super::listening::{Need, SocketState, Sockets};
 use super::opening::Opening;
 use super::ports::Ports;
 use super::{ServerError, Shared, connection};
 
 /// Before a port that another program has is tried again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
+const TAKEN: &str = "no stream protocol: its port is taken";
 
-/// Listens; returns the address it got.
-pub(super) fn start(
-    shared: &Arc<Shared>,
+/// The socket for an address; none if its port is taken and the node can do without it.
+pub(super) fn place(
     ports: &Ports,
     listening: Listening,
-    opening: Opening,
-    backlog: u32,
-    stopped: watch::Receiver<bool>,
-) -> Result<SocketAddr, ServerError> {
-    let accepting = Accepting::new(listening.key);
-    let (listener, bound) = ports.open(listening, backlog)?;
-    shared.listening.add_socket();
-    let place = ListenerPlace { bound, backlog };
-    tokio::spawn(serve(Arc::clone(shared), Arc::new(opening), accepting, listener, place, stopped));
-    Ok(bound)
+    loaded: &Loaded,
+) -> Result<Option<(TcpListener, ListenerPlace)>, ServerError> {
+    let (need, backlog) = (Need::of(listening, loaded), loaded.config.amqp.backlog);
+    match ports.open(listening, backlog) {
+        Ok((listener, bound)) => Ok(Some((listener, ListenerPlace { bound, backlog, need }))),
+        Err(ServerError::Listen { address, error, .. }) if need == Need::IfFree => {
+            tracing::info!(%address, %error, "{TAKEN}");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Binds an address, for whatever is spoken there; also returns what it got.
@@ -74,7 +75,8 @@ fn lacks_ipv6(error: &io::Error) -> bool {
 #[derive(Clone, Copy)]
 pub(super) struct ListenerPlace {
     pub(super) bound: SocketAddr,
-    pub(super) backlog: u32,
+    backlog: u32,
+    need: Need,
 }
 
 /// Closes a socket until the node is to serve again.
@@ -85,24 +87,24 @@ pub(super) async fn rest(
     state: &mut watch::Receiver<ServiceState>,
 ) -> TcpListener {
     drop(listener);
-    sockets.socket_closed();
+    sockets.note(place.bound, SocketState::Closed);
     tracing::info!(address = %place.bound, "listener closed");
-    let listener = reopen(place, state).await;
-    sockets.socket_opened();
+    let listener = reopen(sockets, place, state).await;
+    sockets.note(place.bound, SocketState::Open);
     tracing::info!(address = %place.bound, "listener open again");
     listener
 }
 
 /// Accepts connections, with a socket that is closed while the node does not serve.
-async fn serve(
+pub(super) async fn serve(
     shared: Arc<Shared>,
-    opening: Arc<Opening>,
+    opening: Opening,
     mut accepting: Accepting,
     listener: TcpListener,
     place: ListenerPlace,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let mut state = shared.listening.follow();
+    let (opening, mut state) = (Arc::new(opening), shared.listening.follow());
     let mut listener = listener;
     loop {
         tokio::select! {
@@ -118,7 +120,7 @@ async fn serve(
 }
 
 /// Waits until the node is to serve again, and opens the socket, as soon as nobody else has the port.
-async fn reopen(place: ListenerPlace, state: &mut watch::Receiver<ServiceState>) -> TcpListener {
+async fn reopen(sockets: &Sockets, place: ListenerPlace, state: &mut watch::Receiver<ServiceState>) -> TcpListener {
     let mut told = false;
     loop {
         // Its sender lives as long as the broker.
@@ -126,6 +128,11 @@ async fn reopen(place: ListenerPlace, state: &mut watch::Receiver<ServiceState>)
         match bind(place.bound, place.backlog) {
             Ok(listener) => return listener,
             Err(error) if told => tracing::debug!(%error, address = %place.bound, "cannot listen yet"),
+            Err(error) if place.need == Need::IfFree => {
+                told = true;
+                sockets.note(place.bound, SocketState::Taken);
+                tracing::info!(%error, address = %place.bound, "{TAKEN}");
+            }
             Err(error) => {
                 told = true;
                 tracing::error!(%error, address = %place.bound, "cannot listen again; trying on");

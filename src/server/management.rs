@@ -148,8 +148,7 @@ fn files_of(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Starts the listeners and the task that takes samples, in the runtime given, and adds the listeners to the line that says
-/// what is ready.
+/// Starts the listeners and the task that takes samples, in the runtime given.
 pub(super) fn start(
     management: &Arc<Management>,
     config: &Config,
@@ -157,24 +156,18 @@ pub(super) fn start(
     certificates: &Certificates,
     stopped: &watch::Receiver<bool>,
     ports: Ports,
-    (runtime, ready): (&tokio::runtime::Handle, &mut String),
+    runtime: &tokio::runtime::Handle,
 ) -> Result<(), ServerError> {
     let _context = runtime.enter();
     management.recover_redrives();
     http::start_local(management, &ports, &config.node.data_dir, stopped.clone())?;
     let (api, metrics) = (certificates.management.as_ref(), certificates.prometheus.as_ref());
     let secure = |tls: Option<_>, addresses| if tls.is_some() { addresses } else { Vec::new() };
-    for (scope, addresses, tls, protocol, name) in [
-        (Scope::Everything, config.management.addresses(), None, "http", "management"),
-        (Scope::Metrics, config.prometheus.addresses(), None, "http/prometheus", "prometheus"),
-        (Scope::Everything, secure(api, config.management.tls_addresses()), api, "https", "management-tls"),
-        (
-            Scope::Metrics,
-            secure(metrics, config.prometheus.tls_addresses()),
-            metrics,
-            "https/prometheus",
-            "prometheus-tls",
-        ),
+    for (scope, addresses, tls, protocol) in [
+        (Scope::Everything, config.management.addresses(), None, "http"),
+        (Scope::Metrics, config.prometheus.addresses(), None, "http/prometheus"),
+        (Scope::Everything, secure(api, config.management.tls_addresses()), api, "https"),
+        (Scope::Metrics, secure(metrics, config.prometheus.tls_addresses()), metrics, "https/prometheus"),
     ] {
         if addresses.is_empty() {
             continue;
@@ -184,8 +177,7 @@ pub(super) fn start(
         for listening in addresses {
             let site = Site { scope, admission: Arc::clone(&admission) };
             let bound = http::start(management, site, &ports, listening, tls, stopped.clone())?;
-            process.add_listener(protocol, bound, tls.is_some());
-            ready.push_str(&format!(" {name}={bound}"));
+            process.sockets().add(protocol, bound);
         }
     }
     tokio::spawn(redrive(Arc::clone(management), stopped.clone()));

@@ -50,7 +50,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::broker::{Broker, DefinitionError, OpenError};
-use crate::config::{Config, Loaded, Origin};
+use crate::config::{Config, Loaded};
 use crate::disk::{Disk, DiskError};
 use crate::log::storage::is_shortage;
 use crate::log::{self, LogError, SyncMode};
@@ -63,7 +63,7 @@ use crate::protocol::amqp091;
 use crate::protocol::streams::StreamSettings;
 
 pub use adjustments::Adjustments;
-use admission::Admission;
+use admission::{Accepting, Admission};
 use alarms::{Alarms, Cause};
 pub use check::check;
 use clock::Clock;
@@ -374,8 +374,9 @@ async fn serve(
         ended = interrupted(cluster.as_deref(), &mut failure) => return ended.map_err(failed_log),
     };
     definitions::look_after(&shared.broker, loaded);
-    let mut ready = listen(&shared, loaded, certificates.amqp.as_ref(), &process, &stopped, &ports)?;
-    management::start(&management, config, &process, &certificates, &stopped, ports, (http, &mut ready))?;
+    listen(&shared, loaded, certificates.amqp.as_ref(), &stopped, &ports)?;
+    management::start(&management, config, &process, &certificates, &stopped, ports, http)?;
+    let ready = shared.listening.ready();
     if let Some(cluster) = &cluster {
         cluster.open(house(cluster, &shared, &management, config));
         tokio::spawn(await_clients(Arc::clone(&shared)));
@@ -586,49 +587,29 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
     })
 }
 
-/// Starts the listeners; returns the line that names them.
+/// Starts the listeners for clients.
 fn listen(
     shared: &Arc<Shared>,
     loaded: &Loaded,
     tls: Option<&Arc<Tls>>,
-    process: &Process,
     stopped: &watch::Receiver<bool>,
     ports: &Ports,
-) -> Result<String, ServerError> {
+) -> Result<(), ServerError> {
     let config = &loaded.config;
-    let backlog = config.amqp.backlog;
-    let mut ready = String::from("ready");
-    for listening in config.amqp.addresses() {
-        let opening = Opening::new(config, Protocol::Amqp091, None);
-        let bound = listener::start(shared, ports, listening, opening, backlog, stopped.clone())?;
-        process.add_listener("amqp", bound, false);
-        ready.push_str(&format!(" amqp={bound}"));
-    }
-    for listening in config.amqps_addresses() {
-        let opening = Opening::new(config, Protocol::Amqp091, tls.cloned());
-        let bound = listener::start(shared, ports, listening, opening, backlog, stopped.clone())?;
-        process.add_listener("amqp/ssl", bound, true);
-        ready.push_str(&format!(" amqps={bound}"));
-    }
-    let of_streams = config.stream.addresses().into_iter().map(|listening| (listening, ("stream", "stream"), None));
-    let with_tls = config.streams_addresses().into_iter();
-    let of_streams = of_streams.chain(with_tls.map(|listening| (listening, ("stream/ssl", "streams"), tls.cloned())));
-    for (listening, (name, short), tls) in of_streams {
-        let (is_usual, has_tls) = (loaded.origins.of(listening.key) == Origin::Default, tls.is_some());
-        let opening = Opening::new(config, Protocol::Stream, tls);
-        match listener::start(shared, ports, listening, opening, backlog, stopped.clone()) {
-            Ok(bound) => {
-                process.add_listener(name, bound, has_tls);
-                ready.push_str(&format!(" {short}={bound}"));
-            }
-            // Nobody has asked for it.
-            Err(ServerError::Listen { address, error, .. }) if is_usual => {
-                tracing::info!(%address, %error, "no stream protocol: its port is taken");
-            }
-            Err(error) => return Err(error),
+    for (name, protocol, addresses, tls) in [
+        ("amqp", Protocol::Amqp091, config.amqp.addresses(), None),
+        ("amqp/ssl", Protocol::Amqp091, config.amqps_addresses(), tls),
+        ("stream", Protocol::Stream, config.stream.addresses(), None),
+        ("stream/ssl", Protocol::Stream, config.streams_addresses(), tls),
+    ] {
+        for listening in addresses {
+            let Some((socket, place)) = listener::place(ports, listening, loaded)? else { continue };
+            shared.listening.add(name, place.bound);
+            let (opening, accepting) = (Opening::new(config, protocol, tls.cloned()), Accepting::new(listening.key));
+            tokio::spawn(listener::serve(Arc::clone(shared), opening, accepting, socket, place, stopped.clone()));
         }
     }
-    Ok(ready)
+    Ok(())
 }
 
 /// Every connection is an open file: takes as many as the system allows this process, instead of the usual 1024.

@@ -1,7 +1,6 @@
 //! This process, as the management API asks about it.
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use hyper::Uri;
@@ -21,6 +20,7 @@ use crate::model::ids::Timestamp;
 use super::admission::Admission;
 use super::cluster::{self, Cluster};
 use super::http_client::{self, CertificatesError, HttpClient};
+use super::listening::Sockets;
 use super::scrubber::Scrubber;
 use super::tls::Certificates;
 use super::{Adjustments, Shared, alarms, definitions, reload};
@@ -38,7 +38,6 @@ pub(super) struct Process {
     cluster: Option<Arc<Cluster>>,
     pub(super) tls: Certificates,
     started: Timestamp,
-    listeners: Mutex<Vec<Listener>>,
     admissions: Mutex<Vec<Arc<Admission>>>,
     pub(super) logging: Arc<Logging>,
     /// Somebody wants the broker to stop.
@@ -65,7 +64,6 @@ impl Process {
             cluster: cluster.cloned(),
             started: shared.clock.now(),
             tls,
-            listeners: Mutex::default(),
             admissions: Mutex::new(vec![Arc::clone(&shared.admission)]),
             logging: Arc::clone(logging),
             stop: Notify::new(),
@@ -79,10 +77,8 @@ impl Process {
         self.admissions.lock().push(Arc::clone(admission));
     }
 
-    /// A socket is listened on.
-    pub(super) fn add_listener(&self, protocol: &'static str, address: SocketAddr, tls: bool) {
-        let listener = Listener { protocol: Cow::Borrowed(protocol), address: address.ip(), port: address.port(), tls };
-        self.listeners.lock().push(listener);
+    pub(super) fn sockets(&self) -> &Sockets {
+        &self.shared.listening
     }
 }
 
@@ -113,9 +109,7 @@ impl TargetNode for Process {
     }
 
     fn listeners(&self) -> Vec<Listener> {
-        let listeners = self.listeners.lock().clone();
-        let is_open = !self.service().is_closed() && self.shared.listening.is_open();
-        listeners.into_iter().filter(|listener| is_open || !listener.protocol.starts_with("amqp")).collect()
+        self.shared.listening.open()
     }
 
     fn certificates(&self) -> Vec<Certificate> {

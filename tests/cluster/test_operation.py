@@ -4,6 +4,7 @@ RabbitMQ answers for the node that is asked, and changes that one."""
 
 import pathlib
 import signal
+import socket
 import ssl
 import subprocess
 import sys
@@ -293,6 +294,36 @@ def test_a_following_node_is_drained(follower):
             connect(follower.amqp)
     finally:
         ctl(follower, "revive")
+
+
+@pytest.mark.parametrize("part", ["leads", "follows"])
+def test_a_node_is_revived_although_another_has_taken_the_usual_port_of_streams(part):
+    """Nodes that share a machine have it in common, and the one that is drained lets go of it."""
+    with Cluster(begins=False) as cluster:
+        hosts = {name: f"127.0.55.{number}" for number, name in enumerate(cluster.nodes, 1)}
+        for name, node in cluster.nodes.items():
+            node.options = ["--set", f"stream.bind={hosts[name]}"]
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, part)
+        assert ctl(node, "drain").returncode == 0
+        eventually(lambda: check(node, "port-listener/5552"), 503)
+        with socket.create_server((hosts[node.name], 5552)):
+            revived = ctl(node, "revive")
+            assert revived.returncode == 0, revived.stderr
+            connect(node.amqp).close()
+            assert check(node, "port-listener/5552") == 503
+        eventually(lambda: check(node, "port-listener/5552"), 200)
+
+
+def test_a_node_does_not_start_without_a_port_of_streams_that_was_asked_for():
+    """It would follow, and end when it is to lead."""
+    with Cluster(begins=False) as cluster, socket.create_server(("127.0.0.1", 0)) as other:
+        node = cluster.nodes["a"]
+        node.options = ["--set", f"stream.port={other.getsockname()[1]}"]
+        cluster.start("a")
+        assert node.process.wait(SECONDS) == 1
+        assert "stream.port: cannot listen" in cluster.says("a")
 
 
 def test_the_size_of_a_cluster_is_that_of_its_members():

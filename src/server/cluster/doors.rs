@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream as Tunnel;
 
-use crate::config::{Config, Listening};
+use crate::config::Listening;
 use crate::model::statistics::Protocol;
 use crate::raft::Node;
 
@@ -42,8 +42,6 @@ enum Entrance {
 
 /// See the module's documentation.
 pub(super) struct Doors {
-    cluster: Arc<Cluster>,
-    backlog: u32,
     /// Each ends with its socket, unless that is closed.
     tasks: Vec<(Listening, JoinHandle<Option<TcpListener>>)>,
     local: JoinHandle<UnixListener>,
@@ -53,11 +51,13 @@ pub(super) struct Doors {
 
 impl Doors {
     /// Opens all that this node would listen on if it led.
-    pub(super) fn open(cluster: &Arc<Cluster>, config: &Config) -> Result<Self, ServerError> {
+    pub(super) fn open(cluster: &Arc<Cluster>) -> Result<Self, ServerError> {
+        let loaded = cluster.observer.loaded();
+        let config = &loaded.config;
         let (open, ended) = watch::channel(());
         let local = tokio::spawn(serve_local(Arc::clone(cluster), http::bind_local(&config.node.data_dir)?, ended));
         let mut doors =
-            Self { cluster: Arc::clone(cluster), backlog: config.amqp.backlog, tasks: Vec::new(), local, open };
+            Self { tasks: Vec::new(), local, open };
         let Certificates { amqp: tls, management, prometheus } = cluster.observer.certificates();
         let clients = Admission::new("amqp", settings::amqp_places(config));
         let [callers, scrapers] =
@@ -68,49 +68,28 @@ impl Doors {
         });
         let amqp = |tls| Entrance::Amqp(Opening::new(config, Protocol::Amqp091, tls), Arc::clone(&of_clients));
         let stream = |tls| Entrance::Stream(Opening::new(config, Protocol::Stream, tls));
-        let plain = [
-            ("http/prometheus", config.prometheus.addresses(), Some(Entrance::Metrics(None)), &scrapers),
-            ("amqp", config.amqp.addresses(), Some(amqp(None)), &clients),
-            ("http", config.management.addresses(), Some(Entrance::Http(None)), &callers),
-            ("stream", config.stream.addresses(), Some(stream(None)), &clients),
-        ];
         let (metrics, api) = (prometheus.clone().map(Some), management.clone().map(Some));
-        let secure = [
-            ("https/prometheus", config.prometheus.tls_addresses(), metrics.map(Entrance::Metrics), &scrapers),
+        for (protocol, addresses, entrance, places) in [
+            ("amqp", config.amqp.addresses(), Some(amqp(None)), &clients),
             ("amqp/ssl", config.amqps_addresses(), tls.clone().map(Some).map(amqp), &clients),
-            ("https", config.management.tls_addresses(), api.map(Entrance::Http), &callers),
+            ("stream", config.stream.addresses(), Some(stream(None)), &clients),
             ("stream/ssl", config.streams_addresses(), tls.clone().map(Some).map(stream), &clients),
-        ];
-        let all = plain.map(|door| (door, false)).into_iter().chain(secure.map(|door| (door, true)));
-        for ((protocol, addresses, entrance, places), has_tls) in all {
+            ("http", config.management.addresses(), Some(Entrance::Http(None)), &callers),
+            ("http/prometheus", config.prometheus.addresses(), Some(Entrance::Metrics(None)), &scrapers),
+            ("https", config.management.tls_addresses(), api.map(Entrance::Http), &callers),
+            ("https/prometheus", config.prometheus.tls_addresses(), metrics.map(Entrance::Metrics), &scrapers),
+        ] {
             let Some(entrance) = entrance.map(Arc::new) else { continue };
             for listening in addresses {
-                match doors.add(listening, &entrance, places) {
-                    Ok(bound) => cluster.observer.add_listener(protocol, bound, has_tls),
-                    // Nodes that share a machine may have its usual port in common: one of them gets it.
-                    Err(error) if matches!(*entrance, Entrance::Stream(_)) => {
-                        tracing::info!(%error, "no stream protocol on this node");
-                    }
-                    Err(error) => return Err(error),
-                }
+                let Some((listener, place)) = listener::place(&Ports::default(), listening, &loaded)? else { continue };
+                tracing::info!(listener = listening.key, address = %place.bound, "listening");
+                cluster.observer.sockets.add(protocol, place.bound);
+                let (cluster, entrance, places) = (Arc::clone(cluster), Arc::clone(&entrance), Arc::clone(places));
+                let serving = Door { cluster, entrance, places }.serve(listener, place, doors.open.subscribe());
+                doors.tasks.push((listening, tokio::spawn(serving)));
             }
         }
         Ok(doors)
-    }
-
-    fn add(
-        &mut self,
-        listening: Listening,
-        entrance: &Arc<Entrance>,
-        places: &Arc<Admission>,
-    ) -> Result<SocketAddr, ServerError> {
-        let (listener, bound) = listener::open(listening, self.backlog)?;
-        tracing::info!(listener = listening.key, address = %bound, "listening");
-        let door =
-            Door { cluster: Arc::clone(&self.cluster), entrance: Arc::clone(entrance), places: Arc::clone(places) };
-        let place = ListenerPlace { bound, backlog: self.backlog };
-        self.tasks.push((listening, tokio::spawn(door.serve(listener, place, self.open.subscribe()))));
-        Ok(bound)
     }
 
     /// Takes no more connections: this node is to lead. Those that it has go on.
@@ -142,9 +121,6 @@ impl Door {
         let sockets = &self.cluster.observer.sockets;
         let mut state = sockets.follow();
         let is_for_clients = matches!(*self.entrance, Entrance::Amqp(..) | Entrance::Stream(_));
-        if is_for_clients {
-            sockets.add_socket();
-        }
         loop {
             tokio::select! {
                 () = self.accept(&listener) => {}

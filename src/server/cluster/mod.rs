@@ -800,8 +800,8 @@ impl Cluster {
 
     /// Writes what the node that leads sends, and passes clients on to it, until this node is to lead.
     pub(super) async fn follow(self: &Arc<Self>, config: &Config) -> Result<(Claims, Ports), ServerError> {
-        let doors = Doors::open(self, config)?;
-        let ready = self.observer.ready();
+        let doors = Doors::open(self)?;
+        let ready = self.observer.sockets.ready();
         super::announce(&ready);
         super::notify::Supervisor::from_environment().ready(&ready);
         let mut told = None;

@@ -1,8 +1,6 @@
 //! What can be seen of a node from outside while it follows: what it says of itself to the others, and its metrics.
 
-use std::borrow::Cow;
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +15,7 @@ use tokio::sync::Notify;
 use crate::config::Loaded;
 use crate::logging::Logging;
 use crate::management::prometheus::of_follower;
-use crate::management::{Listener, NodeReport, Order, Reloaded, ServiceState};
+use crate::management::{NodeReport, Order, Reloaded, ServiceState};
 
 use super::super::admission::Place;
 use super::super::clock::Clock;
@@ -41,10 +39,8 @@ pub(in crate::server) struct Observer {
     logging: Arc<Logging>,
     certificates: Certificates,
     pub(in crate::server) scrubber: Arc<Scrubber>,
-    listeners: Mutex<Vec<Listener>>,
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
-    /// Those that clients of AMQP and streams connect to.
     pub(super) sockets: Sockets,
     /// Somebody wants the process to stop.
     pub(in crate::server) stop: Notify,
@@ -68,7 +64,6 @@ impl Observer {
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
-            listeners: Mutex::default(),
             alarms: Mutex::default(),
             sockets: Sockets::new(adjustments.lock().service),
             stop: Notify::new(),
@@ -121,45 +116,13 @@ impl Observer {
         &self.certificates
     }
 
-    pub(super) fn add_listener(&self, protocol: &'static str, address: SocketAddr, tls: bool) {
-        let listener = Listener { protocol: Cow::Borrowed(protocol), address: address.ip(), port: address.port(), tls };
-        self.listeners.lock().push(listener);
-    }
-
-    /// The line that says that clients can connect.
-    pub(super) fn ready(&self) -> String {
-        let names = [
-            ("amqp", "amqp"),
-            ("amqp/ssl", "amqps"),
-            ("stream", "stream"),
-            ("stream/ssl", "streams"),
-            ("http", "management"),
-            ("https", "management-tls"),
-            ("https/prometheus", "prometheus-tls"),
-        ];
-        let named = |listener: &Listener| {
-            let name = names
-                .iter()
-                .find(|(protocol, _)| *protocol == listener.protocol)
-                .map_or("prometheus", |(_, name)| name);
-            format!(" {name}={}", SocketAddr::new(listener.address, listener.port))
-        };
-        format!("ready{}", self.listeners.lock().iter().map(named).collect::<String>())
-    }
-
-    fn open_listeners(&self) -> Vec<Listener> {
-        let mut listeners = self.listeners.lock().clone();
-        listeners.retain(|listener| !self.service().is_closed() || listener.protocol.starts_with("http"));
-        listeners
-    }
-
     /// All but its position in the log.
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let uptime_ms = self.clock.now().0.saturating_sub(self.started_ms);
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             facts: process::seen(&self.loaded.lock(), &self.logging, &self.scrubber, uptime_ms),
-            listeners: self.open_listeners(),
+            listeners: self.sockets.open(),
             certificates: process::shown(&self.certificates, Some(cluster)),
             service: self.service(),
             position: 0,
