@@ -546,10 +546,10 @@ impl Held {
         }
     }
 
-    fn release(self, shards: &dyn Shards) {
-        for (outbox, mut events) in self.events {
-            outbox.push(&mut events);
-        }
+    fn release(mut self, shards: &dyn Shards) {
+        self.events.iter_mut().for_each(|(outbox, events)| outbox.add(events));
+        // Who is woken last runs first, on this thread: that is to be the publisher, not the consumers that it feeds.
+        self.events.iter().rev().for_each(|(outbox, _)| outbox.wake());
         if let Some(turn) = self.turn {
             turn.tell();
         }

@@ -164,13 +164,22 @@ impl Outbox {
 
     /// Adds a batch and wakes the connection, once.
     pub fn push(&self, batch: &mut Vec<Event>) {
+        self.add(batch);
+        self.wake();
+    }
+
+    /// The first half of `push`.
+    pub(super) fn add(&self, batch: &mut Vec<Event>) {
         let mut events = self.events.lock();
         if events.is_empty() {
             mem::swap(&mut *events, batch);
         } else {
             events.append(batch);
         }
-        drop(events);
+    }
+
+    /// Its second half.
+    pub(super) fn wake(&self) {
         self.notify.notify_one();
     }
 

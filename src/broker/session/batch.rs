@@ -46,14 +46,16 @@ impl ShardBatch {
 
     /// Adds a message that costs so many bytes of credit.
     pub(super) fn publish(&mut self, recipients: &Recipients, publish: Publish, cost: usize) {
-        self.published += cost;
         match recipients {
-            Recipients::One(queue) => self.append(*queue, publish),
-            Recipients::Many(_) => self.envelopes.push(recipients.envelope(publish, None)),
+            Recipients::One(queue) => self.append(*queue, publish, cost),
+            Recipients::Many(_) => self.push_costly(recipients.envelope(publish, None), cost),
         }
     }
 
-    fn append(&mut self, queue: QueueId, publish: Publish) {
+    /// The same for one queue.
+    #[inline(always)]
+    pub(super) fn append(&mut self, queue: QueueId, publish: Publish, cost: usize) {
+        self.published += cost;
         match self.envelopes.last_mut() {
             Some(Envelope::Run(run)) if run.queue == queue && self.run_length < RUN_MAX => {
                 run.publishes.push_back(publish);

@@ -282,9 +282,9 @@ impl Session {
         self.now = now;
         self.refresh();
         let mut requests = requests.drain(..);
-        while !self.is_waiting()
-            && let Some(request) = requests.next()
-        {
+        while !self.is_waiting() {
+            self.publish_runs(&mut requests);
+            let Some(request) = requests.next() else { break };
             self.handle(request, events);
         }
         self.hold(requests);

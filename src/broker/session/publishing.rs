@@ -2,6 +2,7 @@
 //! cached; properties that the broker must look at take the long way.
 
 use std::sync::{Arc, OnceLock};
+use std::vec::Drain;
 
 use smallvec::{SmallVec, smallvec};
 
@@ -11,7 +12,7 @@ use crate::model::ids::ChannelRef;
 use crate::model::message::{Envelope as Address, Message, Properties};
 use crate::model::names::{ExchangeName, QueueName, RoutingKey, VhostName};
 use crate::model::narrow::narrow;
-use crate::model::request::{Answer, Event, PublishRequest, Settlement};
+use crate::model::request::{Answer, Event, PublishRequest, Request, Settlement};
 use crate::model::statistics::{ChannelNumber, ExchangeNumber, ExchangeStatistics};
 use crate::model::table::{FieldTable, FieldValue};
 use crate::queue::{DeathHistory, Publish, PublishOrigin};
@@ -65,6 +66,31 @@ struct Prepared {
 }
 
 impl Session {
+    /// Takes publishes from the front as long as there is nothing to do for them but to add them to a run: they ask nothing of the broker,
+    /// and their route is known and ends in one queue. Most are such; `publish` would do the same, and move each from call to call.
+    pub(super) fn publish_runs(&mut self, requests: &mut Drain<'_, Request>) {
+        if self.topology.has_tracing || matches!(self.authority, Authority::Remote(_)) {
+            return;
+        }
+        let mut open = None;
+        while let Some(Request::Publish(next)) = requests.as_slice().first()
+            && !(next.transactional || next.message.has_publishing_properties())
+            && (open == Some(next.channel.serial)
+                || self.channels.get(&next.channel.serial).is_some_and(|state| !state.failed))
+            && let Some(route) = self.cache.find(&next.message)
+            && let [(shard, Recipients::One(queue))] = route.recipients[..]
+            && let batch = &mut self.batches[usize::from(shard)]
+            && batch.is_attached
+        {
+            open = Some(next.channel.serial);
+            let cost = next.message.cost();
+            self.run.count(&route.exchange, 1);
+            let Some(Request::Publish(request)) = requests.next() else { unreachable!("it was looked at") };
+            batch.append(queue, publish_of(request, None, None), cost);
+            self.count_published(cost);
+        }
+    }
+
     pub(super) fn publish(&mut self, request: PublishRequest, events: &mut Vec<Event>) {
         let channel = request.channel;
         if self.channels.get(&channel.serial).is_none_or(|state| state.failed) {
@@ -375,6 +401,11 @@ impl Session {
     pub(super) fn send_publish(&mut self, (shard, recipients): &(u16, Recipients), publish: Publish) {
         let cost = publish.message.cost() + (recipients.len() - 1) * RECIPIENT_COST;
         self.batch(*shard).publish(recipients, publish, cost);
+        self.count_published(cost);
+    }
+
+    #[inline]
+    fn count_published(&mut self, cost: usize) {
         self.gathered += cost;
         self.costliest = cost.max(self.costliest - self.costliest / 16);
     }
@@ -458,6 +489,7 @@ fn refuse_internal(exchange: &Exchange, vhost: &VhostName) -> Result<(), Excepti
     Err(Exception::access_refused(text))
 }
 
+#[inline]
 fn publish_of(request: PublishRequest, expiration_ms: Option<u64>, deaths: Option<Arc<DeathHistory>>) -> Publish {
     let PublishRequest { channel, message, sequence, .. } = request;
     let origin = sequence.map_or(PublishOrigin::Untracked, |sequence| PublishOrigin::Channel { channel, sequence });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
-use crate::queue::{DeathHistory, Publish, PublishOrigin, Verdict};
+use crate::queue::{DeathHistory, Effect, Publish, PublishOrigin, Verdict};
 
 use super::super::envelope::{Arrival, Envelope, FanOut, Replayed, Run, Ticket};
 use super::super::topology::Topology;
@@ -22,9 +22,21 @@ impl Shard {
         now: Timestamp,
         topology: &Topology,
     ) {
-        let origin = publish.origin;
-        let is_persistent = publish.message.is_persistent();
-        match self.put(queue, publish, now) {
+        let came = (publish.origin, publish.message.is_persistent());
+        let put = self.put(queue, publish, now);
+        self.arrived(queue, (came, put), ticket, now, topology);
+    }
+
+    /// Does what follows from what became of a message, of which is told where it came from and whether it is persistent.
+    fn arrived(
+        &mut self,
+        queue: QueueId,
+        ((origin, is_persistent), put): ((PublishOrigin, bool), Put),
+        ticket: Option<Ticket>,
+        now: Timestamp,
+        topology: &Topology,
+    ) {
+        match put {
             Put::Durably => self.hold_confirm(origin, Verdict::Confirmed),
             Put::Otherwise => self.confirm_origin(origin, Verdict::Confirmed),
             Put::Known => return self.hold_confirm(origin, Verdict::Confirmed),
@@ -53,18 +65,27 @@ impl Shard {
         self.keep_letter(ticket, now, topology);
     }
 
-    /// Gives a queue one message after the other until it has all or the turn has done enough.
+    /// Gives a queue one message after the other until it has all or the turn has done enough. Deliveries are carried out together,
+    /// any other effect at once: whether a confirm waits for a dead letter is known only right behind its message.
     pub(super) fn run(&mut self, mut run: Run, now: Timestamp, topology: &Topology) {
+        let queue = run.queue;
         while let Some(publish) = run.publishes.pop_front() {
-            self.enqueue(run.queue, publish, None, now, topology);
+            let (origin, is_persistent, before) = (publish.origin, publish.message.is_persistent(), self.effects.len());
+            match (self.put(queue, publish, now), &self.effects[before..]) {
+                (Put::Durably, [] | [Effect::Deliver(_)]) => self.hold_confirm(origin, Verdict::Confirmed),
+                (Put::Otherwise, [] | [Effect::Deliver(_)]) => self.confirm_origin(origin, Verdict::Confirmed),
+                (put, _) => self.arrived(queue, ((origin, is_persistent), put), None, now, topology),
+            }
             if run.publishes.is_empty() {
-                return;
+                break;
             }
             self.work += 1;
             if self.has_done_enough() {
-                return self.unfinished.push_front(Envelope::Run(run));
+                self.unfinished.push_front(Envelope::Run(run));
+                break;
             }
         }
+        self.after(queue, now, topology);
     }
 
     /// Gives the message to one queue after the other until all have it or the turn has done enough.

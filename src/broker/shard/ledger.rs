@@ -44,7 +44,7 @@ pub(super) enum Put {
 impl Shard {
     /// Has the queue's machine take a message, and adds its record to the turn's batch. What comes of it is left in the
     /// effects, for `after`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put(&mut self, queue: QueueId, publish: Publish, now: Timestamp) -> Put {
         let Some(owned) = self.queues.get_mut(&queue).filter(|owned| owned.leaving.is_none()) else {
             return self.put_into_stream(queue, publish);
