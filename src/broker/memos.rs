@@ -12,7 +12,7 @@ use crate::log::{Batch, Log, LogError, LogId, RecoveredLog, Report, Severity};
 use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::queue::stream::{Kind, Tracked};
-use crate::queue::{Attempts, Memo};
+use crate::queue::{Attempts, Memo, Reason};
 
 /// The version this code writes, and the newest it reads.
 const VERSION: u8 = 1;
@@ -23,6 +23,9 @@ const RETURNED: u8 = 2;
 const SEQUENCE: u8 = 3;
 const OFFSET: u8 = 4;
 const CONSUMED: u8 = 5;
+/// What the byte `dead` stands for.
+const DEATHS: [Option<Reason>; 5] =
+    [None, Some(Reason::Rejected), Some(Reason::Expired), Some(Reason::DeliveryLimit), Some(Reason::MaxLength)];
 /// Set in the number of a log of memos, and in no queue's.
 const MEMOS: u64 = 1 << 63;
 
@@ -62,7 +65,7 @@ fn encode(memo: &Memo) -> [u8; LENGTH] {
         }
         Memo::Returned { index, attempts } => {
             bytes[1] = RETURNED;
-            bytes[3] = attempts.is_dead.into();
+            bytes[3] = (0..).zip(DEATHS).find(|(_, died)| *died == attempts.died).map_or(0, |(code, _)| code);
             bytes[4..8].copy_from_slice(&attempts.acquired.to_le_bytes());
             bytes[8..12].copy_from_slice(&attempts.failed.to_le_bytes());
             bytes[24..].copy_from_slice(&attempts.not_before.0.to_le_bytes());
@@ -84,7 +87,7 @@ fn decode(bytes: &[u8]) -> Option<Memo> {
         DELIVERED => Some(Memo::Delivered { lane: bytes[2], through: index }),
         RETURNED => {
             let (acquired, failed, not_before) = (u32_at(4), u32_at(8), Timestamp(u64_at(24)));
-            let attempts = Attempts { acquired, failed, not_before, is_dead: bytes[3] != 0 };
+            let attempts = Attempts { acquired, failed, not_before, died: *DEATHS.get(usize::from(bytes[3]))? };
             Some(Memo::Returned { index, attempts })
         }
         _ => None,
@@ -160,7 +163,7 @@ mod tests {
 
     #[test]
     fn memos_are_read_as_they_were_written() {
-        let attempts = Attempts { acquired: 70_000, failed: 3, not_before: Timestamp(1 << 40), is_dead: true };
+        let attempts = Attempts { acquired: 70_000, failed: 3, not_before: Timestamp(1 << 40), died: Some(Reason::DeliveryLimit) };
         let memos = [
             Memo::Consumed,
             Memo::Delivered { lane: 31, through: MessageIndex(1 << 50) },

@@ -139,7 +139,7 @@ pub(crate) fn queue_row(statistics: &QueueStatistics) -> [u64; 12] {
     let delivered = [get(Number::Delivered), get(Number::DeliveredAutoAck), get(Number::Got), get(Number::GotAutoAck)];
     let [deliver, deliver_no_ack, got, got_no_ack] = delivered;
     [
-        ready + unacked + get(Number::Delayed),
+        ready + unacked + get(Number::Parked),
         ready,
         unacked,
         get(Number::Published),

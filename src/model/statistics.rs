@@ -81,10 +81,10 @@ numbers!(
         ReadyBytes,
         /// Body bytes.
         UnackedBytes,
-        /// Messages of a quorum queue that came back and wait before they are ready again.
-        Delayed,
+        /// Messages of a quorum queue that wait beside the ready ones: delayed, or as dead letters.
+        Parked,
         /// Body bytes of those.
-        DelayedBytes,
+        ParkedBytes,
         /// Ready and unacknowledged messages that survive a restart.
         Persistent,
         /// Ready messages that are in the log only.
@@ -148,6 +148,8 @@ numbers!(
     QuorumNumber {
         /// Ready messages that came back.
         Returned,
+        /// Messages that came back and wait before they are ready again.
+        Delayed,
         /// Dead letters that stay until other queues have them.
         Dead,
         /// Body bytes of those.

@@ -18,10 +18,11 @@ pub(super) struct Delayed {
 }
 
 impl Delayed {
-    pub(super) fn push(&mut self, due: Timestamp, index: u64, entry: Entry) {
-        self.parked.insert(index, entry);
+    /// Adds a message, which is for the caller to park.
+    pub(super) fn push(&mut self, due: Timestamp, index: u64) -> &mut Parked {
         self.waiting.insert((due, self.next_order), index);
         self.next_order += 1;
+        &mut self.parked
     }
 
     /// Takes a message whose time has come, or has it loaded. `returned` are those that are ready again, and in memory.

@@ -427,7 +427,7 @@ impl Fifo {
         if count == 0 {
             return;
         }
-        self.released(slot, consumer, count, gate);
+        self.released(now, slot, consumer, count, gate);
         if matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail) {
             self.trim(now, effects);
         }
@@ -477,10 +477,8 @@ impl Fifo {
             return Reply::Later;
         }
         self.head_needed = ForHead::Needed;
-        let Some(taken) = self.take_first(now) else {
-            return if self.ready.is_empty() { Reply::Empty } else { Reply::Later };
-        };
-        let again = if taken.redelivered { self.with_attempts(taken.index, &taken.entry.message) } else { None };
+        let Some(taken) = self.ready.pop() else { return Reply::Later };
+        let again = if taken.redelivered { self.acquire_again(taken.index, &taken.entry.message) } else { None };
         let message = again.unwrap_or_else(|| taken.entry.message.clone());
         let mode = if no_ack { AckMode::Automatic } else { AckMode::Manual };
         gate.spend(holder, message.cost(), mode);
@@ -511,7 +509,7 @@ impl Fifo {
     }
 
     fn delete(&mut self, if_unused: bool, if_empty: bool, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> Reply {
-        if if_empty && !self.ready.is_empty() {
+        if if_empty && self.waiting().0 > 0 {
             return Reply::NotEmpty;
         }
         if if_unused && !self.consumers.is_empty() {
@@ -559,7 +557,7 @@ impl Fifo {
             for (index, entry) in entries {
                 self.take_back(now, (index, entry), how, effects);
             }
-            self.released(slot, consumer, count, gate);
+            self.released(now, slot, consumer, count, gate);
         }
         self.trim(now, effects);
         self.checkout(now, gate, effects);
@@ -599,8 +597,7 @@ impl Fifo {
             }
             let Some(turn) = self.consumers.pick(gate) else { return };
             self.head_needed = ForHead::Needed;
-            // None when all that were in memory are to wait.
-            let Some(taken) = self.take_first(now) else { continue };
+            let taken = self.ready.pop().expect("the head is in memory");
             self.hand_out(now, turn, taken, gate, effects);
         }
     }
@@ -612,7 +609,7 @@ impl Fifo {
         let consumer = holder.id;
         let no_ack = holder.no_ack;
         self.note_delivered(index, &entry.message);
-        let again = if redelivered { self.with_attempts(index, &entry.message) } else { None };
+        let again = if redelivered { self.acquire_again(index, &entry.message) } else { None };
         let cost = again.as_ref().unwrap_or(&entry.message).cost();
         let told = MessageIndex(index);
         let durably = self.options.quorum.is_some();
@@ -678,11 +675,14 @@ impl Fifo {
     }
 
     /// Counts deliveries that were taken out of the unacknowledged ones.
-    fn released(&mut self, slot: u32, consumer: ConsumerId, count: usize, gate: &mut impl Gate) {
+    fn released(&mut self, now: Timestamp, slot: u32, consumer: ConsumerId, count: usize, gate: &mut impl Gate) {
         gate.settled(consumer, count);
         self.consumers.settled(slot, count);
         if self.unacked.is_empty() {
             self.next_timeout = NEVER;
+            if self.options.quorum.is_some() {
+                self.used = now;
+            }
         }
     }
 
@@ -732,10 +732,11 @@ impl Fifo {
         }
     }
 
-    /// When the queue is gone for want of use; never while it has consumers.
+    /// When the queue is gone for want of use; never while it has consumers, nor a quorum queue while somebody holds a message.
     fn lease_end(&self) -> Timestamp {
+        let is_held = self.options.quorum.is_some() && !self.unacked.is_empty();
         match self.options.expires_ms {
-            Some(expires_ms) if self.consumers.is_empty() => self.used.plus(expires_ms),
+            Some(expires_ms) if self.consumers.is_empty() && !is_held => self.used.plus(expires_ms),
             _ => NEVER,
         }
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::Reason;
 use super::record::{IndexRange, Settled};
 use crate::model::ids::{MessageIndex, Timestamp};
 
@@ -28,8 +29,8 @@ pub struct Attempts {
     pub failed: u32,
     /// It is not delivered again before.
     pub not_before: Timestamp,
-    /// It is a dead letter that is to arrive somewhere else.
-    pub is_dead: bool,
+    /// Why it is a dead letter that is to arrive somewhere else.
+    pub died: Option<Reason>,
 }
 
 /// See the module's documentation.
@@ -83,10 +84,6 @@ impl Memos {
         recovered
     }
 
-    pub(super) fn has_attempts(&self) -> bool {
-        !self.attempts.is_empty()
-    }
-
     /// The first message that came back.
     pub(super) fn first_returned(&self) -> Option<u64> {
         self.attempts.first_key_value().map(|(index, _)| *index)
@@ -96,10 +93,8 @@ impl Memos {
         self.attempts.get(&index).map(|noted| noted.value)
     }
 
-    /// Dead letters among these messages.
-    pub(super) fn dead_in(&self, range: IndexRange) -> Vec<u64> {
-        let within = self.attempts.range(range.first..=range.last);
-        within.filter(|(_, noted)| noted.value.is_dead).map(|(index, _)| *index).collect()
+    pub(super) fn attempts_in(&self, range: IndexRange) -> Vec<(u64, Attempts)> {
+        self.attempts.range(range.first..=range.last).map(|(index, noted)| (*index, noted.value)).collect()
     }
 
     pub(super) fn note_attempts(&mut self, index: u64, attempts: Attempts) {

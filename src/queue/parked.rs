@@ -9,7 +9,7 @@ use super::record::{IndexRange, Loaded};
 use super::weight::Weight;
 
 /// Bytes of memory that a message takes while it is in the log only, with its place in the order of its owner.
-const COLD_MEMORY: u64 = 96;
+const COLD_MEMORY: u64 = 112;
 /// Bytes of memory that one load brings, about.
 const LOAD_MEMORY: u64 = 1 << 20;
 
@@ -26,6 +26,12 @@ impl Parked {
     pub(super) fn insert(&mut self, index: u64, entry: Entry) {
         self.weight += Weight::of(&entry);
         self.hot.insert(index, entry);
+    }
+
+    /// Adds a message that is in the log only, and will weigh about so much.
+    pub(super) fn insert_cold(&mut self, index: u64, weight: Weight) {
+        self.weight += as_cold(weight);
+        self.cold.insert(index, weight);
     }
 
     /// Takes a message out. If it is not in memory it is asked for, with those right behind it.

@@ -155,6 +155,38 @@ fn late_consumers_are_ended_and_their_messages_come_back() {
 }
 
 #[test]
+fn a_late_consumer_gives_back_all_it_holds_in_its_order() {
+    Player::play(
+        QueueOptions { consumer_timeout_ms: Some(50), single_active_consumer: true, ..quorum(Some(0)) },
+        "consume x prefetch=2
+         consume y prefetch=5
+         publish a    -> a to x
+         at 30
+         publish b    -> b to x
+         publish c
+         at 50        -> x ended, late; a to y again; b to y again; c to y
+         ack y a
+         ack y b
+         cancel y
+         at 99
+         at 100       -> y ended, late",
+    );
+}
+
+#[test]
+fn a_queue_stays_while_somebody_holds_a_message() {
+    Player::play(
+        QueueOptions { expires_ms: Some(50), ..quorum(None) },
+        "publish a
+         get x        -> got a, 0 left
+         at 100
+         ack x a
+         at 149
+         at 150       -> gone",
+    );
+}
+
+#[test]
 fn a_higher_priority_takes_over_from_the_single_active_consumer() {
     Player::play(
         QueueOptions { single_active_consumer: true, ..quorum(Some(20)) },
@@ -196,12 +228,17 @@ struct Queue {
     outcomes: Vec<Effect>,
     /// Nobody takes dead letters.
     refuses_letters: bool,
+    /// Nobody takes these.
+    unroutable: BTreeSet<u64>,
+    /// Letters that were taken, in their order.
+    arrived: Vec<u64>,
 }
 
 impl Queue {
     fn new(options: QueueOptions) -> Self {
         let fifo = Fifo::new(Arc::new(options), super::Durability::Whole, Timestamp(0));
-        Self { fifo, disk: Disk::default(), now: 0, loads: Vec::new(), outcomes: Vec::new(), refuses_letters: false }
+        let (loads, outcomes, unroutable, arrived) = Default::default();
+        Self { fifo, disk: Disk::default(), now: 0, loads, outcomes, refuses_letters: false, unroutable, arrived }
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -215,9 +252,10 @@ impl Queue {
             self.disk.append(super::Loaded { index: *index, message, expires: *expires, deaths: None }, false);
         }
         for index in super::naive_model::left_to_letters(&effects) {
-            if self.refuses_letters {
+            if self.refuses_letters || self.unroutable.contains(&index) {
                 self.fifo.letters_refused(Timestamp(self.now), MessageIndex(index));
             } else {
+                self.arrived.push(index);
                 self.fifo.letters_kept(MessageIndex(index));
             }
         }
@@ -284,6 +322,24 @@ impl Queue {
         self.apply(Command::Settle { consumer: HOLDER, indexes: vec![index], outcome });
     }
 
+    /// Lets time pass, with a tick whenever one is due.
+    fn wait_until(&mut self, end: u64) {
+        while !self.loads.is_empty() || self.fifo.next_deadline().is_some_and(|due| due.0 <= end) {
+            self.now = self.fifo.next_deadline().filter(|_| self.loads.is_empty()).map_or(0, |due| due.0).max(self.now);
+            self.load();
+        }
+        self.now = end;
+    }
+
+    /// Publishes, gets and rejects so many.
+    fn reject(&mut self, count: usize) {
+        for _ in 0..count {
+            self.publish("a", None);
+            let (index, ..) = self.get().unwrap();
+            self.settle(index, SettleOutcome::Reject);
+        }
+    }
+
     fn restart(&mut self) {
         let (next, delivered) = (self.fifo.next_index(), self.fifo.delivered_through());
         let recovered = self.disk.recover(next, delivered, 3);
@@ -311,6 +367,9 @@ fn headers_tell_how_often_a_message_was_delivered_also_after_a_restart() {
     queue.settle(index, SettleOutcome::Fail);
     let (index, _, message) = queue.get().unwrap();
     assert_eq!(counts(&message), (Some(3), Some(2)));
+    queue.restart();
+    let (_, _, message) = queue.get().unwrap();
+    assert_eq!(counts(&message), (Some(4), Some(2)), "a delivery counts that ended with the broker");
     queue.settle(index, SettleOutcome::Ack);
     let (_, redelivered, message) = queue.get().unwrap();
     assert!(!redelivered && message.routing_key() == b"b");
@@ -327,11 +386,12 @@ fn a_message_waits_its_time_also_after_a_restart() {
     let (index, ..) = queue.get().unwrap();
     queue.settle(index, SettleOutcome::Requeue);
     queue.restart();
+    assert_eq!((queue.fifo.counts().ready, queue.fifo.counts().delayed), (1, 1));
     let (_, _, message) = queue.get().unwrap();
     assert_eq!(message.routing_key(), b"b");
     assert!(queue.get().is_none());
-    queue.now = 1000;
-    queue.apply(Command::Tick);
+    assert!(matches!(queue.apply(Command::Delete { if_unused: false, if_empty: true }), Reply::NotEmpty));
+    queue.wait_until(1000);
     let (_, redelivered, message) = queue.get().unwrap();
     assert_eq!((redelivered, message.routing_key()), (true, &b"a"[..]));
 }
@@ -365,10 +425,11 @@ fn letters_that_are_to_arrive_stay_until_somebody_takes_them() {
         queue.settle(index, SettleOutcome::Reject);
     }
     assert_eq!(letters(&mut queue), 1, "one is tried before others follow");
-    assert_eq!((queue.fifo.counts().dead, queue.fifo.next_deadline()), (2, Some(Timestamp(1000))));
+    assert_eq!((queue.fifo.counts().dead, queue.fifo.next_deadline()), (2, Some(Timestamp(2))));
     queue.publish("c", None);
     assert_eq!(queue.fifo.counts().ready, 0, "letters take room");
     queue.restart();
+    assert_eq!((queue.fifo.counts().ready, queue.fifo.counts().dead), (0, 2));
     assert_eq!(queue.fifo.next_deadline(), Some(Timestamp(0)), "nobody has to read the queue");
     queue.apply(Command::Tick);
     queue.load();
@@ -381,6 +442,58 @@ fn letters_that_are_to_arrive_stay_until_somebody_takes_them() {
     queue.apply(Command::Tick);
     assert_eq!((letters(&mut queue), queue.fifo.counts().dead), (2, 0));
     assert!(queue.disk.logged().is_empty());
+}
+
+fn at_least_once(limit: Option<u32>) -> Queue {
+    let dead_letter_strategy = DeadLetterStrategy::AtLeastOnce;
+    let rules = QuorumOptions { dead_letter_strategy, delivery_limit: limit, ..QuorumOptions::default() };
+    Queue::new(QueueOptions { quorum: Some(rules), overflow: Overflow::RejectPublish, ..quorum(None) })
+}
+
+#[test]
+fn letters_keep_their_order_while_their_target_is_full_for_a_moment() {
+    let mut queue = at_least_once(None);
+    for round in 1..=50 {
+        queue.refuses_letters = true;
+        queue.reject(10);
+        queue.wait_until(round * 100 - 50);
+        queue.refuses_letters = false;
+        queue.wait_until(round * 100);
+        assert_eq!(queue.arrived, Vec::from_iter(1..=round * 10));
+    }
+}
+
+#[test]
+fn letters_that_nobody_takes_hold_no_others_up() {
+    let mut queue = at_least_once(None);
+    queue.unroutable = (2..=1001).collect();
+    queue.reject(1002);
+    queue.wait_until(1100);
+    assert!(queue.fifo.has_stuck_letters());
+    queue.reject(1);
+    assert_eq!(queue.arrived, [1, 1002, 1003]);
+    // One behind the first finds its queue.
+    queue.unroutable.remove(&500);
+    queue.outcomes.clear();
+    queue.wait_until(11_000);
+    assert_eq!(queue.arrived[3..], [500]);
+    assert!(queue.outcomes.len() < 10_000, "{} attempts in ten seconds", queue.outcomes.len());
+    queue.unroutable.clear();
+    queue.wait_until(12_000);
+    assert_eq!(queue.arrived[4..], Vec::from_iter((2..=1001).filter(|index| *index != 500)));
+}
+
+#[test]
+fn a_letter_knows_why_it_died_after_a_restart() {
+    let mut queue = at_least_once(Some(0));
+    queue.refuses_letters = true;
+    queue.publish("a", None);
+    let (index, ..) = queue.get().unwrap();
+    queue.settle(index, SettleOutcome::Fail);
+    queue.restart();
+    queue.outcomes.clear();
+    queue.wait_until(0);
+    assert!(matches!(queue.outcomes.last(), Some(Effect::DeadLetter { reason: super::Reason::DeliveryLimit, .. })));
 }
 
 /// A queue of which 100 messages of 100 kB were got and settled so, and then left to the log.

@@ -414,13 +414,6 @@ impl Ready {
         heads.chain(noted).min_by_key(|(expires, index, ..)| (*expires, *index))
     }
 
-    /// Takes out a message that is in memory, wherever it is in its lane.
-    pub(super) fn take_out(&mut self, index: u64) -> Option<Entry> {
-        let is_there = |lane: &Lane| lane.backlog.find(index).is_some();
-        let number = (0u8..).zip(&self.lanes).find_map(|(number, lane)| is_there(lane).then_some(number))?;
-        self.remove(number, index).map(|(_, entry)| entry)
-    }
-
     /// What a note stands for; those of messages that came back to a quorum queue have their places among these.
     fn standing(&self, number: u8, place: u64, expires: Timestamp) -> Standing {
         if self.rules.returns_first && number == RETURNS {

@@ -7,9 +7,9 @@
 use std::mem;
 use std::sync::Arc;
 
-use super::Recorded;
 use super::dead_letter::DeathHistory;
 use super::memos::{Attempts, Memo, Memos};
+use super::{Reason, Recorded};
 use crate::model::ids::{ConsumerId, MessageIndex, Timestamp};
 use crate::model::message::Message;
 
@@ -220,12 +220,6 @@ impl Records {
         self.memos.is_some()
     }
 
-    /// Whether messages came back that are still there.
-    #[inline]
-    pub(super) fn has_attempts(&self) -> bool {
-        self.memos.as_ref().is_some_and(|memos| memos.has_attempts())
-    }
-
     /// The first message that came back and is still there.
     pub(super) fn first_returned(&self) -> Option<u64> {
         self.memos.as_ref()?.first_returned()
@@ -241,16 +235,16 @@ impl Records {
     }
 
     /// A message is a dead letter from now on.
-    pub(super) fn note_death(&mut self, index: u64) {
+    pub(super) fn note_death(&mut self, index: u64, reason: Reason) {
         let attempts = self.attempts(index).unwrap_or_default();
-        if !attempts.is_dead {
-            self.note_attempts(index, Attempts { is_dead: true, ..attempts });
+        if attempts.died.is_none() {
+            self.note_attempts(index, Attempts { died: Some(reason), ..attempts });
         }
     }
 
-    /// Dead letters among these messages.
-    pub(super) fn dead_in(&self, range: IndexRange) -> Vec<u64> {
-        self.memos.as_ref().map_or_else(Vec::new, |memos| memos.dead_in(range))
+    /// What is known of those among these messages that came back or died; ascending.
+    pub(super) fn attempts_in(&self, range: IndexRange) -> Vec<(u64, Attempts)> {
+        self.memos.as_ref().map_or_else(Vec::new, |memos| memos.attempts_in(range))
     }
 
     /// The record of this message is needed no more.

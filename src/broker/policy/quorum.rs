@@ -8,6 +8,9 @@ use crate::model::entity::{
 };
 use crate::model::table::{FieldTable, FieldValue};
 
+/// Where exponential delays stop growing unless a maximum is named: an hour.
+const BACKOFF_MAX_MS: u64 = 3_600_000;
+
 /// Adds to the options that it has in common with classic queues what a quorum queue does besides.
 pub(super) fn complete(options: &mut QueueOptions, arguments: &FieldTable, definition: &Map<String, Value>) {
     let said = Said { arguments, definition };
@@ -81,11 +84,13 @@ impl<'a> Said<'a> {
             _ => return None,
         };
         let min_ms = self.smaller("delayed-retry-min")?;
-        let max_ms = self.smaller("delayed-retry-max").unwrap_or(min_ms);
         let backoff = match self.policy_or_argument("delayed-retry-backoff") {
             Some("exponential") => RetryBackoff::Exponential,
             _ => RetryBackoff::Linear,
         };
+        // Without a maximum RabbitMQ's delays do not grow; who asks for ours wants them to.
+        let usual_max_ms = if backoff == RetryBackoff::Exponential { min_ms.max(BACKOFF_MAX_MS) } else { min_ms };
+        let max_ms = self.smaller("delayed-retry-max").unwrap_or(usual_max_ms);
         let jitter = self.definition.get("delayed-retry-jitter").and_then(Value::as_bool);
         let jitter = jitter.unwrap_or(self.value("delayed-retry-jitter") == Some(&FieldValue::Bool(true)));
         Some(DelayedRetry { of, min_ms: min_ms.min(max_ms), max_ms, backoff, jitter })
@@ -145,6 +150,16 @@ mod tests {
             ..QueueOptions::default()
         };
         assert_eq!(options(&[], regular, operator), expected);
+    }
+
+    #[test]
+    fn exponential_delays_grow_without_a_maximum() {
+        let policy = json!({"delayed-retry-type": "all", "delayed-retry-min": 5});
+        let exponential = [("x-delayed-retry-backoff", FieldValue::string("exponential"))];
+        for (arguments, max_ms) in [(&[][..], 5), (&exponential, BACKOFF_MAX_MS)] {
+            let rules = options(arguments, policy.clone(), Value::Null).quorum.unwrap();
+            assert_eq!(rules.delayed_retry.unwrap().max_ms, max_ms);
+        }
     }
 
     #[test]

@@ -21,10 +21,26 @@ use crate::routing::Facts;
 use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
 use super::super::topology::Topology;
 use super::tickets::{Owed, Waits};
-use super::{Leaving, Shard};
+use super::{Leaving, OwnedQueue, Shard};
 
 /// Comparisons for where a letter goes that take as long as an envelope.
 const COMPARISONS_OF_WORK: usize = 16;
+
+impl OwnedQueue {
+    /// Nobody took the letters of a message. Whether it stays for another try.
+    fn letters_refused(&mut self, now: Timestamp, index: MessageIndex) -> bool {
+        let were_stuck = self.machine.has_stuck_letters();
+        let stays = self.machine.letters_refused(now, index);
+        if self.machine.has_stuck_letters() && !were_stuck {
+            tracing::warn!(
+                vhost = self.definition.vhost.as_str(),
+                queue = self.definition.name.as_str(),
+                "dead letters wait in their queue: no queue is bound for them, they would go in a circle, or it is full"
+            );
+        }
+        stays
+    }
+}
 
 impl Shard {
     /// The letter that becomes of a message, and the queues that get it; none when there is no place for it.
@@ -100,7 +116,7 @@ impl Shard {
     fn ticket_of_record(&mut self, queue: QueueId, index: MessageIndex, count: u32, now: Timestamp) -> Option<Ticket> {
         let owned = self.queues.get_mut(&queue).expect("a message dies in a queue that is there");
         if count == 0 {
-            owned.machine.letters_refused(now, index);
+            owned.letters_refused(now, index);
             return None;
         }
         owned.dying += 1;
@@ -221,7 +237,7 @@ impl Shard {
         let owned = self.queues.get_mut(&queue).expect("a queue stays until nothing in it is dying");
         if refused_by.is_empty() {
             owned.machine.letters_kept(index);
-        } else if owned.machine.letters_refused(now, index) {
+        } else if owned.letters_refused(now, index) {
             self.letters.refused.insert((queue, index), refused_by);
         }
         owned.dying = owned.dying.checked_sub(1).expect("a message that died for good was dying");

@@ -56,11 +56,12 @@ fn publish_quorum(owned: &OwnedQueue) {
     use QuorumNumber as Number;
     let OwnedQueue { machine, definition, .. } = owned;
     let (counts, quorum, tally) = (machine.counts(), machine.quorum_counts(), machine.tally());
-    definition.statistics.numbers.set(QueueNumber::Delayed, counts.delayed);
-    definition.statistics.numbers.set(QueueNumber::DelayedBytes, counts.delayed_bytes);
+    definition.statistics.numbers.set(QueueNumber::Parked, counts.delayed + counts.dead);
+    definition.statistics.numbers.set(QueueNumber::ParkedBytes, counts.delayed_bytes + counts.dead_bytes);
     let record = definition.statistics.quorum.get_or_init(Box::default);
     for (number, value) in [
         (Number::Returned, quorum.returned),
+        (Number::Delayed, counts.delayed),
         (Number::Dead, counts.dead),
         (Number::DeadBytes, counts.dead_bytes),
         (Number::NextDelayedAt, quorum.next_due.map_or(0, |due| due.0)),

@@ -105,8 +105,7 @@ fn field(rates: &Rates<'_>, queue: &Queue, path: &str) -> Option<Value> {
 
 fn message_bytes(queue: &Queue) -> u64 {
     let get = |number| queue.statistics.numbers.get(number);
-    let delayed = if queue.options.quorum.is_some() { get(QueueNumber::DelayedBytes) } else { 0 };
-    get(QueueNumber::ReadyBytes) + get(QueueNumber::UnackedBytes) + delayed
+    get(QueueNumber::ReadyBytes) + get(QueueNumber::UnackedBytes) + get(QueueNumber::ParkedBytes)
 }
 
 fn render(

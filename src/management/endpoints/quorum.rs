@@ -34,9 +34,8 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, options: &QuorumOptions, r
         .filter(|(_, count)| *count > 0)
         .map(|(priority, count): (u8, u64)| (priority.to_string(), count.into()))
         .collect();
-    let delayed = numbers.get(QueueNumber::Delayed);
-    let messages = numbers.get(QueueNumber::Ready) + numbers.get(QueueNumber::Unacked) + delayed;
-    let bytes = [QueueNumber::ReadyBytes, QueueNumber::UnackedBytes, QueueNumber::DelayedBytes];
+    let messages = numbers.get(QueueNumber::Ready) + numbers.get(QueueNumber::Unacked) + numbers.get(QueueNumber::Parked);
+    let bytes = [QueueNumber::ReadyBytes, QueueNumber::UnackedBytes, QueueNumber::ParkedBytes];
     let bytes: u64 = bytes.map(|number| numbers.get(number)).iter().sum();
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     put("delayed_retry", options.delayed_retry.map_or_else(|| "disabled".to_owned(), describe).into());
@@ -46,7 +45,7 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, options: &QuorumOptions, r
     put("message_bytes_ram", 0.into());
     put("messages_active_priorities", by_priority.len().into());
     put("messages_by_priority", by_priority.into());
-    put("messages_delayed", delayed.into());
+    put("messages_delayed", get(QuorumNumber::Delayed).into());
     put("messages_dlx", get(QuorumNumber::Dead).into());
     put("messages_persistent", messages.into());
     put("messages_ram", 0.into());

@@ -44,11 +44,11 @@ impl QueueRow {
 
     /// Ready, unacknowledged, and those that wait before they are ready again.
     fn messages(&self) -> u64 {
-        self.get(QueueNumber::Ready) + self.get(QueueNumber::Unacked) + self.get(QueueNumber::Delayed)
+        self.get(QueueNumber::Ready) + self.get(QueueNumber::Unacked) + self.get(QueueNumber::Parked)
     }
 
     fn bytes(&self) -> u64 {
-        self.get(QueueNumber::ReadyBytes) + self.get(QueueNumber::UnackedBytes) + self.get(QueueNumber::DelayedBytes)
+        self.get(QueueNumber::ReadyBytes) + self.get(QueueNumber::UnackedBytes) + self.get(QueueNumber::ParkedBytes)
     }
 
     /// Ready messages in memory.

@@ -2,7 +2,7 @@
 
 use super::super::backlog::Entry;
 use super::super::letters::Letter;
-use super::super::{Effect, IndexRange, Reason, Recorded};
+use super::super::{Effect, Reason, Recorded};
 use super::Fifo;
 use crate::model::entity::DeadLetterStrategy;
 use crate::model::ids::{MessageIndex, Timestamp};
@@ -29,11 +29,11 @@ impl Fifo {
         }
         *dead_lettered += 1;
         if self.keeps_letters() {
-            self.letters.get_or_insert_default().push(Letter { index, entry, reason });
+            self.letters.get_or_insert_default().push(index, reason).insert(index, entry);
             self.send_letters(now, effects);
             if self.letters.as_ref().is_some_and(|letters| letters.is_last(index)) {
                 // It waits, and after a restart it is not to be delivered again.
-                self.records.note_death(index);
+                self.records.note_death(index, reason);
             }
             return;
         }
@@ -61,28 +61,6 @@ impl Fifo {
         }
     }
 
-    /// After a restart, dead letters that are to arrive are among the ready messages, and on the disk: they are to be loaded,
-    /// whoever reads the queue.
-    pub(super) fn look_for_letters(&mut self) {
-        for index in self.records.dead_in(IndexRange { first: 0, last: u64::MAX }) {
-            self.ready.want_message(index);
-            // So that the next tick comes at once.
-            self.untrimmed = true;
-        }
-    }
-
-    /// Takes the dead letters out from among messages that were loaded.
-    pub(super) fn find_letters(&mut self, now: Timestamp, range: IndexRange) {
-        if !self.records.has_attempts() {
-            return;
-        }
-        for index in self.records.dead_in(range) {
-            let Some(entry) = self.ready.take_out(index) else { continue };
-            let reason = if entry.expires <= now { Reason::Expired } else { Reason::Rejected };
-            self.letters.get_or_insert_default().push(Letter { index, entry, reason });
-        }
-    }
-
     /// The letters of a message that died are in their queues, so its record is needed no more.
     pub fn letters_kept(&mut self, index: MessageIndex) {
         if self.finished {
@@ -104,12 +82,18 @@ impl Fifo {
         if self.finished {
             return false;
         }
-        if self.letters.as_mut().is_some_and(|letters| letters.came_back(now, index.0)) {
-            self.records.note_death(index.0);
+        if let Some(reason) = self.letters.as_mut().and_then(|letters| letters.came_back(now, index.0)) {
+            self.records.note_death(index.0, reason);
             return true;
         }
         self.records.settle_one(index.0);
         false
+    }
+
+    /// Whether letters that are to arrive have found nobody who takes them for a while.
+    #[must_use]
+    pub fn has_stuck_letters(&self) -> bool {
+        self.letters.as_ref().is_some_and(|letters| letters.is_stuck())
     }
 
     fn forget_letters(&mut self) {

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::super::backlog::{Entry, NEVER, Window};
-use super::super::{Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
+use super::super::{ColdChunk, Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
 use super::Fifo;
 use crate::model::entity::QueueOptions;
 use crate::model::ids::{ConnectionId, MessageIndex, Timestamp};
 
 impl Fifo {
     /// A queue after a restart, or when another node goes on with it: its messages are in the log only, and ready but for those
-    /// that somebody holds who is still there. Its lease starts at `now`.
+    /// that are parked, or held by somebody who is still there. Its lease starts at `now`.
     #[must_use]
     pub fn recovered(options: Arc<QueueOptions>, now: Timestamp, queue: RecoveredQueue) -> Self {
         let durability = match options.quorum {
@@ -22,11 +22,13 @@ impl Fifo {
         };
         let mut fifo = Self::new(options, durability, now);
         fifo.records.recover_memos(queue.next_memo, queue.memos);
-        let highest = fifo.ready.recover(queue.chunks, queue.delivered_through, fifo.records.marks());
+        let mut chunks = queue.chunks;
+        chunks.iter_mut().for_each(|chunk| fifo.park_recovered(now, chunk));
+        let highest = fifo.ready.recover(chunks, queue.delivered_through, fifo.records.marks());
         fifo.next_index = queue.next_index.max(queue.delivered_through + 1).max(highest + 1);
         fifo.delivered_through = queue.delivered_through;
         fifo.flushed = fifo.next_index - 1;
-        fifo.records.set_persistent(fifo.ready.len() + queue.held.len() as u64);
+        fifo.records.set_persistent(fifo.waiting().0 + queue.held.len() as u64);
         for (holder, loaded) in queue.held {
             let slot = fifo.consumers.await_holder(holder, fifo.options.consumer_timeout_ms);
             let Loaded { index, message, expires, deaths } = loaded;
@@ -35,8 +37,27 @@ impl Fifo {
         if let Some(reader) = queue.reader {
             fifo.consumers.await_active(reader);
         }
-        fifo.look_for_letters();
         fifo
+    }
+
+    /// Takes the messages out of a chunk that are not ready: dead letters that are to arrive, and those that are delayed.
+    fn park_recovered(&mut self, now: Timestamp, chunk: &mut ColdChunk) {
+        let Some(ends) = chunk.members.ends() else { return };
+        let mut parked = self.records.attempts_in(ends);
+        parked.retain(|(index, attempts)| {
+            (attempts.died.is_some() || attempts.not_before > now) && chunk.members.contains(*index)
+        });
+        if parked.is_empty() {
+            return;
+        }
+        let weight = chunk.take_out(|index| parked.binary_search_by_key(&index, |(other, _)| *other).is_ok());
+        for (index, attempts) in parked {
+            match attempts.died {
+                Some(reason) => self.letters.get_or_insert_default().push(index, reason),
+                None => self.delayed.get_or_insert_default().push(attempts.not_before, index),
+            }
+            .insert_cold(index, weight);
+        }
     }
 
     /// Connections that hold messages, or are awaited for another reason.
@@ -155,7 +176,6 @@ impl Fifo {
         if count > 0 {
             effects.push(Effect::Lost { count });
         }
-        self.find_letters(now, range);
         // Before what was loaded for them leaves memory again.
         self.end_delays(now, effects);
         self.send_letters(now, effects);

@@ -1,7 +1,7 @@
 //! What becomes of a message that was delivered and not settled for good. In a classic queue it returns to its place. A
 //! quorum queue counts: the message may have failed too often, or wait before it is delivered again.
 
-use super::super::backlog::{Entry, Taken};
+use super::super::backlog::Entry;
 use super::super::memos::Attempts;
 use super::super::{Effect, Reason};
 use super::{DROPS_MAX, Fifo};
@@ -47,8 +47,7 @@ impl Fifo {
         how: Return,
         effects: &mut Vec<Effect>,
     ) {
-        let mut attempts = self.records.attempts(index).unwrap_or_default();
-        attempts.acquired = attempts.acquired.saturating_add(1);
+        let mut attempts = Attempts { died: None, ..self.attempts_of(index) };
         if how == Return::Failed {
             attempts.failed = attempts.failed.saturating_add(1);
         }
@@ -62,7 +61,7 @@ impl Fifo {
         }
         attempts.not_before = now.plus(wait_ms);
         self.records.note_attempts(index, attempts);
-        self.delayed.get_or_insert_default().push(attempts.not_before, index, entry);
+        self.delayed.get_or_insert_default().push(attempts.not_before, index).insert(index, entry);
     }
 
     /// Makes messages ready again that have waited long enough.
@@ -79,26 +78,21 @@ impl Fifo {
         }
     }
 
-    /// The first ready message. After a restart some are among the ready ones that are to wait: they are set aside.
-    #[inline]
-    pub(super) fn take_first(&mut self, now: Timestamp) -> Option<Taken> {
-        let taken = self.ready.pop()?;
-        if !self.records.has_attempts() {
-            return Some(taken);
+    /// Counts a delivery of a message that was delivered before, and answers the message as it is to be seen if that is another way. It
+    /// counts at once, so that it does after a crash as well.
+    #[cold]
+    pub(super) fn acquire_again(&mut self, index: u64, message: &Message) -> Option<Message> {
+        let shown = self.with_attempts(index, message);
+        if self.options.quorum.is_some() {
+            let attempts = self.attempts_of(index);
+            self.records.note_attempts(index, Attempts { acquired: attempts.acquired.saturating_add(1), ..attempts });
         }
-        self.unless_it_waits(now, taken)
+        shown
     }
 
-    #[cold]
-    fn unless_it_waits(&mut self, now: Timestamp, mut taken: Taken) -> Option<Taken> {
-        loop {
-            let due = self.records.attempts(taken.index).map_or(Timestamp(0), |attempts| attempts.not_before);
-            if due <= now {
-                return Some(taken);
-            }
-            self.delayed.get_or_insert_default().push(due, taken.index, taken.entry);
-            taken = self.ready.pop()?;
-        }
+    /// Of a message that was delivered: the first time is not noted.
+    fn attempts_of(&self, index: u64) -> Attempts {
+        self.records.attempts(index).unwrap_or_else(|| Attempts { acquired: 1, ..Attempts::default() })
     }
 
     /// The message as whoever gets it again is to see it, with headers that tell how often it was delivered; none where it is
@@ -106,8 +100,7 @@ impl Fifo {
     #[cold]
     pub(super) fn with_attempts(&self, index: u64, message: &Message) -> Option<Message> {
         self.options.quorum?;
-        // After a restart one delivery is known of at least.
-        let attempts = self.records.attempts(index).unwrap_or_else(|| Attempts { acquired: 1, ..Attempts::default() });
+        let attempts = self.attempts_of(index);
         let properties = message.properties();
         let mut headers = properties.header_table().ok()?;
         headers.0.retain(|(name, _)| &**name != ACQUIRED && &**name != FAILED);

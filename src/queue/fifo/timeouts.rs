@@ -1,5 +1,7 @@
 //! Deliveries that nobody has answered in time.
 
+use std::collections::BTreeSet;
+
 use super::super::backlog::NEVER;
 use super::super::consumer::Holder;
 use super::super::{Effect, Gate};
@@ -9,35 +11,34 @@ use crate::model::ids::Timestamp;
 
 impl Fifo {
     /// Sees to deliveries that were left unanswered for too long. A classic queue reports each consumer once, whose channel
-    /// closes. A quorum queue ends the consumer, and takes back what was left.
+    /// closes. A quorum queue ends the consumer, and takes back all it holds: in their order, before another one gets any.
     pub(super) fn time_out(&mut self, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
-        let is_quorum = self.options.quorum.is_some();
         let (mut next, mut longest) = (NEVER, 0);
         // By the consumers' order of registration.
-        let mut late: Vec<(u64, u32, u64)> = Vec::new();
-        for (index, unacked) in self.unacked.iter() {
+        let mut late: BTreeSet<(u64, u32)> = BTreeSet::new();
+        for (_, unacked) in self.unacked.iter() {
             let holder = self.consumers.holder(unacked.holder).filter(|holder| !holder.timed_out);
             let Some((holder, timeout_ms)) = holder.and_then(|holder| Some((holder, self.timeout_of(holder)?))) else {
                 continue;
             };
             longest = timeout_ms.max(longest);
             match unacked.delivered.plus(timeout_ms) {
-                deadline if deadline <= now => late.push((holder.order, unacked.holder, index)),
+                deadline if deadline <= now => _ = late.insert((holder.order, unacked.holder)),
                 deadline => next = next.min(deadline),
-            }
-        }
-        late.sort_unstable();
-        for of_one in late.chunk_by(|a, b| a.1 == b.1) {
-            let slot = of_one[0].1;
-            if is_quorum {
-                self.end_late_consumer(now, slot, of_one.iter().map(|(.., index)| *index), gate, effects);
-            } else if let Some(holder) = self.consumers.holder_mut(slot) {
-                holder.timed_out = true;
-                effects.push(Effect::ConsumerTimeout { consumer: holder.id, ended: None });
             }
         }
         let exact = next == NEVER || self.unacked.len() <= EXACT_TIMEOUTS_MAX;
         self.next_timeout = if exact { next } else { next.max(now.plus(longest / 16)) };
+        let slots = || late.iter().map(|(_, slot)| *slot);
+        if self.options.quorum.is_some() {
+            let held = self.unacked.held_by(slots());
+            return slots().for_each(|slot| self.end_late_consumer(now, slot, &held[&slot], gate, effects));
+        }
+        for slot in slots() {
+            let holder = self.consumers.holder_mut(slot).expect("who holds a delivery is known");
+            holder.timed_out = true;
+            effects.push(Effect::ConsumerTimeout { consumer: holder.id, ended: None });
+        }
     }
 
     /// How long a delivery to this holder may stay unanswered.
@@ -50,21 +51,18 @@ impl Fifo {
         &mut self,
         now: Timestamp,
         slot: u32,
-        late: impl Iterator<Item = u64>,
+        held: &[u64],
         gate: &mut impl Gate,
         effects: &mut Vec<Effect>,
     ) {
         let holder = self.consumers.holder_mut(slot).expect("who holds a delivery is known");
         let (consumer, tag) = (holder.id, holder.tag().cloned());
         let is_consumer = self.consumers.leave(slot);
-        effects.push(Effect::ConsumerTimeout { consumer, ended: tag.filter(|_| is_consumer) });
-        let mut count = 0;
-        for index in late {
-            let (entry, _) = self.unacked.remove(index, slot).expect("it was found there");
-            self.take_back(now, (index, entry), Return::GivenBack, effects);
-            count += 1;
+        effects.push(Effect::ConsumerTimeout { consumer, ended: tag });
+        for message in self.unacked.remove_all(held, slot) {
+            self.take_back(now, message, Return::GivenBack, effects);
         }
-        self.released(slot, consumer, count, gate);
+        self.released(now, slot, consumer, held.len(), gate);
         if is_consumer && self.consumers.is_empty() {
             self.used = now;
         }

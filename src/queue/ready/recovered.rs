@@ -63,6 +63,18 @@ fn join(lane: u8, chunks: &mut Vec<ColdChunk>, blocks: &mut Vec<(u8, ColdBlock)>
 }
 
 impl ColdChunk {
+    /// Takes members out. What each of them weighs, roughly.
+    pub(in crate::queue) fn take_out(&mut self, is_taken: impl Fn(u64) -> bool) -> Weight {
+        let mut indexes = self.members.clone().into_indexes();
+        let (count, all) = (indexes.len() as u64, self.weight());
+        indexes.retain(|index| !is_taken(*index));
+        let taken = count - indexes.len() as u64;
+        self.bytes -= self.bytes / count * taken;
+        self.length -= self.length / count * taken;
+        self.members = Members::Sparse(indexes);
+        Weight { bytes: all.bytes / count, memory: all.memory / count }
+    }
+
     /// What its messages weigh once they are loaded, roughly.
     fn weight(&self) -> Weight {
         let count = match &self.members {
@@ -75,10 +87,17 @@ impl ColdChunk {
 
 impl Members {
     /// The first and last index; none when there are no members.
-    fn ends(&self) -> Option<IndexRange> {
+    pub(in crate::queue) fn ends(&self) -> Option<IndexRange> {
         match self {
             Self::Dense(range) => (range.first <= range.last).then_some(*range),
             Self::Sparse(indexes) => Some(IndexRange { first: *indexes.first()?, last: *indexes.last()? }),
+        }
+    }
+
+    pub(in crate::queue) fn contains(&self, index: u64) -> bool {
+        match self {
+            Self::Dense(range) => (range.first..=range.last).contains(&index),
+            Self::Sparse(indexes) => indexes.binary_search(&index).is_ok(),
         }
     }
 
