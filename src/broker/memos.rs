@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn memos_are_read_as_they_were_written() {
-        let attempts = Attempts { acquired: 70_000, failed: 3, not_before: Timestamp(1 << 40), died: Some(Reason::DeliveryLimit) };
+        let attempts =
+            Attempts { acquired: 70_000, failed: 3, not_before: Timestamp(1 << 40), died: Some(Reason::DeliveryLimit) };
         let memos = [
             Memo::Consumed,
             Memo::Delivered { lane: 31, through: MessageIndex(1 << 50) },

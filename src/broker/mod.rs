@@ -702,6 +702,12 @@ impl Broker {
         self.stopping.store(true, Ordering::Release);
     }
 
+    /// Whether `stop` was called.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
     /// Makes the waits for the log short.
     pub fn stop_log(&self) {
         self.journal.stop();

@@ -202,9 +202,10 @@ fn close_all_connections(call: &Call<'_>) -> Done {
     } else {
         call.banner(&format!("Closing {count} connections in vhost {vhost}, reason: {reason}..."));
     }
-    let connections = call.client.get("/api/connections?columns=name,vhost")?;
-    let chosen =
-        connections.as_array().into_iter().flatten().filter(|connection| global || connection["vhost"] == vhost);
+    let connections = call.client.get("/api/connections?columns=name,vhost,node")?;
+    let is_meant =
+        |connection: &&Value| if global { connection["node"] == call.node() } else { connection["vhost"] == vhost };
+    let chosen = connections.as_array().into_iter().flatten().filter(is_meant);
     let mut closed = 0;
     for connection in chosen.take(limit.unwrap_or(usize::MAX)) {
         close(call, connection["name"].as_str().unwrap_or_default(), reason)?;

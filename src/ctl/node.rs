@@ -195,8 +195,8 @@ fn force_boot(call: &Call<'_>) -> Done {
     let made = std::fs::File::create(&file).and_then(|file| file.sync_all());
     made.map_err(|error| CtlError::plain(code::UNAVAILABLE, format!("{}: {error}", file.display())))?;
     call.line(&format!(
-        "The node of {} goes on alone with what it has when it starts next. The other nodes do not belong to it any more: they join with an \
-         empty node.data_dir",
+        "The node of {} goes on alone with what it has when it starts next, unless another node leads then, or it had not got all that \
+         the others had: its log will say so. The other nodes do not belong to it any more: they join with an empty node.data_dir",
         directory.display()
     ));
     Ok(())

@@ -7,6 +7,8 @@ use super::verb::{Done, Group, Tool, Verb};
 
 /// How long `drain` waits until another node leads.
 const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(30);
+/// After this time all nodes have heard what one says of itself.
+const REPORTED: std::time::Duration = std::time::Duration::from_secs(3);
 const UPGRADE: &[Tool] = &[Tool::Upgrade];
 
 const fn verb(name: &'static str, usage: &'static str, about: &'static str, run: fn(&Call<'_>) -> Done) -> Verb {
@@ -45,32 +47,35 @@ fn drain(call: &Call<'_>) -> Done {
     call.node_banner(|node| {
         format!("Will put node {node} into maintenance mode. The node will no longer serve any client traffic!")
     });
+    let name = call.node();
     set_state(call, "maintenance", NodeChange::Begin)?;
-    wait_for_heir(call)
+    wait_for_heir(call, name)
 }
 
 /// A node that leads under maintenance has another one do so, if one can, and says nothing for a moment.
-fn wait_for_heir(call: &Call<'_>) -> Done {
+fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
     let began = std::time::Instant::now();
-    while !call.client.get("/api/nodes").is_ok_and(|nodes| is_settled(nodes.as_array().map_or(&[], Vec::as_slice))) {
-        if began.elapsed() > HAND_OVER {
-            return Err(CtlError::failed(
-                code::UNAVAILABLE,
-                "the node is under maintenance, but no other one leads yet",
-            ));
-        }
-        call.client.pause(std::time::Duration::from_millis(100));
+    loop {
+        let nodes = call.client.get("/api/nodes").unwrap_or_default();
+        let running = || nodes.as_array().into_iter().flatten().filter(|node| node["running"] == true);
+        let has_heir = running().any(|node| {
+            node["cluster_part"] == "voter" && node["being_drained"] == false && node["disk_free_alarm"] == false
+        });
+        let why = match running().find(|node| node["name"] == name) {
+            Some(node) if node["being_drained"] == false && began.elapsed() > REPORTED => {
+                "the node was revived meanwhile"
+            }
+            Some(node) if node["being_drained"] == true && !(has_heir && node["cluster_part"] == "leader") => {
+                return Ok(());
+            }
+            _ if began.elapsed() > HAND_OVER => "the node is under maintenance, but no other one leads yet",
+            _ => {
+                call.client.pause(std::time::Duration::from_millis(100));
+                continue;
+            }
+        };
+        return Err(CtlError::failed(code::UNAVAILABLE, why));
     }
-    Ok(())
-}
-
-fn is_settled(nodes: &[serde_json::Value]) -> bool {
-    let running = || nodes.iter().filter(|node| node["running"] == true);
-    let drained = || running().filter(|node| node["being_drained"] == true);
-    let has_heir = running().any(|node| {
-        node["cluster_part"] == "voter" && node["being_drained"] == false && node["disk_free_alarm"] == false
-    });
-    drained().next().is_some() && !(has_heir && drained().any(|node| node["cluster_part"] == "leader"))
 }
 
 fn revive(call: &Call<'_>) -> Done {

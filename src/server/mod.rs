@@ -234,7 +234,7 @@ fn open(
         broker,
         clock,
         amqp: ArcSwap::from_pointee(settings::amqp(config)),
-        streams: Arc::new(settings::streams(config)),
+        streams: Arc::new(StreamSettings { is_replicated: cluster.is_some(), ..settings::streams(config) }),
         credit_worth: settings::credit_worth(config),
         alarms: Alarms::default(),
         admission: Admission::new("amqp", settings::amqp_places(config)),
@@ -529,8 +529,10 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
     name_cluster(&shared.broker, config);
     let (watched, named, left) = (Arc::clone(shared), Arc::clone(management), Arc::clone(shared));
     let (serving, blocked, own) = (Arc::clone(shared), Arc::clone(shared), shared.broker.new_connection_id().node());
+    let stopping = Arc::clone(&shared.broker);
     House {
         door: door(cluster, shared, management, config),
+        is_stopping: Box::new(move || stopping.is_stopping()),
         names: Box::new(move || named.cluster_names()),
         is_short: Box::new(move || watched.alarms.are_set().1),
         is_drained: Box::new(move || {

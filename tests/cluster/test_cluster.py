@@ -328,6 +328,18 @@ def test_what_nobody_reads_is_checked_nevertheless():
         cluster.wait_for_voters(3)
 
 
+def test_a_node_does_not_go_on_alone_when_the_others_are_there_at_its_start():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = cluster.leader()
+        node.end()
+        subprocess.run([BINARY, "ctl", "--data-dir", node.data, "force_boot"], check=True, capture_output=True, timeout=30)
+        leader = cluster.leader()
+        cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        assert cluster.leader() is leader and "force_boot is cancelled" in cluster.says(node.name)
+
+
 def test_the_last_node_goes_on_alone_when_told_to():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

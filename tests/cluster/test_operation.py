@@ -286,6 +286,15 @@ def test_clients_of_others_stay_while_one_is_drained(client, drained):
         raise AssertionError("the connection was closed") from error
 
 
+def test_all_connections_of_a_node_are_not_those_of_others(cluster, client):
+    leader = cluster.leader()
+    own = connect(leader.amqp)
+    assert ctl(leader, "close_all_connections", "--global", "why").returncode == 0
+    with pytest.raises(AMQPError):
+        own.channel()
+    client.channel().close()
+
+
 def test_a_following_node_is_drained(follower):
     """Before it is stopped for an update."""
     assert ctl(follower, "drain").returncode == 0
@@ -345,7 +354,26 @@ def test_a_node_without_a_majority_is_alive():
             node.end()
         eventually(lambda: check(last, "is-in-service"), 503)
         found = ctl(last, "ping")
-    assert found.returncode == 0, found.stderr
+        assert found.returncode == 0, found.stderr
+        stopped = ctl(last, "--quiet", "stop")
+        assert (stopped.returncode, last.process.wait(SECONDS)) == (0, 0), stopped.stderr
+
+
+def test_the_only_voter_is_critical_and_its_learner_is_not():
+    with Cluster("ab") as cluster:
+        eventually(lambda: sorted(cluster.parts().values()), ["leader", "learner"])
+        assert [check(one_that(cluster, part), "node-is-quorum-critical") for part in ("leads", "follows")] == [503, 200]
+
+
+def test_a_node_that_was_taken_out_while_it_was_frozen_is_told():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), one_that(cluster, "follows")
+        node.freeze()
+        eventually(lambda: ctl(leader, "forget_cluster_node", f"rabbit@{node.name}").returncode, 0)
+        node.signal(signal.SIGCONT)
+        eventually(lambda: f"{node.name} was taken out of the cluster" in cluster.says(node.name), True)
+        assert "was taken out of the cluster" in ctl(node, "--quiet", "cluster_status").stderr
 
 
 @pytest.fixture(scope="module")

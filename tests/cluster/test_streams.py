@@ -191,3 +191,46 @@ def test_large_messages_of_a_stream_wait_while_a_node_is_short_of_memory():
             assert [next(bodies), next(bodies)] == [b"small", None]
             assert ctl(node, "set_vm_memory_high_watermark", "0.6").returncode == 0
             eventually(lambda: len(next(bodies) or b""), 2_000_000)
+
+
+@pytest.fixture
+def served():
+    """A cluster, and a way to connect a stream client to a node of it."""
+    with Cluster(begins=False) as cluster:
+        ports = dict(zip(cluster.nodes, free_ports(3), strict=True))
+        for name, port in ports.items():
+            cluster.nodes[name].options = ["--stream-port", str(port)]
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        yield cluster, lambda node: StreamClient(ports[node.name])
+
+
+def test_the_node_that_is_asked_is_leader_and_replica(served):
+    """Clients that insist on reading from a replica find one."""
+    cluster, client_of = served
+    client = client_of(one_that(cluster, "follows"))
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    client.send(0x0F, struct.pack(">Iih1s", 7, 1, 1, b"s"))
+    assert client.read()[1].endswith(struct.pack(">h1sHHiH", 1, b"s", 1, 0, 1, 0))
+
+
+def test_an_offset_that_was_told_outlives_the_node_that_leads(served):
+    cluster, client_of = served
+    named = struct.pack(">h3sh1s", 3, b"app", 1, b"s")
+    client = client_of(leader := cluster.leader())
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    client.send(0x0A, named + struct.pack(">Q", 42))
+    assert client.ask(0x0B, named) == struct.pack(">Q", 42)
+    leader.end()
+    assert client_of(cluster.leader()).ask(0x0B, named) == struct.pack(">Q", 42)
+
+
+def test_a_client_that_comes_back_at_once_finds_the_next_leader(served):
+    """It is told nothing when the leader stops: the Java client would take a Close for an end that it wanted."""
+    cluster, client_of = served
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    client = client_of(follower)
+    leader.signal(signal.SIGTERM)
+    with pytest.raises(ConnectionError):
+        client.read()
+    client_of(follower).ask(0x0D, struct.pack(">h1si", 1, b"s", 0))

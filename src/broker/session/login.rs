@@ -158,7 +158,7 @@ impl Broker {
     /// Counts a connection, unless a limit of the node, the vhost or the user is reached. Of a vhost that does not exist
     /// there are no limits; whoever wants it is refused for that.
     fn count_connection(&self, user: &User, vhost: &VhostName, limits: Option<VhostLimits>) -> Result<(), Exception> {
-        if self.stopping.load(Ordering::Acquire) {
+        if self.is_stopping() {
             return Err(Exception::new(ReplyCode::ConnectionForced, "broker is stopping"));
         }
         let max = self.limits().connections;

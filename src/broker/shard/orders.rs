@@ -79,7 +79,13 @@ impl Shard {
                 StreamEvent::Chunk { chunk, .. } => {
                     self.is_durable_in_stream(queue, MessageIndex(chunk.first + u64::from(chunk.messages)))
                 }
-                _ => true,
+                // Clients go on from offsets and sequences that they are told, whatever becomes of this node.
+                StreamEvent::Answer { answer: StreamAnswer::Number(_) | StreamAnswer::Statistics(_), .. } => false,
+                StreamEvent::Answer { .. }
+                | StreamEvent::Lost { .. }
+                | StreamEvent::Activity { .. }
+                | StreamEvent::Overdue { .. }
+                | StreamEvent::Gone { .. } => true,
             };
             let event = Event::Stream(Box::new(event));
             if may_go { self.tell(connection, event) } else { self.tell_in_order(connection, event) }

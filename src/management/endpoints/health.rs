@@ -81,10 +81,12 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     };
     let has_all = |node: &&ClusterNode| node.is_running && node.behind < BEHIND_MAX && !is_full(node);
     let (all, running) = (voters.clone().count(), voters.filter(has_all).count());
-    if all < 2 {
+    if nodes.len() < 2 {
         return Ok(Answer::json(json!({"status": "ok", "reason": "single node cluster"})));
     }
-    if running - 1 > all / 2 {
+    let counts =
+        nodes.iter().any(|node| node.name == *call.target.name && matches!(node.part, Part::Leads | Part::Votes));
+    if running.saturating_sub(counts.into()) > all / 2 {
         return ok();
     }
     let text = "There are queues that would lose their quorum if the target node is shut down";

@@ -34,7 +34,8 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, options: &QuorumOptions, r
         .filter(|(_, count)| *count > 0)
         .map(|(priority, count): (u8, u64)| (priority.to_string(), count.into()))
         .collect();
-    let messages = numbers.get(QueueNumber::Ready) + numbers.get(QueueNumber::Unacked) + numbers.get(QueueNumber::Parked);
+    let messages =
+        numbers.get(QueueNumber::Ready) + numbers.get(QueueNumber::Unacked) + numbers.get(QueueNumber::Parked);
     let bytes = [QueueNumber::ReadyBytes, QueueNumber::UnackedBytes, QueueNumber::ParkedBytes];
     let bytes: u64 = bytes.map(|number| numbers.get(number)).iter().sum();
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::StreamSettings;
 use super::publish;
 use super::wire::{COMMANDS, Fields, RESPONSE, code, frame, key, put_count, put_map, put_string, total_of};
+use crate::model::exception::ReplyCode;
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::{ExchangeName, QueueName, RoutingKey, UserName, VhostName};
@@ -790,6 +791,10 @@ impl Connection {
                 (self.state, self.deadline) = (State::Running, None);
             }
             Event::SecretUpdated => self.respond(self.awaited, code::OK, |_| {}),
+            // The broker stops: that is nothing that the client is not allowed.
+            Event::Exception { exception, .. } if exception.code == ReplyCode::ConnectionForced => {
+                (self.reason, self.state) = (Some(exception.text), State::Closed);
+            }
             Event::Exception { exception, .. } => {
                 let code =
                     if self.state == State::OpeningVhost { code::VHOST_ACCESS } else { code::AUTHENTICATION_FAILURE };
@@ -799,13 +804,9 @@ impl Connection {
             Event::Answer { channel, .. } => self.answer(channel.serial, StreamAnswer::Done),
             Event::Blocked { .. } => self.is_alarmed = true,
             Event::Unblocked => (self.is_alarmed, self.is_held) = (false, false),
+            // Without a word, as RabbitMQ does: the Java client takes a `Close` for an end that it wanted, and never connects again.
             Event::Shutdown { text } | Event::ForceClose { text } => {
-                self.reason = Some(text.clone());
-                if self.state == State::Running {
-                    self.say_goodbye(code::OK, &text, now);
-                }
-                // Clients connect again to whoever is there, and do not say goodbye before that.
-                self.state = State::Closed;
+                (self.reason, self.state) = (Some(text), State::Closed)
             }
             Event::LoggedIn
             | Event::KnownByName

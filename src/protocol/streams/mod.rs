@@ -32,6 +32,8 @@ pub struct StreamSettings {
     pub advertised_tls: Advertised,
     /// Partitions of a super stream.
     pub partitions_max: usize,
+    /// This is a node of a cluster: it has replicas of all streams.
+    pub is_replicated: bool,
 }
 
 /// An address that clients are told; what is none is where they are already.

@@ -16,6 +16,9 @@ use super::RETRY;
 const DAMAGED: &str = "repair";
 /// The file that says that the node is to go on without the others that it knows. `warren ctl force_boot` makes it.
 const FORCE_BOOT: &str = "force_boot";
+/// Its name once a start has found that no other node leads.
+const FORCED: &str = "force_boot.confirmed";
+
 /// Opens the log, whose only member this node is if it was alone before. Also whether something is lost that others have: then this
 /// node takes no part.
 pub(super) fn open_log(
@@ -46,7 +49,7 @@ pub(super) fn open_log(
         found_on(&log, &mut writer, &alone(founder))?;
         tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
     }
-    if data_dir.join(FORCE_BOOT).exists() {
+    if data_dir.join(FORCED).exists() {
         go_on_alone(data_dir, &log, &mut writer, founder)?;
     }
     let is_shared = log.has_peers() || log.group(ALL).is_some_and(|group| is_shared(&group));
@@ -82,9 +85,17 @@ fn go_on_alone(data_dir: &Path, log: &Log, writer: &mut Writer, founder: &Member
     } else {
         tracing::error!("this node cannot go on alone, as force_boot said: it has not got all that the others had");
     }
-    let removed =
-        std::fs::remove_file(data_dir.join(FORCE_BOOT)).and_then(|()| std::fs::File::open(data_dir)?.sync_all());
-    removed.map_err(|error| LogError::Io { path: FORCE_BOOT.to_owned(), action: "remove", error })
+    let removed = std::fs::remove_file(data_dir.join(FORCED)).and_then(|()| std::fs::File::open(data_dir)?.sync_all());
+    removed.map_err(|error| LogError::Io { path: FORCED.to_owned(), action: "remove", error })
+}
+
+pub(super) fn is_force_boot_wanted(data_dir: &Path) -> bool {
+    data_dir.join(FORCE_BOOT).exists()
+}
+
+/// Has the next start go on alone. Not synced: if that is lost, the others are looked for once more.
+pub(super) fn confirm_force_boot(data_dir: &Path) -> std::io::Result<()> {
+    std::fs::rename(data_dir.join(FORCE_BOOT), data_dir.join(FORCED))
 }
 
 /// Some node leads: an order to go on alone would split the cluster at the next start.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -29,6 +29,8 @@ use super::{Cluster, clients, links, observer};
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Before a node is tried again that does not let anybody in yet.
 const RETRY: Duration = Duration::from_millis(50);
+/// Bytes that are looked at of a request that no node answers.
+const REQUEST_MAX: usize = 4096;
 /// For the handshake of HTTPS.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
@@ -56,8 +58,7 @@ impl Doors {
         let config = &loaded.config;
         let (open, ended) = watch::channel(());
         let local = tokio::spawn(serve_local(Arc::clone(cluster), http::bind_local(&config.node.data_dir)?, ended));
-        let mut doors =
-            Self { tasks: Vec::new(), local, open };
+        let mut doors = Self { tasks: Vec::new(), local, open };
         let Certificates { amqp: tls, management, prometheus } = cluster.observer.certificates();
         let clients = Admission::new("amqp", settings::amqp_places(config));
         let [callers, scrapers] =
@@ -222,7 +223,7 @@ async fn pass_on(
     cluster: &Cluster,
     purpose: Purpose,
     guest: Option<Guest>,
-    mut client: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin,
+    mut client: impl AsyncRead + AsyncWrite + Unpin,
 ) {
     let found = tokio::time::timeout(PATIENCE, find(cluster, purpose, guest));
     if let Ok((leader, mut tunnel)) = found.await {
@@ -232,12 +233,27 @@ async fn pass_on(
             () = replaced(cluster, leader) => {}
         }
     } else if purpose != Purpose::Stream {
+        answer_alone(cluster, purpose, client).await;
+    }
+}
+
+/// Answers a request while no node leads. Who may use the Unix socket may stop the node; nothing else can be done without a broker.
+async fn answer_alone(cluster: &Cluster, purpose: Purpose, mut client: impl AsyncRead + AsyncWrite + Unpin) {
+    let mut request = vec![0; REQUEST_MAX];
+    let _ = tokio::time::timeout(RETRY, client.read(&mut request)).await;
+    let stops = purpose == Purpose::Local && request.starts_with(b"POST /api/warren/stop ");
+    let answer = if stops {
+        "HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n".to_owned()
+    } else {
         let head = "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nconnection: close";
         let body =
             serde_json::json!({"error": "service_unavailable", "reason": cluster.why_nobody_leads()}).to_string();
-        let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        let _ = client.write_all(answer.as_bytes()).await;
-        let _ = client.shutdown().await;
+        format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    };
+    let _ = client.write_all(answer.as_bytes()).await;
+    let _ = client.shutdown().await;
+    if stops {
+        cluster.observer.stop.notify_one();
     }
 }
 

@@ -142,7 +142,12 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
     let (mut told, mut attempt) = (String::new(), 0);
     // A node that was forgotten and met again has another task.
     while let Some(name) = cluster.links.name_of(node).filter(|_| !frames.is_closed()) {
-        match open(&cluster, node, attempt, (Purpose::Frames, None)).await {
+        let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
+        match &opened {
+            Err(HelloError::Refused(why)) => cluster.refusals.lock().insert(node, why.clone()),
+            Ok(_) | Err(_) => cluster.refusals.lock().remove(&node),
+        };
+        match opened {
             Ok((stream, reply)) => {
                 let mut stream = BufWriter::with_capacity(BUFFER, stream);
                 told.clear();
@@ -176,6 +181,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
         }
         tokio::time::sleep(RETRY).await;
     }
+    cluster.refusals.lock().remove(&node);
 }
 
 /// A connection to a node that lets this one in.
@@ -309,6 +315,11 @@ async fn listen(cluster: &Arc<Cluster>, other: &Introduction, stream: Stream) {
             }
             GROUPS => cluster.journal.tell(Letter::Frame(body)),
             REPORT => {
+                let has_data = cluster.detector.lock().has_data(node);
+                if has_data && cluster.has_taken_out(node) {
+                    // It connects again, and is told.
+                    break;
+                }
                 if let Ok(report) = serde_json::from_slice(&body) {
                     cluster.note_report(node, report);
                 }

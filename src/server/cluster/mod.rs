@@ -88,6 +88,8 @@ const CLAIMS_MAX: u64 = 1 << 30;
 const CLAIMING: Duration = Duration::from_secs(2);
 /// Beats without a word from a node until its clients are gone, too.
 const FORGETTING_BEATS: u64 = 100;
+/// How long a node that is to go on alone looks whether the others are there after all.
+const FORCING: Duration = Duration::from_secs(3);
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
 
@@ -98,6 +100,8 @@ pub(super) type Door = Box<dyn Fn(Purpose, Option<Guest>, &str, Stream) + Send +
 pub(super) struct House {
     /// Lets a client of theirs in.
     pub(super) door: Door,
+    /// Whether it takes no more of them: another node is about to lead.
+    pub(super) is_stopping: Box<dyn Fn() -> bool + Send + Sync>,
     /// The cluster's name, and the one that stays when it is renamed.
     pub(super) names: Box<dyn Fn() -> (String, String) + Send + Sync>,
     /// Whether there is too little disk space here.
@@ -156,6 +160,8 @@ pub(super) struct Cluster {
     begun: watch::Sender<Option<Begun>>,
     /// This node takes no part: what it has is not what it should have.
     is_damaged: bool,
+    /// Why other nodes refuse this one, as long as they do.
+    refusals: Mutex<BTreeMap<u16, String>>,
     /// The process is to begin anew.
     begins_anew: watch::Sender<bool>,
 }
@@ -230,6 +236,7 @@ impl Cluster {
                 has_begun: Mutex::default(),
                 begun: watch::Sender::default(),
                 is_damaged,
+                refusals: Mutex::default(),
                 begins_anew: watch::Sender::default(),
             }
         });
@@ -289,9 +296,26 @@ impl Cluster {
         if config.cluster.certificate_file.is_some() {
             self.others.spawn(keys::renew(Arc::clone(self), config.cluster.clone()));
         }
+        if data::is_force_boot_wanted(&self.data_dir) {
+            self.runtime.spawn(Arc::clone(self).force_boot());
+        }
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
         Ok(())
+    }
+
+    /// Begins anew, alone, unless it turns out that most nodes are there: they would be another broker.
+    async fn force_boot(self: Arc<Self>) {
+        tokio::time::sleep(FORCING).await;
+        if self.standing().borrow().1.is_some() || self.detector.lock().has_leader() {
+            return data::cancel_force_boot(&self.data_dir);
+        }
+        match data::confirm_force_boot(&self.data_dir) {
+            Ok(()) => _ = self.begins_anew.send_replace(true),
+            // It was cancelled meanwhile.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => tracing::error!(%error, "force_boot cannot be carried out"),
+        }
     }
 
     fn bind(&self, address: SocketAddr) -> std::io::Result<TcpListener> {
@@ -378,15 +402,15 @@ impl Cluster {
                  can join"
             ));
         }
+        if !is_empty && self.has_taken_out(node) {
+            return Err(format!(
+                "{name} was taken out of the cluster: to take it in again, start it with an empty node.data_dir"
+            ));
+        }
         match greeting.purpose {
             Purpose::Frames => {}
             Purpose::Claims | Purpose::Order => return Ok(()),
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
-        }
-        if self.house.get().is_some() && members.of(Node(node)).is_none() && !is_empty {
-            return Err(format!(
-                "{name} was taken out of the cluster: to take it in again, start it with an empty node.data_dir"
-            ));
         }
         if self.detector.lock().has_other(node, *process) {
             return Err(format!("another process with the name {name} is there"));
@@ -395,7 +419,13 @@ impl Cluster {
     }
 
     fn judge_client(&self) -> Result<(), String> {
-        if self.house.get().is_some() { Ok(()) } else { Err("this node does not lead".to_owned()) }
+        let takes_clients = self.house.get().is_some_and(|house| !(house.is_stopping)());
+        if takes_clients { Ok(()) } else { Err("this node does not lead".to_owned()) }
+    }
+
+    /// Whether this node leads, and another one, which has data, does not belong to the cluster.
+    fn has_taken_out(&self, node: u16) -> bool {
+        self.house.get().is_some() && self.members().of(Node(node)).is_none()
     }
 
     /// Takes what clients of a node have, and answers whose came in time.
@@ -531,13 +561,17 @@ impl Cluster {
     fn why_nobody_leads(&self) -> String {
         let there: Vec<String> =
             self.nodes().into_iter().filter(|node| node.is_running).map(|node| node.name).collect();
-        let why = if Past::of(&self.log) == Past::Nothing {
+        let refused = |(node, why): (&u16, &String)| format!("; {} refuses it: {why}", self.name_of(Node(*node)));
+        let refusals: String = self.refusals.lock().iter().map(refused).collect();
+        let why = if self.is_damaged {
+            "no node leads, and this one has not got all that the others had: it waits for them"
+        } else if Past::of(&self.log) == Past::Nothing {
             "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or cluster.size"
         } else {
             "no node leads: clients wait until most of those are there that belong to the cluster"
         };
         let last = self.log.group(ALL).map_or(0, |group| group.last);
-        format!("{why}; there: {}; this node has the log up to entry {last}", there.join(", "))
+        format!("{why}; there: {}; this node has the log up to entry {last}{refusals}", there.join(", "))
     }
 
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.

@@ -138,7 +138,8 @@ impl Connection {
         }
     }
 
-    /// Where streams are: all at this node, which leads.
+    /// Where streams are: all at the node that was asked, for publishers and for readers. Each node serves both, so clients stay
+    /// where they are, also behind a load balancer.
     fn tell_found(&mut self, (key, correlation): (u16, u32), found: &[(QueueName, Result<(), StreamRefusal>)]) {
         const NOBODY: u16 = u16::MAX;
         let (host, port) = self.address.clone();
@@ -158,7 +159,11 @@ impl Connection {
                     let (code, leader) = found.map_or_else(|refusal| (code_of(refusal), NOBODY), |()| (code::OK, 0));
                     out.extend_from_slice(&code.to_be_bytes());
                     out.extend_from_slice(&leader.to_be_bytes());
-                    put_count(out, 0);
+                    let is_replica = found.is_ok() && self.settings.is_replicated;
+                    put_count(out, is_replica.into());
+                    if is_replica {
+                        out.extend_from_slice(&leader.to_be_bytes());
+                    }
                 }
             });
         });
