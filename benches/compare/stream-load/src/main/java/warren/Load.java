@@ -14,6 +14,7 @@ import java.util.concurrent.atomic.AtomicLong;
  */
 public final class Load {
   private static final String STREAM = "compare";
+  private static final int WARM_UP_SECONDS = 12;
   private static final int LONGEST_MINUTES = 10;
 
   private final Environment environment;
@@ -36,8 +37,12 @@ public final class Load {
             .addressResolver(address -> broker)
             .build()) {
       var load = new Load(environment, Integer.parseInt(arguments[2]), Long.parseLong(arguments[3]));
-      // Code that the virtual machine has not seen much of is slow: the first time does not count.
-      load.run();
+      // Code that the virtual machine has not seen much of is slow, and compiling it takes a processor
+      // for seconds. So by time: once is too short where the broker is fast.
+      long warm = System.nanoTime() + TimeUnit.SECONDS.toNanos(WARM_UP_SECONDS);
+      do {
+        load.run();
+      } while (System.nanoTime() < warm);
       System.out.println(load.run());
     }
   }
