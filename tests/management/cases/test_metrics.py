@@ -35,6 +35,7 @@ class Poison(Case):
             channel.basic_reject(channel.basic_get("q")[0].delivery_tag, requeue=True)
         queue = self.get(f"queues/{self.vhost}/q")
         self.assertEqual((queue["messages_dlx"], queue["message_bytes_dlx"]), (1, 6))
+        self.assertEqual((queue["messages"], queue["message_bytes"], queue["messages_ready"]), (1, 6, 0))
         self.put(f"queues/{self.vhost}/later")
         end = time.monotonic() + 20
         while self.get(f"queues/{self.vhost}/q")["messages_dlx"]:
