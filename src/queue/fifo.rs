@@ -552,7 +552,7 @@ impl Fifo {
         }
         let held = self.unacked.held_by(holding.iter().map(|(slot, _)| *slot));
         for (slot, consumer) in holding {
-            let entries = self.unacked.remove_all(&held[&slot], slot);
+            let entries = self.unacked.remove_all(&held[&slot], slot, |entry| self.priorities.lane_of(&entry.message));
             let count = entries.len();
             for (index, entry) in entries {
                 self.take_back(now, (index, entry), how, effects);

@@ -1,24 +1,29 @@
 //! Dead letters that are to arrive: a quorum queue with the strategy at-least-once keeps them until other queues have them.
 //!
-//! They go in their order. One that nobody takes is tried again soon, and the others wait behind it: a queue that is full has room again
-//! in a moment. When that has not helped for a second it is *stuck*: the others go past it, and so past each that comes back. The first
-//! of those is tried every second, all of them now and then.
+//! ```text
+//! dies ──► New ──► under way ──► arrived
+//!           ▲         ├── a queue is full ──► Full(that queue) ─┐ the first of each line is tried again, soon and then
+//!           │         └── no queue for it ──► Unroutable ───────┘ every second; when it arrives, more and more follow
+//!           └──────────── now and then all of these: their keys differ
+//! ```
+//! So letters wait only behind those that wait for the same thing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
 use super::backlog::{Entry, NEVER};
 use super::parked::Parked;
 use super::record::{IndexRange, Loaded, Records};
 use super::weight::Weight;
 use super::{Effect, Reason};
-use crate::model::ids::Timestamp;
+use crate::model::ids::{QueueId, Timestamp};
 
 /// Letters of a queue on their way at once.
 const UNDER_WAY_MAX: usize = 256;
-/// How long a queue waits after nobody took a letter, in milliseconds; twice as long each time, and the longest is for stuck ones.
+/// How long a line waits after nobody took a letter of it, in milliseconds; twice as long each time.
 const PAUSE_MIN_MS: u64 = 2;
 const PAUSE_MAX_MS: u64 = 1000;
-/// All stuck letters are tried again after a millisecond more for each, and after this time at the latest.
+/// All unroutable letters are tried again after a second and a millisecond for each, and after this time at the latest.
 const ROUND_MAX_MS: u64 = 180_000;
 
 #[derive(Debug)]
@@ -28,147 +33,154 @@ pub(super) struct Letter {
     pub reason: Reason,
 }
 
+/// What letters wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Awaits {
+    Full(QueueId),
+    Unroutable,
+    New,
+}
+
 #[derive(Debug)]
-pub(super) struct Letters {
+struct Line {
     /// Indexes, by their places in the order in which the messages died.
     waiting: BTreeMap<u64, (u64, Reason)>,
-    next_place: u64,
-    /// The messages of those.
-    pub(super) parked: Parked,
-    /// By index, each with its place.
-    under_way: BTreeMap<u64, (u64, Letter)>,
-    /// Of those under way.
-    weight: Weight,
+    under_way: usize,
     /// How many may be under way: one after a refusal, and one more with each that arrives.
     window: usize,
     /// The next pause.
     pause_ms: u64,
-    /// The first letter is not tried before.
+    /// The first one is not tried before.
     retry_at: Timestamp,
-    stuck: Option<Stuck>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Stuck {
-    /// Letters before this place were tried in this round.
-    untried: u64,
-    /// When the next round begins.
+#[derive(Debug)]
+struct UnderWay {
+    from: Awaits,
+    place: u64,
+    letter: Letter,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Letters {
+    /// None is without letters, waiting or under way.
+    lines: BTreeMap<Awaits, Line>,
+    /// Lines of which a letter may go, by when.
+    due: BTreeSet<(Timestamp, Awaits)>,
+    next_place: u64,
+    /// The messages of those that wait.
+    pub(super) parked: Parked,
+    /// By index.
+    under_way: BTreeMap<u64, UnderWay>,
+    /// Of those under way.
+    weight: Weight,
+    /// When all that are unroutable are tried again.
     round_at: Timestamp,
-}
-
-impl Default for Letters {
-    fn default() -> Self {
-        Self {
-            waiting: BTreeMap::new(),
-            next_place: 0,
-            parked: Parked::default(),
-            under_way: BTreeMap::new(),
-            weight: Weight::default(),
-            window: UNDER_WAY_MAX,
-            pause_ms: PAUSE_MIN_MS,
-            retry_at: Timestamp(0),
-            stuck: None,
-        }
-    }
+    is_stuck: bool,
 }
 
 impl Letters {
     /// Adds a letter; its message is for the caller to park.
     pub(super) fn push(&mut self, index: u64, reason: Reason) -> &mut Parked {
-        self.waiting.insert(self.next_place, (index, reason));
+        let place = self.next_place;
         self.next_place += 1;
+        self.change(Awaits::New, |line| line.waiting.insert(place, (index, reason)));
         &mut self.parked
     }
 
     /// When the next letter may go.
     pub(super) fn next_due(&self) -> Timestamp {
-        self.next().map_or(NEVER, |(due, _)| due)
+        self.next().map_or(NEVER, |(due, ..)| due)
     }
 
-    /// The same with its place; none while it is being loaded, or enough are under way.
-    fn next(&self) -> Option<(Timestamp, u64)> {
-        let first = *self.waiting.keys().next().filter(|_| self.under_way.len() < self.window)?;
-        let next = match self.stuck.map(|stuck| self.waiting.range(stuck.untried..).next()) {
-            Some(Some((untried, _))) => (Timestamp(0), *untried),
-            Some(None) | None => (self.retry_at, first),
-        };
-        (!self.parked.awaits(self.waiting[&next.1].0)).then_some(next)
+    /// The same with its line and index; none while it is being loaded, or enough are under way.
+    fn next(&self) -> Option<(Timestamp, Awaits, u64)> {
+        let (due, from) = *self.due.first().filter(|_| self.under_way.len() < UNDER_WAY_MAX)?;
+        let (index, _) = *self.lines[&from].waiting.values().next().expect("a line that is due has a letter");
+        (!self.parked.awaits(index)).then_some((due, from, index))
     }
 
     /// The next letter that goes, unless it has to be loaded first.
     pub(super) fn send(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> Option<&Letter> {
-        let (_, place) = self.next().filter(|(due, _)| *due <= now)?;
-        let (index, reason) = self.waiting[&place];
+        let (_, from, index) = self.next().filter(|(due, ..)| *due <= now)?;
         let entry = self.parked.take(index, effects)?;
-        if let Some(stuck) = &mut self.stuck {
-            if place < stuck.untried {
-                self.retry_at = now.plus(PAUSE_MAX_MS);
-                if stuck.round_at <= now {
-                    *stuck = Stuck::at(now, self.waiting.len());
-                }
-            }
-            stuck.untried = stuck.untried.max(place + 1);
+        let (place, (_, reason)) = self.change(from, |line| {
+            // Behind other lines that are due.
+            (line.under_way, line.retry_at) = (line.under_way + 1, now);
+            line.waiting.pop_first().expect("it was looked at")
+        });
+        if from == Awaits::Unroutable && self.round_at <= now {
+            let mut all = self.change(from, |line| mem::take(&mut line.waiting));
+            self.round_at = now.plus((PAUSE_MAX_MS + all.len() as u64).min(ROUND_MAX_MS));
+            self.change(Awaits::New, |line| line.waiting.append(&mut all));
         }
-        self.waiting.remove(&place);
         self.weight += Weight::of(&entry);
-        Some(&self.under_way.entry(index).or_insert((place, Letter { index, entry, reason })).1)
+        let letter = Letter { index, entry, reason };
+        Some(&self.under_way.entry(index).or_insert(UnderWay { from, place, letter }).letter)
+    }
+
+    /// Whether a letter that is under way would overtake others that wait until a queue has room.
+    pub(super) fn would_overtake(&self, index: u64, target: QueueId) -> bool {
+        self.lines.contains_key(&Awaits::Full(target))
+            && self.under_way.get(&index).is_some_and(|letter| !matches!(letter.from, Awaits::Full(_)))
     }
 
     /// See [`Parked::load`].
     pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
         let lost = self.parked.load(range, entries);
         if !lost.is_empty() {
-            self.waiting.retain(|_, (index, _)| lost.binary_search(index).is_err());
+            for awaits in self.lines.keys().copied().collect::<Vec<_>>() {
+                self.change(awaits, |line| line.waiting.retain(|_, (index, _)| lost.binary_search(index).is_err()));
+            }
         }
         lost
     }
 
     /// A letter has arrived. None if it was purged meanwhile.
     pub(super) fn arrived(&mut self, index: u64) -> Option<Letter> {
-        let (place, letter) = self.take(index)?;
-        self.window = (self.window + 1).min(UNDER_WAY_MAX);
-        let went_past = || self.stuck.is_some() && self.under_way.values().any(|(other, _)| *other < place);
-        if self.is_first(place) && !went_past() {
-            (self.pause_ms, self.retry_at, self.stuck) = (PAUSE_MIN_MS, Timestamp(0), None);
-        }
+        let UnderWay { from, letter, .. } = self.take(index)?;
+        self.change(from, |line| {
+            line.under_way -= 1;
+            (line.window, line.pause_ms) = ((line.window + 1).min(UNDER_WAY_MAX), PAUSE_MIN_MS);
+        });
         Some(letter)
     }
 
-    /// Nobody took a letter: it has its place again. Its reason, unless it was purged meanwhile.
-    pub(super) fn came_back(&mut self, now: Timestamp, index: u64) -> Option<Reason> {
-        let (place, Letter { entry, reason, .. }) = self.take(index)?;
-        // Those that went together come back together, which is one attempt.
-        if self.retry_at <= now && self.is_first(place) {
-            self.retry_at = now.plus(self.pause_ms);
-            if self.stuck.is_none() && self.pause_ms == PAUSE_MAX_MS {
-                self.stuck = Some(Stuck { untried: place + 1, ..Stuck::at(now, self.waiting.len()) });
+    /// A letter was not taken: by a queue that is `full`, or there is none. Its reason, unless it was purged meanwhile.
+    pub(super) fn came_back(&mut self, now: Timestamp, index: u64, full: Option<QueueId>) -> Option<Reason> {
+        let UnderWay { from, place, letter: Letter { entry, reason, .. } } = self.take(index)?;
+        let to = full.map_or(Awaits::Unroutable, Awaits::Full);
+        let is_first = !self.lines.contains_key(&to);
+        self.is_stuck |= self.change(to, |line| {
+            line.waiting.insert(place, (index, reason));
+            // Those that went together come back together, which is one attempt.
+            let has_failed = is_first || from == to && line.retry_at <= now;
+            let is_stuck = has_failed && line.pause_ms == PAUSE_MAX_MS;
+            if has_failed {
+                (line.window, line.retry_at) = (1, now.plus(line.pause_ms));
+                line.pause_ms = (line.pause_ms * 2).min(PAUSE_MAX_MS);
             }
-            self.pause_ms = (self.pause_ms * 2).min(PAUSE_MAX_MS);
-        }
-        self.window = if self.stuck.is_some() { UNDER_WAY_MAX } else { 1 };
-        self.waiting.insert(place, (index, reason));
+            is_stuck
+        });
+        self.change(from, |line| line.under_way -= 1);
         self.parked.insert(index, entry);
         Some(reason)
     }
 
-    /// Whether no letter that waits is older than the one with this place.
-    fn is_first(&self, place: u64) -> bool {
-        self.waiting.keys().next().is_none_or(|first| place < *first)
-    }
-
-    /// Whether some letter has found nobody who takes it for a second.
+    /// Whether some letter has found nobody who takes it for a second, since there were none.
     pub(super) fn is_stuck(&self) -> bool {
-        self.stuck.is_some()
+        self.is_stuck
     }
 
-    /// Whether a letter is the last one of those that wait.
+    /// Whether a letter is the last one of those that were not tried yet.
     pub(super) fn is_last(&self, index: u64) -> bool {
-        self.waiting.values().next_back().is_some_and(|(last, _)| *last == index)
+        let last = self.lines.get(&Awaits::New).and_then(|line| line.waiting.values().next_back());
+        last.is_some_and(|(last, _)| *last == index)
     }
 
     /// Letters, on their way or not.
     pub(super) fn len(&self) -> u64 {
-        (self.waiting.len() + self.under_way.len()) as u64
+        (self.parked.len() + self.under_way.len()) as u64
     }
 
     pub(super) fn weight(&self) -> Weight {
@@ -178,7 +190,7 @@ impl Letters {
     /// Drops all; how many they were. What is under way may arrive nevertheless, and its record goes then.
     pub(super) fn clear(&mut self, records: &mut Records) -> u64 {
         let count = self.len();
-        for (index, _) in self.waiting.values() {
+        for (index, _) in self.lines.values().flat_map(|line| line.waiting.values()) {
             records.settle_one(*index);
         }
         *self = Self::default();
@@ -186,22 +198,43 @@ impl Letters {
     }
 
     pub(super) fn check_invariants(&self) {
-        self.parked.check_invariants(self.waiting.len());
-        let weights = self.under_way.values().map(|(_, letter)| Weight::of(&letter.entry));
+        self.parked.check_invariants(self.lines.values().map(|line| line.waiting.len()).sum());
+        let weights = self.under_way.values().map(|under_way| Weight::of(&under_way.letter.entry));
         assert_eq!(weights.sum::<Weight>(), self.weight, "what the letters weigh");
+        assert_eq!(self.lines.values().map(|line| line.under_way).sum::<usize>(), self.under_way.len(), "under way");
         assert!(self.under_way.len() <= UNDER_WAY_MAX, "letters under way are bounded");
+        let due = self.lines.iter().filter_map(|(awaits, line)| Some((line.due()?, *awaits)));
+        assert_eq!(due.collect::<BTreeSet<_>>(), self.due, "lines that are due");
     }
 
-    fn take(&mut self, index: u64) -> Option<(u64, Letter)> {
-        let (place, letter) = self.under_way.remove(&index)?;
-        self.weight -= Weight::of(&letter.entry);
-        Some((place, letter))
+    /// The only way to change a line: it is made, scheduled and removed as need be.
+    fn change<T>(&mut self, awaits: Awaits, change: impl FnOnce(&mut Line) -> T) -> T {
+        let line = self.lines.entry(awaits).or_insert_with(Line::new);
+        if let Some(due) = line.due() {
+            self.due.remove(&(due, awaits));
+        }
+        let changed = change(line);
+        self.due.extend(line.due().map(|due| (due, awaits)));
+        if line.waiting.is_empty() && line.under_way == 0 {
+            self.lines.remove(&awaits);
+        }
+        changed
+    }
+
+    fn take(&mut self, index: u64) -> Option<UnderWay> {
+        let under_way = self.under_way.remove(&index)?;
+        self.weight -= Weight::of(&under_way.letter.entry);
+        Some(under_way)
     }
 }
 
-impl Stuck {
-    /// At the beginning of a round for so many letters.
-    fn at(now: Timestamp, letters: usize) -> Self {
-        Self { untried: 0, round_at: now.plus((PAUSE_MAX_MS + letters as u64).min(ROUND_MAX_MS)) }
+impl Line {
+    fn new() -> Self {
+        let (window, pause_ms) = (UNDER_WAY_MAX, PAUSE_MIN_MS);
+        Self { waiting: BTreeMap::new(), under_way: 0, window, pause_ms, retry_at: Timestamp(0) }
+    }
+
+    fn due(&self) -> Option<Timestamp> {
+        (!self.waiting.is_empty() && self.under_way < self.window).then_some(self.retry_at)
     }
 }

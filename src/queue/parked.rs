@@ -51,6 +51,10 @@ impl Parked {
         None
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.hot.len() + self.cold.len()
+    }
+
     pub(super) fn is_cold(&self, index: u64) -> bool {
         self.cold.contains_key(&index)
     }
@@ -100,7 +104,7 @@ impl Parked {
     /// `count` is how many its owner knows of.
     pub(super) fn check_invariants(&self, count: usize) {
         let weight: Weight = self.hot.values().map(Weight::of).chain(self.cold.values().copied().map(as_cold)).sum();
-        assert_eq!((weight, self.hot.len() + self.cold.len()), (self.weight, count), "what is parked");
+        assert_eq!((weight, self.len()), (self.weight, count), "what is parked");
     }
 }
 

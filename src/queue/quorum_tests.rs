@@ -12,7 +12,7 @@ use crate::model::entity::{
     DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow, QueueOptions, QuorumOptions, RetriedReturns,
     RetryBackoff,
 };
-use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, Timestamp};
+use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::request::{Peeked, SettleOutcome};
 use crate::model::table::{FieldTable, FieldValue};
@@ -174,6 +174,19 @@ fn a_late_consumer_gives_back_all_it_holds_in_its_order() {
 }
 
 #[test]
+fn what_a_channel_held_comes_back_as_it_was_delivered() {
+    Player::play(
+        quorum(None),
+        "publish low priority=1
+         publish high priority=9
+         get x@1.2    -> got high, 1 left
+         get x@1.2    -> got low, 0 left
+         channel-down 1.2
+         get y        -> got high again, 1 left",
+    );
+}
+
+#[test]
 fn a_queue_stays_while_somebody_holds_a_message() {
     Player::play(
         QueueOptions { expires_ms: Some(50), ..quorum(None) },
@@ -219,6 +232,9 @@ fn header(message: &Message, name: &str) -> Option<i64> {
 
 const HOLDER: ConsumerId = ConsumerId { connection: ConnectionId(1), serial: 1, channel: 1 };
 
+/// Where dead letters go.
+const TARGET: QueueId = QueueId(99);
+
 struct Queue {
     fifo: Fifo,
     disk: Disk,
@@ -228,6 +244,8 @@ struct Queue {
     outcomes: Vec<Effect>,
     /// Nobody takes dead letters.
     refuses_letters: bool,
+    /// For so many more, if there is a limit.
+    room: Option<u32>,
     /// Nobody takes these.
     unroutable: BTreeSet<u64>,
     /// Letters that were taken, in their order.
@@ -237,8 +255,8 @@ struct Queue {
 impl Queue {
     fn new(options: QueueOptions) -> Self {
         let fifo = Fifo::new(Arc::new(options), super::Durability::Whole, Timestamp(0));
-        let (loads, outcomes, unroutable, arrived) = Default::default();
-        Self { fifo, disk: Disk::default(), now: 0, loads, outcomes, refuses_letters: false, unroutable, arrived }
+        let (loads, outcomes, room, unroutable, arrived) = Default::default();
+        Self { fifo, disk: Disk::default(), now: 0, loads, outcomes, refuses_letters: false, room, unroutable, arrived }
     }
 
     fn apply(&mut self, command: Command) -> Reply {
@@ -252,9 +270,13 @@ impl Queue {
             self.disk.append(super::Loaded { index: *index, message, expires: *expires, deaths: None }, false);
         }
         for index in super::naive_model::left_to_letters(&effects) {
-            if self.refuses_letters || self.unroutable.contains(&index) {
-                self.fifo.letters_refused(Timestamp(self.now), MessageIndex(index));
+            let (now, letter) = (Timestamp(self.now), MessageIndex(index));
+            if self.unroutable.contains(&index) {
+                self.fifo.letters_refused(now, letter, None);
+            } else if self.refuses_letters || self.room == Some(0) || self.fifo.letter_would_overtake(letter, TARGET) {
+                self.fifo.letters_refused(now, letter, Some(TARGET));
             } else {
+                self.room = self.room.map(|room| room - 1);
                 self.arrived.push(index);
                 self.fifo.letters_kept(MessageIndex(index));
             }
@@ -424,7 +446,7 @@ fn letters_that_are_to_arrive_stay_until_somebody_takes_them() {
         let (index, ..) = queue.get().unwrap();
         queue.settle(index, SettleOutcome::Reject);
     }
-    assert_eq!(letters(&mut queue), 1, "one is tried before others follow");
+    assert_eq!(letters(&mut queue), 2);
     assert_eq!((queue.fifo.counts().dead, queue.fifo.next_deadline()), (2, Some(Timestamp(2))));
     queue.publish("c", None);
     assert_eq!(queue.fifo.counts().ready, 0, "letters take room");
@@ -451,16 +473,20 @@ fn at_least_once(limit: Option<u32>) -> Queue {
 }
 
 #[test]
-fn letters_keep_their_order_while_their_target_is_full_for_a_moment() {
+fn letters_go_on_in_their_order_as_their_target_has_room() {
     let mut queue = at_least_once(None);
-    for round in 1..=50 {
-        queue.refuses_letters = true;
-        queue.reject(10);
-        queue.wait_until(round * 100 - 50);
-        queue.refuses_letters = false;
-        queue.wait_until(round * 100);
-        assert_eq!(queue.arrived, Vec::from_iter(1..=round * 10));
+    (queue.unroutable, queue.room) = (BTreeSet::from([1]), Some(0));
+    queue.reject(501);
+    queue.wait_until(5000);
+    queue.room = Some(10);
+    queue.wait_until(5100);
+    assert_eq!(queue.arrived.len(), 10);
+    for round in 1..=100 {
+        queue.room = Some(10);
+        queue.reject(5);
+        queue.wait_until(5100 + round * 100);
     }
+    assert_eq!(queue.arrived, Vec::from_iter(2..=1001));
 }
 
 #[test]
@@ -468,6 +494,7 @@ fn letters_that_nobody_takes_hold_no_others_up() {
     let mut queue = at_least_once(None);
     queue.unroutable = (2..=1001).collect();
     queue.reject(1002);
+    assert_eq!(queue.arrived, [1, 1002]);
     queue.wait_until(1100);
     assert!(queue.fifo.has_stuck_letters());
     queue.reject(1);

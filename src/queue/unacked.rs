@@ -121,9 +121,16 @@ impl UnackedMap {
         held
     }
 
-    /// Takes out messages of a holder.
-    pub(super) fn remove_all(&mut self, indexes: &[u64], holder: u32) -> Vec<(u64, Entry)> {
-        indexes.iter().filter_map(|index| Some((*index, self.remove(*index, holder)?.0))).collect()
+    /// Takes out messages of a holder, in the order of their deliveries; within a millisecond the highest `priority` came first.
+    pub(super) fn remove_all(
+        &mut self,
+        indexes: &[u64],
+        holder: u32,
+        priority: impl Fn(&Entry) -> u8,
+    ) -> Vec<(u64, Entry)> {
+        let mut all: Vec<_> = indexes.iter().filter_map(|index| Some((*index, self.remove(*index, holder)?))).collect();
+        all.sort_by_key(|(_, (entry, delivered))| (*delivered, std::cmp::Reverse(priority(entry))));
+        all.into_iter().map(|(index, (entry, _))| (index, entry)).collect()
     }
 
     /// All messages, in no particular but always the same order.

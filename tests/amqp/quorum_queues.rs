@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use crate::{
     client::{Client, Message},
     harness::{Names, broker},
-    methods::{basic, queue},
+    methods::{basic, exchange, queue},
     wire::{Properties, Table, Value, field, table},
 };
 
@@ -104,6 +104,35 @@ fn a_late_consumer_is_cancelled_and_its_message_goes_to_others() {
     client.consume(1, &name, "late", 0, &Table::new());
     client.send(1, &basic::ack(again.tag, 0));
     client.wait_for_count(1, &name, 0);
+}
+
+#[test]
+fn letters_pass_one_that_has_no_queue_and_those_for_a_queue_that_is_full() {
+    let mut names = Names::new();
+    let (source, letters) = (names.exchange("source"), names.exchange("letters"));
+    let (mut client, name) = declared(
+        &mut names,
+        table([
+            ("x-overflow", "reject-publish".into()),
+            ("x-dead-letter-strategy", "at-least-once".into()),
+            ("x-dead-letter-exchange", Value::from(letters.as_str())),
+            ("x-message-ttl", 0.into()),
+        ]),
+    );
+    client.call(1, &exchange::declare(&source, "fanout", 0, &Table::new()));
+    client.call(1, &exchange::declare(&letters, "direct", 0, &Table::new()));
+    client.call(1, &queue::bind(&name, &source, "", 0, &Table::new()));
+    let (small, large) = (names.queue("small"), names.queue("large"));
+    let limits = table([("x-max-length", 1.into()), ("x-overflow", "reject-publish".into())]);
+    for (queue, arguments) in [(&small, limits), (&large, Table::new())] {
+        client.declare_queue(1, queue, DURABLE, &arguments);
+        client.call(1, &queue::bind(queue, &letters, queue, 0, &Table::new()));
+    }
+    client.publish(1, &source, "nobody", "lost");
+    (0..50).for_each(|_| client.publish(1, &source, &small, "waits"));
+    client.publish(1, &source, &large, "passes");
+    assert_eq!(client.wait_for_message(1, &large, 1).text(), "passes");
+    (0..50).for_each(|_| assert_eq!(client.wait_for_message(1, &small, 1).text(), "waits"));
 }
 
 #[test]

@@ -26,11 +26,19 @@ use super::{Leaving, OwnedQueue, Shard};
 /// Comparisons for where a letter goes that take as long as an envelope.
 const COMPARISONS_OF_WORK: usize = 16;
 
+/// A dead letter, and where it goes.
+pub(super) struct Addressed {
+    publish: Publish,
+    recipients: ByShard,
+    /// Queues that do not get it yet, and count as having refused it: earlier letters wait until they have room.
+    held_back: Vec<QueueId>,
+}
+
 impl OwnedQueue {
-    /// Nobody took the letters of a message. Whether it stays for another try.
-    fn letters_refused(&mut self, now: Timestamp, index: MessageIndex) -> bool {
+    /// The letters of a message were not taken: by queues that are `full`, or there are none. Whether it stays for another try.
+    fn letters_refused(&mut self, now: Timestamp, index: MessageIndex, full: &[QueueId]) -> bool {
         let were_stuck = self.machine.has_stuck_letters();
-        let stays = self.machine.letters_refused(now, index);
+        let stays = self.machine.letters_refused(now, index, full.iter().min().copied());
         if self.machine.has_stuck_letters() && !were_stuck {
             tracing::warn!(
                 vhost = self.definition.vhost.as_str(),
@@ -52,7 +60,7 @@ impl Shard {
         (reason, record): (Reason, Recorded),
         now: Timestamp,
         topology: &Topology,
-    ) -> Option<(Publish, ByShard)> {
+    ) -> Option<Addressed> {
         self.work += 1;
         let refused_by = match record {
             Recorded::As(index) => self.letters.refused.remove(&(queue, index)).unwrap_or_default(),
@@ -70,6 +78,7 @@ impl Shard {
         let facts = Facts::new(&properties, random);
         let routed = vhost.routing.route(target.exchange.as_str().as_bytes(), &keys, &facts, &mut targets);
         self.work += targets.comparisons / COMPARISONS_OF_WORK;
+        let mut held_back = Vec::new();
         let recipients = routed.ok().map(|_| {
             targets.retain(|target| {
                 let name = vhost.names.get(&target.id);
@@ -79,12 +88,21 @@ impl Shard {
             if targets.queues().iter().any(|target| refused_by.contains(&target.id)) {
                 targets.retain(|target| refused_by.contains(&target.id));
             }
+            if let Recorded::As(index) = record
+                && let machine = &self.queues[&queue].machine
+                && machine.has_parked()
+            {
+                let all = targets.queues().iter().map(|target| target.id);
+                held_back.extend(all.filter(|target| machine.letter_would_overtake(index, *target)));
+                held_back.sort_unstable();
+                targets.retain(|target| held_back.binary_search(&target.id).is_err());
+            }
             by_shard(targets.queues())
         });
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };
-        recipients.map(|recipients| (publish, recipients))
+        recipients.map(|recipients| Addressed { publish, recipients, held_back })
     }
 
     /// Sends letters on their way, and notes what waits for them.
@@ -93,34 +111,44 @@ impl Shard {
         queue: QueueId,
         record: Recorded,
         waits: Option<&mut Waits>,
-        letters: Option<(Publish, ByShard)>,
+        mut letters: Option<Addressed>,
         now: Timestamp,
     ) {
-        let count = letters.as_ref().map_or(0, |(_, recipients)| recipients.len());
+        let count = letters.as_ref().map_or(0, |letters| letters.recipients.len());
+        let held_back = letters.as_mut().map(|letters| mem::take(&mut letters.held_back)).unwrap_or_default();
         let count = u32::try_from(count).expect("a letter for each shard at most");
         let ticket = match record {
             Recorded::No => None,
-            Recorded::As(index) => self.ticket_of_record(queue, index, count, now),
+            Recorded::As(index) => self.ticket_of_record(queue, (index, held_back), count, now),
             Recorded::NotYet => {
                 let waits = waits.expect("only a message that comes dies before it is recorded");
                 self.ticket_of_arrival(waits, count)
             }
         };
-        if let Some((publish, recipients)) = letters {
+        if let Some(Addressed { publish, recipients, .. }) = letters {
             for (shard, recipients) in recipients {
                 self.forward(shard, recipients.envelope(publish.clone(), ticket));
             }
         }
     }
 
-    fn ticket_of_record(&mut self, queue: QueueId, index: MessageIndex, count: u32, now: Timestamp) -> Option<Ticket> {
+    fn ticket_of_record(
+        &mut self,
+        queue: QueueId,
+        (index, held_back): (MessageIndex, Vec<QueueId>),
+        count: u32,
+        now: Timestamp,
+    ) -> Option<Ticket> {
         let owned = self.queues.get_mut(&queue).expect("a message dies in a queue that is there");
         if count == 0 {
-            owned.letters_refused(now, index);
+            if owned.letters_refused(now, index, &held_back) && !held_back.is_empty() {
+                self.letters.refused.insert((queue, index), held_back);
+            }
             return None;
         }
         owned.dying += 1;
         let number = self.letters.open(count, Some(Owed::Record(queue, index)));
+        held_back.into_iter().for_each(|target| self.letter_refused(number, target));
         Some(Ticket::new(self.index, number))
     }
 
@@ -224,7 +252,9 @@ impl Shard {
 
     /// What was refused of this queue's letters matters no more.
     pub(super) fn forget_refused(&mut self, queue: QueueId) {
-        self.letters.refused.retain(|(other, _), _| *other != queue);
+        let all = (queue, MessageIndex(0))..=(queue, MessageIndex(u64::MAX));
+        let gone: Vec<_> = self.letters.refused.range(all).map(|(letter, _)| *letter).collect();
+        gone.iter().for_each(|letter| _ = self.letters.refused.remove(letter));
     }
 
     fn died_for_good(
@@ -237,7 +267,7 @@ impl Shard {
         let owned = self.queues.get_mut(&queue).expect("a queue stays until nothing in it is dying");
         if refused_by.is_empty() {
             owned.machine.letters_kept(index);
-        } else if owned.letters_refused(now, index) {
+        } else if owned.letters_refused(now, index, &refused_by) {
             self.letters.refused.insert((queue, index), refused_by);
         }
         owned.dying = owned.dying.checked_sub(1).expect("a message that died for good was dying");

@@ -141,6 +141,9 @@ impl Shard {
         {
             self.trace(queue, (channel.connection, channel.number), (message, *redelivered), now, topology);
         }
+        if matches!(reply, Reply::Purged(_)) {
+            self.forget_refused(queue);
+        }
         self.reply(&definition, reply, ask);
         self.after(queue, now, topology);
         if let Some(before) = before {

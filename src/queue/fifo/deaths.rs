@@ -5,7 +5,7 @@ use super::super::letters::Letter;
 use super::super::{Effect, Reason, Recorded};
 use super::Fifo;
 use crate::model::entity::DeadLetterStrategy;
-use crate::model::ids::{MessageIndex, Timestamp};
+use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 
 impl Fifo {
     /// Lets a message go, as a dead letter if there is a place for those.
@@ -76,18 +76,24 @@ impl Fifo {
         self.forget_letters();
     }
 
-    /// A letter has no queue to go to, or was refused. One that is to arrive stays for another try; any other is gone. Whether
+    /// A letter has no queue to go to, or one is `full`. One that is to arrive stays for another try; any other is gone. Whether
     /// it stays.
-    pub fn letters_refused(&mut self, now: Timestamp, index: MessageIndex) -> bool {
+    pub fn letters_refused(&mut self, now: Timestamp, index: MessageIndex, full: Option<QueueId>) -> bool {
         if self.finished {
             return false;
         }
-        if let Some(reason) = self.letters.as_mut().and_then(|letters| letters.came_back(now, index.0)) {
+        if let Some(reason) = self.letters.as_mut().and_then(|letters| letters.came_back(now, index.0, full)) {
             self.records.note_death(index.0, reason);
             return true;
         }
         self.records.settle_one(index.0);
         false
+    }
+
+    /// Whether a letter that is to arrive is not to be given to a queue yet: earlier ones wait until that has room.
+    #[must_use]
+    pub fn letter_would_overtake(&self, index: MessageIndex, target: QueueId) -> bool {
+        self.letters.as_ref().is_some_and(|letters| letters.would_overtake(index.0, target))
     }
 
     /// Whether letters that are to arrive have found nobody who takes them for a while.

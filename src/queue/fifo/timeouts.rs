@@ -59,7 +59,7 @@ impl Fifo {
         let (consumer, tag) = (holder.id, holder.tag().cloned());
         let is_consumer = self.consumers.leave(slot);
         effects.push(Effect::ConsumerTimeout { consumer, ended: tag });
-        for message in self.unacked.remove_all(held, slot) {
+        for message in self.unacked.remove_all(held, slot, |entry| self.priorities.lane_of(&entry.message)) {
             self.take_back(now, message, Return::GivenBack, effects);
         }
         self.released(now, slot, consumer, held.len(), gate);
