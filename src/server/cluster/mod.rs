@@ -487,7 +487,11 @@ impl Cluster {
 
     fn tell(&self, change: Change) {
         match change {
-            Change::Gone(node) => self.journal.tell(Letter::Gone(node)),
+            Change::Gone(node) => {
+                self.journal.tell(Letter::Gone(node));
+                // Its claims may be the last that are waited for.
+                self.claimed.notify_one();
+            }
             Change::Back(node) => {
                 tracing::info!(node = self.name_of(node), "another node is there");
                 self.journal.tell(Letter::Back(node));
