@@ -288,9 +288,9 @@ impl<P: FrontEnd> Driver<P> {
     /// The whole life of the connection. An error is the socket's.
     async fn run(&mut self) -> io::Result<()> {
         loop {
-            let now = self.shared.clock.now();
-            self.work(now);
-            if now.0 >= self.shared.lease.load(Ordering::Relaxed) {
+            self.work(self.shared.clock.now());
+            // The time after the work: the process may have stood still meanwhile.
+            if self.shared.clock.now().0 >= self.shared.lease.load(Ordering::Relaxed) {
                 // Another node may lead by now: what this one would say may be no longer true.
                 tokio::time::sleep(LEASE_PAUSE).await;
                 continue;

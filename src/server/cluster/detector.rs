@@ -108,9 +108,10 @@ impl Detector {
         self.peers.iter().filter(|(_, peer)| peer.is_there).map(|(node, _)| *node)
     }
 
-    /// Until when no other node leads than this one: so many others have heard it late enough, and followed it.
-    pub(super) fn lease(&self, others: usize, voters: impl Fn(u16) -> bool) -> u64 {
-        let Some(last) = others.checked_sub(1) else { return u64::MAX };
+    /// Until when no other node leads than this one: so many others have heard it late enough, and followed it. That of the only
+    /// voter ends as well: others may become voters before it looks again.
+    pub(super) fn lease(&self, others: usize, voters: impl Fn(u16) -> bool, now_ms: u64) -> u64 {
+        let Some(last) = others.checked_sub(1) else { return now_ms + LEASE_MS };
         let peers = self.peers.iter().filter(|(node, _)| voters(**node));
         let mut followed: Vec<u64> = peers.map(|(_, peer)| peer.followed_ms).collect();
         followed.sort_unstable_by(|a, b| b.cmp(a));
@@ -182,10 +183,10 @@ mod tests {
             detector.heard(node, (1, echoed, 0), true, 1_000);
             detector.heard(node, (2, 900, 0), false, 1_000);
         }
-        assert_eq!(detector.lease(0, |_| true), u64::MAX, "alone");
-        assert_eq!(detector.lease(1, |node| node != 4), 300 + LEASE_MS);
-        assert_eq!(detector.lease(2, |_| true), 300 + LEASE_MS);
-        assert_eq!(detector.lease(2, |node| node == 2), 0, "too few");
+        assert_eq!(detector.lease(0, |_| true, 1_000), 1_000 + LEASE_MS, "alone");
+        assert_eq!(detector.lease(1, |node| node != 4, 1_000), 300 + LEASE_MS);
+        assert_eq!(detector.lease(2, |_| true, 1_000), 300 + LEASE_MS);
+        assert_eq!(detector.lease(2, |node| node == 2, 1_000), 0, "too few");
     }
 
     #[test]

@@ -614,9 +614,11 @@ impl Cluster {
     }
 
     fn renew_lease(&self) {
+        // Before the members are looked at: the process may stand still in between.
+        let now = self.now_ms();
         let members = self.journal.members().borrow().clone();
         let is_voter = |node: u16| members.of(Node(node)).is_some_and(|(_, role)| role == Role::Voter);
-        let lease = self.detector.lock().lease(members.voters().count() / 2, is_voter);
+        let lease = self.detector.lock().lease(members.voters().count() / 2, is_voter, now);
         self.lease.store(lease, Ordering::Relaxed);
     }
 
