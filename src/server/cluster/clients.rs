@@ -99,7 +99,8 @@ impl Clients {
         &self.numbers
     }
 
-    /// Sees to it that clients speak with the node that leads, whichever that is.
+    /// Sees to it that clients speak with the node that leads, whichever that is, until it is this one. Then they end with this
+    /// process, as those do that come later: the log does not say what they have published, so the next one would take it again.
     pub(super) async fn attend(cluster: Arc<Cluster>) {
         let (mut standing, mut process) = (cluster.standing(), 0);
         for attempt in 0.. {
@@ -121,6 +122,9 @@ impl Clients {
                 }
                 (Some(_), None) => false,
             };
+            if process == cluster.process {
+                return;
+            }
             if is_done {
                 // It lives as long as this task.
                 let _ = standing.changed().await;

@@ -119,7 +119,9 @@ impl World {
         if guest.line.is_none() && guest.client.term > 0 {
             guest.client.is_closed |= *guest.patience.get_or_insert(self.beat + PATIENCE) <= self.beat;
         }
+        // The client of a node that has led ends with its process.
         if let Some(leader) = self.process(at).standing.1.map(place)
+            && self.process(at).guest.host.1 != self.process(at).life
             && self.are_linked(at, leader)
             && self.process(at).guest.host.1 != self.process(leader).life
         {
