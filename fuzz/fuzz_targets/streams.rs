@@ -38,7 +38,7 @@ const HANDSHAKE: &[&[u8]] = &[
 /// What comes back, and what the broker is asked for.
 fn conversation<'a>(handshake: &[&[u8]], sent: impl Iterator<Item = &'a [u8]>) -> (Vec<u8>, Vec<String>) {
     let settings = Arc::new(StreamSettings {
-        is_replicated: true,
+        nodes: Some(Arc::default()),
         frame_max: 65_536,
         heartbeat: 0,
         handshake_timeout_ms: 10_000,

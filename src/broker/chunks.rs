@@ -233,8 +233,13 @@ pub(super) fn since(log: &Log, stream: QueueId, time: Timestamp, (from, to): (u6
     Ok(offset)
 }
 
-/// Chunks of a stream from the one on that has an offset: about so many bytes of them, and at least one if there is any.
-pub(super) fn read_from(log: &Log, stream: QueueId, offset: u64, bytes_max: u64) -> Result<Vec<Arc<Chunk>>, LogError> {
+/// Chunks of a stream from the one on that has an offset: about so many bytes of them, and at least one if there is any. Waits for the
+/// disk.
+///
+/// # Errors
+///
+/// When the disk refuses, or something is damaged that other nodes have.
+pub fn read_from(log: &Log, stream: QueueId, offset: u64, bytes_max: u64) -> Result<Vec<Arc<Chunk>>, LogError> {
     let read = log.read_from(LogId(stream.0), offset + 1, bytes_max)?;
     super::tell(&read.reports);
     let (mut chunks, mut scratch) = (Vec::with_capacity(read.entries.len()), Vec::new());

@@ -164,7 +164,7 @@ fn list_channels(call: &Call<'_>) -> Done {
 }
 
 /// Closes one; one that has gone is closed.
-fn close(call: &Call<'_>, name: &str, reason: &str) -> Done {
+pub(super) fn close(call: &Call<'_>, name: &str, reason: &str) -> Done {
     let path = path(&["connections", name]);
     let headers = [("x-reason", header_text(reason))];
     let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();

@@ -1,11 +1,13 @@
 //! The verbs of `rabbitmq-streams`: replicas, offsets under names, clients of the stream protocol, super streams.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
 use super::call::Call;
 use super::client::path;
+use super::connections;
 use super::error::{CtlError, code};
 use super::format::{Cell, Empty, Formatter, Rows};
 use super::verb::{Done, Group, Tool, Verb};
@@ -13,6 +15,11 @@ use super::verb::{Done, Group, Tool, Verb};
 const STREAMS: &[Tool] = &[Tool::Streams];
 /// Those that came with RabbitMQ's plugin belong to `rabbitmqctl` as well.
 const PLUGIN: &[Tool] = &[Tool::Rabbitmqctl, Tool::Streams];
+
+/// How long a member of a group has to answer when an operator waits for it.
+const ANSWERING: Duration = Duration::from_secs(2);
+/// Until a connection that was closed is gone.
+const CLOSING: Duration = Duration::from_millis(300);
 
 const fn verb(name: &'static str, usage: &'static str, about: &'static str, run: fn(&Call<'_>) -> Done) -> Verb {
     Verb::new(Group::Streams, name, usage, about, run).of(STREAMS)
@@ -100,7 +107,7 @@ pub(crate) const VERBS: &[Verb] = &[
     verb(
         "activate_stream_consumer",
         "[--vhost <vhost>] --stream <stream> --reference <reference>",
-        "Tells which consumer of a group is active: there always is one",
+        "Has a group go on without consumers that do not answer, whose connections are closed, and tells which one is active",
         activate,
     )
     .of(PLUGIN),
@@ -417,26 +424,48 @@ fn list_group(call: &Call<'_>) -> Done {
     call.banner("Listing group consumers ...");
     let mut consumers = group(call)?;
     for consumer in &mut consumers {
-        consumer["state"] = if consumer["active"] == true { "active" } else { "waiting" }.into();
+        consumer["state"] = match (consumer["active"] == true, is_asked(consumer)) {
+            (true, _) => "active",
+            (false, true) => "deactivating",
+            (false, false) => "waiting",
+        }
+        .into();
     }
     let columns =
         [("subscription_id", "/subscription_id"), ("connection_name", "/connection_details/name"), ("state", "/state")];
     print(call, &consumers, &columns, &["subscription_id", "connection_name", "state"])
 }
 
+/// Whether a consumer was told to begin or to end, and has not answered.
+fn is_asked(consumer: &Value) -> bool {
+    consumer["awaits_answer"] == true
+}
+
+/// A consumer's connection, and its number there.
+fn place_of(consumer: &Value) -> (&str, &Value) {
+    (consumer["connection_details"]["name"].as_str().unwrap_or_default(), &consumer["subscription_id"])
+}
+
 fn activate(call: &Call<'_>) -> Done {
-    call.banner("Looking for the active consumer of the group ...");
-    let consumers = group(call)?;
-    let active = consumers.iter().find(|consumer| consumer["active"] == true);
-    let text = match active {
-        Some(active) => format!(
-            "Subscription {} of {} is active",
-            active["subscription_id"],
-            active["connection_details"]["name"].as_str().unwrap_or_default()
-        ),
-        None => "One has been told to be active, and has not answered yet".to_owned(),
-    };
-    call.line(&text);
+    call.banner("Activating a consumer in the group ...");
+    let mut consumers = group(call)?;
+    // The next one may be silent as well.
+    for _ in 0..consumers.len() {
+        let Some(asked) = consumers.iter().find(|consumer| is_asked(consumer)).cloned() else { break };
+        call.client.pause(ANSWERING);
+        let (connection, subscription) = place_of(&asked);
+        if group(call)?.iter().any(|consumer| is_asked(consumer) && place_of(consumer) == place_of(&asked)) {
+            connections::close(call, connection, "no answer to a consumer update")?;
+            call.line(&format!(
+                "Subscription {subscription} of {connection} does not answer: its connection is closed"
+            ));
+            call.client.pause(CLOSING);
+        }
+        consumers = group(call)?;
+    }
+    if let Some((connection, subscription)) = consumers.iter().find(|it| it["active"] == true).map(place_of) {
+        call.line(&format!("Subscription {subscription} of {connection} is active"));
+    }
     Ok(())
 }
 

@@ -45,8 +45,8 @@ pub use definitions::{Report, check_text, import_text};
 pub use identity::RequestOrigin;
 pub use logins::{Form, Logins, TokenLogin};
 pub use node::{
-    Certificate, ClusterNode, Listener, Node, NodeFacts, NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState,
-    Target, TargetNode,
+    AdvertisedAddress, Certificate, ClusterNode, Listener, Node, NodeFacts, NodeReport, Order, Part, Reloaded,
+    ScrubFacts, ServiceState, Target, TargetNode,
 };
 pub use passwords::PasswordRules;
 pub use routes::{Scope, serve};

@@ -78,6 +78,14 @@ pub struct ScrubFacts {
     pub repairs: u64,
 }
 
+/// Where clients of the stream protocol reach a node, as its operator says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvertisedAddress {
+    pub host: String,
+    pub port: u16,
+    pub tls: bool,
+}
+
 /// What a node says of itself to the others.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -86,6 +94,8 @@ pub struct NodeReport {
     pub version: String,
     pub facts: NodeFacts,
     pub listeners: Vec<Listener>,
+    /// Of those that are open.
+    pub advertised: Vec<AdvertisedAddress>,
     pub certificates: Vec<Certificate>,
     pub service: ServiceState,
     /// The last entry of the common log that it has.

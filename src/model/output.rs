@@ -59,6 +59,14 @@ impl Output {
         Ok(())
     }
 
+    /// Takes the first of the bytes to be written, as many as lie together: for whoever waits until they are.
+    pub fn take_piece(&mut self) -> Option<Bytes> {
+        self.finish_tail();
+        let piece = self.chunks.pop_front()?.slice(std::mem::take(&mut self.written)..);
+        self.length -= piece.len();
+        Some(piece)
+    }
+
     fn advance(&mut self, mut taken: usize) {
         self.length -= taken.min(self.length);
         taken += self.written;

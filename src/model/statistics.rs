@@ -192,6 +192,8 @@ numbers!(
         Confirmed,
         /// Messages; each of a batch counts.
         Delivered,
+        /// Those of them that the node of their reader has read from its own replica.
+        DeliveredByReplicas,
         // From here on, commands and messages that were refused, by the reason.
         AccessRefused,
         AuthenticationFailure,
@@ -634,6 +636,8 @@ pub struct StreamReader {
     /// It takes turns with others of its name.
     pub is_single: bool,
     pub is_active: bool,
+    /// It was told whether it is, and has not answered.
+    pub is_asked: bool,
     pub properties: FieldTable,
 }
 

@@ -103,6 +103,8 @@ pub struct ReadRequest {
     /// It wants messages without a value as well.
     pub match_unfiltered: bool,
     pub group: Option<GroupMember>,
+    /// It is connected to another node, which can read its own replica for it.
+    pub has_replica: bool,
     /// As the client gave them, for listings.
     pub properties: FieldTable,
 }
@@ -113,6 +115,33 @@ pub struct GroupMember {
     pub name: Arc<str>,
     /// The stream's place in its super stream: the active one is spread over the members by it.
     pub partition: Option<usize>,
+}
+
+/// What a reader is to get from the replica of its own node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Referral {
+    /// Chunks from the one on that has this offset.
+    pub from: u64,
+    /// None that begins here or later.
+    pub to: u64,
+    /// So many at most.
+    pub credit: u16,
+    /// As in [`ReadRequest`].
+    pub values: Vec<Bytes>,
+    pub match_unfiltered: bool,
+}
+
+/// What has come of a [`Referral`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// Where the reader goes on: where it stood, if the replica had nothing for it.
+    pub next: u64,
+    /// The offset of the last message that it got, if it got any.
+    pub last: u64,
+    /// What it got.
+    pub chunks: u16,
+    pub messages: u64,
+    pub bytes: u64,
 }
 
 /// What a connection wants of one stream.
@@ -145,6 +174,11 @@ pub enum StreamOrder {
     Acknowledged {
         consumer: ConsumerId,
         from: Option<OffsetSpec>,
+    },
+    /// A reader's node has done what it was referred to for.
+    Progress {
+        consumer: ConsumerId,
+        progress: Progress,
     },
     /// Keeps an offset under a name.
     StoreOffset {
@@ -311,6 +345,12 @@ pub enum StreamEvent {
     Chunk {
         subscription: u8,
         chunk: ChunkDelivery,
+    },
+    /// In the place of chunks. It has to be answered.
+    Referred {
+        subscription: u8,
+        consumer: ConsumerId,
+        referral: Referral,
     },
     /// A reader is to be the one that gets messages, or not any more. It has to answer.
     Activity {

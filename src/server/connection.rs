@@ -21,11 +21,11 @@ use crate::protocol::amqp091::Connection;
 use crate::protocol::streams;
 use crate::relay::RemoteClient;
 
-use super::Shared;
 use super::admission::Place;
 use super::cluster::Guest;
 use super::opening::{Link, Opened, Opening};
 use super::stream::Stream;
+use super::{Shared, advertising};
 
 /// Bytes read at once, into a buffer that all connections of a thread share.
 const READ_MAX: usize = 128 * 1024;
@@ -123,7 +123,7 @@ pub(super) async fn serve(
     if let Some(opened) = opened {
         match opening.protocol {
             Protocol::Amqp091 => converse_since(accepted, shared, opened, place).await,
-            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, None)).await,
+            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, (None, None))).await,
         }
     }
 }
@@ -153,7 +153,7 @@ pub(super) async fn converse_of_streams(
     let opened = Opened { stream, link: Link::of_guest(&guest), external: None };
     // Nodes of earlier releases do not number them.
     let elsewhere = (guest.connection != 0).then_some((ConnectionId(guest.connection), node));
-    Box::pin(stream_since(accepted, shared, opened, place, elsewhere)).await;
+    Box::pin(stream_since(accepted, shared, opened, place, (elsewhere, guest.replica))).await;
 }
 
 /// A connection as it begins.
@@ -205,13 +205,13 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
     drive(shared, (stream, link), (protocol, session), (record, outbox), place).await;
 }
 
-/// The same with a client of the stream protocol, which may be one of another node.
+/// The same with a client of the stream protocol, which may be one of another node, and that may take referrals at an address.
 async fn stream_since(
     accepted: Timestamp,
     shared: Arc<Shared>,
     opened: Opened,
     place: Place,
-    elsewhere: Option<(ConnectionId, Arc<str>)>,
+    (elsewhere, replica): (Option<(ConnectionId, Arc<str>)>, Option<streams::Address>),
 ) {
     let Opened { stream, link, external } = opened;
     let (id, node) = elsewhere.map_or_else(|| (shared.broker.new_connection_id(), None), |(id, node)| (id, Some(node)));
@@ -222,13 +222,13 @@ async fn stream_since(
     let Joined { record, outbox } = join(&shared, id, &link);
     record.facts.lock().node = node;
     record.facts.lock().protocol = Protocol::Stream;
-    let host = link.local.ip().to_canonical();
-    // Clients that look a name up find this one.
-    let host = if host.is_loopback() { "localhost".to_owned() } else { host.to_string() };
-    let settings = Arc::clone(&shared.streams);
-    let advertised = if link.tls.is_some() { &settings.advertised_tls } else { &settings.advertised };
-    let address = advertised.or(host, link.local.port());
-    let mut protocol = streams::Connection::new(settings, id, address, accepted).with_record(&record);
+    let has_replica = replica.is_some();
+    let address = replica.unwrap_or_else(|| advertising::here(&shared.streams, &link));
+    let mut protocol =
+        streams::Connection::new(Arc::clone(&shared.streams), id, address, accepted).with_record(&record);
+    if has_replica {
+        protocol.refer_readers();
+    }
     if let Some(user) = external {
         protocol.offer_external(user);
     }

@@ -4,6 +4,7 @@
 
 mod adjustments;
 mod admission;
+mod advertising;
 mod alarms;
 mod authentication;
 mod check;
@@ -234,7 +235,7 @@ fn open(
         broker,
         clock,
         amqp: ArcSwap::from_pointee(settings::amqp(config)),
-        streams: Arc::new(StreamSettings { is_replicated: cluster.is_some(), ..settings::streams(config) }),
+        streams: Arc::new(StreamSettings { nodes: cluster.map(|_| Arc::default()), ..settings::streams(config) }),
         credit_worth: settings::credit_worth(config),
         alarms: Alarms::default(),
         admission: Admission::new("amqp", settings::amqp_places(config)),
@@ -529,7 +530,7 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
     name_cluster(&shared.broker, config);
     let (watched, named, left) = (Arc::clone(shared), Arc::clone(management), Arc::clone(shared));
     let (serving, blocked, own) = (Arc::clone(shared), Arc::clone(shared), shared.broker.new_connection_id().node());
-    let stopping = Arc::clone(&shared.broker);
+    let (stopping, advertising) = (Arc::clone(&shared.broker), Arc::clone(shared));
     House {
         door: door(cluster, shared, management, config),
         is_stopping: Box::new(move || stopping.is_stopping()),
@@ -546,6 +547,11 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
                     blocked.alarms.set(cause, holds, &blocked.broker);
                 }
             }
+        }),
+        advertise: Box::new(move |nodes| {
+            let Shared { streams, listening, .. } = &*advertising;
+            let nodes = advertising::nodes(&advertising::own(streams, &listening.open()), nodes);
+            streams.nodes.iter().for_each(|told| told.store(Arc::new(nodes.clone())));
         }),
         forget: Box::new(move |node| {
             let text = "the node of the client is gone";

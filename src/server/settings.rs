@@ -112,7 +112,7 @@ pub(super) fn streams(config: &Config) -> streams::StreamSettings {
         advertised: advertised(&stream.advertised_host, stream.advertised_port),
         advertised_tls: advertised(&stream.advertised_tls_host, stream.advertised_tls_port),
         partitions_max: stream.super_stream_partitions_max as usize,
-        is_replicated: false,
+        nodes: None,
     }
 }
 

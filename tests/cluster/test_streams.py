@@ -1,19 +1,23 @@
 """A stream that is written and read through all nodes, while the node that leads is killed, frozen or stopped."""
 
+import concurrent.futures
+import contextlib
 import os
 import pathlib
 import random
+import re
 import shutil
 import signal
 import socket
 import struct
-import subprocess
 import sys
 import time
+import urllib.request
+import zlib
 
 import pytest
 
-from nodes import BINARY, Cluster, free_ports, get
+from nodes import Cluster, free_ports, get
 from test_operation import ctl, eventually, one_that
 from traffic import connect
 
@@ -21,6 +25,7 @@ sys.path.append(str(pathlib.Path(__file__).parents[1] / "crash"))
 from streaming import Kept, Reader  # noqa: E402
 
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(1 << 32))
+SMALL_FILES = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
 
 
 def url(node):
@@ -81,7 +86,7 @@ def test_nodes_catch_up_with_a_long_stream_that_loses_its_beginning():
 
     with Cluster(begins=False) as cluster:
         for node in cluster.nodes.values():
-            node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
+            node.environment = SMALL_FILES
             cluster.start(node.name)
         cluster.wait_for_voters(3)
         write(range(150))
@@ -105,9 +110,10 @@ def test_nodes_catch_up_with_a_long_stream_that_loses_its_beginning():
 
 
 class StreamClient:
-    """Speaks as much of the stream protocol as it takes to write a message and to ask for it."""
+    """Speaks as much of the stream protocol as these tests take."""
 
     def __init__(self, port: int):
+        self.port = port
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=10)
         self.ask(0x11, struct.pack(">i", 0))
         self.ask(0x12)
@@ -117,8 +123,8 @@ class StreamClient:
         self.send(0x8014, struct.pack(">II", 1 << 20, 0))
         self.ask(0x15, struct.pack(">h1s", 1, b"/"))
 
-    def send(self, key: int, body: bytes) -> None:
-        self.socket.sendall(struct.pack(">IHH", len(body) + 4, key, 1) + body)
+    def send(self, key: int, body: bytes, version: int = 1) -> None:
+        self.socket.sendall(struct.pack(">IHH", len(body) + 4, key, version) + body)
 
     def read(self) -> tuple[int, bytes]:
         frame = self._take(struct.unpack(">I", self._take(4))[0])
@@ -140,37 +146,67 @@ class StreamClient:
         assert (answered, answer[:6]) == (key | 0x8000, struct.pack(">IH", 7, 1)), (hex(answered), answer)
         return answer[6:]
 
+    def write(self, offsets: range) -> None:
+        """Publishes to the stream "s", five messages at a time; those from 100 to 109 have the filter value "rare"."""
+        self.ask(0x01, struct.pack(">Bhh1s", 1, 0, 1, b"s"))
+        for first in offsets[::5]:
+            value = b"rare" if 100 <= first < 110 else b"many"
+            some = (struct.pack(">Qh4si", offset, 4, value, 20_000) + offset.to_bytes(4) * 5000 for offset in range(first, first + 5))
+            self.send(0x02, struct.pack(">Bi", 1, 5) + b"".join(some), version=2)
+            assert self.read()[0] == 0x03
 
-def test_any_node_takes_stream_clients():
-    with Cluster(begins=False) as cluster:
-        ports = dict(zip(cluster.nodes, free_ports(3), strict=True))
-        for name, port in ports.items():
-            cluster.nodes[name].options = ["--stream-port", str(port)]
-            cluster.start(name)
-        leader = cluster.leader()
-        [name, _] = [name for name, node in cluster.nodes.items() if node is not leader]
-        client = StreamClient(ports[name])
-        client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
-        client.ask(0x01, struct.pack(">Bh3sh1s", 1, 3, b"one", 1, b"s"))
-        client.send(0x02, struct.pack(">BiQi5s", 1, 1, 4711, 5, b"hello"))
-        assert client.read() == (0x03, struct.pack(">BiQ", 1, 1, 4711)), "it is confirmed"
-        assert [each["node"] for each in get(leader, "connections")] == [f"rabbit@{name}"]
-        leader.end()
-        # The connection ends with the node that led; the same node takes the next one.
-        end = time.monotonic() + 20
+    def subscribe(self, credit: int, **properties: str) -> None:
+        """To the stream "s", from its first message on."""
+        pairs = [text.replace("_", "-").encode() for pair in properties.items() for text in pair]
+        pairs = b"".join(struct.pack(">h", len(text)) + text for text in pairs)
+        self.ask(0x07, struct.pack(">Bh1sHHi", 1, 1, b"s", 1, credit, len(properties)) + pairs)
+
+    def chunk(self) -> list[int]:
+        """The offsets of the next chunk, which has to be what `write` has written."""
+        key, frame = self.read()
+        _, _, count, _, _, _, first, checksum = struct.unpack(">BHHIQQQI", frame[:37])
+        offsets, entries = list(range(first, first + count)), frame[49:]
+        assert (key, checksum) == (0x08, zlib.crc32(entries))
+        assert entries == b"".join(struct.pack(">i", 20_000) + offset.to_bytes(4) * 5000 for offset in offsets)
+        return offsets
+
+    def offsets(self, count: int) -> list[int]:
+        found = []
+        while len(found) < count:
+            found += self.chunk()
+            self.send(0x09, struct.pack(">BH", 1, 1))
+        return found
+
+    def places(self) -> tuple[int, set[int]]:
+        """The ports of the leader and of the replicas of the stream "s"."""
+        self.send(0x0F, struct.pack(">Iih1s", 7, 1, 1, b"s"))
+        answer, ports, at = self.read()[1], {}, 8
+        for _ in range(int.from_bytes(answer[4:8])):
+            number, length = struct.unpack_from(">Hh", answer, at)
+            ports[number], at = int.from_bytes(answer[at + 4 + length :][:4]), at + 8 + length
+        leader, count = struct.unpack_from(">Hi", answer, at + 9)
+        return ports[leader], {ports[number] for number in struct.unpack_from(f">{count}H", answer, at + 15)}
+
+
+def test_any_node_takes_stream_clients(served):
+    cluster, client_of = served
+    leader, node = cluster.leader(), one_that(cluster, "follows")
+    client = client_of(node)
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    client.ask(0x01, struct.pack(">Bh3sh1s", 1, 3, b"one", 1, b"s"))
+    client.send(0x02, struct.pack(">BiQi5s", 1, 1, 4711, 5, b"hello"))
+    assert client.read() == (0x03, struct.pack(">BiQ", 1, 1, 4711)), "it is confirmed"
+    assert [each["node"] for each in get(leader, "connections")] == [f"rabbit@{node.name}"]
+    leader.end()
+    # The connection ends with the node that led; the same node takes the next one.
+    cluster.leader()
+    again = client_of(node)
+    assert again.ask(0x05, struct.pack(">h3sh1s", 3, b"one", 1, b"s")) == struct.pack(">Q", 4711)
+    # It is a client of that node, whichever one leads.
+    assert ctl(node, "stop_app").returncode == 0
+    with pytest.raises(ConnectionError):
         while True:
-            try:
-                again = StreamClient(ports[name])
-                break
-            except (ConnectionError, TimeoutError):
-                assert time.monotonic() < end, "nobody takes it any more"
-                time.sleep(0.1)
-        assert again.ask(0x05, struct.pack(">h3sh1s", 3, b"one", 1, b"s")) == struct.pack(">Q", 4711)
-        # It is a client of that node, whichever one leads.
-        subprocess.run([BINARY, "ctl", "--data-dir", cluster.nodes[name].data, "stop_app"], check=True, capture_output=True)
-        with pytest.raises(ConnectionError):
-            while True:
-                again.read()
+            again.read()
 
 
 def test_large_messages_of_a_stream_wait_while_a_node_is_short_of_memory():
@@ -194,12 +230,13 @@ def test_large_messages_of_a_stream_wait_while_a_node_is_short_of_memory():
 
 
 @pytest.fixture
-def served():
-    """A cluster, and a way to connect a stream client to a node of it."""
+def served(request):
+    """A cluster, with what a test wants in its environment, and a way to connect a stream client to a node of it."""
     with Cluster(begins=False) as cluster:
         ports = dict(zip(cluster.nodes, free_ports(3), strict=True))
         for name, port in ports.items():
             cluster.nodes[name].options = ["--stream-port", str(port)]
+            cluster.nodes[name].environment = getattr(request, "param", {})
             cluster.start(name)
         cluster.wait_for_voters(3)
         yield cluster, lambda node: StreamClient(ports[node.name])
@@ -210,8 +247,97 @@ def test_the_node_that_is_asked_is_leader_and_replica(served):
     cluster, client_of = served
     client = client_of(one_that(cluster, "follows"))
     client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
-    client.send(0x0F, struct.pack(">Iih1s", 7, 1, 1, b"s"))
-    assert client.read()[1].endswith(struct.pack(">h1sHHiH", 1, b"s", 1, 0, 1, 0))
+    assert client.places() == (client.port, {client.port})
+
+
+@pytest.mark.parametrize("served", [{"WARREN_STREAM__ADVERTISED_HOST": "localhost"}], indirect=True)
+def test_nodes_with_addresses_are_named_as_what_they_are(served):
+    cluster, client_of = served
+    leader = cluster.leader()
+    [one, other] = [node for node in cluster.running() if node is not leader]
+    client, ports = client_of(one), {node: client_of(node).port for node in cluster.running()}
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    eventually(client.places, (ports[leader], {ports[one], ports[other]}))
+    assert ctl(other, "drain").returncode == 0
+    eventually(client.places, (ports[leader], {ports[one]}))
+
+
+def read_from_replicas(cluster) -> int:
+    with urllib.request.urlopen(f"http://127.0.0.1:{cluster.leader().metrics}/metrics", timeout=5) as answer:
+        [line] = [line for line in answer if line.startswith(b"rabbitmq_stream_replica_messages_delivered_total")]
+    return int(line.split()[-1])
+
+
+@pytest.fixture
+def written(served):
+    """The same, with 1,000 messages of 20 kB in the stream "s"."""
+    cluster, client_of = served
+    client = client_of(cluster.leader())
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    client.write(range(1000))
+    return served
+
+
+@pytest.mark.parametrize("served", [SMALL_FILES], indirect=True)
+def test_readers_that_are_behind_read_the_disk_of_their_own_node(written):
+    cluster, client_of = written
+    node = one_that(cluster, "follows")
+    reader = client_of(node)
+    reader.subscribe(credit=2)
+    assert reader.chunk() + reader.chunk() == list(range(10))
+    reader.ask(0x1C, struct.pack(">h1s", 1, b"s"))  # No third chunk comes before the answer.
+    shown = lambda: [(it["consumed"], it["offset"], it["credits"]) for it in get(node, "stream/consumers")]  # noqa: E731
+    eventually(shown, [(10, 9, 0)])
+    reader.send(0x09, struct.pack(">BH", 1, 10))
+    assert reader.offsets(990) == list(range(10, 1000))
+    # The last megabytes come from the memory of the node that leads, as does what is written from now on.
+    assert 500 < (from_replica := read_from_replicas(cluster)) < 1000
+    client_of(node).write(range(1000, 1005))
+    assert reader.chunk() == list(range(1000, 1005))
+    choosy = client_of(node)
+    choosy.subscribe(credit=10, **{"filter.0": "rare"})
+    assert choosy.offsets(10) == list(range(100, 110))
+    eventually(lambda: read_from_replicas(cluster), from_replica + 10)
+
+
+@pytest.mark.parametrize("served", [SMALL_FILES], indirect=True)
+def test_a_node_that_is_short_of_memory_leaves_reading_to_the_one_that_leads(written):
+    cluster, client_of = written
+    node = one_that(cluster, "follows")
+    assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1MB").returncode == 0
+    eventually(lambda: "the alarms of this node have changed" in cluster.says(node.name), True)
+    reader = client_of(node)
+    reader.subscribe(credit=10)
+    assert (reader.offsets(1000), read_from_replicas(cluster)) == (list(range(1000)), 0)
+
+
+@pytest.mark.parametrize("served", [SMALL_FILES], indirect=True)
+def test_a_reader_gets_nothing_that_is_damaged_in_its_replica(written):
+    cluster, client_of = written
+    node = one_that(cluster, "follows")
+    with sorted((node.data / "streams").glob("*/*"), key=lambda path: -path.stat().st_size)[0].open("r+b") as file:
+        file.seek(300_000)
+        file.write(b"rot")
+    reader = client_of(node)
+    reader.subscribe(credit=10)
+    with contextlib.suppress(ConnectionError):
+        assert reader.offsets(1000) == list(range(1000))
+    eventually(lambda: "gets everything anew" in cluster.says(node.name), True)
+
+
+def test_an_operator_has_a_group_go_on_without_a_member_that_does_not_answer(served):
+    cluster, client_of = served
+    silent, other = client_of(node := one_that(cluster, "follows")), client_of(node)
+    silent.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    for client in (silent, other):
+        client.subscribe(credit=1, single_active_consumer="true", name="app")
+    with concurrent.futures.ThreadPoolExecutor() as beside:
+        done = beside.submit(ctl, node, "activate_stream_consumer", "--stream", "s", "--reference", "app")
+        key, update = other.read()
+        assert (key, update[4:]) == (0x1A, b"\x01\x01"), "it is told to begin"
+        other.send(0x801A, update[:4] + struct.pack(">HH", 1, 1))
+    port = lambda client: client.socket.getsockname()[1]  # noqa: E731
+    assert re.search(f":{port(silent)} .* does not answer.*\n.*:{port(other)} .* is active", done.result().stdout)
 
 
 def test_an_offset_that_was_told_outlives_the_node_that_leads(served):

@@ -37,6 +37,7 @@ impl Shard {
                 | StreamOrder::Unsubscribe { .. }
                 | StreamOrder::Credit { .. }
                 | StreamOrder::Acknowledged { .. }
+                | StreamOrder::Progress { .. }
                 | StreamOrder::StoreOffset { .. } => return,
             };
             return self.tell(connection, Event::Stream(Box::new(event)));
@@ -57,6 +58,7 @@ impl Shard {
             | StreamOrder::Unsubscribe { .. }
             | StreamOrder::Credit { .. }
             | StreamOrder::Acknowledged { .. }
+            | StreamOrder::Progress { .. }
             | StreamOrder::StoreOffset { .. }
             | StreamOrder::Ask { .. } => {}
         }
@@ -83,6 +85,7 @@ impl Shard {
                 StreamEvent::Answer { answer: StreamAnswer::Number(_) | StreamAnswer::Statistics(_), .. } => false,
                 StreamEvent::Answer { .. }
                 | StreamEvent::Lost { .. }
+                | StreamEvent::Referred { .. }
                 | StreamEvent::Activity { .. }
                 | StreamEvent::Overdue { .. }
                 | StreamEvent::Gone { .. } => true,

@@ -201,6 +201,7 @@ fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result<Answe
             "subscription_id": number,
             "active": client.is_active,
             "activity_status": status,
+            "awaits_answer": client.is_asked,
             "consumed": client.consumed,
             "credits": client.credits,
             "offset": client.offset,

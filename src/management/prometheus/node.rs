@@ -212,6 +212,9 @@ pub(super) fn streams(scrape: &Scrape, text: &mut Text) {
     text.single("stream_segments", Counter, SEGMENTS, segments);
     let lag = streams().map(|stream| stream.get(StreamNumber::Lag)).max().unwrap_or(0);
     text.single("stream_consumer_max_offset_lag", Gauge, LAG, lag);
+    let by_replicas = scrape.management.broker.registry.stream_totals.get(StreamTotal::DeliveredByReplicas);
+    let help = "Total number of messages that nodes which follow have delivered from their own replicas";
+    text.single("stream_replica_messages_delivered_total", Counter, help, by_replicas);
     stream_errors(scrape, text);
 }
 

@@ -4,11 +4,11 @@ mod told;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 
-use super::StreamSettings;
-use super::publish;
 use super::wire::{COMMANDS, Fields, RESPONSE, code, frame, key, put_count, put_map, put_string, total_of};
+use super::{Address, StreamSettings, publish};
 use crate::model::exception::ReplyCode;
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
@@ -84,6 +84,8 @@ struct Publisher {
 struct Subscription {
     id: QueueId,
     consumer: ConsumerId,
+    /// The offsets that the client's node is asked for.
+    referred: Option<Range<u64>>,
 }
 
 /// The state machine of one connection. See [`crate::model::front_end::FrontEnd`].
@@ -92,7 +94,7 @@ pub struct Connection {
     settings: Arc<StreamSettings>,
     id: ConnectionId,
     /// Where the client is connected to.
-    address: (String, u16),
+    address: Address,
     state: State,
     /// The front of a frame that has not come whole.
     partial: Vec<u8>,
@@ -117,8 +119,10 @@ pub struct Connection {
     /// Subscriptions that were told to begin or end, by the number of that.
     updates: BTreeMap<u32, u8>,
     next_update: u32,
-    /// The client reads the second version of `Deliver`.
-    delivers_committed: bool,
+    /// The version of `Deliver` that the client reads.
+    deliver_version: u16,
+    /// The client is one of another node, which takes referrals.
+    has_replica: bool,
     is_alarmed: bool,
     /// The next of its frames is a publish, and has to wait for the end of the alarm.
     is_held: bool,
@@ -136,7 +140,7 @@ pub struct Connection {
 impl Connection {
     /// `address` is where the client is connected to.
     #[must_use]
-    pub fn new(settings: Arc<StreamSettings>, id: ConnectionId, address: (String, u16), now: Timestamp) -> Self {
+    pub fn new(settings: Arc<StreamSettings>, id: ConnectionId, address: Address, now: Timestamp) -> Self {
         let deadline = Some(now.plus(settings.handshake_timeout_ms));
         Self {
             settings,
@@ -160,7 +164,8 @@ impl Connection {
             subscriptions: BTreeMap::new(),
             updates: BTreeMap::new(),
             next_update: 0,
-            delivers_committed: false,
+            deliver_version: 1,
+            has_replica: false,
             is_alarmed: false,
             is_held: false,
             is_tired: false,
@@ -176,6 +181,11 @@ impl Connection {
     /// Offers EXTERNAL: the transport knows who the client is by its certificate, or why it does not.
     pub fn offer_external(&mut self, user: Result<UserName, String>) {
         self.external = Some(user);
+    }
+
+    /// Has readers that are behind referred to the node that passes this connection on: see [`super::replica`].
+    pub fn refer_readers(&mut self) {
+        self.has_replica = true;
     }
 
     /// Where listings find what this connection does.
@@ -449,6 +459,9 @@ impl Connection {
         if matches!(key, key::PUBLISH | key::CREDIT | key::STORE_OFFSET) {
             return self.unanswered((key, version), fields, requests);
         }
+        if key == key::REFERRAL | RESPONSE {
+            return self.note_progress(fields, requests);
+        }
         let command = (key, fields.long()?);
         if key == key::CONSUMER_UPDATE | RESPONSE && version == 1 {
             let _ = fields.short()?;
@@ -466,7 +479,8 @@ impl Connection {
             key::SASL_AUTHENTICATE => return self.authenticate_again(command, fields, now, requests),
             key::EXCHANGE_COMMAND_VERSIONS => {
                 let theirs = fields.array(|fields| Some((fields.short()?, fields.short()?, fields.short()?)))?;
-                self.delivers_committed = theirs.iter().any(|(key, _, most)| (*key, *most) == (key::DELIVER, 2));
+                let reads_second = theirs.iter().any(|(key, _, most)| (*key, *most) == (key::DELIVER, 2));
+                self.deliver_version = if reads_second { 2 } else { 1 };
                 self.respond(command, code::OK, |out| {
                     put_count(out, COMMANDS.len());
                     for (key, least, most) in COMMANDS {
@@ -524,7 +538,7 @@ impl Connection {
     }
 
     fn unsubscribe(&mut self, command: (u16, u32), subscription: u8, requests: &mut Vec<Request>) {
-        let Some(Subscription { id, consumer }) = self.subscriptions.remove(&subscription) else {
+        let Some(Subscription { id, consumer, .. }) = self.subscriptions.remove(&subscription) else {
             return self.respond(command, code::NO_SUBSCRIPTION, |_| {});
         };
         self.record.streams.lock().readers.remove(&subscription);
@@ -717,6 +731,7 @@ impl Connection {
             values: filters.map(|(_, value)| value.as_bytes().to_vec().into()).collect(),
             match_unfiltered: find("match-unfiltered") == Some("true"),
             group: name.filter(|_| is_single).map(|name| GroupMember { name: name.into(), partition: None }),
+            has_replica: self.has_replica,
             properties: FieldTable(
                 properties.iter().map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect(),
             ),
@@ -729,6 +744,7 @@ impl Connection {
             offset: 0,
             is_single,
             is_active: !is_single,
+            is_asked: false,
             properties: request.properties.clone(),
         });
         let joining = Joining::Subscription { consumer, reader };
@@ -739,7 +755,7 @@ impl Connection {
 
     fn credit(&mut self, subscription: u8, credit: i16, requests: &mut Vec<Request>) -> Option<()> {
         match self.subscriptions.get(&subscription) {
-            Some(Subscription { id, consumer }) => {
+            Some(Subscription { id, consumer, .. }) => {
                 order(*id, StreamOrder::Credit { consumer: *consumer, credit }, requests);
                 if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
                     shown.credits += i64::from(credit);
@@ -759,9 +775,12 @@ impl Connection {
     }
 
     fn updated(&mut self, update: u32, from: Option<OffsetSpec>, requests: &mut Vec<Request>) -> Option<()> {
-        let subscription = self.updates.remove(&update);
-        if let Some(Subscription { id, consumer }) = subscription.and_then(|id| self.subscriptions.get(&id)) {
+        let Some(subscription) = self.updates.remove(&update) else { return Some(()) };
+        if let Some(Subscription { id, consumer, .. }) = self.subscriptions.get(&subscription) {
             order(*id, StreamOrder::Acknowledged { consumer: *consumer, from }, requests);
+        }
+        if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
+            shown.is_asked = false;
         }
         Some(())
     }

@@ -8,11 +8,19 @@
 mod connection;
 mod front_end;
 mod publish;
+pub mod replica;
 #[cfg(test)]
 mod tests;
 mod wire;
 
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+
 pub use connection::Connection;
+
+/// A host and a port, as clients are told.
+pub type Address = (String, u16);
 
 /// What the broker offers and demands of every connection; from the configuration.
 #[derive(Clone, Debug)]
@@ -32,8 +40,15 @@ pub struct StreamSettings {
     pub advertised_tls: Advertised,
     /// Partitions of a super stream.
     pub partitions_max: usize,
-    /// This is a node of a cluster: it has replicas of all streams.
-    pub is_replicated: bool,
+    /// The nodes of the cluster, as they are now; none where a node is alone.
+    pub nodes: Option<Arc<ArcSwap<Nodes>>>,
+}
+
+/// The nodes of a cluster that clients are told of: the one that leads, then others, each address once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Nodes {
+    pub plain: Vec<Address>,
+    pub tls: Vec<Address>,
 }
 
 /// An address that clients are told; what is none is where they are already.
@@ -46,7 +61,7 @@ pub struct Advertised {
 impl Advertised {
     /// The whole address, for a client that is connected to another one.
     #[must_use]
-    pub fn or(&self, host: String, port: u16) -> (String, u16) {
+    pub fn or(&self, host: String, port: u16) -> Address {
         (self.host.clone().unwrap_or(host), self.port.unwrap_or(port))
     }
 }

@@ -24,7 +24,7 @@ fn settings() -> Arc<StreamSettings> {
         advertised: Advertised::default(),
         advertised_tls: Advertised::default(),
         partitions_max: 1000,
-        is_replicated: false,
+        nodes: None,
     })
 }
 

@@ -1,8 +1,9 @@
 //! The parts of frames, read and written.
 
 use crate::model::ids::Timestamp;
+use crate::model::output::Output;
 use crate::model::statistics::StreamTotal;
-use crate::model::stream::OffsetSpec;
+use crate::model::stream::{ChunkDelivery, OffsetSpec};
 
 /// Set in the key of a response.
 pub(super) const RESPONSE: u16 = 0x8000;
@@ -40,6 +41,8 @@ pub(super) mod key {
     pub(in super::super) const CREATE_SUPER_STREAM: u16 = 29;
     pub(in super::super) const DELETE_SUPER_STREAM: u16 = 30;
     pub(in super::super) const RESOLVE_OFFSET_SPEC: u16 = 31;
+    /// Between nodes, never for a client.
+    pub(in super::super) const REFERRAL: u16 = 0x7f01;
 }
 
 /// Commands that clients may send after `Open`, each with its versions.
@@ -204,4 +207,40 @@ pub(super) fn put_map<'a>(out: &mut Vec<u8>, pairs: &[(&'a str, &'a str)]) {
         put_string(out, key);
         put_string(out, value);
     }
+}
+
+/// Appends a `Deliver` of a version; the entries stay where they lie.
+pub(super) fn put_delivery(output: &mut Output, subscription: u8, version: u16, chunk: &ChunkDelivery) {
+    let length = chunk.length();
+    let front = 4 + 1 + if version == 2 { 8 } else { 0 } + CHUNK_FRONT;
+    output.append(|out| {
+        out.extend_from_slice(&u32::try_from(front + length).unwrap_or(u32::MAX).to_be_bytes());
+        out.extend_from_slice(&key::DELIVER.to_be_bytes());
+        out.extend_from_slice(&version.to_be_bytes());
+        out.push(subscription);
+        if version == 2 {
+            out.extend_from_slice(&chunk.first.to_be_bytes());
+        }
+        put_chunk_front(out, chunk, length);
+    });
+    chunk.pieces.iter().for_each(|piece| output.append_shared(piece));
+}
+
+/// Bytes of a chunk before its entries.
+const CHUNK_FRONT: usize = 48;
+
+fn put_chunk_front(out: &mut Vec<u8>, chunk: &ChunkDelivery, length: usize) {
+    /// Magic 5, version 0; user data.
+    const KIND: [u8; 2] = [0x50, 0];
+    out.extend_from_slice(&KIND);
+    out.extend_from_slice(&chunk.count.to_be_bytes());
+    out.extend_from_slice(&chunk.messages.to_be_bytes());
+    out.extend_from_slice(&chunk.time.0.to_be_bytes());
+    // The epoch: one node leads all streams.
+    out.extend_from_slice(&1u64.to_be_bytes());
+    out.extend_from_slice(&chunk.first.to_be_bytes());
+    out.extend_from_slice(&chunk.checksum.to_be_bytes());
+    out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    // Neither a trailer nor a filter follows.
+    out.extend_from_slice(&[0; 8]);
 }

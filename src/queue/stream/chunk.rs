@@ -107,6 +107,12 @@ impl Chunk {
         self.first + u64::from(self.count)
     }
 
+    /// Whether one of its messages has this offset.
+    #[must_use]
+    pub fn has(&self, offset: u64) -> bool {
+        (self.first..self.end()).contains(&offset)
+    }
+
     /// When it was written.
     #[must_use]
     pub fn time(&self) -> Timestamp {

@@ -39,6 +39,13 @@ impl Filter {
         Some(Self { values, unfiltered })
     }
 
+    /// What [`Self::new`] makes it of again.
+    pub(super) fn parts(&self) -> (Vec<Bytes>, bool) {
+        // Without any value it would be no filter.
+        let values = if self.values.is_empty() { vec![Bytes::new()] } else { self.values.clone() };
+        (values, self.unfiltered)
+    }
+
     /// Whether some message of a chunk may be wanted.
     pub(super) fn may_want(&self, chunk: &Chunk) -> bool {
         match chunk.content() {

@@ -5,6 +5,7 @@
 //! publishes of one turn ──► Chunk ──► the log, one entry            the latest stay in memory until the log can read them
 //!                             └─────► readers that are at the end
 //! readers that are behind ──► Wanted ──► read from the log ──► Found ──► all readers near there
+//!                        └──► Referral, where their own node has a replica
 //! ```
 //!
 //! What is known of a stream does not grow with it: a chunk's entry has the offset behind its last message as its index, so the log
@@ -17,6 +18,7 @@ mod filter;
 mod groups;
 mod offset;
 mod reader;
+mod referral;
 mod segments;
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,7 @@ use crate::model::stream::{OffsetSpec, StreamEvent};
 pub use chunk::{Chunk, Content, Packed};
 pub use offset::OFFSET;
 use reader::{Pace, Place, Reader};
+pub use referral::follow;
 pub use segments::Piece;
 use segments::Segments;
 use tracking::Tracking;
@@ -422,6 +425,10 @@ impl Stream {
         {
             // What it wanted first has gone.
             let next = next.max(self.first);
+            let behind = (next, self.recent_first());
+            if let Some(referred) = referral::refer(&mut self.readers[place], behind) {
+                return self.told.push((self.readers[place].id.connection, referred));
+            }
             let Some(chunk) = self.find(next) else {
                 // What it cannot take now may be forgotten again at once, and read again and again.
                 if gate.admits_copy(self.readers[place].id, self.readers[place].refused_cost) {

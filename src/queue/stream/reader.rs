@@ -1,6 +1,7 @@
 //! A consumer of a stream: where it stands, and how much it may still get.
 
 use super::filter::Filter;
+use super::referral::Replica;
 use crate::model::consumer::ConsumerView;
 use crate::model::ids::{ConsumerId, Timestamp};
 use crate::model::names::ConsumerTag;
@@ -34,6 +35,7 @@ pub(super) enum Pace {
         credit: i64,
         group: Option<GroupMember>,
         turn: Turn,
+        replica: Replica,
     },
 }
 
@@ -80,13 +82,14 @@ impl Reader {
     }
 
     pub(super) fn of_protocol(request: ReadRequest, place: Place) -> Self {
+        let replica = if request.has_replica { Replica::From(0) } else { Replica::None };
         let ReadRequest { subscription, consumer, credit, values, match_unfiltered, group, properties, .. } = request;
         let turn = if group.is_some() { Turn::Waiting } else { Turn::Active };
         Self {
             id: consumer,
             place,
             filter: Filter::new(values, match_unfiltered),
-            pace: Pace::Chunks { subscription, credit: credit.into(), group, turn },
+            pace: Pace::Chunks { subscription, credit: credit.into(), group, turn, replica },
             is_cancelled: false,
             refused_cost: 0,
             view: ConsumerView {
@@ -100,6 +103,7 @@ impl Reader {
         !self.is_cancelled
             && match &self.pace {
                 Pace::Messages { prefetch, unsettled } => *unsettled < u64::from(*prefetch),
+                Pace::Chunks { replica: Replica::Reading { .. }, .. } => false,
                 Pace::Chunks { credit, turn, .. } => *credit > 0 && *turn == Turn::Active,
             }
     }

@@ -361,21 +361,31 @@ mod protocol {
     use super::*;
     use crate::model::ids::QueueId;
     use crate::model::stream::{
-        Append, Entries, FilterValues, GroupMember, ReadRequest, StreamAnswer, StreamEvent, StreamOrder,
-        StreamQuestion, StreamRefusal,
+        Append, Entries, FilterValues, GroupMember, Progress, ReadRequest, Referral, StreamAnswer, StreamEvent,
+        StreamOrder, StreamQuestion, StreamRefusal,
     };
 
     struct Protocol {
         stream: Stream,
         gate: Limited,
         now: Timestamp,
+        /// Of readers that subscribe.
+        has_replica: bool,
+        /// All chunks, as a replica has them.
+        log: Vec<Arc<Chunk>>,
     }
 
     impl Protocol {
         fn new() -> Self {
             let options = QueueOptions { stream: Some(StreamOptions::default()), ..QueueOptions::default() };
             let gate = Limited { credit: 1000, ..Limited::default() };
-            Self { stream: Stream::new(QueueName::new("s"), Arc::new(options)), gate, now: Timestamp(1) }
+            Self {
+                stream: Stream::new(QueueName::new("s"), Arc::new(options)),
+                gate,
+                now: Timestamp(1),
+                has_replica: false,
+                log: Vec::new(),
+            }
         }
 
         fn order(&mut self, connection: u64, order: StreamOrder) -> Vec<(u64, StreamEvent)> {
@@ -391,7 +401,7 @@ mod protocol {
         }
 
         fn end_turn(&mut self) -> Vec<(u64, StreamEvent)> {
-            while self.stream.seal(self.now).is_some() {}
+            self.log.extend(std::iter::from_fn(|| self.stream.seal(self.now)));
             while !self.stream.serve_round(&mut 3, &mut self.gate, &mut Vec::new()) {}
             self.told()
         }
@@ -416,6 +426,7 @@ mod protocol {
                 values: Vec::new(),
                 match_unfiltered: false,
                 group,
+                has_replica: self.has_replica,
                 properties: FieldTable::default(),
             };
             let mut told = self.order(connection, StreamOrder::Subscribe { number: 5, request: Box::new(request) });
@@ -451,6 +462,71 @@ mod protocol {
         assert_eq!(chunks(&told), [(2, 0, vec![1, 2]), (2, 2, vec![3, 4])]);
         let told = world.order(2, StreamOrder::Credit { consumer: consumer(2), credit: 1 });
         assert_eq!(chunks(&told), [(2, 4, vec![5, 6])]);
+    }
+
+    /// Three chunks of two messages that only the log has, and one in memory.
+    fn with_replica() -> Protocol {
+        let mut world = Protocol { has_replica: true, ..Protocol::new() };
+        for ids in [[1, 2], [3, 4], [5, 6], [7, 8]] {
+            world.publish(None, &ids);
+            world.end_turn();
+        }
+        world.stream.flushed(6);
+        world.stream.page_out();
+        world
+    }
+
+    fn referral(told: &[(u64, StreamEvent)]) -> Referral {
+        let [(2, StreamEvent::Referred { subscription: 7, referral, .. })] = told else { panic!("{told:?}") };
+        referral.clone()
+    }
+
+    /// The reader's node has these chunks. Where those begin that it delivers, and what the stream says to that.
+    fn read_there(world: &mut Protocol, referral: &Referral, has: &[usize]) -> (Vec<u64>, Vec<(u64, StreamEvent)>) {
+        let (deliveries, progress) = follow(referral, &mut has.iter().map(|at| Arc::clone(&world.log[*at])).collect());
+        let told = world.order(2, StreamOrder::Progress { consumer: consumer(2), progress });
+        (deliveries.iter().map(|chunk| chunk.first).collect(), told)
+    }
+
+    #[test]
+    fn a_reader_that_is_behind_reads_its_own_replica_with_its_credit() {
+        let mut world = with_replica();
+        let first = referral(&world.subscribe(2, None, 2));
+        assert_eq!((first.from, first.to, first.credit), (0, 6, 2));
+        assert_eq!(world.order(2, StreamOrder::Credit { consumer: consumer(2), credit: 2 }), [], "one at a time");
+        let (got, told) = read_there(&mut world, &first, &[0, 1, 2, 3]);
+        let second = referral(&told);
+        assert_eq!((got, second.from, second.credit), (vec![0, 2], 4, 2));
+        let (got, told) = read_there(&mut world, &second, &[2, 3]);
+        assert_eq!((got, chunks(&told)), (vec![4], vec![(2, 6, vec![7, 8])]));
+        assert_eq!((world.stream.take_wanted().count(), world.stream.tally().delivered), (0, 8));
+        let unasked = Progress { next: 2, last: 1, chunks: 1, messages: 2, bytes: 10 };
+        assert_eq!(world.order(2, StreamOrder::Progress { consumer: consumer(2), progress: unasked }), []);
+        assert_eq!((world.stream.lag(), world.stream.tally().delivered), (0, 8));
+    }
+
+    #[test]
+    fn what_a_replica_lacks_is_read_where_the_stream_is() {
+        let mut world = with_replica();
+        let first = referral(&world.subscribe(2, None, 9));
+        let (got, told) = read_there(&mut world, &first, &[0, 2]);
+        assert_eq!(got, [0], "nothing is passed over");
+        assert_eq!(read_there(&mut world, &referral(&told), &[2]), (Vec::new(), Vec::new()));
+        assert_eq!(world.stream.take_wanted().collect::<Vec<_>>(), [Wanted::Chunks { from: 2 }]);
+        world.stream.found(Found::Chunks { from: 2, chunks: world.log[1..3].to_vec() });
+        assert_eq!(chunks(&world.end_turn()), [(2, 2, vec![3, 4]), (2, 4, vec![5, 6]), (2, 6, vec![7, 8])]);
+    }
+
+    #[test]
+    fn a_replica_passes_over_what_a_filter_does_not_want() {
+        let world = with_replica();
+        for (values, match_unfiltered, wanted) in [("a", false, 0), ("a", true, 3), ("", false, 3)] {
+            let filter = filter::Filter::new(vec![values.into()], match_unfiltered).unwrap();
+            let (values, match_unfiltered) = filter.parts();
+            let referral = Referral { from: 1, to: 6, credit: 9, values, match_unfiltered };
+            let (deliveries, progress) = follow(&referral, &mut world.log.iter().cloned().collect());
+            assert_eq!((deliveries.len(), progress.next), (wanted, 6));
+        }
     }
 
     #[test]

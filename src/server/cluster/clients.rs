@@ -256,8 +256,15 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         protocol.offer_external(user);
     }
     let tls = link.tls.map(|facts| (*facts).clone());
-    let guest =
-        Guest { peer: link.peer, local: link.local, tls, connection: id.0, seed: seed.rotate_left(32), resumes: false };
+    let guest = Guest {
+        peer: link.peer,
+        local: link.local,
+        tls,
+        connection: id.0,
+        seed: seed.rotate_left(32),
+        resumes: false,
+        replica: None,
+    };
     let client = Box::new(Client {
         clock,
         guest,

@@ -21,9 +21,9 @@ use super::super::opening::{Link, Opened, Opening};
 use super::super::ports::Ports;
 use super::super::stream::{Stream, TlsStream};
 use super::super::tls::{Certificates, Tls};
-use super::super::{ServerError, http, listener, settings};
+use super::super::{ServerError, advertising, http, listener, settings};
 use super::hello::{Guest, Purpose};
-use super::{Cluster, clients, links, observer};
+use super::{Cluster, clients, links, observer, readers};
 
 /// How long a request waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -167,9 +167,18 @@ impl Entrance {
             Self::Stream(_) => Purpose::Stream,
             Self::Http(_) => Purpose::Http,
         };
+        let replica = (purpose == Purpose::Stream).then(|| advertising::here(&cluster.observer.streams, &opened.link));
         let Link { peer, local, tls } = opened.link;
         let tls = tls.map(|facts| (*facts).clone());
-        let guest = Guest { peer, local, tls, connection: cluster.clients.numbers().next().0, seed: 0, resumes: false };
+        let guest = Guest {
+            peer,
+            local,
+            tls,
+            connection: cluster.clients.numbers().next().0,
+            seed: 0,
+            resumes: false,
+            replica,
+        };
         // Whether it may stay is for the node that leads to say.
         place.log_in();
         pass_on(&cluster, purpose, Some(guest), opened.stream).await;
@@ -227,9 +236,15 @@ async fn pass_on(
 ) {
     let found = tokio::time::timeout(PATIENCE, find(cluster, purpose, guest));
     if let Ok((leader, mut tunnel)) = found.await {
+        let passing = async {
+            match purpose {
+                Purpose::Stream => readers::pass_on(cluster, client, tunnel).await,
+                _ => copy_bidirectional(&mut client, &mut tunnel).await.map(drop),
+            }
+        };
         tokio::select! {
             // Whoever ends it is told by the end.
-            _ = copy_bidirectional(&mut client, &mut tunnel) => {}
+            _ = passing => {}
             () = replaced(cluster, leader) => {}
         }
     } else if purpose != Purpose::Stream {

@@ -14,6 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::model::tls::TlsFacts;
+use crate::protocol::streams::Address;
 
 use super::super::stream::{HandshakeError, Stream, TlsStream as Accepted};
 use super::keys::Keys;
@@ -85,6 +86,9 @@ pub(in crate::server) struct Guest {
     pub(in crate::server) seed: u64,
     /// It goes on after another node has led.
     pub(in crate::server) resumes: bool,
+    /// Of a client of the stream protocol: the address of its node, which takes referrals. Nodes of earlier releases do not.
+    #[serde(default)]
+    pub(in crate::server) replica: Option<Address>,
 }
 
 /// What the node says that connects.

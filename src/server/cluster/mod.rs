@@ -20,6 +20,7 @@ mod keys;
 mod links;
 mod observer;
 mod orders;
+mod readers;
 mod relief;
 mod upkeep;
 
@@ -96,6 +97,9 @@ const NODES_MAX: usize = 64;
 /// Takes a client of the node with that name.
 pub(super) type Door = Box<dyn Fn(Purpose, Option<Guest>, &str, Stream) + Send + Sync>;
 
+/// Takes all nodes as they are now.
+type Advertise = Box<dyn Fn(&[ClusterNode]) + Send + Sync>;
+
 /// The broker of the node that leads, as the others need it.
 pub(super) struct House {
     /// Lets a client of theirs in.
@@ -110,6 +114,8 @@ pub(super) struct House {
     pub(super) is_drained: Box<dyn Fn() -> bool + Send + Sync>,
     /// Blocks publishers for the sake of other nodes, or ends that.
     pub(super) heed: Box<dyn Fn(relief::OtherAlarms) + Send + Sync>,
+    /// Has clients of the stream protocol told of these nodes.
+    pub(super) advertise: Advertise,
     /// Ends what the clients of a node have that is gone.
     pub(super) forget: Box<dyn Fn(u16) + Send + Sync>,
 }
@@ -141,6 +147,7 @@ pub(super) struct Cluster {
     pub(super) log: Log,
     links: Links,
     clients: Clients,
+    reading: readers::Reading,
     /// What clients of all nodes have, until this node leads.
     claims: Mutex<BTreeMap<u16, Claims>>,
     /// What was left of that when this node began to lead.
@@ -225,6 +232,7 @@ impl Cluster {
                 log,
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now())),
+                reading: readers::Reading::default(),
                 claims: Mutex::default(),
                 taken: Mutex::default(),
                 claimed: Notify::new(),
@@ -585,6 +593,7 @@ impl Cluster {
         loop {
             tokio::time::sleep(OVERSIGHT).await;
             let nodes = self.nodes();
+            (house.advertise)(&nodes);
             (house.heed)(relief::alarms(&nodes));
             // Not at the first look: who has asked for it gets an answer before.
             let is_drained = std::mem::replace(&mut was_drained, (house.is_drained)()) && was_drained;

@@ -16,6 +16,7 @@ use crate::config::Loaded;
 use crate::logging::Logging;
 use crate::management::prometheus::of_follower;
 use crate::management::{NodeReport, Order, Reloaded, ServiceState};
+use crate::protocol::streams::StreamSettings;
 
 use super::super::admission::Place;
 use super::super::clock::Clock;
@@ -23,7 +24,7 @@ use super::super::listening::Sockets;
 use super::super::scrubber::Scrubber;
 use super::super::stream::Stream;
 use super::super::tls::Certificates;
-use super::super::{Adjustments, process, reload};
+use super::super::{Adjustments, advertising, process, reload, settings};
 use super::Cluster;
 
 /// How long a scraper may take to send its request's head.
@@ -38,6 +39,7 @@ pub(in crate::server) struct Observer {
     pub(in crate::server) adjustments: Arc<Mutex<Adjustments>>,
     logging: Arc<Logging>,
     certificates: Certificates,
+    pub(super) streams: StreamSettings,
     pub(in crate::server) scrubber: Arc<Scrubber>,
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
@@ -63,6 +65,7 @@ impl Observer {
             adjustments: Arc::clone(adjustments),
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
+            streams: settings::streams(&loaded.config),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
             sockets: Sockets::new(adjustments.lock().service),
@@ -119,15 +122,22 @@ impl Observer {
     /// All but its position in the log.
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let uptime_ms = self.clock.now().0.saturating_sub(self.started_ms);
+        let listeners = self.sockets.open();
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             facts: process::seen(&self.loaded.lock(), &self.logging, &self.scrubber, uptime_ms),
-            listeners: self.sockets.open(),
+            advertised: advertising::own(&self.streams, &listeners),
+            listeners,
             certificates: process::shown(&self.certificates, Some(cluster)),
             service: self.service(),
             position: 0,
             cluster: None,
         }
+    }
+
+    /// As of the last report.
+    pub(super) fn is_short_of_memory(&self) -> bool {
+        self.alarms.lock().0
     }
 
     /// Logs when they have changed.

@@ -1,11 +1,18 @@
 //! What the broker says of streams, as frames.
 
-use super::super::wire::{RESPONSE, code, frame, key, put_count, put_string};
-use super::{Asked, Connection, Joining, Publisher, Subscription};
-use crate::model::ids::Timestamp;
+use std::ops::Range;
+
+use super::super::Address;
+use super::super::replica::{self, Errand};
+use super::super::wire::{Fields, RESPONSE, code, frame, key, put_count, put_delivery, put_string};
+use super::{Asked, Connection, Joining, Publisher, Subscription, order};
+use crate::model::ids::{ConsumerId, Timestamp};
 use crate::model::names::QueueName;
-use crate::model::statistics::{StreamPublisher, StreamTotal};
-use crate::model::stream::{ChunkDelivery, ChunkStatistics, StreamAnswer, StreamEvent, StreamRefusal};
+use crate::model::request::Request;
+use crate::model::statistics::{StreamPublisher, StreamTotal, TrafficNumber};
+use crate::model::stream::{
+    ChunkDelivery, ChunkStatistics, Progress, Referral, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal,
+};
 
 impl Connection {
     pub(super) fn stream_event(&mut self, event: StreamEvent, now: Timestamp) {
@@ -26,12 +33,13 @@ impl Connection {
             }
             StreamEvent::Lost { publisher, ids } => self.refuse_messages(publisher, &ids, code::NO_PUBLISHER),
             StreamEvent::Chunk { subscription, chunk } => self.deliver(subscription, &chunk),
+            StreamEvent::Referred { subscription, consumer, referral } => self.refer(subscription, consumer, referral),
             StreamEvent::Activity { subscription, is_active } => {
                 let update = self.next_update;
                 self.next_update = self.next_update.wrapping_add(1);
                 self.updates.insert(update, subscription);
                 if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
-                    shown.is_active = is_active;
+                    (shown.is_active, shown.is_asked) = (is_active, true);
                 }
                 self.output.append(|out| {
                     frame(out, key::CONSUMER_UPDATE, 1, |out| {
@@ -62,27 +70,47 @@ impl Connection {
     }
 
     fn deliver(&mut self, subscription: u8, chunk: &ChunkDelivery) {
-        let length = chunk.length();
-        self.delivered += length;
-        self.record.stream_totals.add_shared(StreamTotal::Delivered, chunk.messages.into());
+        self.delivered += chunk.length();
+        let messages = u64::from(chunk.messages);
+        self.count_deliveries(subscription, (1, messages), chunk.first + messages - 1);
+        put_delivery(&mut self.output, subscription, self.deliver_version, chunk);
+    }
+
+    /// A reader has got chunks with so many messages, the last of them at this offset.
+    fn count_deliveries(&self, subscription: u8, (chunks, messages): (u16, u64), last: u64) {
+        self.record.stream_totals.add_shared(StreamTotal::Delivered, messages);
         if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
-            shown.consumed += u64::from(chunk.messages);
-            shown.credits -= 1;
-            shown.offset = chunk.first + u64::from(chunk.messages) - 1;
+            shown.consumed += messages;
+            shown.credits -= i64::from(chunks);
+            shown.offset = last;
         }
-        let version = if self.delivers_committed { 2u16 } else { 1 };
-        let front = 4 + 1 + if version == 2 { 8 } else { 0 } + CHUNK_FRONT;
-        self.output.append(|out| {
-            out.extend_from_slice(&u32::try_from(front + length).unwrap_or(u32::MAX).to_be_bytes());
-            out.extend_from_slice(&key::DELIVER.to_be_bytes());
-            out.extend_from_slice(&version.to_be_bytes());
-            out.push(subscription);
-            if version == 2 {
-                out.extend_from_slice(&chunk.first.to_be_bytes());
-            }
-            put_chunk_front(out, chunk, length);
-        });
-        chunk.pieces.iter().for_each(|piece| self.output.append_shared(piece));
+    }
+
+    /// Has the client's node read for a reader, unless that has ended meanwhile.
+    fn refer(&mut self, subscription: u8, consumer: ConsumerId, referral: Referral) {
+        let Some(reader) = self.subscriptions.get_mut(&subscription).filter(|it| it.consumer == consumer) else {
+            return;
+        };
+        reader.referred = Some(referral.from..referral.to);
+        let (serial, stream, version) = (consumer.serial, reader.id, self.deliver_version);
+        self.output.append(|out| Errand { subscription, serial, stream, version, referral }.put(out));
+    }
+
+    /// The client's node says what has come of that. The client could say so, too: so no more is believed than was asked for.
+    pub(super) fn note_progress(&mut self, fields: Fields<'_>, requests: &mut Vec<Request>) -> Option<()> {
+        let (subscription, serial, progress) = replica::read_answer(fields).filter(|_| self.has_replica)?;
+        let reader = self.subscriptions.get_mut(&subscription).filter(|reader| reader.consumer.serial == serial);
+        let Some(Subscription { id, consumer, referred }) = reader else { return Some(()) };
+        let (stream, consumer, referred) = (*id, *consumer, referred.take()?);
+        if progress.chunks > 0 {
+            (referred.contains(&progress.last) && progress.messages <= referred.end).then_some(())?;
+            self.count_deliveries(subscription, (progress.chunks, progress.messages), progress.last);
+            self.record.stream_totals.add_shared(StreamTotal::DeliveredByReplicas, progress.messages);
+            self.record.traffic.add(TrafficNumber::Sent, progress.bytes.min(u32::MAX.into()));
+        }
+        let progress = Progress { messages: if progress.chunks > 0 { progress.messages } else { 0 }, ..progress };
+        order(stream, StreamOrder::Progress { consumer, progress }, requests);
+        Some(())
     }
 
     pub(super) fn answer(&mut self, number: u32, answer: StreamAnswer) {
@@ -106,7 +134,7 @@ impl Connection {
                     }
                     Some((subscription, Joining::Subscription { consumer, reader })) => {
                         self.record.streams.lock().readers.insert(subscription, *reader);
-                        self.subscriptions.insert(subscription, Subscription { id, consumer });
+                        self.subscriptions.insert(subscription, Subscription { id, consumer, referred: None });
                     }
                     None => {}
                 }
@@ -138,32 +166,43 @@ impl Connection {
         }
     }
 
-    /// Where streams are: all at the node that was asked, for publishers and for readers. Each node serves both, so clients stay
-    /// where they are, also behind a load balancer.
+    /// Where publishers are to go, then where readers are. Each node serves both: unless nodes have addresses that clients are
+    /// to be told, they stay where they are, also behind a load balancer. Those that insist on a replica find one.
+    fn places(&self) -> (Vec<Address>, Range<u16>) {
+        let Some(nodes) = &self.settings.nodes else { return (vec![self.address.clone()], 0..0) };
+        let nodes = nodes.load();
+        let told = if self.record.facts.lock().tls.is_some() { &nodes.tls } else { &nodes.plain };
+        match u16::try_from(told.len()) {
+            Ok(count @ 2..) => (told.clone(), 1..count),
+            _ => (vec![self.address.clone()], 0..1),
+        }
+    }
+
+    /// Tells where streams are: all of them at the same nodes.
     fn tell_found(&mut self, (key, correlation): (u16, u32), found: &[(QueueName, Result<(), StreamRefusal>)]) {
         const NOBODY: u16 = u16::MAX;
-        let (host, port) = self.address.clone();
         let is_any_there = found.iter().any(|(_, found)| found.is_ok());
+        let (nodes, replicas) = if is_any_there { self.places() } else { (Vec::new(), 0..0) };
         self.output.append(|out| {
             frame(out, key | RESPONSE, 1, |out| {
                 out.extend_from_slice(&correlation.to_be_bytes());
-                put_count(out, is_any_there.into());
-                if is_any_there {
-                    out.extend_from_slice(&0u16.to_be_bytes());
-                    put_string(out, &host);
-                    out.extend_from_slice(&u32::from(port).to_be_bytes());
+                put_count(out, nodes.len());
+                for (number, (host, port)) in (0u16..).zip(&nodes) {
+                    out.extend_from_slice(&number.to_be_bytes());
+                    put_string(out, host);
+                    out.extend_from_slice(&u32::from(*port).to_be_bytes());
                 }
                 put_count(out, found.len());
                 for (stream, found) in found {
                     put_string(out, stream.as_str());
-                    let (code, leader) = found.map_or_else(|refusal| (code_of(refusal), NOBODY), |()| (code::OK, 0));
+                    let (code, leader, replicas) = match found {
+                        Ok(()) => (code::OK, 0, replicas.clone()),
+                        Err(refusal) => (code_of(*refusal), NOBODY, 0..0),
+                    };
                     out.extend_from_slice(&code.to_be_bytes());
                     out.extend_from_slice(&leader.to_be_bytes());
-                    let is_replica = found.is_ok() && self.settings.is_replicated;
-                    put_count(out, is_replica.into());
-                    if is_replica {
-                        out.extend_from_slice(&leader.to_be_bytes());
-                    }
+                    put_count(out, replicas.len());
+                    replicas.for_each(|replica| out.extend_from_slice(&replica.to_be_bytes()));
                 }
             });
         });
@@ -178,25 +217,6 @@ fn code_of(refusal: StreamRefusal) -> u16 {
         StreamRefusal::Precondition => code::PRECONDITION_FAILED,
         StreamRefusal::NoOffset => code::NO_OFFSET,
     }
-}
-
-/// Bytes of a chunk before its entries.
-const CHUNK_FRONT: usize = 48;
-
-fn put_chunk_front(out: &mut Vec<u8>, chunk: &ChunkDelivery, length: usize) {
-    /// Magic 5, version 0; user data.
-    const KIND: [u8; 2] = [0x50, 0];
-    out.extend_from_slice(&KIND);
-    out.extend_from_slice(&chunk.count.to_be_bytes());
-    out.extend_from_slice(&chunk.messages.to_be_bytes());
-    out.extend_from_slice(&chunk.time.0.to_be_bytes());
-    // The epoch: one node leads all streams.
-    out.extend_from_slice(&1u64.to_be_bytes());
-    out.extend_from_slice(&chunk.first.to_be_bytes());
-    out.extend_from_slice(&chunk.checksum.to_be_bytes());
-    out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
-    // Neither a trailer nor a filter follows.
-    out.extend_from_slice(&[0; 8]);
 }
 
 fn put_statistics(out: &mut Vec<u8>, statistics: &ChunkStatistics) {
