@@ -39,6 +39,7 @@ mod replies;
 mod resumption;
 mod session;
 mod shard;
+mod stirred;
 mod stored;
 #[cfg(test)]
 mod tests;
@@ -68,6 +69,7 @@ pub use metadata::{Existed, Kept, Outcome, Refusal, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox};
 pub use registry::{Registered, Registry};
 pub use session::{Pending, Session, Verdict};
+pub use stirred::Stirred;
 pub use topology::{Topology, VhostTopology};
 pub use vhost_defaults::VhostDefaults;
 
@@ -251,6 +253,12 @@ impl Broker {
     /// Sets what vhosts begin with that are made from now on.
     pub fn set_vhost_defaults(&self, defaults: VhostDefaults) {
         self.vhost_defaults.store(Arc::new(defaults));
+    }
+
+    /// The queues that have new numbers since the last call: so there is one who calls.
+    #[must_use]
+    pub fn take_stirred(&self) -> Stirred {
+        self.common.stirred.take()
     }
 
     /// This node, as the numbers of its connections have it.

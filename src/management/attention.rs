@@ -4,7 +4,7 @@
 //!   sampler ──numbers──► watch (what changed since) ──► findings ◄── GET /api/attention, which puts them in words
 //! ```
 //!
-//! A look costs a few reads of numbers for each queue, exchange and channel. Memory is only spent on those about which there is
+//! A look costs a few reads of numbers for each exchange and channel, and for each queue that is not idle. Memory is only spent on those about which there is
 //! something to remember. Nothing here waits or reads a clock.
 
 mod clients;
@@ -23,6 +23,7 @@ use crate::model::names::{ExchangeName, UserName, VhostName};
 
 use super::Management;
 use super::identity::Identity;
+use super::sampler::{ListedQueue, ListedVhost};
 use clients::Clients;
 use letters::LetterQueues;
 use node::NodeWatch;
@@ -124,8 +125,9 @@ struct Watches {
 }
 
 impl Attention {
-    /// Looks at everything once. To be called every few seconds.
-    pub(super) fn look(&self, management: &Management) {
+    /// Looks at everything once; of queues at those that are due, which stay so as long as something is remembered of them. To be
+    /// called every few seconds.
+    pub(super) fn look(&self, management: &Management, roster: &mut [ListedVhost]) {
         let now_ms = management.now().0;
         let mut watch = self.watch.lock();
         let mut found = Vec::new();
@@ -133,12 +135,13 @@ impl Attention {
         let watch = &mut *watch;
         watch.node.look(management, now_ms, &mut found);
         watch.clients.look(&management.broker.registry, now_ms, &mut found);
-        for (name, vhost) in topology.vhosts() {
+        for ListedVhost { name, snapshot: vhost, queues } in roster {
             watch.letters.learn(management, name, vhost, now_ms);
-            for queue in vhost.queues.values() {
+            for ListedQueue { queue, is_due, .. } in queues.iter_mut().filter(|listed| listed.is_due) {
                 let gets_letters = watch.letters.has(queue.id);
                 watch.queues.look(queue, gets_letters, now_ms, &mut found);
                 watch.queues.look_at_letters(queue, vhost, now_ms, &mut found);
+                *is_due = watch.queues.remembers(queue.id);
             }
             watch.queues.look_at_exchanges(name, vhost, now_ms, &mut found);
         }

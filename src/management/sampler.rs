@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::broker::{Topology, VhostTopology};
+use crate::model::entity::Queue;
+use crate::model::ids::QueueId;
 use crate::model::names::VhostName;
 use crate::model::statistics::ExchangeNumber;
 
@@ -13,9 +16,28 @@ use super::rates::{channel_row, churn_row, connection_row, exchange_row, node_ro
 /// See the module's documentation. Kept between rounds for its memory.
 pub struct Sampler {
     management: Arc<Management>,
+    /// It begins with the queues of the roster, whose values stay from round to round.
     round: Round,
+    /// The definitions that the roster is of.
+    topology: Option<Arc<Topology>>,
+    roster: Vec<ListedVhost>,
     /// A channel's name.
     name: String,
+}
+
+/// A vhost with its queues.
+pub(super) struct ListedVhost {
+    pub(super) name: VhostName,
+    pub(super) snapshot: Arc<VhostTopology>,
+    pub(super) queues: Vec<ListedQueue>,
+}
+
+/// A queue, and what it takes to pass it over.
+pub(super) struct ListedQueue {
+    id: QueueId,
+    /// Its numbers may be new, or something about it is being watched.
+    pub(super) is_due: bool,
+    pub(super) queue: Arc<Queue>,
 }
 
 /// The sums of a vhost.
@@ -27,20 +49,32 @@ pub(super) struct VhostSums {
     pub(super) traffic: [u64; 2],
 }
 
+impl VhostSums {
+    fn add_queue(&mut self, row: &[u64]) {
+        add(&mut self.lengths, &row[..3]);
+        // What consumers did is counted by queues, which live longer than channels.
+        add(&mut self.messages[4..], &row[4..]);
+    }
+}
+
 impl Sampler {
     #[must_use]
     pub fn new(management: &Arc<Management>) -> Self {
-        Self { management: Arc::clone(management), round: Round::new(), name: String::new() }
+        Self {
+            management: Arc::clone(management),
+            round: Round::new(),
+            topology: None,
+            roster: Vec::new(),
+            name: String::new(),
+        }
     }
 
     /// Takes a round of samples.
     pub fn sample(&mut self) {
         let management = Arc::clone(&self.management);
         let now = management.now();
-        self.round.clear();
         let topology = management.broker.topology();
-        // One walk for all that is wanted of queues: with many of them, walking is what an idle broker spends its time on.
-        let sums = management.sum_up(|vhost, name, row| self.round.add(Subject::Queue { vhost, name }, row));
+        let sums = management.with_clients(&topology, self.sample_queues(&topology));
         let mut lengths = [0; 3];
         sums.values().for_each(|sums| add(&mut lengths, &sums.lengths));
         for (vhost, snapshot) in topology.vhosts() {
@@ -55,7 +89,45 @@ impl Sampler {
         self.round.add(Subject::Global, &management.global_row_with(lengths));
         self.round.add(Subject::Node, &node_row(&management.node.facts(), &management.broker.registry));
         management.history.record(now.0, &self.round);
-        management.attention.look(&management);
+        management.attention.look(&management, &mut self.roster);
+    }
+
+    /// Begins the round with all queues, of which those are read that have new numbers. What they come to.
+    fn sample_queues(&mut self, topology: &Arc<Topology>) -> BTreeMap<VhostName, VhostSums> {
+        let stirred = self.management.broker.take_stirred();
+        if !self.topology.as_ref().is_some_and(|known| Arc::ptr_eq(known, topology)) {
+            self.list_queues(topology);
+        }
+        let (mut all, mut place) = (BTreeMap::<VhostName, VhostSums>::new(), 0);
+        for ListedVhost { name, queues, .. } in &mut self.roster {
+            let sums = all.entry(name.clone()).or_default();
+            for listed in queues {
+                let row = self.round.values_mut(place);
+                listed.is_due |= stirred.has(listed.id);
+                if listed.is_due {
+                    row.copy_from_slice(&queue_row(&listed.queue.statistics.numbers));
+                }
+                sums.add_queue(row);
+                place += 1;
+            }
+        }
+        self.round.truncate(place);
+        all
+    }
+
+    fn list_queues(&mut self, topology: &Arc<Topology>) {
+        self.round.clear();
+        self.roster.clear();
+        for (vhost, snapshot) in topology.vhosts() {
+            let mut queues = Vec::with_capacity(snapshot.queues.size());
+            for queue in snapshot.queues.values() {
+                let subject = Subject::Queue { vhost: vhost.as_str(), name: queue.name.as_str() };
+                self.round.add(subject, &queue_row(&queue.statistics.numbers));
+                queues.push(ListedQueue { id: queue.id, is_due: true, queue: Arc::clone(queue) });
+            }
+            self.roster.push(ListedVhost { name: vhost.clone(), snapshot: Arc::clone(snapshot), queues });
+        }
+        self.topology = Some(Arc::clone(topology));
     }
 
     fn sample_connections(&mut self) {
@@ -84,22 +156,22 @@ pub(super) fn vhost_row(sums: &VhostSums) -> [u64; 17] {
 impl Management {
     /// What queues, channels and connections of each vhost come to. What closed channels had counted is not in it.
     pub(super) fn vhost_sums(&self) -> BTreeMap<VhostName, VhostSums> {
-        self.sum_up(|_, _, _| {})
-    }
-
-    /// The same, telling each queue's vhost, name and values.
-    fn sum_up(&self, mut visit: impl FnMut(&str, &str, &[u64])) -> BTreeMap<VhostName, VhostSums> {
-        let mut all: BTreeMap<VhostName, VhostSums> = BTreeMap::new();
-        let topology = self.broker.topology();
+        let (topology, mut all) = (self.broker.topology(), BTreeMap::<VhostName, VhostSums>::new());
         for (vhost, snapshot) in topology.vhosts() {
             let sums = all.entry(vhost.clone()).or_default();
-            for queue in snapshot.queues.values() {
-                let row = queue_row(&queue.statistics.numbers);
-                visit(vhost.as_str(), queue.name.as_str(), &row);
-                add(&mut sums.lengths, &row[..3]);
-                // What consumers did is counted by queues, which live longer than channels.
-                add(&mut sums.messages[4..], &row[4..]);
-            }
+            snapshot.queues.values().for_each(|queue| sums.add_queue(&queue_row(&queue.statistics.numbers)));
+        }
+        self.with_clients(&topology, all)
+    }
+
+    /// The sums of queues, and what exchanges, channels and connections add to them.
+    fn with_clients(
+        &self,
+        topology: &Topology,
+        mut all: BTreeMap<VhostName, VhostSums>,
+    ) -> BTreeMap<VhostName, VhostSums> {
+        for (vhost, snapshot) in topology.vhosts() {
+            let sums = all.entry(vhost.clone()).or_default();
             for statistics in snapshot.exchange_statistics.values() {
                 sums.messages[0] += exchange_row(statistics)[0];
                 let unroutable = [

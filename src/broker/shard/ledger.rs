@@ -181,6 +181,7 @@ impl Shard {
                 self.pageable.insert(queue);
             }
             numbers::publish(owned, now);
+            self.common.stirred.set(queue);
             let is_deep = self.held > self.memory_budget / 2 && held > recording_min || self.held > self.memory_budget;
             owned.machine.reach(if self.is_narrow { Reach::Head } else { Reach::Window });
             if owned.recording != is_deep && (is_deep || owned.machine.counts().ready == 0) {

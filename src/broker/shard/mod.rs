@@ -44,6 +44,7 @@ use super::envelope::{AskKind, Envelope};
 use super::link::Link;
 use super::origins::Known;
 use super::outbox::CreditPool;
+use super::stirred::StirredFlags;
 use history::History;
 use marks::Marks;
 pub(super) use marks::{TurnMark, Turns};
@@ -69,6 +70,7 @@ pub(super) struct Common {
     pub(super) node: u16,
     /// What clients of other nodes may publish again.
     pub(super) known: Option<Arc<Known>>,
+    pub(super) stirred: Arc<StirredFlags>,
 }
 
 impl Default for Common {
@@ -79,6 +81,7 @@ impl Default for Common {
             is_shared: false,
             node: 0,
             known: None,
+            stirred: Arc::default(),
         }
     }
 }

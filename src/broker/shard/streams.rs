@@ -249,6 +249,7 @@ impl Shard {
                 self.alarms.insert((next, queue));
             }
             numbers::publish_stream(owned, now);
+            self.common.stirred.set(queue);
             self.after(queue, now, topology);
             self.tell_told(queue);
         }

@@ -158,6 +158,10 @@ impl Queues {
         });
     }
 
+    pub(super) fn remembers(&self, queue: QueueId) -> bool {
+        self.queues.contains_key(&queue) || self.losing.contains_key(&queue)
+    }
+
     /// Whether the exchange is there that a queue's dead letters go to.
     pub(super) fn look_at_letters(
         &mut self,

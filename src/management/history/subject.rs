@@ -81,9 +81,21 @@ impl Round {
     }
 
     pub fn clear(&mut self) {
-        self.keys.clear();
-        self.values.clear();
-        self.ends.clear();
+        self.truncate(0);
+    }
+
+    /// Keeps so many subjects, the first ones.
+    pub fn truncate(&mut self, count: usize) {
+        self.ends.truncate(count);
+        let (key_end, value_end) = self.ends.last().copied().unwrap_or_default();
+        self.keys.truncate(key_end as usize);
+        self.values.truncate(value_end as usize);
+    }
+
+    /// The values of one subject, by its place.
+    pub fn values_mut(&mut self, index: usize) -> &mut [u64] {
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before].1);
+        &mut self.values[start as usize..self.ends[index].1 as usize]
     }
 
     /// Adds a subject with its values, in the order of its fields; those past [`FIELDS_MAX`] are left out.
