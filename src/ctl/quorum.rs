@@ -1,6 +1,7 @@
 //! The verbs of `rabbitmq-queues`: replicas of quorum queues, through the API's endpoints, whose refusals are passed on.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -8,6 +9,7 @@ use super::call::Call;
 use super::client::path;
 use super::error::{CtlError, code};
 use super::format::{Cell, Empty, Formatter, Rows};
+use super::upgrade::HAND_OVER;
 use super::verb::{Done, Group, QUEUES, Tool, Verb};
 
 const fn verb(name: &'static str, usage: &'static str, about: &'static str, run: fn(&Call<'_>) -> Done) -> Verb {
@@ -33,8 +35,8 @@ pub(crate) const VERBS: &[Verb] = &[
     verb("delete_member", "[--vhost <vhost>] <queue> <node>", "Removes a replica", delete_member),
     verb(
         "transfer_leadership",
-        "[--vhost <vhost>] <queue> <node>",
-        "Makes the replica on a node the leader of a quorum queue",
+        "[--vhost <vhost>] <queue> <node> [--all-queues]",
+        "Has a node lead a quorum queue, and with it all others; clients of the one that leads now connect again",
         transfer_leadership,
     ),
     verb(
@@ -173,7 +175,7 @@ fn delete_member(call: &Call<'_>) -> Done {
     }
 }
 
-/// One node leads all queues, and keeps them as long as it can.
+/// One node leads all queues. A script that means to spread them one by one is not to move all of them each time.
 fn transfer_leadership(call: &Call<'_>) -> Done {
     let (queue, node) = (call.argument(0), call.argument(1));
     call.banner(&format!("Transferring leadership of quorum queue {queue} to node {node}..."));
@@ -182,10 +184,31 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     let is_member = found["members"].as_array().is_some_and(|members| members.iter().any(|member| member == node));
     let refusal = match found["leader"].as_str().unwrap_or_default() {
         leader if leader == node => "The target node is already the leader of this queue".to_owned(),
-        leader if is_member => format!("{leader} leads all queues: another node does when it is drained or stopped"),
+        _ if is_member && call.arguments.has("all-queues") => return lead(call, node),
+        leader if is_member => format!(
+            "{leader} leads all queues: with --all-queues {node} takes over all of them, and the clients of {leader} \
+             have to connect again"
+        ),
         _ => "unknown_member".to_owned(),
     };
     Err(CtlError::failed(code::UNAVAILABLE, refusal))
+}
+
+/// Has a node lead, and waits until it does. Nobody answers for a moment.
+fn lead(call: &Call<'_>, node: &str) -> Done {
+    let reply = call.client.post(&path(&["nodes", node, "lead"]), &json!({}))?;
+    if reply.status == 400 {
+        return Err(CtlError::failed(code::UNAVAILABLE, reply.reason()));
+    }
+    reply.success()?;
+    let began = Instant::now();
+    while !call.client.get(&path(&["nodes", node])).is_ok_and(|found| found["cluster_part"] == "leader") {
+        if began.elapsed() > HAND_OVER {
+            return Err(CtlError::failed(code::UNAVAILABLE, format!("{node} does not lead yet: see cluster_status")));
+        }
+        call.client.pause(Duration::from_millis(100));
+    }
+    Ok(())
 }
 
 fn grow(call: &Call<'_>) -> Done {

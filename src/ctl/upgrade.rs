@@ -6,7 +6,7 @@ use super::node::{NodeChange, set_state};
 use super::verb::{Done, Group, Tool, Verb};
 
 /// How long `drain` waits until another node leads.
-const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(30);
+pub(super) const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(30);
 /// After this time all nodes have heard what one says of itself.
 const REPORTED: std::time::Duration = std::time::Duration::from_secs(3);
 const UPGRADE: &[Tool] = &[Tool::Upgrade];

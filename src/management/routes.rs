@@ -193,6 +193,7 @@ pub(super) static ROUTES: &[Route] = &[
             endpoint!("DELETE", ADMIN, nodes::forget, "Takes a node out of the cluster that is not there any more"),
         ],
     ),
+    route("/api/nodes/{node}/lead", &[endpoint!("POST", ADMIN, nodes::lead, "Has a node lead, with all queues")]),
     route("/api/nodes/{node}/memory", &[endpoint!("GET", MONITOR, nodes::memory, "A node's memory")]),
     route("/api/nodes/{node}/memory/relative", &[endpoint!("GET", MONITOR, nodes::memory_relative, "In percent")]),
     route("/api/extensions", &[endpoint!("GET", ANY, overview::extensions, "Extensions of a user interface")]),

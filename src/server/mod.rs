@@ -531,6 +531,7 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
     let (watched, named, left) = (Arc::clone(shared), Arc::clone(management), Arc::clone(shared));
     let (serving, blocked, own) = (Arc::clone(shared), Arc::clone(shared), shared.broker.new_connection_id().node());
     let (stopping, advertising) = (Arc::clone(&shared.broker), Arc::clone(shared));
+    let dismissing = Arc::clone(&shared.broker);
     House {
         door: door(cluster, shared, management, config),
         is_stopping: Box::new(move || stopping.is_stopping()),
@@ -546,6 +547,11 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
                     tracing::warn!(?cause, blocks_publishers = holds, "an alarm of the cluster has changed");
                     blocked.alarms.set(cause, holds, &blocked.broker);
                 }
+            }
+        }),
+        dismiss: Box::new(move || {
+            for connection in dismissing.registry.all().iter().filter(|connection| connection.id.node() == own) {
+                connection.take_leave("another node is to lead: connect again");
             }
         }),
         advertise: Box::new(move |nodes| {

@@ -179,6 +179,10 @@ impl Node for Process {
         })
     }
 
+    fn transfer(&self, node: &str) -> Result<(), String> {
+        self.cluster.as_ref().ok_or("this node is alone: there is no other one")?.transfer(node)
+    }
+
     fn salt(&self) -> [u8; 4] {
         let mut salt = [0; 4];
         // Without it, the salt is no secret and hashes of equal passwords are equal: worse, and not wrong.

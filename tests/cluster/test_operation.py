@@ -447,3 +447,25 @@ def test_a_node_tells_when_its_own_certificates_expire(configured):
     cluster.start(node.name)
     cluster.wait_for_voters(3)
     assert [check(node, f"certificate-expiration/1/{unit}") for unit in ("days", "weeks")] == [200, 503]
+
+
+def test_an_operator_chooses_the_node_that_leads():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        heir, other = [node for node in cluster.running() if node is not leader]
+        own, elsewhere = connect(leader.amqp), connect(other.amqp)
+        channel = elsewhere.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        channel.basic_publish("", "q", b"before")
+        transfer = ("transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues")
+        assert ctl(heir, "drain").returncode == 0
+        assert "cannot lead, it takes no clients" in ctl(leader, *transfer).stderr
+        assert ctl(heir, "revive").returncode == 0
+        assert (done := ctl(leader, *transfer)).returncode == 0, done
+        assert cluster.leader() is heir
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*another node is to lead"):
+            own.process_data_events(5)
+        channel.basic_publish("", "q", b"after")
+        assert [channel.basic_get("q", auto_ack=True)[2] for _ in range(2)] == [b"before", b"after"]

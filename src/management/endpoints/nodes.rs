@@ -38,6 +38,15 @@ pub(crate) async fn forget(call: Call) -> Result<Answer, Failure> {
     forgotten.map(|()| Answer::done()).map_err(Failure::bad_request)
 }
 
+/// Has a node lead. The answer comes first: the one that leads now begins anew.
+pub(crate) async fn lead(call: Call) -> Result<Answer, Failure> {
+    if !others(&call).iter().any(|node| node.name == call.name(0)) {
+        return check_name(&call).map(|()| Answer::done());
+    }
+    call.management.node.transfer(call.name(0)).map_err(Failure::bad_request)?;
+    Ok(Answer::status(axum::http::StatusCode::ACCEPTED))
+}
+
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
     if let Some(node) = others(&call).iter().find(|node| node.name == call.name(0)) {
         return Ok(listing::one(Value::Object(render_other(&call, node)), &call.query));

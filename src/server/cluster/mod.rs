@@ -114,6 +114,8 @@ pub(super) struct House {
     pub(super) is_drained: Box<dyn Fn() -> bool + Send + Sync>,
     /// Blocks publishers for the sake of other nodes, or ends that.
     pub(super) heed: Box<dyn Fn(relief::OtherAlarms) + Send + Sync>,
+    /// Closes the connections of this node's own clients, with a word.
+    pub(super) dismiss: Box<dyn Fn() + Send + Sync>,
     /// Has clients of the stream protocol told of these nodes.
     pub(super) advertise: Advertise,
     /// Ends what the clients of a node have that is gone.
@@ -908,6 +910,26 @@ impl Cluster {
         self.journal.end().map_err(|error| failed(config, error))?;
         tracing::info!("stopped");
         Ok(Ended::Stopped)
+    }
+
+    /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
+    ///
+    /// # Errors
+    ///
+    /// Why it is not to.
+    pub(super) fn transfer(self: &Arc<Self>, name: &str) -> Result<(), String> {
+        let heir = self.nodes().into_iter().find(|node| node.name == name);
+        if let Some(objection) = heir.as_ref().map_or(Some("is not known"), relief::objection) {
+            return Err(format!("{name} cannot lead, it {objection}"));
+        }
+        tracing::warn!(node = name, "an operator wants another node to lead");
+        let (cluster, heir) = (Arc::clone(self), Node(number_of(short_name(name))));
+        self.others.spawn(async move {
+            cluster.house.get().into_iter().for_each(|house| (house.dismiss)());
+            tokio::time::sleep(OVERSIGHT).await;
+            cluster.journal.tell(Letter::HandOver(heir));
+        });
+        Ok(())
     }
 
     /// Lets another node lead, if there is one that can.

@@ -27,6 +27,20 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
     able.min_by_key(|(node, report)| (report.service.drained, node.behind))
 }
 
+/// Why a node that an operator has chosen is not to lead.
+pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
+    let Some(report) = node.report.as_ref().filter(|_| node.is_running) else { return Some("is away") };
+    if node.part != Part::Votes {
+        Some("does not vote: it is catching up, or one more than an odd number")
+    } else if report.service.is_closed() {
+        Some("takes no clients: it is drained, stopped or suspended")
+    } else if report.facts.disk_alarm || report.facts.memory_alarm {
+        Some("is short of disk space or memory")
+    } else {
+        None
+    }
+}
+
 fn heard(nodes: &[ClusterNode]) -> impl Iterator<Item = (&ClusterNode, &NodeReport)> {
     let there = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
     there.filter_map(|node| Some((node, node.report.as_ref()?)))
@@ -47,6 +61,13 @@ mod tests {
             ClusterNode { name: word.to_owned(), address: String::new(), part, is_running, behind, report }
         };
         ["leader"].into_iter().chain(others.split(' ')).map(node).collect()
+    }
+
+    #[test]
+    fn operators_cannot_choose_a_node_that_is_unwell() {
+        let nodes = nodes("well behind away drained disk memory");
+        let chosen = nodes[1..].iter().filter(|node| objection(node).is_none());
+        assert_eq!(chosen.map(|node| &*node.name).collect::<Vec<_>>(), ["well", "behind"]);
     }
 
     #[test]
