@@ -135,6 +135,7 @@ pub struct Outbox {
     starved: AtomicBool,
     /// Bytes of direct replies in `events`.
     replies: AtomicUsize,
+    has_replica: bool,
 }
 
 impl Outbox {
@@ -152,6 +153,7 @@ impl Outbox {
             given,
             starved: AtomicBool::new(false),
             replies: AtomicUsize::new(0),
+            has_replica: false,
         }
     }
 
@@ -160,6 +162,17 @@ impl Outbox {
     pub fn sharing(mut self, pool: &Arc<CreditPool>) -> Self {
         self.pool = Arc::clone(pool);
         self
+    }
+
+    /// The same for a client of another node, if that one takes referrals of readers of streams.
+    #[must_use]
+    pub fn with_replica(mut self, has_replica: bool) -> Self {
+        self.has_replica = has_replica;
+        self
+    }
+
+    pub(super) fn has_replica(&self) -> bool {
+        self.has_replica
     }
 
     /// Adds a batch and wakes the connection, once.

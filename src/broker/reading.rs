@@ -5,6 +5,7 @@ use crate::model::ids::{ConsumerId, Timestamp};
 use crate::queue::{AckMode, Gate};
 
 use super::link::LinkGate;
+use super::topology::Topology;
 
 /// Deliveries of a shard's streams that a connection has not settled, at most: its channels take some 50 bytes for each.
 const UNSETTLED_MAX: usize = 256 * 1024;
@@ -17,11 +18,13 @@ pub(super) struct ReadingGate<'a> {
     gate: LinkGate<'a>,
     /// A large message was refused.
     has_deferred: bool,
+    /// Deliveries may be traced, so they are made here.
+    has_tracing: bool,
 }
 
 impl<'a> LinkGate<'a> {
-    pub(super) fn for_reading(self) -> ReadingGate<'a> {
-        ReadingGate { gate: self, has_deferred: false }
+    pub(super) fn for_reading(self, topology: &Topology) -> ReadingGate<'a> {
+        ReadingGate { gate: self, has_deferred: false, has_tracing: topology.has_tracing }
     }
 }
 
@@ -45,6 +48,10 @@ impl Gate for ReadingGate<'_> {
         let is_deferred = cost > LARGE && link.outbox.is_memory_short();
         self.has_deferred |= is_deferred;
         !is_deferred && self.admits(consumer)
+    }
+
+    fn has_replica(&self, consumer: ConsumerId) -> bool {
+        !self.has_tracing && self.gate.links.get(&consumer.connection).is_some_and(|link| link.outbox.has_replica())
     }
 
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {

@@ -89,6 +89,7 @@ impl Operation {
                     | Event::ConsumerCancelled { .. }
                     | Event::Blocked { .. }
                     | Event::Synced { .. }
+                    | Event::Referred(_)
                     | Event::Unblocked
                     | Event::ConnectionClosed
                     | Event::Shutdown { .. }
@@ -138,6 +139,7 @@ impl Operation {
                     | Event::ConsumerCancelled { .. }
                     | Event::Blocked { .. }
                     | Event::Synced { .. }
+                    | Event::Referred(_)
                     | Event::Unblocked
                     | Event::ConnectionClosed
                     | Event::Shutdown { .. }

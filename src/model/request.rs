@@ -13,7 +13,7 @@ use super::exception::Exception;
 use super::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId};
 use super::message::Message;
 use super::names::{ConsumerTag, ExchangeName, QueueName, RoutingKey, UserName, VhostName};
-use super::stream::{StreamAsk, StreamEvent, StreamOrder, TrackedKind};
+use super::stream::{Progress, Referred, StreamAsk, StreamEvent, StreamOrder, TrackedKind};
 use super::table::FieldTable;
 
 /// The number of a `Sync` by which a connection tells a node that begins to lead that it has its consumers again. It is answered when
@@ -58,6 +58,12 @@ pub enum Request {
     /// [`RESUMED`].
     Sync {
         number: u64,
+    },
+    /// The answer to `Event::Referred`, before anything that the client says of what it got.
+    Progress {
+        stream: QueueId,
+        consumer: ConsumerId,
+        progress: Progress,
     },
     /// What a client of the stream protocol wants of streams by their names. Answered under this number.
     #[serde(skip)]
@@ -315,6 +321,9 @@ pub enum Event {
     ForceClose {
         text: String,
     },
+    /// For the node of a client, if it has said that it takes them: it is to deliver from its own replica of a stream. Answered by
+    /// `Request::Progress`.
+    Referred(Box<Referred>),
     /// For clients of the stream protocol.
     #[serde(skip)]
     Stream(Box<StreamEvent>),

@@ -192,7 +192,7 @@ numbers!(
         Confirmed,
         /// Messages; each of a batch counts.
         Delivered,
-        /// Those of them that the node of their reader has read from its own replica.
+        /// Messages that the node of their reader has read from its own replica, also for clients of AMQP.
         DeliveredByReplicas,
         // From here on, commands and messages that were refused, by the reason.
         AccessRefused,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::ids::{ConsumerId, QueueId, Timestamp};
 use super::names::{ExchangeName, QueueName, RoutingKey};
@@ -103,8 +104,6 @@ pub struct ReadRequest {
     /// It wants messages without a value as well.
     pub match_unfiltered: bool,
     pub group: Option<GroupMember>,
-    /// It is connected to another node, which can read its own replica for it.
-    pub has_replica: bool,
     /// As the client gave them, for listings.
     pub properties: FieldTable,
 }
@@ -118,30 +117,53 @@ pub struct GroupMember {
 }
 
 /// What a reader is to get from the replica of its own node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Referral {
-    /// Chunks from the one on that has this offset.
+    /// From this offset on; for a client of the stream protocol, from the chunk that has it.
     pub from: u64,
-    /// None that begins here or later.
+    /// Nothing from here on: a chunk begins there.
     pub to: u64,
-    /// So many at most.
+    /// So many deliveries at most: chunks, or messages for a client of AMQP.
     pub credit: u16,
     /// As in [`ReadRequest`].
-    pub values: Vec<Bytes>,
+    pub values: Vec<Vec<u8>>,
     pub match_unfiltered: bool,
 }
 
+/// A [`Referral`] with whom it is about.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Referred {
+    pub stream: QueueId,
+    pub name: QueueName,
+    pub consumer: ConsumerId,
+    pub referral: Referral,
+}
+
 /// What has come of a [`Referral`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// Where the reader goes on: where it stood, if the replica had nothing for it.
     pub next: u64,
     /// The offset of the last message that it got, if it got any.
     pub last: u64,
     /// What it got.
-    pub chunks: u16,
+    pub deliveries: u16,
     pub messages: u64,
     pub bytes: u64,
+}
+
+impl Progress {
+    /// Nothing has.
+    #[must_use]
+    pub fn none(referral: &Referral) -> Self {
+        Self { next: referral.from, ..Self::default() }
+    }
+
+    /// Counts a delivery of so many messages and bytes, the last of them at this offset.
+    pub fn add(&mut self, messages: u64, bytes: u64, last: u64) {
+        self.deliveries += 1;
+        (self.messages, self.bytes, self.last) = (self.messages + messages, self.bytes + bytes, last);
+    }
 }
 
 /// What a connection wants of one stream.
@@ -345,12 +367,6 @@ pub enum StreamEvent {
     Chunk {
         subscription: u8,
         chunk: ChunkDelivery,
-    },
-    /// In the place of chunks. It has to be answered.
-    Referred {
-        subscription: u8,
-        consumer: ConsumerId,
-        referral: Referral,
     },
     /// A reader is to be the one that gets messages, or not any more. It has to answer.
     Activity {

@@ -339,6 +339,10 @@ pub trait Gate {
     fn admits_copy(&mut self, consumer: ConsumerId, _cost: usize) -> bool {
         self.admits(consumer)
     }
+    /// Whether this reader of a stream may be referred to the replica of its own node.
+    fn has_replica(&self, _consumer: ConsumerId) -> bool {
+        false
+    }
     /// A delivery of `cost` bytes (`Message::cost`) was made to this consumer or get holder.
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode);
     /// `count` manual deliveries of this consumer or get holder are unacknowledged no more; never 0.

@@ -177,6 +177,7 @@ impl FrontEnd for RemoteClient {
             | Event::ConsumerTimeout { .. }
             | Event::ConsumerCancelled { .. }
             | Event::ConnectionClosed
+            | Event::Referred(_)
             | Event::Synced { .. } => {}
         }
         let body = event.message().and_then(Message::take_large_body);

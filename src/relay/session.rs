@@ -12,9 +12,10 @@ use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, Queu
 use crate::model::names::VhostName;
 use crate::model::output::Output;
 use crate::model::request::{
-    Answer, Ask, ConsumeRequest, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
+    Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
 };
 use crate::model::statistics::ConnectionRecord;
+use crate::model::stream::{Progress, Referred};
 use crate::model::table::FieldValue;
 
 /// Bytes for the other node that may wait before the client is not heard.
@@ -90,8 +91,10 @@ pub struct RemoteSession {
     readers: BTreeMap<u32, QueueId>,
     /// The latest of them.
     last_reader: u32,
-    /// Consumers of streams, by serial, and the offset that each gets next.
-    offsets: BTreeMap<u32, u64>,
+    /// Consumers of streams, by serial, and the offset that each gets next once that is known.
+    offsets: BTreeMap<u32, Option<u64>>,
+    /// What this node is to deliver itself: one for each of those at most.
+    referrals: VecDeque<Box<Referred>>,
     /// Consumers from which a queue has taken back what they left unanswered, the latest last.
     timed_out: VecDeque<ConsumerId>,
     settled: VecDeque<Settlement>,
@@ -126,6 +129,7 @@ impl RemoteSession {
             readers: BTreeMap::new(),
             last_reader: 0,
             offsets: BTreeMap::new(),
+            referrals: VecDeque::new(),
             timed_out: VecDeque::new(),
             settled: VecDeque::new(),
             settled_count: 0,
@@ -212,11 +216,55 @@ impl RemoteSession {
         Ok(())
     }
 
+    /// Whether [`Self::take_referral`] has something to do.
+    #[must_use]
+    pub fn has_referral(&self) -> bool {
+        !self.referrals.is_empty()
+    }
+
+    /// The next reader of a stream that this node is to deliver to. That is to be answered before anything else is done here.
+    pub fn take_referral(&mut self) -> Option<Box<Referred>> {
+        while let Some(referred) = self.referrals.pop_front() {
+            if self.offsets.contains_key(&referred.consumer.serial) {
+                return Some(referred);
+            }
+            self.tell_progress(&referred, Progress::none(&referred.referral));
+        }
+        None
+    }
+
+    /// Passes on what this node has read for a referral: to the client, and how far that is to the other node.
+    pub fn answer_referral(&mut self, referred: &Referred, read: (Vec<Delivery>, Progress), events: &mut Vec<Event>) {
+        let (deliveries, progress) = read;
+        self.tell_progress(referred, progress);
+        for delivery in deliveries {
+            self.note_delivery(referred.stream, &delivery);
+            events.push(Event::Deliver { queue: referred.stream, delivery });
+        }
+    }
+
+    /// At once, never among what waits: it would mean something else to the next node that leads.
+    fn tell_progress(&mut self, referred: &Referred, progress: Progress) {
+        self.tell(&Request::Progress { stream: referred.stream, consumer: referred.consumer, progress });
+    }
+
+    fn note_delivery(&mut self, queue: QueueId, delivery: &Delivery) {
+        let serial = delivery.consumer.serial;
+        if delivery.is_of_stream {
+            // Its index is one above its offset.
+            self.offsets.insert(serial, Some(delivery.index.0));
+        }
+        if mem::replace(&mut self.last_reader, serial) != serial {
+            self.readers.insert(serial, queue);
+        }
+    }
+
     /// The node that led is gone.
     pub fn part(&mut self, events: &mut Vec<Event>) {
         (self.frames, self.output) = (Frames::default(), Output::default());
         (self.is_linked, self.is_current, self.awaited, self.syncing) = (false, false, None, None);
         self.steps.clear();
+        self.referrals.clear();
         self.resumes = true;
         for channel in self.channels.values_mut() {
             // As with what is given back by itself: it may have been done, and somebody else may have the message.
@@ -401,7 +449,7 @@ impl RemoteSession {
             }
             Request::CloseConnection => self.is_closing = true,
             Request::CheckConsumer { .. } | Request::DeliveriesSent { .. } | Request::Sync { .. } => {}
-            Request::AskOfStreams { .. } | Request::OrderOfStream { .. } => {
+            Request::Progress { .. } | Request::AskOfStreams { .. } | Request::OrderOfStream { .. } => {
                 unreachable!("clients of the stream protocol speak with the node that leads")
             }
         }
@@ -461,16 +509,8 @@ impl RemoteSession {
                 }
                 return;
             }
-            Event::Deliver { queue, delivery } => {
-                let serial = delivery.consumer.serial;
-                if delivery.is_of_stream {
-                    // Its index is one above its offset.
-                    self.offsets.insert(serial, delivery.index.0);
-                }
-                if mem::replace(&mut self.last_reader, serial) != serial {
-                    self.readers.insert(serial, *queue);
-                }
-            }
+            Event::Deliver { queue, delivery } => self.note_delivery(*queue, delivery),
+            Event::Referred(referred) => return self.referrals.push_back(referred.clone()),
             Event::LoginRefused
             | Event::Routed { .. }
             | Event::Return { .. }
@@ -518,7 +558,7 @@ impl RemoteSession {
         let Some(channel) = self.channels.get_mut(&serial) else { return };
         match channel.asked.take() {
             Some(Ask::Consume(request)) => {
-                if let Answer::Reading(Some(offset)) = answer {
+                if let Answer::Reading(offset) = answer {
                     self.offsets.insert(request.consumer.serial, *offset);
                 }
                 channel.consumers.push(ConsumeRequest { resumes: true, ..request });
@@ -579,10 +619,10 @@ impl RemoteSession {
 }
 
 /// What the next node gets of a consumer: in a stream it goes on where it was.
-fn resumed(request: &ConsumeRequest, offset: Option<&u64>) -> ConsumeRequest {
+fn resumed(request: &ConsumeRequest, offset: Option<&Option<u64>>) -> ConsumeRequest {
     const OFFSET: &str = "x-stream-offset";
     let mut request = request.clone();
-    if let Some(offset) = offset {
+    if let Some(Some(offset)) = offset {
         request.arguments.0.retain(|(key, _)| **key != *OFFSET);
         request.arguments.push(OFFSET, FieldValue::I64(i64::try_from(*offset).unwrap_or(i64::MAX)));
     }

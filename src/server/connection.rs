@@ -123,7 +123,7 @@ pub(super) async fn serve(
     if let Some(opened) = opened {
         match opening.protocol {
             Protocol::Amqp091 => converse_since(accepted, shared, opened, place).await,
-            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, (None, None))).await,
+            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, None)).await,
         }
     }
 }
@@ -132,7 +132,7 @@ pub(super) async fn serve(
 pub(super) async fn converse(shared: Arc<Shared>, (guest, node): (Guest, Arc<str>), stream: Stream, place: Place) {
     let id = ConnectionId(guest.connection);
     let link = Link::of_guest(&guest);
-    let Joined { record, outbox } = join(&shared, id, &link);
+    let Joined { record, outbox } = join(&shared, id, &link, guest.has_replica);
     record.facts.lock().node = Some(node);
     let protocol = RemoteClient::new(&record);
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
@@ -151,9 +151,7 @@ pub(super) async fn converse_of_streams(
 ) {
     let accepted = shared.clock.now();
     let opened = Opened { stream, link: Link::of_guest(&guest), external: None };
-    // Nodes of earlier releases do not number them.
-    let elsewhere = (guest.connection != 0).then_some((ConnectionId(guest.connection), node));
-    Box::pin(stream_since(accepted, shared, opened, place, (elsewhere, guest.replica))).await;
+    Box::pin(stream_since(accepted, shared, opened, place, Some((guest, node)))).await;
 }
 
 /// A connection as it begins.
@@ -162,10 +160,10 @@ struct Joined {
     outbox: Arc<Outbox>,
 }
 
-/// Makes a connection known to everybody.
-fn join(shared: &Shared, id: ConnectionId, link: &Link) -> Joined {
-    let outbox =
-        Arc::new(Outbox::new(shared.publish_credit, shared.delivery_credit).sharing(shared.broker.credit_pool()));
+/// Makes a connection known to everybody; its own node may take referrals.
+fn join(shared: &Shared, id: ConnectionId, link: &Link, has_replica: bool) -> Joined {
+    let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit).with_replica(has_replica);
+    let outbox = Arc::new(outbox.sharing(shared.broker.credit_pool()));
     let record = shared.broker.registry.add(id, facts(link, shared.clock.now()), &outbox);
     if let Some(alarm) = shared.alarms.current() {
         outbox.push_one(alarm);
@@ -196,7 +194,7 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link);
+    let Joined { record, outbox } = join(&shared, id, &link, false);
     let mut protocol = Connection::new(shared.amqp.load_full(), id, seed, accepted).with_record(&record);
     if let Some(user) = external {
         protocol.offer_external(user);
@@ -205,30 +203,29 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
     drive(shared, (stream, link), (protocol, session), (record, outbox), place).await;
 }
 
-/// The same with a client of the stream protocol, which may be one of another node, and that may take referrals at an address.
+/// The same with a client of the stream protocol, which may be one of another node.
 async fn stream_since(
     accepted: Timestamp,
     shared: Arc<Shared>,
     opened: Opened,
     place: Place,
-    (elsewhere, replica): (Option<(ConnectionId, Arc<str>)>, Option<streams::Address>),
+    elsewhere: Option<(Guest, Arc<str>)>,
 ) {
     let Opened { stream, link, external } = opened;
-    let (id, node) = elsewhere.map_or_else(|| (shared.broker.new_connection_id(), None), |(id, node)| (id, Some(node)));
+    // Nodes of earlier releases do not number them.
+    let (guest, node) = elsewhere.filter(|(guest, _)| guest.connection != 0).unzip();
+    let id = guest.as_ref().map_or_else(|| shared.broker.new_connection_id(), |guest| ConnectionId(guest.connection));
+    let has_replica = guest.as_ref().is_some_and(|guest| guest.has_replica);
     let Ok(seed) = getrandom::u64() else {
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link);
+    let Joined { record, outbox } = join(&shared, id, &link, has_replica);
     record.facts.lock().node = node;
     record.facts.lock().protocol = Protocol::Stream;
-    let has_replica = replica.is_some();
-    let address = replica.unwrap_or_else(|| advertising::here(&shared.streams, &link));
+    let address = guest.and_then(|guest| guest.advertised).unwrap_or_else(|| advertising::here(&shared.streams, &link));
     let mut protocol =
         streams::Connection::new(Arc::clone(&shared.streams), id, address, accepted).with_record(&record);
-    if has_replica {
-        protocol.refer_readers();
-    }
     if let Some(user) = external {
         protocol.offer_external(user);
     }

@@ -301,6 +301,22 @@ def test_readers_that_are_behind_read_the_disk_of_their_own_node(written):
 
 
 @pytest.mark.parametrize("served", [SMALL_FILES], indirect=True)
+def test_a_consumer_reads_the_disk_of_its_own_node_while_the_lead_changes(written):
+    cluster, _ = written
+    with connect(one_that(cluster, "follows").amqp) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=7)
+        deliveries = channel.consume("s", arguments={"x-stream-offset": 3}, inactivity_timeout=20)
+        for offset, (method, properties, body) in zip(range(3, 1000), deliveries):
+            assert (properties.headers["x-stream-offset"], body) == (offset, offset.to_bytes(4) * 5000)
+            if offset == 300:
+                assert 298 <= read_from_replicas(cluster) + 7 and read_from_replicas(cluster) <= 298 + 6
+                cluster.leader().end()
+            channel.basic_ack(method.delivery_tag)
+    assert read_from_replicas(cluster) > 200
+
+
+@pytest.mark.parametrize("served", [SMALL_FILES], indirect=True)
 def test_a_node_that_is_short_of_memory_leaves_reading_to_the_one_that_leads(written):
     cluster, client_of = written
     node = one_that(cluster, "follows")

@@ -316,6 +316,7 @@ impl Session {
                 events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));
             }
             Request::Sync { number } => self.sync(number, events),
+            Request::Progress { stream, consumer, progress } => self.note_progress(stream, consumer, progress),
             Request::AskOfStreams { number, ask } => self.ask_of_streams(number, *ask, events),
             Request::OrderOfStream { stream, order } => self.order_of_stream(stream, order),
         }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use crate::model::entity::{Comparison, Destination, ExchangeKind, Queue, QueueType, queue_arguments_difference};
 use crate::model::exception::{Exception, ReplyCode};
-use crate::model::ids::{ChannelRef, QueueId};
+use crate::model::ids::{ChannelRef, ConsumerId, QueueId};
 use crate::model::names::{ExchangeName, QueueName, RoutingKey};
 use crate::model::request::{Answer, BindingRequest, DeclareExchange, DeclareQueue, Event};
-use crate::model::stream::{StreamAnswer, StreamAsk, StreamEvent, StreamOrder, StreamRefusal};
+use crate::model::statistics::StreamTotal;
+use crate::model::stream::{Progress, StreamAnswer, StreamAsk, StreamEvent, StreamOrder, StreamRefusal};
 use crate::model::table::{FieldTable, FieldValue};
 
 use super::super::auth::{Access, ResourceKind};
@@ -42,6 +43,12 @@ impl Session {
         self.gathered += cost;
         let (connection, shard) = (self.connection, self.shard_of(stream));
         self.batch(shard).push_costly(Envelope::Order { connection, queue: stream, order }, cost);
+    }
+
+    /// The node of the client has delivered from its own replica.
+    pub(super) fn note_progress(&mut self, stream: QueueId, consumer: ConsumerId, progress: Progress) {
+        self.broker.registry.stream_totals.add_shared(StreamTotal::DeliveredByReplicas, progress.messages);
+        self.order_of_stream(stream, Box::new(StreamOrder::Progress { consumer, progress }));
     }
 
     fn carry_out(&mut self, number: u32, ask: StreamAsk) -> Outcome {

@@ -236,6 +236,7 @@ impl Session {
             | Request::CloseConnection
             | Request::DeliveriesSent { .. }
             | Request::Sync { .. }
+            | Request::Progress { .. }
             | Request::OrderOfStream { .. } => return self.handle_known(request, events),
         };
         let again = request.clone();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::model::ids::{ConnectionId, MessageIndex, QueueId, Timestamp};
 use crate::model::request::{Event, Internal};
-use crate::model::stream::{Append, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal};
+use crate::model::stream::{Append, Referred, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal};
 
 use super::super::link::LinkGate;
 use super::super::outbox::Outbox;
@@ -62,7 +62,7 @@ impl Shard {
             | StreamOrder::StoreOffset { .. }
             | StreamOrder::Ask { .. } => {}
         }
-        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading();
+        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);
         owned.machine.order((connection, queue), order, now, &mut gate, &mut self.effects);
         self.touch_stream(queue);
         self.after(queue, now, topology);
@@ -72,6 +72,9 @@ impl Shard {
     /// Tells connections what a stream has for them.
     pub(super) fn tell_told(&mut self, queue: QueueId) {
         let Some(owned) = self.streams.get_mut(&queue) else { return };
+        let name = &owned.definition.name;
+        let refer = |(consumer, referral)| Referred { stream: queue, name: name.clone(), consumer, referral };
+        let referred: Vec<Referred> = owned.machine.take_referred().into_iter().map(refer).collect();
         for (connection, event) in owned.machine.take_told() {
             let may_go = match &event {
                 StreamEvent::Confirmed { .. } => {
@@ -85,13 +88,16 @@ impl Shard {
                 StreamEvent::Answer { answer: StreamAnswer::Number(_) | StreamAnswer::Statistics(_), .. } => false,
                 StreamEvent::Answer { .. }
                 | StreamEvent::Lost { .. }
-                | StreamEvent::Referred { .. }
                 | StreamEvent::Activity { .. }
                 | StreamEvent::Overdue { .. }
                 | StreamEvent::Gone { .. } => true,
             };
             let event = Event::Stream(Box::new(event));
             if may_go { self.tell(connection, event) } else { self.tell_in_order(connection, event) }
+        }
+        // They are of what the log has had for a while.
+        for referred in referred {
+            self.tell(referred.consumer.connection, Event::Referred(Box::new(referred)));
         }
     }
 

@@ -127,7 +127,7 @@ impl Shard {
         let before = watch::changes_consumers(&command, topology).then(|| owned.machine.views());
         let connections =
             if matches!(command, Command::Delete { .. }) { owned.machine.connections() } else { Vec::new() };
-        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading();
+        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);
         let reply = owned.machine.apply(now, command, &mut gate, &mut self.effects);
         let is_deleted = matches!(reply, Reply::Deleted(_));
         let definition = Arc::clone(&owned.definition);
@@ -232,7 +232,7 @@ impl Shard {
                     "offsets of the names that were used longest ago are forgotten: there are too many"
                 );
             }
-            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading();
+            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);
             let behind = if left == 0 { &mut passed_over } else { &mut unfinished };
             if !owned.machine.serve_round(&mut left, &mut gate, &mut self.effects) {
                 behind.push(queue);

@@ -708,7 +708,7 @@ impl Connection {
                     self.fail_channel(consumer.channel, Exception::precondition_failed(text), (0, 0), now, requests);
                 }
             }
-            Event::Internal(_) | Event::Synced { .. } | Event::KnownByName | Event::Stream(_) => {}
+            Event::Internal(_) | Event::Synced { .. } | Event::KnownByName | Event::Referred(_) | Event::Stream(_) => {}
             Event::Blocked { reason } => self.alarm = Some(reason),
             Event::Unblocked => self.unblock(now, requests),
             Event::LoggedIn | Event::LoginRefused | Event::VhostOpened | Event::SecretUpdated => {

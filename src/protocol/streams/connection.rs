@@ -121,8 +121,6 @@ pub struct Connection {
     next_update: u32,
     /// The version of `Deliver` that the client reads.
     deliver_version: u16,
-    /// The client is one of another node, which takes referrals.
-    has_replica: bool,
     is_alarmed: bool,
     /// The next of its frames is a publish, and has to wait for the end of the alarm.
     is_held: bool,
@@ -165,7 +163,6 @@ impl Connection {
             updates: BTreeMap::new(),
             next_update: 0,
             deliver_version: 1,
-            has_replica: false,
             is_alarmed: false,
             is_held: false,
             is_tired: false,
@@ -181,11 +178,6 @@ impl Connection {
     /// Offers EXTERNAL: the transport knows who the client is by its certificate, or why it does not.
     pub fn offer_external(&mut self, user: Result<UserName, String>) {
         self.external = Some(user);
-    }
-
-    /// Has readers that are behind referred to the node that passes this connection on: see [`super::replica`].
-    pub fn refer_readers(&mut self) {
-        self.has_replica = true;
     }
 
     /// Where listings find what this connection does.
@@ -731,7 +723,6 @@ impl Connection {
             values: filters.map(|(_, value)| value.as_bytes().to_vec().into()).collect(),
             match_unfiltered: find("match-unfiltered") == Some("true"),
             group: name.filter(|_| is_single).map(|name| GroupMember { name: name.into(), partition: None }),
-            has_replica: self.has_replica,
             properties: FieldTable(
                 properties.iter().map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect(),
             ),
@@ -788,6 +779,7 @@ impl Connection {
     pub(super) fn handle(&mut self, event: Event, now: Timestamp) {
         match event {
             Event::Stream(event) => self.stream_event(*event, now),
+            Event::Referred(referred) => self.refer(*referred),
             Event::LoggedIn if self.state == State::LoggingIn => {
                 self.respond(self.awaited, code::OK, |_| {});
                 let (frame_max, heartbeat) = (self.settings.frame_max, u32::from(self.settings.heartbeat));

@@ -4,10 +4,8 @@
 //! ```text
 //! referral: subscription u8 | serial u32 | stream u64 | version of Deliver u16 | from u64 | to u64 | credit u16
 //!           | match unfiltered u8 | values
-//! progress: subscription u8 | serial u32 | next u64 | last u64 | chunks u16 | messages u64 | bytes u64
+//! progress: subscription u8 | serial u32 | next u64 | last u64 | deliveries u16 | messages u64 | bytes u64
 //! ```
-
-use bytes::Bytes;
 
 use super::wire::{Fields, RESPONSE, frame, key, put_count, put_delivery};
 use crate::model::ids::QueueId;
@@ -56,7 +54,7 @@ impl Errand {
         let (stream, version) = (QueueId(fields.long_long()?), fields.short()?);
         let (from, to, credit) = (fields.long_long()?, fields.long_long()?, fields.short()?);
         let match_unfiltered = fields.octet()? != 0;
-        let values = fields.array(|fields| fields.bytes().map(Bytes::copy_from_slice))?;
+        let values = fields.array(|fields| fields.bytes().map(<[u8]>::to_vec))?;
         let referral = Referral { from, to, credit, values, match_unfiltered };
         Some(Self { subscription, serial, stream, version, referral })
     }
@@ -75,7 +73,7 @@ impl Errand {
             out.extend_from_slice(&self.serial.to_be_bytes());
             out.extend_from_slice(&progress.next.to_be_bytes());
             out.extend_from_slice(&progress.last.to_be_bytes());
-            out.extend_from_slice(&progress.chunks.to_be_bytes());
+            out.extend_from_slice(&progress.deliveries.to_be_bytes());
             out.extend_from_slice(&progress.messages.to_be_bytes());
             out.extend_from_slice(&progress.bytes.to_be_bytes());
         });
@@ -86,9 +84,9 @@ impl Errand {
 /// What [`Errand::answer`] has written behind the version: the subscription, its serial and the progress.
 pub(super) fn read_answer(mut fields: Fields<'_>) -> Option<(u8, u32, Progress)> {
     let (subscription, serial) = (fields.octet()?, fields.long()?);
-    let (next, last, chunks) = (fields.long_long()?, fields.long_long()?, fields.short()?);
+    let (next, last, deliveries) = (fields.long_long()?, fields.long_long()?, fields.short()?);
     let (messages, bytes) = (fields.long_long()?, fields.long_long()?);
-    Some((subscription, serial, Progress { next, last, chunks, messages, bytes }))
+    Some((subscription, serial, Progress { next, last, deliveries, messages, bytes }))
 }
 
 /// What the node that leads has sent, piece by piece.
@@ -176,7 +174,7 @@ mod tests {
     use super::*;
 
     fn errand(serial: u32) -> Errand {
-        let values = vec![Bytes::from_static(b"north"), Bytes::from_static(b"")];
+        let values = vec![b"north".to_vec(), Vec::new()];
         let referral = Referral { from: 3, to: 9, credit: 2, values, match_unfiltered: true };
         Errand { subscription: 7, serial, stream: QueueId(5), version: 2, referral }
     }
@@ -244,7 +242,7 @@ mod tests {
 
     #[test]
     fn progress_comes_back_as_it_was() {
-        let progress = Progress { next: 9, last: 6, chunks: 2, messages: 4, bytes: 100 };
+        let progress = Progress { next: 9, last: 6, deliveries: 2, messages: 4, bytes: 100 };
         assert_eq!(read_answer(Fields(&errand(4).answer(&progress)[8..])), Some((7, 4, progress)));
     }
 }

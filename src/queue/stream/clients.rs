@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::chunk::Entry;
 use super::reader::{Pace, Reader, Turn};
-use super::{Content, Gate, Kind, Packed, Stream, Tracked, groups, referral};
+use super::{Content, Gate, Kind, Packed, Stream, Tracked, groups};
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::stream::{
     Append, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder, StreamQuestion,
@@ -54,13 +54,7 @@ impl Stream {
                 groups::arrange(&mut self.readers, &group, now, &mut self.told);
                 self.serve(place, gate, effects);
             }
-            StreamOrder::Progress { consumer, progress } => {
-                let Some(place) = self.readers.iter().position(|reader| reader.id == consumer) else { return };
-                if referral::note(&mut self.readers[place], &progress, self.first) {
-                    self.tally.delivered += progress.messages;
-                    self.serve(place, gate, effects);
-                }
-            }
+            StreamOrder::Progress { consumer, progress } => self.note_progress(consumer, &progress, gate),
             StreamOrder::StoreOffset { reference, offset } => {
                 self.untracked += u64::from(!self.tracking.set(Kind::Offset, &reference, offset));
             }

@@ -40,10 +40,10 @@ impl Filter {
     }
 
     /// What [`Self::new`] makes it of again.
-    pub(super) fn parts(&self) -> (Vec<Bytes>, bool) {
+    pub(super) fn parts(&self) -> (Vec<Vec<u8>>, bool) {
         // Without any value it would be no filter.
-        let values = if self.values.is_empty() { vec![Bytes::new()] } else { self.values.clone() };
-        (values, self.unfiltered)
+        let nothing = self.values.is_empty().then(Vec::new);
+        (self.values.iter().map(|value| value.to_vec()).chain(nothing).collect(), self.unfiltered)
     }
 
     /// Whether some message of a chunk may be wanted.

@@ -36,11 +36,11 @@ use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, Timestamp};
 use crate::model::message::Message;
 use crate::model::names::QueueName;
 use crate::model::request::{Delivery, SettleOutcome};
-use crate::model::stream::{OffsetSpec, StreamEvent};
+use crate::model::stream::{OffsetSpec, Referral, StreamEvent};
 pub use chunk::{Chunk, Content, Packed};
 pub use offset::OFFSET;
 use reader::{Pace, Place, Reader};
-pub use referral::follow;
+pub use referral::{chunks_for, messages_for};
 pub use segments::Piece;
 use segments::Segments;
 use tracking::Tracking;
@@ -151,6 +151,7 @@ pub struct Stream {
     untracked: u64,
     /// What connections are to be told.
     told: Vec<(ConnectionId, StreamEvent)>,
+    referred: Vec<(ConsumerId, Referral)>,
     tally: Tally,
 }
 
@@ -190,6 +191,7 @@ impl Stream {
             tracking: Tracking::recovered(next_tracked, tracked),
             untracked: 0,
             told: Vec::new(),
+            referred: Vec::new(),
             tally: Tally::default(),
         }
     }
@@ -408,10 +410,13 @@ impl Stream {
         let mut turns = self.readers.len();
         while turns > 0 && *left > 0 {
             turns -= 1;
-            let before = effects.len() + self.told.len();
+            let before = effects.len() + self.told.len() + self.referred.len();
             self.served = (self.served + 1) % self.readers.len();
+            let unsettled = self.readers[self.served].unsettled();
             self.serve(self.served, gate, effects);
-            *left = left.saturating_sub(effects.len() + self.told.len() - before);
+            // What is reserved for a referral was work as well.
+            let reserved = usize::try_from(self.readers[self.served].unsettled() - unsettled).unwrap_or(usize::MAX);
+            *left = left.saturating_sub(reserved.max(effects.len() + self.told.len() + self.referred.len() - before));
         }
         self.trim_loaded();
         turns == 0
@@ -425,9 +430,8 @@ impl Stream {
         {
             // What it wanted first has gone.
             let next = next.max(self.first);
-            let behind = (next, self.recent_first());
-            if let Some(referred) = referral::refer(&mut self.readers[place], behind) {
-                return self.told.push((self.readers[place].id.connection, referred));
+            if self.refer(place, next, gate) {
+                return;
             }
             let Some(chunk) = self.find(next) else {
                 // What it cannot take now may be forgotten again at once, and read again and again.

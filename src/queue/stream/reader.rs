@@ -35,7 +35,6 @@ pub(super) enum Pace {
         credit: i64,
         group: Option<GroupMember>,
         turn: Turn,
-        replica: Replica,
     },
 }
 
@@ -56,6 +55,7 @@ pub(super) struct Reader {
     pub(super) place: Place,
     pub(super) filter: Option<Filter>,
     pub(super) pace: Pace,
+    pub(super) replica: Replica,
     /// Its client has ended it, and may still settle what it has.
     pub(super) is_cancelled: bool,
     /// What the next message costs, if it was refused; otherwise 0.
@@ -75,6 +75,7 @@ impl Reader {
             place,
             filter,
             pace,
+            replica: Replica::From(0),
             is_cancelled: false,
             refused_cost: 0,
             view: ConsumerView { prefetch, ..view },
@@ -82,14 +83,14 @@ impl Reader {
     }
 
     pub(super) fn of_protocol(request: ReadRequest, place: Place) -> Self {
-        let replica = if request.has_replica { Replica::From(0) } else { Replica::None };
         let ReadRequest { subscription, consumer, credit, values, match_unfiltered, group, properties, .. } = request;
         let turn = if group.is_some() { Turn::Waiting } else { Turn::Active };
         Self {
             id: consumer,
             place,
             filter: Filter::new(values, match_unfiltered),
-            pace: Pace::Chunks { subscription, credit: credit.into(), group, turn, replica },
+            pace: Pace::Chunks { subscription, credit: credit.into(), group, turn },
+            replica: Replica::From(0),
             is_cancelled: false,
             refused_cost: 0,
             view: ConsumerView {
@@ -101,9 +102,9 @@ impl Reader {
 
     pub(super) fn has_room(&self) -> bool {
         !self.is_cancelled
+            && matches!(self.replica, Replica::From(_))
             && match &self.pace {
                 Pace::Messages { prefetch, unsettled } => *unsettled < u64::from(*prefetch),
-                Pace::Chunks { replica: Replica::Reading { .. }, .. } => false,
                 Pace::Chunks { credit, turn, .. } => *credit > 0 && *turn == Turn::Active,
             }
     }
@@ -135,7 +136,9 @@ impl Reader {
 
     pub(super) fn view(&self) -> ConsumerView {
         let active = self.group().is_none_or(|(_, turn)| matches!(turn, Turn::Active | Turn::Beginning(_)));
-        ConsumerView { active, unacked: self.unsettled(), has_room: self.has_room(), ..self.view.clone() }
+        let reserved = if let Replica::Reading { credit, .. } = self.replica { credit.into() } else { 0 };
+        let (unacked, has_room) = (self.unsettled().saturating_sub(reserved), reserved > 0 || self.has_room());
+        ConsumerView { active, unacked, has_room, ..self.view.clone() }
     }
 }
 

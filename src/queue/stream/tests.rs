@@ -58,11 +58,16 @@ struct Limited {
     credit: u32,
     spent: i64,
     settled: i64,
+    has_replica: bool,
 }
 
 impl Gate for Limited {
     fn admits(&mut self, _: ConsumerId) -> bool {
         self.credit > 0
+    }
+
+    fn has_replica(&self, _: ConsumerId) -> bool {
+        self.has_replica
     }
 
     fn spend(&mut self, _: ConsumerId, _: usize, _: AckMode) {
@@ -361,7 +366,7 @@ mod protocol {
     use super::*;
     use crate::model::ids::QueueId;
     use crate::model::stream::{
-        Append, Entries, FilterValues, GroupMember, Progress, ReadRequest, Referral, StreamAnswer, StreamEvent,
+        Append, Entries, FilterValues, GroupMember, Progress, ReadRequest, Referred, StreamAnswer, StreamEvent,
         StreamOrder, StreamQuestion, StreamRefusal,
     };
 
@@ -369,8 +374,6 @@ mod protocol {
         stream: Stream,
         gate: Limited,
         now: Timestamp,
-        /// Of readers that subscribe.
-        has_replica: bool,
         /// All chunks, as a replica has them.
         log: Vec<Arc<Chunk>>,
     }
@@ -383,7 +386,6 @@ mod protocol {
                 stream: Stream::new(QueueName::new("s"), Arc::new(options)),
                 gate,
                 now: Timestamp(1),
-                has_replica: false,
                 log: Vec::new(),
             }
         }
@@ -426,7 +428,6 @@ mod protocol {
                 values: Vec::new(),
                 match_unfiltered: false,
                 group,
-                has_replica: self.has_replica,
                 properties: FieldTable::default(),
             };
             let mut told = self.order(connection, StreamOrder::Subscribe { number: 5, request: Box::new(request) });
@@ -466,7 +467,8 @@ mod protocol {
 
     /// Three chunks of two messages that only the log has, and one in memory.
     fn with_replica() -> Protocol {
-        let mut world = Protocol { has_replica: true, ..Protocol::new() };
+        let mut world = Protocol::new();
+        world.gate.has_replica = true;
         for ids in [[1, 2], [3, 4], [5, 6], [7, 8]] {
             world.publish(None, &ids);
             world.end_turn();
@@ -476,56 +478,99 @@ mod protocol {
         world
     }
 
-    fn referral(told: &[(u64, StreamEvent)]) -> Referral {
-        let [(2, StreamEvent::Referred { subscription: 7, referral, .. })] = told else { panic!("{told:?}") };
-        referral.clone()
-    }
+    impl Protocol {
+        fn referral(&mut self) -> Referral {
+            let [(_, referral)] = self.stream.take_referred().try_into().unwrap();
+            referral
+        }
 
-    /// The reader's node has these chunks. Where those begin that it delivers, and what the stream says to that.
-    fn read_there(world: &mut Protocol, referral: &Referral, has: &[usize]) -> (Vec<u64>, Vec<(u64, StreamEvent)>) {
-        let (deliveries, progress) = follow(referral, &mut has.iter().map(|at| Arc::clone(&world.log[*at])).collect());
-        let told = world.order(2, StreamOrder::Progress { consumer: consumer(2), progress });
-        (deliveries.iter().map(|chunk| chunk.first).collect(), told)
+        fn replica(&self, has: &[usize]) -> VecDeque<Arc<Chunk>> {
+            has.iter().map(|at| Arc::clone(&self.log[*at])).collect()
+        }
+
+        fn progress(&mut self, progress: Progress) {
+            assert_eq!(self.order(2, StreamOrder::Progress { consumer: consumer(2), progress }), []);
+        }
+
+        /// The reader's node has these chunks. Where those begin that it delivers.
+        fn read_there(&mut self, referral: &Referral, has: &[usize]) -> Vec<u64> {
+            let (deliveries, progress) = chunks_for(referral, &mut self.replica(has));
+            self.progress(progress);
+            deliveries.iter().map(|chunk| chunk.first).collect()
+        }
+
+        fn apply(&mut self, command: Command) {
+            self.stream.apply(self.now, command, &mut self.gate, &mut Vec::new());
+            self.end_turn();
+        }
     }
 
     #[test]
     fn a_reader_that_is_behind_reads_its_own_replica_with_its_credit() {
         let mut world = with_replica();
-        let first = referral(&world.subscribe(2, None, 2));
+        assert_eq!(world.subscribe(2, None, 2), []);
+        let first = world.referral();
         assert_eq!((first.from, first.to, first.credit), (0, 6, 2));
-        assert_eq!(world.order(2, StreamOrder::Credit { consumer: consumer(2), credit: 2 }), [], "one at a time");
-        let (got, told) = read_there(&mut world, &first, &[0, 1, 2, 3]);
-        let second = referral(&told);
-        assert_eq!((got, second.from, second.credit), (vec![0, 2], 4, 2));
-        let (got, told) = read_there(&mut world, &second, &[2, 3]);
-        assert_eq!((got, chunks(&told)), (vec![4], vec![(2, 6, vec![7, 8])]));
-        assert_eq!((world.stream.take_wanted().count(), world.stream.tally().delivered), (0, 8));
-        let unasked = Progress { next: 2, last: 1, chunks: 1, messages: 2, bytes: 10 };
-        assert_eq!(world.order(2, StreamOrder::Progress { consumer: consumer(2), progress: unasked }), []);
-        assert_eq!((world.stream.lag(), world.stream.tally().delivered), (0, 8));
+        assert_eq!(world.order(2, StreamOrder::Credit { consumer: consumer(2), credit: 2 }), []);
+        assert_eq!(world.stream.take_referred(), [], "one at a time");
+        assert_eq!((world.read_there(&first, &[0, 1, 2, 3]), world.end_turn()), (vec![0, 2], Vec::new()));
+        let second = world.referral();
+        assert_eq!((second.from, second.credit, world.read_there(&second, &[2, 3])), (4, 2, vec![4]));
+        assert_eq!(chunks(&world.end_turn()), [(2, 6, vec![7, 8])]);
+        // Nobody has asked for that.
+        world.progress(Progress { next: 2, last: 1, deliveries: 1, messages: 2, bytes: 10 });
+        assert_eq!((world.stream.lag(), world.stream.tally().delivered, world.stream.take_wanted().count()), (0, 8, 0));
     }
 
     #[test]
     fn what_a_replica_lacks_is_read_where_the_stream_is() {
         let mut world = with_replica();
-        let first = referral(&world.subscribe(2, None, 9));
-        let (got, told) = read_there(&mut world, &first, &[0, 2]);
-        assert_eq!(got, [0], "nothing is passed over");
-        assert_eq!(read_there(&mut world, &referral(&told), &[2]), (Vec::new(), Vec::new()));
+        world.subscribe(2, None, 9);
+        for (has, got) in [(&[0, 2][..], &[0][..]), (&[2], &[])] {
+            let referral = world.referral();
+            assert_eq!(world.read_there(&referral, has), got, "nothing is passed over");
+            world.end_turn();
+        }
         assert_eq!(world.stream.take_wanted().collect::<Vec<_>>(), [Wanted::Chunks { from: 2 }]);
         world.stream.found(Found::Chunks { from: 2, chunks: world.log[1..3].to_vec() });
         assert_eq!(chunks(&world.end_turn()), [(2, 2, vec![3, 4]), (2, 4, vec![5, 6]), (2, 6, vec![7, 8])]);
     }
 
     #[test]
+    fn what_is_referred_counts_against_the_limits_of_a_connection_until_it_is_answered() {
+        let (mut world, consumer) = (with_replica(), consumer(2));
+        let (tag, arguments) = (ConsumerTag::new("t"), arguments(OffsetSpec::At(1)));
+        let (no_ack, exclusive, priority, timeout_ms) = (false, false, 0, None);
+        world.gate.credit = 4;
+        let subscription =
+            Subscription { consumer, tag, prefetch: 5, no_ack, exclusive, priority, timeout_ms, arguments };
+        world.apply(Command::Subscribe(subscription));
+        let referred = Referred { stream: QueueId(9), name: "s".into(), consumer, referral: world.referral() };
+        assert_eq!((referred.referral.credit, world.gate.spent, world.stream.views()[0].unacked), (4, 4, 0));
+        let indexes = |(deliveries, progress): (Vec<Delivery>, Progress)| {
+            (deliveries.iter().map(|delivery| delivery.index.0).collect::<Vec<_>>(), progress)
+        };
+        let mut replica = world.replica(&[0, 1, 2]);
+        let (got, progress) = indexes(messages_for(&referred, &mut replica));
+        assert_eq!((got, progress.next, replica.len()), (vec![2, 3, 4, 5], 5, 1), "half a chunk stays");
+        let (got, progress) = indexes(messages_for(&referred, &mut world.replica(&[0])));
+        world.apply(Command::Cancel(consumer));
+        world.progress(progress);
+        assert_eq!((got, world.gate.settled), (vec![2], 3));
+        world.apply(Command::Settle { consumer, indexes: vec![MessageIndex(2)], outcome: SettleOutcome::Ack });
+        assert_eq!((world.gate.settled, world.stream.readers.len()), (4, 0));
+    }
+
+    #[test]
     fn a_replica_passes_over_what_a_filter_does_not_want() {
         let world = with_replica();
-        for (values, match_unfiltered, wanted) in [("a", false, 0), ("a", true, 3), ("", false, 3)] {
-            let filter = filter::Filter::new(vec![values.into()], match_unfiltered).unwrap();
-            let (values, match_unfiltered) = filter.parts();
+        for (value, match_unfiltered, wanted) in [("a", false, (0, 0)), ("a", true, (3, 5)), ("", false, (3, 5))] {
+            let (values, match_unfiltered) = filter::Filter::new(vec![value.into()], match_unfiltered).unwrap().parts();
             let referral = Referral { from: 1, to: 6, credit: 9, values, match_unfiltered };
-            let (deliveries, progress) = follow(&referral, &mut world.log.iter().cloned().collect());
-            assert_eq!((deliveries.len(), progress.next), (wanted, 6));
+            let (chunks, of_chunks) = chunks_for(&referral, &mut world.replica(&[0, 1, 2, 3]));
+            let referred = Referred { stream: QueueId(9), name: "s".into(), consumer: consumer(2), referral };
+            let (messages, of_messages) = messages_for(&referred, &mut world.replica(&[0, 1, 2, 3]));
+            assert_eq!(((chunks.len(), messages.len()), of_chunks.next, of_messages.next), (wanted, 6, 6));
         }
     }
 

@@ -26,6 +26,7 @@ use crate::model::ids::{ConnectionId, ConnectionNumbers, Timestamp};
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionRecord, TrafficNumber};
 use crate::protocol::amqp091::{AmqpSettings, Connection};
+use crate::queue::stream::messages_for;
 use crate::relay::{KeptPool, RemoteSession};
 
 use super::super::admission::Place;
@@ -34,6 +35,7 @@ use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::stream::Stream;
 use super::hello::{Guest, Purpose};
+use super::readers::Readers;
 use super::{Cluster, links};
 
 /// How long a client waits until somebody leads.
@@ -211,6 +213,7 @@ struct Client {
     stream: Stream,
     protocol: Connection,
     session: RemoteSession,
+    readers: Readers,
     record: Arc<ConnectionRecord>,
     place: Place,
     /// To the node that leads.
@@ -263,7 +266,8 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         connection: id.0,
         seed: seed.rotate_left(32),
         resumes: false,
-        replica: None,
+        has_replica: true,
+        advertised: None,
     };
     let client = Box::new(Client {
         clock,
@@ -272,6 +276,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         stream,
         protocol,
         session: RemoteSession::new(id).sharing(&cluster.clients.kept),
+        readers: Readers::new(&cluster),
         record,
         place,
         link: None,
@@ -333,9 +338,13 @@ impl Client {
         let mut ending = self.cluster.clients.is_ending.subscribe();
         era.mark_changed();
         loop {
+            if self.has_referral() {
+                self.follow_referral().await;
+            }
             let now = self.clock.now();
             self.work(now);
             self.write()?;
+            self.readers.note_waiting(self.protocol.output().len() as u64);
             if self.protocol.output().len() < OUTPUT_LOW {
                 self.protocol.return_credit(self.credit_worth, &mut self.requests);
                 self.submit(now);
@@ -376,6 +385,23 @@ impl Client {
                 self.place.log_in();
             }
         }
+    }
+
+    /// Whether a reader of a stream waits for this node, and the client has taken what it got before.
+    fn has_referral(&mut self) -> bool {
+        self.session.has_referral() && self.protocol.output().len() < OUTPUT_LOW
+    }
+
+    /// Delivers what this node has of what the next reader was referred to it for.
+    async fn follow_referral(&mut self) {
+        // It may find all in memory, again and again.
+        let_others_run().await;
+        let Some(referred) = self.session.take_referral() else { return };
+        let reader = (referred.stream, referred.consumer.serial);
+        let take = |chunks: &mut _| messages_for(&referred, chunks);
+        let (deliveries, progress) = self.readers.follow(reader, &referred.referral, take).await;
+        self.readers.set_writing(progress.bytes);
+        self.session.answer_referral(&referred, (deliveries, progress), &mut self.events);
     }
 
     /// Handles events, and what was kept of the input, as far as the other node takes requests.
@@ -554,6 +580,7 @@ impl Client {
 
     fn tick(&mut self) {
         let (now, instant) = (self.clock.now(), Instant::now());
+        self.readers.tick(instant);
         if self.news.is_some_and(|news| news <= instant) {
             self.news = None;
             self.session.tell_news(&self.record);
@@ -581,7 +608,7 @@ impl Client {
             return Ok(Wake::Link);
         }
         let deadline = self.protocol.deadline().map(|deadline| self.clock.instant(deadline));
-        let deadline = deadline.into_iter().chain(self.news).chain(self.patience).min();
+        let deadline = deadline.into_iter().chain(self.news).chain(self.patience).chain(self.readers.deadline()).min();
         if let Some(deadline) = deadline
             && (deadline < self.timer.deadline() || self.timer.is_elapsed())
         {
@@ -589,6 +616,7 @@ impl Client {
         }
         let is_writing = !self.protocol.output().is_empty() || self.stream.wants_write();
         let is_telling = !self.session.output().is_empty() || self.link.as_ref().is_some_and(Stream::wants_write);
+        let has_referral = self.has_referral();
         let finding = async {
             match &mut self.finding {
                 Some(finding) => finding.await,
@@ -607,6 +635,7 @@ impl Client {
             }
             ready = ready(Some(&self.stream), is_heard, is_writing) => Ok(if ready? { Wake::Client } else { Wake::Time }),
             () = &mut self.timer, if deadline.is_some() => Ok(Wake::Time),
+            () = std::future::ready(()), if has_referral => Ok(Wake::Time),
         }
     }
 }

@@ -23,7 +23,7 @@ use super::super::stream::{Stream, TlsStream};
 use super::super::tls::{Certificates, Tls};
 use super::super::{ServerError, advertising, http, listener, settings};
 use super::hello::{Guest, Purpose};
-use super::{Cluster, clients, links, observer, readers};
+use super::{Cluster, clients, links, observer, passage};
 
 /// How long a request waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -167,7 +167,8 @@ impl Entrance {
             Self::Stream(_) => Purpose::Stream,
             Self::Http(_) => Purpose::Http,
         };
-        let replica = (purpose == Purpose::Stream).then(|| advertising::here(&cluster.observer.streams, &opened.link));
+        let advertised =
+            (purpose == Purpose::Stream).then(|| advertising::here(&cluster.observer.streams, &opened.link));
         let Link { peer, local, tls } = opened.link;
         let tls = tls.map(|facts| (*facts).clone());
         let guest = Guest {
@@ -177,7 +178,8 @@ impl Entrance {
             connection: cluster.clients.numbers().next().0,
             seed: 0,
             resumes: false,
-            replica,
+            has_replica: true,
+            advertised,
         };
         // Whether it may stay is for the node that leads to say.
         place.log_in();
@@ -229,7 +231,7 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
 }
 
 async fn pass_on(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     purpose: Purpose,
     guest: Option<Guest>,
     mut client: impl AsyncRead + AsyncWrite + Unpin,
@@ -238,7 +240,7 @@ async fn pass_on(
     if let Ok((leader, mut tunnel)) = found.await {
         let passing = async {
             match purpose {
-                Purpose::Stream => readers::pass_on(cluster, client, tunnel).await,
+                Purpose::Stream => passage::pass_on(cluster, client, tunnel).await,
                 _ => copy_bidirectional(&mut client, &mut tunnel).await.map(drop),
             }
         };

@@ -21,7 +21,7 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 3;
+const NEWEST: u32 = 4;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// Bytes of what is said here.
@@ -86,9 +86,12 @@ pub(in crate::server) struct Guest {
     pub(in crate::server) seed: u64,
     /// It goes on after another node has led.
     pub(in crate::server) resumes: bool,
-    /// Of a client of the stream protocol: the address of its node, which takes referrals. Nodes of earlier releases do not.
+    /// Its node takes referrals of readers of streams. Those of earlier releases do not.
     #[serde(default)]
-    pub(in crate::server) replica: Option<Address>,
+    pub(in crate::server) has_replica: bool,
+    /// Of a client of the stream protocol: the address that it is told of its node.
+    #[serde(default)]
+    pub(in crate::server) advertised: Option<Address>,
 }
 
 /// What the node says that connects.

@@ -20,6 +20,7 @@ mod keys;
 mod links;
 mod observer;
 mod orders;
+mod passage;
 mod readers;
 mod relief;
 mod upkeep;

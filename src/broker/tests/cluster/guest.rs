@@ -7,9 +7,12 @@ use super::client::{Client, Seat};
 use super::oracle::{Kind, Oracle};
 use super::tally::Seen;
 use super::{World, place, watch};
+use crate::broker::read_chunks;
+use crate::log::LogError;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::output::Output;
 use crate::model::request::Event;
+use crate::queue::stream::messages_for;
 use crate::relay::RemoteSession;
 
 /// Beats that a client waits until somebody leads.
@@ -104,6 +107,9 @@ impl Guest {
 impl World {
     /// A node works for its client.
     pub(super) fn attend(&mut self, at: usize) {
+        if self.process(at).guest.session.has_referral() && self.dice.one_in(2) && !self.follow_referral(at) {
+            return;
+        }
         let (now, is_open) = (self.machines[at].now, self.is_open(self.process(at).guest.host.0, at));
         let guest = &mut self.machines[at].process.as_mut().unwrap().guest;
         if is_open {
@@ -131,6 +137,23 @@ impl World {
             self.oracle.tally.note(Seen::ClientTurnedAway);
             self.change_guest(at);
         }
+    }
+
+    /// A node reads its own log for a reader of the stream. Whether its process goes on.
+    fn follow_referral(&mut self, at: usize) -> bool {
+        let Some(referred) = self.process_mut(at).guest.session.take_referral() else { return true };
+        let bytes_max = self.dice.pick(&[1, 5000]);
+        let chunks = match read_chunks(&self.process(at).log, referred.stream, referred.referral.from, bytes_max) {
+            Ok(chunks) => chunks,
+            Err(error @ LogError::Damaged { are_there: true, .. }) => return self.survives(at, Err(error.into())),
+            Err(_) => Vec::new(),
+        };
+        let (deliveries, progress) = messages_for(&referred, &mut chunks.into());
+        self.oracle.tally.note(if deliveries.is_empty() { Seen::ReplicaLacked } else { Seen::ReadReplica });
+        let (guest, mut events) = (&mut self.machines[at].process.as_mut().unwrap().guest, Vec::new());
+        guest.session.answer_referral(&referred, (deliveries, progress), &mut events);
+        guest.hear(events, &mut self.oracle);
+        true
     }
 
     /// The client of a node goes without a word, and another one comes.

@@ -56,8 +56,8 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(broker: &Arc<Broker>, id: ConnectionId) -> Self {
-        let outbox = Arc::new(Outbox::new(1_000_000, 16_000));
+    fn new(broker: &Arc<Broker>, id: ConnectionId, seat: Seat) -> Self {
+        let outbox = Arc::new(Outbox::new(1_000_000, 16_000).with_replica(seat == Seat::Relay));
         Self { session: Session::new(broker, &outbox, id, PEER, id.0), outbox }
     }
 
@@ -78,7 +78,7 @@ impl Connection {
 impl Resident {
     fn new(broker: &Arc<Broker>, term: u64) -> Self {
         let id = broker.new_connection_id();
-        Self { client: Client::new(id, Seat::Leader, term), connection: Connection::new(broker, id) }
+        Self { client: Client::new(id, Seat::Leader, term), connection: Connection::new(broker, id, Seat::Leader) }
     }
 
     fn serve(&mut self, oracle: &mut Oracle, now: Timestamp) {
@@ -108,7 +108,7 @@ impl House {
     /// Lets a client of a node in.
     pub(super) fn host(&mut self, at: usize, client: (ConnectionId, u64), line: Rc<RefCell<Line>>, now: Timestamp) {
         let (id, former_term) = client;
-        let mut connection = Connection::new(&self.broker, id);
+        let mut connection = Connection::new(&self.broker, id, Seat::Relay);
         if former_term > 0 {
             connection.session.resume_connection(now);
         }

@@ -26,6 +26,9 @@ pub(super) enum Seen {
     ComparedLogs,
     /// The same while the stream had files of its own.
     Filed,
+    /// A reader of the stream got something from the log of its own node, or that had nothing for it.
+    ReadReplica,
+    ReplicaLacked,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -49,6 +52,7 @@ impl Tally {
         let mut all = vec![Seen::KnownGone, Seen::ClientLostNode, Seen::ClientTurnedAway, Seen::DiedWriting];
         all.extend([Seen::NoSpace, Seen::GaveUpData, Seen::FilledFromSegments, Seen::ComparedLogs, Seen::Filed]);
         all.extend([Kind::Classic, Kind::Quorum].map(Seen::Redelivered));
+        all.extend([Seen::ReadReplica, Seen::ReplicaLacked]);
         all.extend(Fault::ALL.map(Seen::Fault));
         for kind in Kind::ALL {
             all.extend([Seen::Delivered(kind), Seen::WentOn(kind)]);

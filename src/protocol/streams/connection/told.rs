@@ -5,14 +5,12 @@ use std::ops::Range;
 use super::super::Address;
 use super::super::replica::{self, Errand};
 use super::super::wire::{Fields, RESPONSE, code, frame, key, put_count, put_delivery, put_string};
-use super::{Asked, Connection, Joining, Publisher, Subscription, order};
-use crate::model::ids::{ConsumerId, Timestamp};
+use super::{Asked, Connection, Joining, Publisher, Subscription};
+use crate::model::ids::Timestamp;
 use crate::model::names::QueueName;
 use crate::model::request::Request;
 use crate::model::statistics::{StreamPublisher, StreamTotal, TrafficNumber};
-use crate::model::stream::{
-    ChunkDelivery, ChunkStatistics, Progress, Referral, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal,
-};
+use crate::model::stream::{ChunkDelivery, ChunkStatistics, Referred, StreamAnswer, StreamEvent, StreamRefusal};
 
 impl Connection {
     pub(super) fn stream_event(&mut self, event: StreamEvent, now: Timestamp) {
@@ -33,7 +31,6 @@ impl Connection {
             }
             StreamEvent::Lost { publisher, ids } => self.refuse_messages(publisher, &ids, code::NO_PUBLISHER),
             StreamEvent::Chunk { subscription, chunk } => self.deliver(subscription, &chunk),
-            StreamEvent::Referred { subscription, consumer, referral } => self.refer(subscription, consumer, referral),
             StreamEvent::Activity { subscription, is_active } => {
                 let update = self.next_update;
                 self.next_update = self.next_update.wrapping_add(1);
@@ -86,30 +83,27 @@ impl Connection {
         }
     }
 
-    /// Has the client's node read for a reader, unless that has ended meanwhile.
-    fn refer(&mut self, subscription: u8, consumer: ConsumerId, referral: Referral) {
-        let Some(reader) = self.subscriptions.get_mut(&subscription).filter(|it| it.consumer == consumer) else {
-            return;
-        };
+    /// Has the client's node read for a reader. One that has ended meanwhile is gone from its stream, too.
+    pub(super) fn refer(&mut self, Referred { stream, consumer, referral, .. }: Referred) {
+        let reader = self.subscriptions.iter_mut().find(|(_, reader)| reader.consumer == consumer);
+        let Some((&subscription, reader)) = reader else { return };
         reader.referred = Some(referral.from..referral.to);
-        let (serial, stream, version) = (consumer.serial, reader.id, self.deliver_version);
+        let (serial, version) = (consumer.serial, self.deliver_version);
         self.output.append(|out| Errand { subscription, serial, stream, version, referral }.put(out));
     }
 
     /// The client's node says what has come of that. The client could say so, too: so no more is believed than was asked for.
     pub(super) fn note_progress(&mut self, fields: Fields<'_>, requests: &mut Vec<Request>) -> Option<()> {
-        let (subscription, serial, progress) = replica::read_answer(fields).filter(|_| self.has_replica)?;
+        let (subscription, serial, progress) = replica::read_answer(fields)?;
         let reader = self.subscriptions.get_mut(&subscription).filter(|reader| reader.consumer.serial == serial);
         let Some(Subscription { id, consumer, referred }) = reader else { return Some(()) };
         let (stream, consumer, referred) = (*id, *consumer, referred.take()?);
-        if progress.chunks > 0 {
-            (referred.contains(&progress.last) && progress.messages <= referred.end).then_some(())?;
-            self.count_deliveries(subscription, (progress.chunks, progress.messages), progress.last);
-            self.record.stream_totals.add_shared(StreamTotal::DeliveredByReplicas, progress.messages);
+        (progress.messages <= referred.end && progress.last < referred.end).then_some(())?;
+        if progress.deliveries > 0 {
+            self.count_deliveries(subscription, (progress.deliveries, progress.messages), progress.last);
             self.record.traffic.add(TrafficNumber::Sent, progress.bytes.min(u32::MAX.into()));
         }
-        let progress = Progress { messages: if progress.chunks > 0 { progress.messages } else { 0 }, ..progress };
-        order(stream, StreamOrder::Progress { consumer, progress }, requests);
+        requests.push(Request::Progress { stream, consumer, progress });
         Some(())
     }
 
