@@ -32,6 +32,8 @@ struct Lying {
     log: LogId,
     index: u64,
     at: u64,
+    /// One more than that of the entry of its log that lies before it.
+    turn: u32,
     length: u32,
     /// Bytes of the file that are there for it alone: others may have its payload, too.
     weight: u32,
@@ -49,6 +51,7 @@ impl Lying {
             log: head.log,
             index: head.index,
             at: record.at,
+            turn: 0,
             length,
             weight: length,
             cost: head.cost,
@@ -135,6 +138,8 @@ impl Layout {
             }
         }
         layout.shared = shared;
+        entries.sort_by_key(|entry| entry.log);
+        entries.iter_mut().zip(0..).for_each(|(entry, turn)| entry.turn = turn);
         entries.sort_by_key(|entry| (entry.log, entry.index));
         entries.dedup_by_key(|entry| (entry.log, entry.index));
         for entries in entries.chunk_by(|a, b| a.log == b.log) {
@@ -146,6 +151,11 @@ impl Layout {
     fn log(&mut self, entries: &[Lying], least: u64) {
         let mut open: Option<Stretch> = None;
         for (place, entry) in entries.iter().enumerate() {
+            // Whoever reads a stretch expects its entries in their order, dead ones too. A node of a cluster may have some twice, and
+            // later ones before earlier ones.
+            if place > 0 && entry.turn != entries[place - 1].turn + 1 {
+                self.close(open.take(), entries, least);
+            }
             match entry.fate {
                 Fate::Dead => {}
                 Fate::Copied => {
@@ -250,5 +260,38 @@ impl Stretch {
         };
         let (cost, deadline, class) = (self.cost, self.deadline, self.first.class);
         ChunkSummary { place, cost, deadline, class, mixed: self.mixed, transient: self.transient }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first and last index and the count of each stretch of a file with these entries, of which those below 0 are dead.
+    fn stretches(indexes: &[i64]) -> Vec<(u64, u64, u16)> {
+        let lying = |(index, at): (&i64, u64)| Lying {
+            log: LogId(1),
+            index: index.unsigned_abs(),
+            at: at * 100,
+            turn: 0,
+            length: 100,
+            weight: 100,
+            cost: 1,
+            deadline: u64::MAX,
+            class: 0,
+            transient: false,
+            fate: if *index < 0 { Fate::Dead } else { Fate::Stays },
+        };
+        let entries = Entries { all: indexes.iter().zip(0..).map(lying).collect(), shared: Vec::new() };
+        let staying = Layout::of(entries, 0).staying.into_values().flatten();
+        staying.map(|chunk| (chunk.place.first, chunk.place.last, chunk.place.count)).collect()
+    }
+
+    #[test]
+    fn a_stretch_counts_what_lies_in_it_in_order() {
+        assert_eq!(stretches(&[1, -2, 3]), [(1, 3, 3)]);
+        assert_eq!(stretches(&[1, 3, -2]), [(1, 1, 1), (3, 3, 1)]);
+        assert_eq!(stretches(&[1, -3, 2, 4]), [(1, 1, 1), (2, 2, 1), (4, 4, 1)]);
+        assert_eq!(stretches(&[3, 1, 2, 3, 4, 5]), [(1, 2, 2), (3, 3, 1), (4, 5, 2)]);
     }
 }
