@@ -64,7 +64,7 @@ impl Shard {
         self.work += 1;
         let refused_by = match record {
             Recorded::As(index) => self.letters.refused.remove(&(queue, index)).unwrap_or_default(),
-            Recorded::No | Recorded::NotYet => Vec::new(),
+            Recorded::No | Recorded::NotYet => Arc::default(),
         };
         let definition = Arc::clone(&self.queues.get(&queue)?.definition);
         let target = definition.options.dead_letter.as_ref()?;
@@ -85,8 +85,8 @@ impl Shard {
                 !name.is_some_and(|name| dead_letter::is_cycle(&letter.deaths, name, reason))
             });
             // The others have it.
-            if targets.queues().iter().any(|target| refused_by.contains(&target.id)) {
-                targets.retain(|target| refused_by.contains(&target.id));
+            if targets.queues().iter().any(|target| refused_by.binary_search(&target.id).is_ok()) {
+                targets.retain(|target| refused_by.binary_search(&target.id).is_ok());
             }
             if let Recorded::As(index) = record
                 && let machine = &self.queues[&queue].machine
@@ -142,7 +142,7 @@ impl Shard {
         let owned = self.queues.get_mut(&queue).expect("a message dies in a queue that is there");
         if count == 0 {
             if owned.letters_refused(now, index, &held_back) && !held_back.is_empty() {
-                self.letters.refused.insert((queue, index), held_back);
+                self.letters.note_refused((queue, index), held_back);
             }
             return None;
         }
@@ -268,7 +268,7 @@ impl Shard {
         if refused_by.is_empty() {
             owned.machine.letters_kept(index);
         } else if owned.letters_refused(now, index, &refused_by) {
-            self.letters.refused.insert((queue, index), refused_by);
+            self.letters.note_refused((queue, index), refused_by);
         }
         owned.dying = owned.dying.checked_sub(1).expect("a message that died for good was dying");
         let leaving = if owned.dying == 0 { owned.leaving.take() } else { None };

@@ -1,6 +1,6 @@
 //! Dead letters that are under way, by the numbers of their tickets, and what is owed when they have arrived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::model::hash::IdMap;
@@ -29,7 +29,11 @@ pub(super) struct Letters {
     last: u64,
     pub(super) open: IdMap<u64, Open>,
     /// Letters that are to arrive, with the queues that did not take them when they were last sent.
-    pub(super) refused: BTreeMap<(QueueId, MessageIndex), Vec<QueueId>>,
+    pub(super) refused: BTreeMap<(QueueId, MessageIndex), Arc<[QueueId]>>,
+    /// Those lists, each once: a million letters for a thousand full queues have the same.
+    lists: BTreeSet<Arc<[QueueId]>>,
+    /// With more of them, those are dropped that no letter has.
+    lists_max: usize,
 }
 
 #[derive(Debug)]
@@ -59,6 +63,18 @@ impl Letters {
         self.last += 1;
         self.open.insert(self.last, Open { left, owed, refused_by: Vec::new() });
         self.last
+    }
+
+    /// Notes the queues that are still to get a letter.
+    pub(super) fn note_refused(&mut self, letter: (QueueId, MessageIndex), mut by: Vec<QueueId>) {
+        by.sort_unstable();
+        if self.lists.len() > self.lists_max {
+            self.lists.retain(|list| Arc::strong_count(list) > 1);
+            self.lists_max = 2 * self.lists.len();
+        }
+        let list = self.lists.get(by.as_slice()).cloned().unwrap_or_else(|| by.into());
+        self.lists.insert(Arc::clone(&list));
+        self.refused.insert(letter, list);
     }
 
     /// Waits for more.
@@ -98,5 +114,20 @@ pub(super) fn owed_for(ticket: Option<Ticket>, origin: PublishOrigin, verdict: V
         (Some(ticket), _) => Some(Owed::Letter(ticket)),
         (None, PublishOrigin::Channel { channel, sequence }) => Some(Owed::Confirm(channel, sequence, verdict)),
         (None, PublishOrigin::Untracked) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn letters_share_the_lists_of_queues_that_refused_them() {
+        let (mut letters, letter) = (Letters::default(), |index| (QueueId(1), MessageIndex(index)));
+        letters.note_refused(letter(1), vec![QueueId(3), QueueId(2)]);
+        letters.note_refused(letter(2), vec![QueueId(2), QueueId(3)]);
+        assert!(Arc::ptr_eq(&letters.refused[&letter(1)], &letters.refused[&letter(2)]));
+        (0..1000).for_each(|queue| letters.note_refused(letter(3), vec![QueueId(queue)]));
+        assert!(letters.lists.len() < 10, "lists that nobody has are dropped");
     }
 }
