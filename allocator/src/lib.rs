@@ -20,6 +20,12 @@ pub fn reclaim() {
     unsafe { libmimalloc_sys::mi_collect(false) }
 }
 
+/// The same, and gives what is free back to the system now. By itself mimalloc does that only while this thread goes on allocating.
+pub fn release() {
+    // SAFETY: as above.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

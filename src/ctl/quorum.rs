@@ -204,7 +204,7 @@ fn lead(call: &Call<'_>, node: &str) -> Done {
     let began = Instant::now();
     while !call.client.get(&path(&["nodes", node])).is_ok_and(|found| found["cluster_part"] == "leader") {
         if began.elapsed() > HAND_OVER {
-            return Err(CtlError::failed(code::UNAVAILABLE, format!("{node} does not lead yet: see cluster_status")));
+            return Err(CtlError::failed(code::UNAVAILABLE, format!("{node} has not taken over: see cluster_status")));
         }
         call.client.pause(Duration::from_millis(100));
     }

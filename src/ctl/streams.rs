@@ -401,10 +401,7 @@ fn partition_index(call: &Call<'_>, super_stream: &str, stream: &str) -> Result<
 }
 
 /// The consumers of the group that the options name.
-///
-/// # Errors
-/// There is none.
-fn group(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+fn consumers_of_group(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     let option = |name: &str| call.arguments.option(name).unwrap_or_default();
     let (stream, reference) = (option("stream"), option("reference"));
     if stream.is_empty() || reference.is_empty() {
@@ -414,6 +411,15 @@ fn group(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     consumers.retain(|consumer| {
         is_in_group(consumer) && consumer["queue"]["name"] == stream && consumer["properties"]["name"] == reference
     });
+    Ok(consumers)
+}
+
+/// The same.
+///
+/// # Errors
+/// There is none.
+fn group(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+    let consumers = consumers_of_group(call)?;
     if consumers.is_empty() {
         return Err(CtlError::plain(code::DATA, "The group does not exist"));
     }
@@ -454,14 +460,15 @@ fn activate(call: &Call<'_>) -> Done {
         let Some(asked) = consumers.iter().find(|consumer| is_asked(consumer)).cloned() else { break };
         call.client.pause(ANSWERING);
         let (connection, subscription) = place_of(&asked);
-        if group(call)?.iter().any(|consumer| is_asked(consumer) && place_of(consumer) == place_of(&asked)) {
+        if consumers_of_group(call)?.iter().any(|consumer| is_asked(consumer) && place_of(consumer) == place_of(&asked))
+        {
             connections::close(call, connection, "no answer to a consumer update")?;
             call.line(&format!(
                 "Subscription {subscription} of {connection} does not answer: its connection is closed"
             ));
             call.client.pause(CLOSING);
         }
-        consumers = group(call)?;
+        consumers = consumers_of_group(call)?;
     }
     if let Some((connection, subscription)) = consumers.iter().find(|it| it["active"] == true).map(place_of) {
         call.line(&format!("Subscription {subscription} of {connection} is active"));

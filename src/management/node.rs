@@ -255,12 +255,8 @@ pub trait Node: TargetNode {
     /// Takes a node out of the cluster that is not there any more. Why that cannot be done, else.
     fn forget(&self, node: &str) -> Eventually<Result<(), String>>;
 
-    /// Has another node lead, a moment after it has returned. Why that one cannot, else.
-    ///
-    /// # Errors
-    ///
-    /// It is no voter, is away, or should not lead.
-    fn transfer(&self, node: &str) -> Result<(), String>;
+    /// Has another node lead, a moment after the answer. Why that one cannot, else.
+    fn transfer(&self, node: &str) -> Eventually<Result<(), String>>;
 
     /// Four random bytes.
     fn salt(&self) -> [u8; 4];

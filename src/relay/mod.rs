@@ -38,11 +38,22 @@ const FRAME_MAX: usize = 1 << 30;
 const FRONT: usize = 8;
 /// An emptied buffer that is larger is given back.
 const BUFFER_KEEP: usize = 64 * 1024;
+/// A larger body is not copied out of it.
+const COPY_MAX: usize = 1024 * 1024;
 
 /// Bytes are no frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the other node sent something that is no frame")]
 pub struct BadFrame;
+
+/// A frame of which the beginning has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incoming {
+    /// How many came before it from the same node.
+    pub number: u64,
+    /// Bytes of all of it.
+    pub length: usize,
+}
 
 /// What a client's node tells.
 #[derive(Debug, Serialize, Deserialize)]
@@ -152,6 +163,8 @@ struct Frames {
     bytes: Vec<u8>,
     /// So many were taken.
     taken: usize,
+    /// Frames that were.
+    count: u64,
 }
 
 impl Frames {
@@ -182,11 +195,10 @@ impl Frames {
         }
         let (length, body) = self.lengths().unwrap_or_default();
         let start = self.taken + FRONT;
-        self.taken = start + length + body;
+        (self.taken, self.count) = (start + length + body, self.count + 1);
         let mut frame: T = postcard::from_bytes(&self.bytes[start..start + length]).map_err(|_| BadFrame)?;
         if body > 0 {
-            let body = Bytes::copy_from_slice(&self.bytes[start + length..self.taken]);
-            frame.message().ok_or(BadFrame)?.put_large_body(body);
+            frame.message().ok_or(BadFrame)?.put_large_body(self.take_body(body));
         }
         if self.taken == self.bytes.len() {
             self.taken = 0;
@@ -196,5 +208,17 @@ impl Frames {
             }
         }
         Ok(Some(frame))
+    }
+
+    /// The last so many bytes that were taken. A very large body keeps the buffer, and what follows it gets another.
+    fn take_body(&mut self, length: usize) -> Bytes {
+        let body = self.taken - length..self.taken;
+        if length <= COPY_MAX {
+            return Bytes::copy_from_slice(&self.bytes[body]);
+        }
+        let rest = self.bytes.split_off(std::mem::take(&mut self.taken));
+        let mut whole = std::mem::replace(&mut self.bytes, rest);
+        whole.shrink_to_fit();
+        Bytes::from(whole).slice(body)
     }
 }

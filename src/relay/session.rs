@@ -6,7 +6,7 @@ use std::mem;
 
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
-use super::{BadFrame, Frames, News, Telling, append};
+use super::{BadFrame, Frames, Incoming, News, Telling, append};
 use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::VhostName;
@@ -214,6 +214,12 @@ impl RemoteSession {
             self.hear(event, now, events);
         }
         Ok(())
+    }
+
+    /// The frame that the other node has begun to send.
+    #[must_use]
+    pub fn incoming(&self) -> Option<Incoming> {
+        self.frames.lengths().map(|(length, body)| Incoming { number: self.frames.count, length: length + body })
     }
 
     /// Whether [`Self::take_referral`] has something to do.

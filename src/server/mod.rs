@@ -397,6 +397,9 @@ async fn serve(
     supervisor.stopping(patience);
     let _ = stop.send(true);
     management::stop(&management);
+    if let Some(cluster) = &cluster {
+        cluster.end_clients().await;
+    }
     close_connections(&shared, &shard_tasks, patience).await;
     if let Some(cluster) = &cluster {
         cluster.hand_over().await;
@@ -551,7 +554,7 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
         }),
         dismiss: Box::new(move || {
             for connection in dismissing.registry.all().iter().filter(|connection| connection.id.node() == own) {
-                connection.take_leave("another node is to lead: connect again");
+                connection.close("another node is to lead: connect again");
             }
         }),
         advertise: Box::new(move |nodes| {

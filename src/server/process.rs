@@ -179,8 +179,9 @@ impl Node for Process {
         })
     }
 
-    fn transfer(&self, node: &str) -> Result<(), String> {
-        self.cluster.as_ref().ok_or("this node is alone: there is no other one")?.transfer(node)
+    fn transfer(&self, node: &str) -> Eventually<Result<(), String>> {
+        let (cluster, node) = (self.cluster.clone(), node.to_owned());
+        Box::pin(async move { cluster.ok_or("this node is alone: there is no other one")?.transfer(&node).await })
     }
 
     fn salt(&self) -> [u8; 4] {

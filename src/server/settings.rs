@@ -116,6 +116,14 @@ pub(super) fn streams(config: &Config) -> streams::StreamSettings {
     }
 }
 
+/// Bytes of memory from which on there is an alarm, for budgets that are parts of it.
+pub(super) fn watermark(config: &Config) -> u64 {
+    match config.memory.high_watermark.bytes(crate::config::machine_memory().unwrap_or_default()) {
+        0 => u64::MAX,
+        watermark => watermark,
+    }
+}
+
 fn advertised(host: &str, port: Option<u32>) -> streams::Advertised {
     let port = port.and_then(|port| u16::try_from(port).ok());
     streams::Advertised { host: (!host.is_empty()).then(|| host.to_owned()), port }

@@ -463,9 +463,33 @@ def test_an_operator_chooses_the_node_that_leads():
         assert ctl(heir, "drain").returncode == 0
         assert "cannot lead, it takes no clients" in ctl(leader, *transfer).stderr
         assert ctl(heir, "revive").returncode == 0
+        heir.freeze()
+        assert "cannot lead" in ctl(leader, *transfer).stderr
+        own.channel().close()
+        heir.signal(signal.SIGCONT)
+        cluster.wait_for_voters(3)
         assert (done := ctl(leader, *transfer)).returncode == 0, done
         assert cluster.leader() is heir
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*another node is to lead"):
             own.process_data_events(5)
         channel.basic_publish("", "q", b"after")
         assert [channel.basic_get("q", auto_ack=True)[2] for _ in range(2)] == [b"before", b"after"]
+
+
+@pytest.mark.parametrize("end", ["stop", "transfer"])
+def test_clients_from_before_a_node_led_are_told_of_its_end(end):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        first, node = cluster.leader(), one_that(cluster, "follows")
+        connection = connect(node.amqp)
+        channel = connection.channel()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        assert ctl(node, "transfer_leadership", "q", f"rabbit@{node.name}", "--all-queues").returncode == 0
+        channel.queue_declare("q", passive=True)
+        cluster.wait_for_voters(3)
+        if end == "stop":
+            node.signal(signal.SIGTERM)
+        else:
+            assert ctl(first, "transfer_leadership", "q", f"rabbit@{first.name}", "--all-queues").returncode == 0
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+            connection.sleep(5)

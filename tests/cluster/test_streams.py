@@ -376,3 +376,36 @@ def test_a_client_that_comes_back_at_once_finds_the_next_leader(served):
     with pytest.raises(ConnectionError):
         client.read()
     client_of(follower).ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+
+
+def resident_mib(node) -> int:
+    return int(re.search(r"RssAnon:\s*(\d+)", pathlib.Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
+
+
+@pytest.mark.parametrize("served", [{"WARREN_MEMORY__HIGH_WATERMARK": "400MiB"}], indirect=True)
+def test_readers_that_do_not_read_large_messages_hold_up_no_publisher(served):
+    cluster, _ = served
+    node = one_that(cluster, "follows")
+    with connect(cluster.leader().amqp) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        for _ in range(2):
+            channel.basic_publish("", "s", bytes(15_000_000))
+        deaf = [connect(node.amqp).channel() for _ in range(40)]
+        for reader in deaf:
+            reader.basic_qos(prefetch_count=2)
+            reader.basic_consume("s", lambda *_: None, arguments={"x-stream-offset": "first"})
+        for _ in range(30):
+            assert resident_mib(node) < 400
+            time.sleep(0.1)
+        channel.basic_publish("", "s", b"last")
+        assert "the alarms of this node have changed" not in cluster.says(node.name)
+    # The room that they leave is for others.
+    for reader in deaf:
+        reader.connection._impl._transport._sock.close()
+    with connect(node.amqp) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=3)
+        bodies = (body for *_, body in channel.consume("s", arguments={"x-stream-offset": 0}, inactivity_timeout=20))
+        assert [len(next(bodies)) for _ in range(3)] == [15_000_000, 15_000_000, 4]

@@ -43,7 +43,7 @@ pub(crate) async fn lead(call: Call) -> Result<Answer, Failure> {
     if !others(&call).iter().any(|node| node.name == call.name(0)) {
         return check_name(&call).map(|()| Answer::done());
     }
-    call.management.node.transfer(call.name(0)).map_err(Failure::bad_request)?;
+    call.management.node.transfer(call.name(0)).await.map_err(Failure::bad_request)?;
     Ok(Answer::status(axum::http::StatusCode::ACCEPTED))
 }
 

@@ -205,7 +205,7 @@ fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result<Answe
             "consumed": client.consumed,
             "credits": client.credits,
             "offset": client.offset,
-            "offset_lag": if client.consumed == 0 { 0 } else { end.saturating_sub(client.offset + 1) },
+            "offset_lag": if client.consumed == 0 || !client.is_active { 0 } else { end.saturating_sub(client.offset + 1) },
             "properties": table_to_json(&client.properties),
             "queue": {"name": client.stream.as_str(), "vhost": vhost_of(facts)},
         })

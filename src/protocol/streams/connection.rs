@@ -121,6 +121,8 @@ pub struct Connection {
     next_update: u32,
     /// The version of `Deliver` that the client reads.
     deliver_version: u16,
+    /// Answers to referrals may come.
+    has_referred: bool,
     is_alarmed: bool,
     /// The next of its frames is a publish, and has to wait for the end of the alarm.
     is_held: bool,
@@ -163,6 +165,7 @@ impl Connection {
             updates: BTreeMap::new(),
             next_update: 0,
             deliver_version: 1,
+            has_referred: false,
             is_alarmed: false,
             is_held: false,
             is_tired: false,

@@ -279,3 +279,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn nothing_is_delivered_to_a_subscription_that_is_not_there() {
+    let (time, pieces) = (NOW, vec![vec![0, 0, 0, 1, 7].into()]);
+    let chunk = ChunkDelivery { first: 0, time, count: 1, messages: 1, checksum: 0, pieces };
+    let mut client = Client::open();
+    assert_eq!(client.told(StreamEvent::Chunk { subscription: 7, chunk }), "");
+    client.connection.return_credit(1, &mut client.requests);
+    assert!(matches!(client.requests[..], [Request::DeliveriesSent { bytes: 5 }]));
+}
+
+#[test]
+fn an_answer_to_no_referral_is_an_unknown_frame() {
+    let close = Client::open().says(&format!("0000002bff010001{}", "00".repeat(39)));
+    assert_eq!(&close[8..28], "0016000100000001000d");
+}

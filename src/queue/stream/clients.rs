@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use super::chunk::Entry;
-use super::reader::{Pace, Reader, Turn};
+use super::reader::{Pace, Reader};
 use super::{Content, Gate, Kind, Packed, Stream, Tracked, groups};
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::stream::{
@@ -178,13 +178,9 @@ impl Stream {
 
     pub(super) fn tell_overdue(&mut self, now: Timestamp) {
         for (consumer, subscription) in groups::overdue(&self.readers, now) {
-            if let Some(reader) = self.readers.iter_mut().find(|reader| reader.id == consumer)
-                && let Pace::Chunks { turn, .. } = &mut reader.pace
-            {
-                // Its connection closes, and with it all that it has.
-                *turn = Turn::Waiting;
-            }
             self.told.push((consumer.connection, StreamEvent::Overdue { subscription }));
+            // Its group does not wait for the end of its connection, which it may not answer either.
+            self.cancel(consumer, now);
         }
     }
 

@@ -39,7 +39,7 @@ use crate::model::request::{Delivery, SettleOutcome};
 use crate::model::stream::{OffsetSpec, Referral, StreamEvent};
 pub use chunk::{Chunk, Content, Packed};
 pub use offset::OFFSET;
-use reader::{Pace, Place, Reader};
+use reader::{Pace, Place, Reader, Turn};
 pub use referral::{chunks_for, messages_for};
 pub use segments::Piece;
 use segments::Segments;
@@ -667,11 +667,11 @@ impl Stream {
         self.segments.len()
     }
 
-    /// How many messages the slowest consumer is behind.
+    /// How many messages the slowest consumer is behind. A member of a group that waits for its turn is not.
     #[must_use]
     pub fn lag(&self) -> u64 {
-        let offsets = self.consumers().filter_map(Reader::offset);
-        offsets.min().map_or(0, |slowest| self.end.saturating_sub(slowest))
+        let reading = self.consumers().filter(|reader| reader.group().is_none_or(|(_, turn)| turn == Turn::Active));
+        reading.filter_map(Reader::offset).min().map_or(0, |slowest| self.end.saturating_sub(slowest))
     }
 }
 

@@ -630,7 +630,8 @@ mod protocol {
         assert_eq!(world.told(), [activity(3, true)]);
         world.now = Timestamp(70_000);
         world.stream.apply(world.now, Command::Tick, &mut world.gate, &mut Vec::new());
-        assert_eq!(world.told(), [(3, StreamEvent::Overdue { subscription: 7 })]);
+        assert_eq!(world.told(), [(3, StreamEvent::Overdue { subscription: 7 }), activity(1, true)]);
+        assert_eq!(world.stream.lag(), 0, "nobody is behind as long as it is not their turn");
     }
 
     #[test]

@@ -35,6 +35,7 @@ use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::stream::Stream;
 use super::hello::{Guest, Purpose};
+use super::large::{Budget, Room};
 use super::readers::Readers;
 use super::{Cluster, links};
 
@@ -202,6 +203,7 @@ pub(super) struct Settings {
     pub(super) amqp: Arc<AmqpSettings>,
     /// Bytes of deliveries that are reported as sent together.
     pub(super) credit_worth: usize,
+    pub(super) large: Budget,
 }
 
 /// One client.
@@ -214,6 +216,7 @@ struct Client {
     protocol: Connection,
     session: RemoteSession,
     readers: Readers,
+    room: Room,
     record: Arc<ConnectionRecord>,
     place: Place,
     /// To the node that leads.
@@ -277,6 +280,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         protocol,
         session: RemoteSession::new(id).sharing(&cluster.clients.kept),
         readers: Readers::new(&cluster),
+        room: Room::new(&settings.large),
         record,
         place,
         link: None,
@@ -603,7 +607,8 @@ impl Client {
         if is_heard && self.stream.has_input() {
             return Ok(Wake::Client);
         }
-        let has_room = self.protocol.output().len() < OUTPUT_MAX;
+        let (incoming, waiting) = (self.session.incoming(), self.protocol.output().len());
+        let has_room = self.room.admits(incoming, waiting) && waiting < OUTPUT_MAX;
         if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
         }
@@ -628,6 +633,7 @@ impl Client {
             changed = era.changed() => Ok(if changed.is_ok() { Wake::Era } else { Wake::Ending }),
             _ = ending.changed() => Ok(Wake::Ending),
             () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
+            () = self.room.take(incoming), if !has_room => Ok(Wake::Time),
             stream = finding => Ok(Wake::Found(stream)),
             ready = ready(self.link.as_ref(), has_room, is_telling) => {
                 // What is wrong with it is found when it is read.

@@ -23,6 +23,7 @@ use super::super::stream::{Stream, TlsStream};
 use super::super::tls::{Certificates, Tls};
 use super::super::{ServerError, advertising, http, listener, settings};
 use super::hello::{Guest, Purpose};
+use super::large::Budget;
 use super::{Cluster, clients, links, observer, passage};
 
 /// How long a request waits until somebody leads.
@@ -66,6 +67,7 @@ impl Doors {
         let of_clients = Arc::new(clients::Settings {
             amqp: Arc::new(settings::amqp(config)),
             credit_worth: settings::credit_worth(config),
+            large: Budget::new(settings::watermark(config)),
         });
         let amqp = |tls| Entrance::Amqp(Opening::new(config, Protocol::Amqp091, tls), Arc::clone(&of_clients));
         let stream = |tls| Entrance::Stream(Opening::new(config, Protocol::Stream, tls));

@@ -17,6 +17,7 @@ mod discovery;
 mod doors;
 mod hello;
 mod keys;
+mod large;
 mod links;
 mod observer;
 mod orders;
@@ -172,6 +173,8 @@ pub(super) struct Cluster {
     is_damaged: bool,
     /// Why other nodes refuse this one, as long as they do.
     refusals: Mutex<BTreeMap<u16, String>>,
+    /// The node that an operator has chosen to lead, while that is under way.
+    chosen: Mutex<Option<String>>,
     /// The process is to begin anew.
     begins_anew: watch::Sender<bool>,
 }
@@ -235,7 +238,7 @@ impl Cluster {
                 log,
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now())),
-                reading: readers::Reading::default(),
+                reading: readers::Reading::new(super::settings::watermark(config)),
                 claims: Mutex::default(),
                 taken: Mutex::default(),
                 claimed: Notify::new(),
@@ -248,6 +251,7 @@ impl Cluster {
                 begun: watch::Sender::default(),
                 is_damaged,
                 refusals: Mutex::default(),
+                chosen: Mutex::default(),
                 begins_anew: watch::Sender::default(),
             }
         });
@@ -735,9 +739,23 @@ impl Cluster {
         let report = self.own_report();
         if self.house.get().is_none() {
             self.observer.tell_alarms(&report);
+            if report.facts.memory_alarm {
+                self.release_memory();
+            }
         }
         if let Ok(text) = serde_json::to_vec(&report) {
             self.links.nodes().into_iter().for_each(|node| self.links.report(node, &text));
+        }
+    }
+
+    /// Has each thread that works for clients give back what is free: the alarm leaves them nothing to do, and so would never end.
+    fn release_memory(&self) {
+        for _ in 0..self.others.metrics().num_workers() {
+            self.others.spawn(async {
+                warren_allocator::release();
+                // The next task is for another thread.
+                std::thread::sleep(Duration::from_millis(1));
+            });
         }
     }
 
@@ -905,32 +923,17 @@ impl Cluster {
         Ok((self.gather_claims().await, ports))
     }
 
+    /// Closes the connections that this node took while it followed, each with a word: it stops.
+    pub(super) async fn end_clients(&self) {
+        self.clients.end().await;
+    }
+
     /// This node stops while it follows.
     pub(super) async fn end(&self, config: &Config) -> Result<Ended, ServerError> {
-        self.clients.end().await;
+        self.end_clients().await;
         self.journal.end().map_err(|error| failed(config, error))?;
         tracing::info!("stopped");
         Ok(Ended::Stopped)
-    }
-
-    /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
-    ///
-    /// # Errors
-    ///
-    /// Why it is not to.
-    pub(super) fn transfer(self: &Arc<Self>, name: &str) -> Result<(), String> {
-        let heir = self.nodes().into_iter().find(|node| node.name == name);
-        if let Some(objection) = heir.as_ref().map_or(Some("is not known"), relief::objection) {
-            return Err(format!("{name} cannot lead, it {objection}"));
-        }
-        tracing::warn!(node = name, "an operator wants another node to lead");
-        let (cluster, heir) = (Arc::clone(self), Node(number_of(short_name(name))));
-        self.others.spawn(async move {
-            cluster.house.get().into_iter().for_each(|house| (house.dismiss)());
-            tokio::time::sleep(OVERSIGHT).await;
-            cluster.journal.tell(Letter::HandOver(heir));
-        });
-        Ok(())
     }
 
     /// Lets another node lead, if there is one that can.

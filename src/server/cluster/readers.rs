@@ -24,6 +24,8 @@ const READ_MAX: u64 = 1 << 20;
 /// Bytes that one connection holds, and that all do together: with so many nothing more is read.
 const CONNECTION_MAX: u64 = 8 << 20;
 const NODE_MAX: u64 = 64 << 20;
+/// A small node gives them no more than so small a part of its watermark.
+const WATERMARK_SHARE: u64 = 16;
 /// A read takes no more than so small a part of what the node has left.
 const NODE_SHARE: u64 = 32;
 /// Bytes that count for a reader, whatever it has.
@@ -38,11 +40,14 @@ pub(super) struct Reading {
     turns: Arc<Semaphore>,
     /// Bytes of chunks that they hold.
     held: AtomicU64,
+    held_max: u64,
 }
 
-impl Default for Reading {
-    fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(READS_MAX)), held: AtomicU64::new(0) }
+impl Reading {
+    /// Of a node with this watermark, in bytes.
+    pub(super) fn new(watermark: u64) -> Self {
+        let held_max = NODE_MAX.min(watermark / WATERMARK_SHARE);
+        Self { turns: Arc::new(Semaphore::new(READS_MAX)), held: AtomicU64::new(0), held_max }
     }
 }
 
@@ -151,13 +156,14 @@ impl Readers {
 
     async fn read_in_turn(&self, stream: QueueId, from: u64, wanted: u64) -> Option<Vec<Arc<Chunk>>> {
         let turn = Arc::clone(&self.cluster.reading.turns).acquire_owned().await.ok()?;
-        let left = NODE_MAX.saturating_sub(self.cluster.reading.held.load(Ordering::Relaxed));
+        let left = self.cluster.reading.held_max.saturating_sub(self.cluster.reading.held.load(Ordering::Relaxed));
         if left == 0 || self.held >= CONNECTION_MAX || self.cluster.observer.is_short_of_memory() {
             return None;
         }
         let share = (left / NODE_SHARE).min(CONNECTION_MAX / 2 / (self.ahead.len() as u64 + 1));
         let (cluster, bytes_max) = (Arc::clone(&self.cluster), wanted.min(share).clamp(READ_MIN, READ_MAX));
         let read = tokio::task::spawn_blocking(move || {
+            warren_allocator::reclaim();
             let read = read_chunks(&cluster.log, stream, from, bytes_max).inspect_err(|error| {
                 tracing::error!(%error, "the replica of a stream cannot be read");
                 cluster.replace_lost(error);

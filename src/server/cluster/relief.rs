@@ -1,6 +1,13 @@
 //! What follows for the node that leads from how the others are: whose alarms block publishers, and who could lead instead.
 
+use std::sync::Arc;
+
+use crate::broker::Letter;
 use crate::management::{ClusterNode, NodeReport, Part};
+use crate::raft::Node;
+
+use super::hello::Purpose;
+use super::{Cluster, HAND_OVER, OVERSIGHT, links, number_of, short_name};
 
 /// Alarms of other nodes that block publishers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,8 +34,41 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
     able.min_by_key(|(node, report)| (report.service.drained, node.behind))
 }
 
+impl Cluster {
+    /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
+    ///
+    /// # Errors
+    ///
+    /// Why it is not to.
+    pub(in crate::server) async fn transfer(self: Arc<Self>, name: &str) -> Result<(), String> {
+        let (heir, found) = (number_of(short_name(name)), self.nodes().into_iter().find(|node| node.name == name));
+        if let Some(objection) = found.as_ref().map_or(Some("is not known"), objection) {
+            return Err(format!("{name} cannot lead, it {objection}"));
+        }
+        // What is known of it is a second old, and clients are not to be sent away for nothing.
+        if let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await {
+            return Err(format!("{name} cannot lead, it does not answer: {error}"));
+        }
+        match &mut *self.chosen.lock() {
+            Some(chosen) if chosen == name => return Ok(()),
+            Some(chosen) => return Err(format!("{chosen} is about to lead: somebody has asked for that")),
+            chosen => *chosen = Some(name.to_owned()),
+        }
+        tracing::warn!(node = name, "an operator wants another node to lead");
+        tokio::spawn(async move {
+            self.house.get().into_iter().for_each(|house| (house.dismiss)());
+            tokio::time::sleep(OVERSIGHT).await;
+            self.journal.tell(Letter::HandOver(Node(heir)));
+            tokio::time::sleep(HAND_OVER).await;
+            // Otherwise this process has ended.
+            tracing::warn!(node = self.chosen.lock().take(), "the node that was chosen has not taken over");
+        });
+        Ok(())
+    }
+}
+
 /// Why a node that an operator has chosen is not to lead.
-pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
+fn objection(node: &ClusterNode) -> Option<&'static str> {
     let Some(report) = node.report.as_ref().filter(|_| node.is_running) else { return Some("is away") };
     if node.part != Part::Votes {
         Some("does not vote: it is catching up, or one more than an odd number")

@@ -46,6 +46,7 @@ impl Connection {
                 });
             }
             StreamEvent::Overdue { subscription } => {
+                self.record.streams.lock().readers.remove(&subscription);
                 self.reason = Some(format!("no answer to an update of subscription {subscription}"));
                 self.say_goodbye(code::STREAM_NOT_AVAILABLE, "no answer to a consumer update", now);
             }
@@ -68,6 +69,10 @@ impl Connection {
 
     fn deliver(&mut self, subscription: u8, chunk: &ChunkDelivery) {
         self.delivered += chunk.length();
+        if !self.subscriptions.contains_key(&subscription) {
+            // It was on its way when the client was told that the subscription has ended.
+            return;
+        }
         let messages = u64::from(chunk.messages);
         self.count_deliveries(subscription, (1, messages), chunk.first + messages - 1);
         put_delivery(&mut self.output, subscription, self.deliver_version, chunk);
@@ -87,14 +92,14 @@ impl Connection {
     pub(super) fn refer(&mut self, Referred { stream, consumer, referral, .. }: Referred) {
         let reader = self.subscriptions.iter_mut().find(|(_, reader)| reader.consumer == consumer);
         let Some((&subscription, reader)) = reader else { return };
-        reader.referred = Some(referral.from..referral.to);
+        (reader.referred, self.has_referred) = (Some(referral.from..referral.to), true);
         let (serial, version) = (consumer.serial, self.deliver_version);
         self.output.append(|out| Errand { subscription, serial, stream, version, referral }.put(out));
     }
 
     /// The client's node says what has come of that. The client could say so, too: so no more is believed than was asked for.
     pub(super) fn note_progress(&mut self, fields: Fields<'_>, requests: &mut Vec<Request>) -> Option<()> {
-        let (subscription, serial, progress) = replica::read_answer(fields)?;
+        let (subscription, serial, progress) = replica::read_answer(fields).filter(|_| self.has_referred)?;
         let reader = self.subscriptions.get_mut(&subscription).filter(|reader| reader.consumer.serial == serial);
         let Some(Subscription { id, consumer, referred }) = reader else { return Some(()) };
         let (stream, consumer, referred) = (*id, *consumer, referred.take()?);
