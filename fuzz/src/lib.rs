@@ -181,7 +181,7 @@ impl Peer {
             }
             Request::CloseChannel(channel) => events.push(Event::Answer { channel, answer: Answer::ChannelClosed }),
             Request::CloseConnection => events.push(Event::ConnectionClosed),
-            Request::AskOfStreams { .. } | Request::OrderOfStream { .. } => {
+            Request::AskOfStreams { .. } | Request::OrderOfStream { .. } | Request::Progress { .. } => {
                 unreachable!("AMQP has no words for these")
             }
             Request::OpenChannel(_)

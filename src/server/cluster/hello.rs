@@ -300,6 +300,6 @@ mod tests {
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (4, 5)"));
+        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (5, 6)"));
     }
 }
