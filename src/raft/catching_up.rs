@@ -23,6 +23,9 @@ impl Group {
                 }
             }
             Some(_) | None => {
+                // A question says up to where pieces are numbered already: this process may be a later one than had them.
+                let sent = records.first_chunk().filter(|_| piece == 0).map_or(0, |sent| u64::from_le_bytes(*sent));
+                self.last_piece = self.last_piece.max(sent);
                 // The log knows what there is.
                 work.questions.push(Question { log: self.log, term: self.promise.term, asks: Asks::Next });
             }

@@ -51,6 +51,9 @@ struct Progress {
     /// While it gets entries without their proposals: what it lacks, and the last piece.
     next_entries: Option<NextEntries>,
     piece: u64,
+    /// The highest piece that it was ever sent. None is sent twice: the second would have what there is by then, the member might take the
+    /// first, and what lies between would never be sent.
+    sent: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +80,7 @@ impl Progress {
             flying: VecDeque::new(),
             next_entries: None,
             piece: 0,
+            sent: 0,
         }
     }
 
@@ -211,7 +215,7 @@ impl Group {
 
     fn look_up(&self, other: &mut Progress, work: &mut Work) {
         (other.state, other.heard_at) = (State::Reading, work.beat);
-        let asks = Asks::Missing { member: other.member, after: other.next - 1, next: other.next_entries.take() };
+        let asks = Asks::Missing { member: other.member, after: other.next - 1, next: other.next_entries.clone() };
         work.questions.push(Question { log: self.log, term: self.promise.term, asks });
     }
 
@@ -286,8 +290,7 @@ impl Group {
     pub(super) fn on_wanted(&mut self, from: Member, piece: u64, next: &Bytes, work: &mut Work) {
         let Some(mut other) = self.other(from).cloned().filter(|other| other.state == State::Filling) else { return };
         if !next.is_empty() {
-            // Asked twice, it would be answered with what there is by now, and the member may have the first answer.
-            if piece <= other.piece {
+            if piece <= other.sent {
                 return;
             }
             (other.next_entries, other.piece) = (NextEntries::read(next), piece.saturating_sub(1));
@@ -303,11 +306,13 @@ impl Group {
 
     /// The log has told what a member lacks.
     pub(super) fn on_missing(&mut self, asks: Asks, missing: Option<Missing>, work: &mut Work) {
-        let Asks::Missing { member, after, .. } = asks else { return };
-        let is_due = |other: &Progress| other.state == State::Reading && other.next == after + 1;
+        let Asks::Missing { member, after, next } = asks else { return };
+        // The answer to an earlier question may begin behind what the member lacks.
+        let is_due =
+            |other: &Progress| other.state == State::Reading && other.next == after + 1 && other.next_entries == next;
         let Some(mut other) = self.other(member).cloned().filter(is_due) else { return };
         let joint = Joint { after, next_term: self.term_of(after + 1).unwrap_or(u64::MAX) };
-        other.state = State::Filling;
+        (other.state, other.next_entries) = (State::Filling, None);
         match missing {
             Some(Missing::Proposals(proposals)) if !proposals.is_empty() => {
                 other.state = State::Streaming;
@@ -315,11 +320,12 @@ impl Group {
                 work.busy.insert(self.log);
             }
             Some(Missing::Question) => {
-                self.tell(&mut other, Message::Entries { joint, piece: 0, records: Bytes::new() }, work);
+                let records = Bytes::copy_from_slice(&other.sent.to_le_bytes());
+                self.tell(&mut other, Message::Entries { joint, piece: 0, records }, work);
             }
             Some(Missing::Entries { records, next }) => {
                 let piece = other.piece + 1;
-                (other.next_entries, other.piece) = (Some(next), piece);
+                (other.next_entries, other.piece, other.sent) = (Some(next), piece, piece);
                 self.tell(&mut other, Message::Entries { joint, piece, records }, work);
             }
             Some(Missing::Outcome(outcome)) => {

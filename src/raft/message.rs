@@ -68,7 +68,8 @@ pub(super) enum Message {
     },
     /// Your term is over.
     Stale,
-    /// Entries as records, in pieces numbered as they were asked for. Piece 0 is a question: what do you have?
+    /// Entries as records, in pieces numbered as they were asked for. Piece 0 is a question, what do you have? In place
+    /// of records it has the highest piece that was sent.
     Entries {
         joint: Joint,
         piece: u64,
