@@ -8,6 +8,7 @@
 
 mod arrivals;
 mod browse;
+mod common;
 mod connections;
 mod effects;
 mod history;
@@ -42,9 +43,7 @@ use crate::routing::Targets;
 
 use super::envelope::{AskKind, Envelope};
 use super::link::Link;
-use super::origins::Known;
-use super::outbox::CreditPool;
-use super::stirred::StirredFlags;
+pub(super) use common::Common;
 use history::History;
 use marks::Marks;
 pub(super) use marks::{TurnMark, Turns};
@@ -55,36 +54,6 @@ use paging::note_held;
 use queues::Leaving;
 use streams::OwnedStream;
 use tickets::Letters;
-
-/// What the shards of a broker share.
-#[derive(Clone, Debug)]
-pub(super) struct Common {
-    /// Bytes in a shard's queues above which they page out while memory is scarce; `u64::MAX` otherwise. The broker sets
-    /// it.
-    pub(super) memory_ceiling: Arc<AtomicU64>,
-    /// What connections that publish share, and what shards make of that themselves.
-    pub(super) credit_pool: Arc<CreditPool>,
-    /// Several nodes are one broker.
-    pub(super) is_shared: bool,
-    /// The number of this one.
-    pub(super) node: u16,
-    /// What clients of other nodes may publish again.
-    pub(super) known: Option<Arc<Known>>,
-    pub(super) stirred: Arc<StirredFlags>,
-}
-
-impl Default for Common {
-    fn default() -> Self {
-        Self {
-            memory_ceiling: Arc::new(AtomicU64::new(u64::MAX)),
-            credit_pool: Arc::default(),
-            is_shared: false,
-            node: 0,
-            known: None,
-            stirred: Arc::default(),
-        }
-    }
-}
 
 struct OwnedQueue {
     definition: Arc<Queue>,

@@ -1,0 +1,38 @@
+//! What the shards of a broker share.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use super::super::origins::Known;
+use super::super::outbox::CreditPool;
+use super::super::stirred::StirredFlags;
+
+/// See the module's documentation.
+#[derive(Clone, Debug)]
+pub(in crate::broker) struct Common {
+    /// Bytes in a shard's queues above which they page out while memory is scarce; `u64::MAX` otherwise. The broker sets
+    /// it.
+    pub(in crate::broker) memory_ceiling: Arc<AtomicU64>,
+    /// What connections that publish share, and what shards make of that themselves.
+    pub(in crate::broker) credit_pool: Arc<CreditPool>,
+    /// Several nodes are one broker.
+    pub(in crate::broker) is_shared: bool,
+    /// The number of this one.
+    pub(in crate::broker) node: u16,
+    /// What clients of other nodes may publish again.
+    pub(in crate::broker) known: Option<Arc<Known>>,
+    pub(in crate::broker) stirred: Arc<StirredFlags>,
+}
+
+impl Default for Common {
+    fn default() -> Self {
+        Self {
+            memory_ceiling: Arc::new(AtomicU64::new(u64::MAX)),
+            credit_pool: Arc::default(),
+            is_shared: false,
+            node: 0,
+            known: None,
+            stirred: Arc::default(),
+        }
+    }
+}
