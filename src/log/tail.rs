@@ -394,6 +394,11 @@ pub(super) fn uncommitted(shared: &Shared, logs: &[LogId]) -> Result<Batch, LogE
 /// What tests look at.
 #[cfg(test)]
 impl Log {
+    /// How many files the WAL has.
+    pub(crate) fn wal_files(&self) -> usize {
+        self.shared().state.lock().wal.count()
+    }
+
     /// Streams that have files of their own, each with the last entry in them.
     pub(crate) fn filed(&self) -> Vec<(LogId, u64)> {
         let index = &self.shared().state.lock().index;

@@ -85,9 +85,14 @@ impl Question {
     ///
     /// When the disk refuses.
     pub fn ask(self, log: &Log) -> Result<Answer, LogError> {
+        self.ask_for(log, READ_BYTES)
+    }
+
+    /// The same for about so many bytes.
+    pub(crate) fn ask_for(self, log: &Log, bytes_max: usize) -> Result<Answer, LogError> {
         let (missing, next) = match &self.asks {
             Asks::Missing { after, next, .. } => {
-                (log.missing(self.log, *after, next.as_ref(), READ_BYTES)?, NextEntries::default())
+                (log.missing(self.log, *after, next.as_ref(), bytes_max)?, NextEntries::default())
             }
             Asks::Next => (None, log.next_entries(self.log)),
         };

@@ -270,8 +270,8 @@ impl Process {
         self.log.seal();
     }
 
-    pub(super) fn ask(&mut self, at: usize) {
-        let answer = self.questions.swap_remove(at).ask(&self.log).expect("the disk works");
+    pub(super) fn ask(&mut self, at: usize, bytes_max: usize) {
+        let answer = self.questions.swap_remove(at).ask_for(&self.log, bytes_max).expect("the disk works");
         self.groups.answered(answer);
     }
 
@@ -314,7 +314,8 @@ impl Process {
             oracle.check(self.node, &self.log, *log, self.checked.entry(*log).or_default());
         }
         self.checked.retain(|log, _| self.groups.groups.contains_key(log));
-        let usage = self.log.usage();
-        assert!(usage.wal <= 1024 * 1024, "the WAL grows: {usage:?}");
+        // Each file may have all that is not committed once more, which nothing holds back here.
+        let (files, usage) = (self.log.wal_files(), self.log.usage());
+        assert!(files <= 7 && usage.wal <= 2 * 1024 * 1024, "the WAL grows: {files} files, {usage:?}");
     }
 }

@@ -6,10 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::group::Group;
-use super::super::{Event, Frame, Groups, Node, Turn};
+use super::super::work::{Asks, Work};
+use super::super::{Event, Frame, Groups, Members, Node, Turn};
 use super::node::founding;
 use crate::log::memory::MemoryDisk;
-use crate::log::{Batch, Head, Keeping, Log, LogId, Opened, Options, SyncMode, Writer};
+use crate::log::{
+    Batch, GroupState, Head, Keeping, Log, LogId, Missing, NextEntries, Opened, Options, SyncMode, Writer,
+};
 
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
@@ -163,33 +166,99 @@ fn a_leader_hands_over() {
     assert!(matches!(cluster.0[0].events.last(), Some(Event::Follows { .. })));
 }
 
+/// A leader whose proposals are on its disk alone, and a member that lacks them.
+struct Filling {
+    group: Group,
+    work: Work,
+    other: super::super::Member,
+}
+
+impl Filling {
+    fn new() -> Self {
+        let members = Members::founding(1, &[(Node(1), ""), (Node(2), ""), (Node(3), "")]);
+        let (other, _) = members.of(Node(2)).unwrap();
+        let (mut group, mut work) =
+            (Group::open(LogId(0), Node(1), &GroupState::founded(members.bytes())), Work::begin());
+        group.lead(&mut work);
+        (0..2).for_each(|_| group.add_own(&[], false, &mut work));
+        group.on_written(work.turn, &mut work);
+        Self { group, work, other }
+    }
+
+    /// The member says how far it is. What the log is asked then.
+    fn has(&mut self, matched: u64) -> Asks {
+        self.group.on_appended(self.other, matched, 0, &mut self.work);
+        self.group.serve(&mut self.work);
+        self.work.questions.pop().unwrap().asks
+    }
+
+    /// The leader has heard nothing for a while, and begins anew with the member.
+    fn begin_anew(&mut self) -> Asks {
+        self.group.greet(self.other, &mut self.work);
+        self.has(1)
+    }
+
+    /// The member wants a piece, and says what it has. What the log is asked then, if anything.
+    fn wants(&mut self, piece: u64) -> Option<Asks> {
+        self.group.on_wanted(self.other, piece, &NextEntries::default().bytes().into(), &mut self.work);
+        self.work.questions.pop().map(|question| question.asks)
+    }
+
+    /// The log answers. Whether the member is sent something for that.
+    fn answer(&mut self, asks: Asks, missing: Missing) -> bool {
+        let _ = self.work.end_turn();
+        self.group.on_missing(asks, Some(missing), &mut self.work);
+        let turn = self.work.end_turn();
+        turn.frames.len() + turn.unwritten.frames.len() > 0
+    }
+}
+
+fn piece() -> Missing {
+    Missing::Entries { records: Bytes::new(), next: NextEntries::default() }
+}
+
 /// A late proposal reaches a member that is being filled, and it drops the piece that comes behind.
 #[test]
 fn a_piece_that_was_not_answered_does_not_count_as_had() {
-    use super::super::Members;
-    use super::super::work::{Asks, Work};
-    use crate::log::{GroupState, Missing, NextEntries};
-    let members = Members::founding(1, &[(Node(1), ""), (Node(2), ""), (Node(3), "")]);
-    let (other, _) = members.of(Node(2)).unwrap();
-    let (mut group, mut work) = (Group::open(LogId(0), Node(1), &GroupState::founded(members.bytes())), Work::begin());
-    group.lead(&mut work);
-    (0..2).for_each(|_| group.add_own(&[], false, &mut work));
-    group.on_written(work.turn, &mut work);
+    let mut filling = Filling::new();
     for matched in 1..=2 {
-        group.on_appended(other, matched, 0, &mut work);
-        group.serve(&mut work);
-        let asks = work.questions.pop().unwrap().asks;
+        let asks = filling.has(matched);
         assert!(matches!(asks, Asks::Missing { next: None, .. }), "the member has to say what it has");
-        let piece = Missing::Entries { records: Bytes::new(), next: NextEntries::default() };
-        group.on_missing(asks, Some(piece), &mut work);
+        filling.answer(asks, piece());
     }
+}
+
+/// The second would have more in it, and the member may take the first.
+#[test]
+fn no_piece_is_sent_twice() {
+    let mut filling = Filling::new();
+    let asks = filling.has(1);
+    filling.answer(asks, Missing::Question);
+    let asks = filling.wants(1).unwrap();
+    assert!(filling.answer(asks, piece()));
+    let asks = filling.begin_anew();
+    filling.answer(asks, Missing::Question);
+    assert_eq!(filling.wants(1), None);
+    assert!(filling.wants(2).is_some());
+}
+
+/// It may begin behind what the member has.
+#[test]
+fn what_the_log_answers_to_an_earlier_question_is_not_sent() {
+    let mut filling = Filling::new();
+    let asks = filling.has(1);
+    filling.answer(asks, Missing::Question);
+    let earlier = filling.wants(1).unwrap();
+    let present = filling.begin_anew();
+    assert!(!filling.answer(earlier, piece()));
+    assert!(filling.answer(present, Missing::Question));
 }
 
 /// With a log that seems empty it would vote for anybody.
 #[test]
 fn a_member_that_has_lost_even_who_belongs_to_its_group_takes_no_part() {
     let mut groups = Groups::new(Node(1));
-    let mut state = crate::log::GroupState::default();
+    let mut state = GroupState::default();
     state.is_broken = true;
     groups.open(LogId(0), &state);
     assert!(groups.groups.is_empty() && groups.dropped.contains(&LogId(0)));

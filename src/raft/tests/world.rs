@@ -42,6 +42,8 @@ pub(super) struct World {
     lives: u64,
     /// The last number that a queue was given.
     serials: u64,
+    /// Bytes that a member gets at once of what it lacks.
+    piece_bytes: usize,
     oracle: Oracle,
 }
 
@@ -60,6 +62,8 @@ impl World {
             closed: BTreeSet::new(),
             lives: 0,
             serials: 0,
+            // Real logs are many times what is read at once, and these are short.
+            piece_bytes: if seed.is_multiple_of(2) { 2048 } else { 1 << 20 },
             oracle: Oracle::default(),
         };
         (0..world.machines.len()).for_each(|at| world.start(at));
@@ -197,8 +201,8 @@ impl World {
     fn ask(&mut self, at: usize) {
         let count = self.machines[at].process.as_ref().map_or(0, |process| process.questions.len());
         if count > 0 {
-            let place = self.below(count);
-            self.turn(at, |process| process.ask(place));
+            let (place, bytes_max) = (self.below(count), self.piece_bytes);
+            self.turn(at, |process| process.ask(place, bytes_max));
         }
     }
 

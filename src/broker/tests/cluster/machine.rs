@@ -355,7 +355,8 @@ impl World {
                 Errand::Send(frame) => self.send(at, place(frame.to), frame.pieces.concat().into()),
                 Errand::Ask(question) => {
                     let Process { log, journal, standing, .. } = self.process(at);
-                    let asked = question.ask(log).map(|answer| journal.tell(Letter::Answer(answer)));
+                    let asked =
+                        question.ask_for(log, self.piece_bytes).map(|answer| journal.tell(Letter::Answer(answer)));
                     outcome = outcome.and(asked);
                     if standing.1 != Some(node(at)) {
                         self.machines[at].drive.filling = log.group(ALL).map(|group| group.last);

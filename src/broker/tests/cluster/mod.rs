@@ -46,6 +46,8 @@ struct World {
     dice: Dice,
     beat: u64,
     options: Options,
+    /// Bytes that a node gets at once of what it lacks.
+    piece_bytes: usize,
     machines: Vec<Machine>,
     /// So many of them begin the cluster.
     founders: usize,
@@ -105,6 +107,7 @@ impl World {
                 stream_bytes: wal_file_bytes / 16,
                 keeping,
             },
+            piece_bytes: 1 << 20,
             machines,
             founders,
             network: Network::default(),
@@ -161,6 +164,10 @@ fn run(seed: u64, mutation: Mutation) -> Tally {
     let mut dice = Dice(Random::new(seed));
     let founders = if dice.one_in(5) { 5 } else { 3 };
     let mut world = World { mutation, mood: Mood::Busy, ..World::new(dice, founders) };
+    // Real logs are many times what is read at once, and these are short.
+    if (4..=8).contains(&(seed % 10)) {
+        world.piece_bytes = 2048;
+    }
     if world.dice.one_in(4) {
         world.be_alone();
     }
