@@ -103,6 +103,8 @@ struct Pending {
     spare: Vec<Batch>,
     /// What other nodes have to say, and what is to be said of them.
     letters: Vec<Letter>,
+    /// No group waits for anything, and there are no letters but beats: those wake nobody.
+    is_idle: bool,
 }
 
 /// What concerns the other nodes.
@@ -193,10 +195,11 @@ impl Journal {
     /// Takes what concerns other nodes.
     pub fn tell(&self, letter: Letter) {
         let mut pending = self.pending.lock();
+        let wakes = if pending.is_idle { !matches!(letter, Letter::Beat) } else { pending.letters.is_empty() };
+        pending.is_idle &= !wakes;
         pending.letters.push(letter);
-        let is_first = pending.letters.len() == 1;
         drop(pending);
-        if is_first {
+        if wakes {
             self.submitted.notify_one();
         }
     }
@@ -312,7 +315,7 @@ impl Journal {
             let mut pending = self.pending.lock();
             taken.append(&mut pending.submissions);
             pending.writing_bytes += mem::take(&mut pending.bytes);
-            pending.urgent = false;
+            (pending.urgent, pending.is_idle) = (false, false);
             pending.writing = !taken.is_empty() || !proposed.is_empty();
             mem::take(&mut pending.letters)
         };
@@ -341,6 +344,7 @@ impl Journal {
         let mut pending = self.pending.lock();
         pending.writing = worked.is_err();
         pending.proposed = proposed.len() + taken.len();
+        pending.is_idle = worked.is_ok() && pending.proposed == 0 && pending.letters.is_empty() && replica.is_idle();
         let is_ending = pending.stopping && matches!(replica.standing(), Standing::Leads(_));
         drop(pending);
         // Whoever stops waits for the others.

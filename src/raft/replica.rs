@@ -178,6 +178,12 @@ impl Replica {
         self.groups.beat();
     }
 
+    /// Whether a beat would do nothing but count.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.groups.is_idle()
+    }
+
     /// The log has answered a question.
     pub fn answered(&mut self, answer: Answer) {
         self.groups.answered(answer);

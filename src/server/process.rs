@@ -271,7 +271,7 @@ pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, upti
         disk_alarm: disk_free < disk_limit,
         alarm_causes: Vec::new(),
         turned_away: Vec::new(),
-        open_files: entries("/proc/self/fd"),
+        open_files: open_files(),
         open_files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or_default(),
         threads: entries("/proc/self/task"),
         processors: std::thread::available_parallelism().map_or(1, |count| count.get() as u64),
@@ -290,6 +290,12 @@ pub(super) fn describe(loaded: &Loaded) -> Value {
         keys.insert(path.to_owned(), json!({"value": value, "origin": origin}));
     }
     Value::Object(keys)
+}
+
+/// Linux from 6.2 on says how many there are. To list them takes the longer the more clients there are, every second in a cluster.
+fn open_files() -> u64 {
+    const FILES: &str = "/proc/self/fd";
+    std::fs::metadata(FILES).ok().map(|found| found.len()).filter(|count| *count > 0).unwrap_or_else(|| entries(FILES))
 }
 
 fn entries(directory: &str) -> u64 {

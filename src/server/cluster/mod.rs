@@ -79,6 +79,8 @@ const RELIEF: Duration = Duration::from_secs(5);
 const ALONE_BEATS: u64 = 20;
 /// Beats without a node that leads after which that is told.
 const LEADERLESS_BEATS: u64 = 50;
+/// The longest wait of a node that follows for something to write.
+const REST: Duration = Duration::from_secs(1);
 /// How long a full disk is left alone.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a node that stops waits until another one leads.
@@ -893,7 +895,7 @@ impl Cluster {
                 self.begin_with_nothing()?;
                 return std::future::pending().await;
             }
-            self.journal.wait(BEAT).await;
+            self.journal.wait(if self.is_damaged { BEAT } else { REST }).await;
             match self.journal.follow() {
                 Ok(_) => {}
                 Err(CommitError::Failed(error)) => return Err(failed(config, error)),
