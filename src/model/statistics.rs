@@ -164,6 +164,8 @@ numbers!(
         GoneThrough,
         /// What had come and gone when the messages of each priority were counted.
         MovedAtCount,
+        /// Open channels that have published to it.
+        Publishers,
     }
 );
 

@@ -76,10 +76,24 @@ impl Publish {
 /// Who waits for the queue to take responsibility of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PublishOrigin {
-    /// Nobody: the channel is not in confirm mode, or the broker itself publishes.
+    /// Nobody: the broker itself publishes.
     Untracked,
+    /// Nobody: the channel is not in confirm mode.
+    Unconfirmed(ChannelRef),
     /// A channel in confirm mode or in a transaction, with the publish's sequence number.
     Channel { channel: ChannelRef, sequence: u64 },
+}
+
+impl PublishOrigin {
+    /// The channel that has published, whether it waits or not.
+    #[inline]
+    #[must_use]
+    pub fn channel(self) -> Option<ChannelRef> {
+        match self {
+            Self::Untracked => None,
+            Self::Unconfirmed(channel) | Self::Channel { channel, .. } => Some(channel),
+        }
+    }
 }
 
 /// What the queue did with a tracked publish.

@@ -492,7 +492,8 @@ fn refuse_internal(exchange: &Exchange, vhost: &VhostName) -> Result<(), Excepti
 #[inline]
 fn publish_of(request: PublishRequest, expiration_ms: Option<u64>, deaths: Option<Arc<DeathHistory>>) -> Publish {
     let PublishRequest { channel, message, sequence, .. } = request;
-    let origin = sequence.map_or(PublishOrigin::Untracked, |sequence| PublishOrigin::Channel { channel, sequence });
+    let origin =
+        sequence.map_or(PublishOrigin::Unconfirmed(channel), |sequence| PublishOrigin::Channel { channel, sequence });
     Publish { message, expiration_ms, origin, deaths }
 }
 

@@ -90,7 +90,7 @@ impl Shard {
 
     /// Gives the message to one queue after the other until all have it or the turn has done enough.
     pub(super) fn fan_out(&mut self, mut fan_out: FanOut, now: Timestamp, topology: &Topology) {
-        let is_awaited = fan_out.ticket.is_some() || fan_out.publish.origin != PublishOrigin::Untracked;
+        let is_awaited = fan_out.ticket.is_some() || matches!(fan_out.publish.origin, PublishOrigin::Channel { .. });
         while let Some(queue) = fan_out.queues.get(fan_out.done as usize).copied() {
             // While the log has the message already, however large it is, another queue adds next to nothing.
             if self.has_done_enough() && !self.continues(&fan_out.publish) {

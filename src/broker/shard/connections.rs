@@ -21,6 +21,7 @@ impl Shard {
             self.forget_waiting(queue, |asker| asker == channel);
             self.command(queue, Command::ChannelDown(channel), None, now, topology);
         }
+        self.forget_publisher(channel);
         if let Some(link) = self.links.get_mut(&channel.connection) {
             link.set_limit(channel.number, None);
             link.consumers.retain(|consumer, _| consumer.channel != channel.number);
@@ -36,6 +37,7 @@ impl Shard {
             }
             self.command(queue, Command::ConnectionDown(connection), None, now, topology);
         }
+        self.forget_publishers(connection);
         self.tell(connection, Event::Internal(Internal::ShardDown));
         self.hand_out();
         self.links.remove(&connection);

@@ -50,6 +50,11 @@ impl Shard {
             return self.put_into_stream(queue, publish);
         };
         let origin = publish.origin;
+        if let Some(publishers) = &owned.publishers
+            && let Some(channel) = origin.channel().filter(|channel| !publishers.is_last(*channel))
+        {
+            self.publishing.note(channel, owned);
+        }
         if let PublishOrigin::Channel { channel, sequence } = origin
             && self.common.known.as_ref().is_some_and(|known| known.has(channel, queue, sequence))
         {

@@ -177,7 +177,7 @@ impl Shard {
     ) {
         let confirm = match origin {
             PublishOrigin::Channel { channel, sequence } => Some((channel, sequence, verdict)),
-            PublishOrigin::Untracked => None,
+            PublishOrigin::Untracked | PublishOrigin::Unconfirmed(_) => None,
         };
         let is_awaited = ticket.is_some() || matches!(confirm, Some((.., Verdict::Confirmed)));
         let mut waits = Waits { arrival: Arrival::None, ticket, is_awaited };

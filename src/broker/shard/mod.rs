@@ -20,6 +20,7 @@ mod numbers;
 mod orders;
 mod output;
 mod paging;
+mod publishers;
 mod queues;
 mod streams;
 mod tickets;
@@ -51,6 +52,7 @@ pub(super) use moving::Lifting;
 use moving::Moving;
 pub(super) use output::{Removed, TurnOutput};
 use paging::note_held;
+use publishers::{Publishers, Publishing};
 use queues::Leaving;
 use streams::OwnedStream;
 use tickets::Letters;
@@ -62,6 +64,8 @@ struct OwnedQueue {
     marked: u64,
     /// Of a quorum queue; where several nodes are one broker, of any durable one.
     marks: Option<Box<Marks>>,
+    /// Of a quorum queue.
+    publishers: Option<Box<Publishers>>,
     /// The highest index of a record that outlives the broker. A mark above it tells nothing.
     last_record: u64,
     /// Messages that would have no record get one.
@@ -111,6 +115,7 @@ pub(super) struct Shard {
     /// Bytes that came for streams in this turn.
     arriving: usize,
     links: IdMap<ConnectionId, Link>,
+    publishing: Publishing,
     /// Queues with messages that connections hold which have not come back yet.
     claimed: IdMap<ConnectionId, BTreeSet<QueueId>>,
     turns: Turns,
@@ -175,6 +180,7 @@ impl Shard {
             pageable_streams: BTreeSet::new(),
             arriving: 0,
             links: IdMap::default(),
+            publishing: Publishing::default(),
             claimed: IdMap::default(),
             turns: Turns::default(),
             durable: Arc::default(),

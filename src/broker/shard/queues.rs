@@ -62,6 +62,7 @@ impl Shard {
                 }
                 None => None,
             },
+            publishers: queue.options.quorum.map(|_| Box::default()),
             last_record: machine.next_index() - 1,
             recording: false,
             recorded: queue.durable || machine.next_index() > 1,
@@ -261,6 +262,7 @@ impl Shard {
             return;
         }
         let Some(owned) = self.queues.remove(&queue) else { return };
+        self.publishing.forget_queue(&owned);
         for (_, ask) in owned.waiting {
             self.missing(ask);
         }

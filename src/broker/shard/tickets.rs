@@ -113,7 +113,7 @@ pub(super) fn owed_for(ticket: Option<Ticket>, origin: PublishOrigin, verdict: V
     match (ticket, origin) {
         (Some(ticket), _) => Some(Owed::Letter(ticket)),
         (None, PublishOrigin::Channel { channel, sequence }) => Some(Owed::Confirm(channel, sequence, verdict)),
-        (None, PublishOrigin::Untracked) => None,
+        (None, PublishOrigin::Untracked | PublishOrigin::Unconfirmed(_)) => None,
     }
 }
 

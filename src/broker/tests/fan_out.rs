@@ -35,7 +35,8 @@ impl Bench {
     fn ask(&mut self, ask: Ask) {
         self.client.ask(1, ask);
         let broker = &self.broker;
-        while self.client.work(&mut Oracle::default()) || broker.finish_turns(NOW) || broker.write_log().unwrap() {}
+        let write = || broker.write_log().unwrap_or_else(|_| broker.maintain_log().unwrap());
+        while self.client.work(&mut Oracle::default()) || broker.finish_turns(NOW) || write() {}
         assert!(self.client.channels[&1].asked.is_none());
     }
 
@@ -559,4 +560,36 @@ fn the_copies_for_streams_wait_for_credit_and_requests_for_them() {
     }
     assert!(matches!(events[..], [Event::Routed { verdicts: 20, .. }]), "{events:?}");
     assert_eq!(confirmed, [&[1; 20][..], &[2]].concat());
+}
+
+#[test]
+fn a_shard_knows_only_so_many_publishers_of_quorum_queues() {
+    use crate::model::statistics::QuorumNumber;
+    let mut bench = Bench::new(1);
+    let text = |text: &str| FieldValue::LongString(text.as_bytes().to_vec().into());
+    let full = [
+        ("x-queue-type", text("quorum")),
+        ("x-max-length", FieldValue::I32(0)),
+        ("x-overflow", text("reject-publish")),
+    ];
+    for name in (0..1024).map(|number| format!("q{number}")) {
+        bench.declare(&name, true, &full);
+        bench.bind(&name);
+    }
+    let publish_on = |bench: &mut Bench, number: u16| {
+        bench.client.open(number, Mode::Plain);
+        bench.client.work(&mut Oracle::default());
+        let Request::Publish(request) = bench.request("amq.fanout", "", NO_PROPERTIES) else { unreachable!() };
+        let channel = bench.client.channels[&number].reference;
+        let request = Request::Publish(PublishRequest { channel, sequence: None, ..request });
+        bench.client.session.submit(&mut vec![request], &mut Vec::new(), NOW);
+        while bench.broker.finish_turns(NOW) {}
+        let topology = bench.broker.topology.load();
+        let queues = topology.vhost(&"/".into()).unwrap().queues.values();
+        queues.map(|queue| queue.statistics.quorum.get().unwrap().numbers.get(QuorumNumber::Publishers)).sum::<u64>()
+    };
+    let counted: Vec<u64> = (2..=130).map(|number| publish_on(&mut bench, number)).collect();
+    assert_eq!((counted[0], &counted[127..]), (1024, &[128 * 1024; 2][..]));
+    bench.ask(Ask::DeleteQueue { queue: "q0".into(), if_unused: false, if_empty: false });
+    assert_eq!(publish_on(&mut bench, 131), 128 * 1024, "the pairs of a queue go with it");
 }

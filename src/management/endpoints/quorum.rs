@@ -52,8 +52,7 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, options: &QuorumOptions, r
     put("messages_ram", 0.into());
     put("messages_ready_returned", get(QuorumNumber::Returned).into());
     put("open_files", json!({node: 0}));
-    // Which channels publish to a queue is not counted.
-    put("publishers", 0.into());
+    put("publishers", get(QuorumNumber::Publishers).into());
     let consumer = quorum.and_then(|quorum| quorum.first_consumer());
     put("single_active_consumer_tag", consumer.map_or(Value::Null, |tag| tag.as_str().into()));
     for (key, number) in

@@ -64,6 +64,23 @@ class Quorum(Case):
         queue = self.shows(single_active_consumer_tag="first", messages_unacknowledged=1)
         self.assertEqual([(each["activity_status"], each["active"]) for each in queue["consumer_details"]], [("up", True)])
 
+    def test_its_publishers_are_the_open_channels_that_have_published(self) -> None:
+        one, other = self.connect(), self.connect()
+        channels = [one.channel(), one.channel(), other.channel(), other.channel()]
+        channels[0].confirm_delivery()
+        for channel in channels[:3] * 2:
+            channel.basic_publish("", "q", b"")
+        channels[3].basic_publish("", "plain", b"")
+        self.shows(messages=6, publishers=3)
+        channels[0].close()
+        self.shows(publishers=2)
+        other.close()
+        self.shows(publishers=1)
+        channels[1].queue_delete("q")
+        channels[1].queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        one.close()
+        self.shows(messages=0, publishers=0)
+
     def test_how_messages_are_given_back_is_counted(self) -> None:
         self.publish("amq.default", "q")
         self.assertEqual(self.take_one("ack_requeue_true")["properties"], {})
