@@ -409,3 +409,22 @@ def test_readers_that_do_not_read_large_messages_hold_up_no_publisher(served):
         channel.basic_qos(prefetch_count=3)
         bodies = (body for *_, body in channel.consume("s", arguments={"x-stream-offset": 0}, inactivity_timeout=20))
         assert [len(next(bodies)) for _ in range(3)] == [15_000_000, 15_000_000, 4]
+
+
+@pytest.mark.parametrize("served", [{"WARREN_MEMORY__HIGH_WATERMARK": "200MiB"}], indirect=True)
+def test_a_reader_that_does_not_read_a_large_message_makes_room_for_one_that_does(served):
+    cluster, _ = served
+    node = one_that(cluster, "follows")
+    deaf = connect(node.amqp).channel()
+    deaf.confirm_delivery()
+    deaf.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+    deaf.basic_publish("", "s", bytes(14_000_000))
+    deaf.basic_qos(prefetch_count=1)
+    deaf.basic_consume("s", lambda *_: None, arguments={"x-stream-offset": "first"})
+    time.sleep(1)
+    with connect(node.amqp) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=1)
+        *_, body = next(channel.consume("s", arguments={"x-stream-offset": "first"}, inactivity_timeout=60))
+        assert len(body) == 14_000_000
+    eventually(lambda: "the client does not read a large message" in cluster.says(node.name), True)

@@ -383,6 +383,9 @@ impl Client {
                 Wake::Displaced => {
                     return Err(io::Error::other("connection closed before its login: others need its place"));
                 }
+                Wake::Time if self.room.is_overdue(Instant::now()) => {
+                    return Err(io::Error::other("the client does not read a large message, and others need its room"));
+                }
                 Wake::Time => self.tick(),
             }
             if self.place.is_waiting() && self.session.is_logged_in() {
@@ -613,7 +616,8 @@ impl Client {
             return Ok(Wake::Link);
         }
         let deadline = self.protocol.deadline().map(|deadline| self.clock.instant(deadline));
-        let deadline = deadline.into_iter().chain(self.news).chain(self.patience).chain(self.readers.deadline()).min();
+        let deadline = deadline.into_iter().chain(self.news).chain(self.patience);
+        let deadline = deadline.chain(self.readers.deadline()).chain(self.room.deadline()).min();
         if let Some(deadline) = deadline
             && (deadline < self.timer.deadline() || self.timer.is_elapsed())
         {

@@ -2,15 +2,21 @@
 //! connection, until that client has read it. So they share a budget, and what has no room stays with the other node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
+use crate::model::narrow::narrow;
 use crate::relay::Incoming;
 
 /// Bytes of a frame that needs room, and what room is counted in.
 const LARGE: usize = 1 << 20;
 /// They have so small a part of the watermark: while one comes it takes a multiple of its size.
 const WATERMARK_SHARE: u64 = 8;
+/// How long a client may keep room that others wait for: as long as RabbitMQ waits for one that does not read, and more for each MiB.
+const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE_EACH: Duration = Duration::from_secs(1);
 
 /// The room of all connections.
 #[derive(Clone, Debug)]
@@ -33,19 +39,40 @@ pub(super) struct Room {
     budget: Budget,
     /// With the number of its frame.
     taken: Option<(u64, OwnedSemaphorePermit)>,
+    /// When it is looked whether the client keeps others waiting.
+    due: Option<Instant>,
 }
 
 impl Room {
     pub(super) fn new(budget: &Budget) -> Self {
-        Self { budget: budget.clone(), taken: None }
+        Self { budget: budget.clone(), taken: None, due: None }
     }
 
     /// Whether more may be read of what comes, while so many bytes wait for the client. Gives back what is not needed any more.
     pub(super) fn admits(&mut self, incoming: Option<Incoming>, waiting: usize) -> bool {
         let is_taken = |number: u64| incoming.is_some_and(|incoming| incoming.number == number);
         self.taken.take_if(|(number, _)| !is_taken(*number) && waiting < LARGE);
+        // Until it is here, it is not the client that takes its time.
+        let unread = self.taken.as_ref().filter(|(number, _)| !is_taken(*number));
+        let patience = |taken: &OwnedSemaphorePermit| {
+            PATIENCE + PATIENCE_EACH * narrow(taken.num_permits(), "it was asked for so")
+        };
+        self.due = unread.map(|(_, taken)| self.due.unwrap_or_else(|| Instant::now() + patience(taken)));
         incoming.is_none_or(|incoming| incoming.length < LARGE)
             || self.taken.as_ref().is_some_and(|(number, _)| is_taken(*number))
+    }
+
+    /// When [`Self::is_overdue`] is to be asked.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Whether the client has had its time to read, and there is no room for others.
+    pub(super) fn is_overdue(&mut self, now: Instant) -> bool {
+        let Some(due) = self.due.as_mut().filter(|due| **due <= now) else { return false };
+        *due = now + PATIENCE_EACH;
+        // Whoever waits is given what is left at once.
+        self.budget.left.available_permits() == 0
     }
 
     /// Returns when there is room for a frame that was not admitted; never while the one before it waits for the client.
