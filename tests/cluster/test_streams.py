@@ -412,19 +412,20 @@ def test_readers_that_do_not_read_large_messages_hold_up_no_publisher(served):
 
 
 @pytest.mark.parametrize("served", [{"WARREN_MEMORY__HIGH_WATERMARK": "200MiB"}], indirect=True)
-def test_a_reader_that_does_not_read_a_large_message_makes_room_for_one_that_does(served):
+def test_a_consumer_that_does_not_read_a_large_message_makes_room_for_one_that_does(served):
     cluster, _ = served
     node = one_that(cluster, "follows")
     deaf = connect(node.amqp).channel()
     deaf.confirm_delivery()
-    deaf.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
-    deaf.basic_publish("", "s", bytes(14_000_000))
+    deaf.queue_declare("q", durable=True)
+    for _ in range(2):
+        deaf.basic_publish("", "q", bytes(14_000_000))
     deaf.basic_qos(prefetch_count=1)
-    deaf.basic_consume("s", lambda *_: None, arguments={"x-stream-offset": "first"})
+    deaf.basic_consume("q", lambda *_: None)
     time.sleep(1)
     with connect(node.amqp) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=1)
-        *_, body = next(channel.consume("s", arguments={"x-stream-offset": "first"}, inactivity_timeout=60))
+        *_, body = next(channel.consume("q", inactivity_timeout=60))
         assert len(body) == 14_000_000
     eventually(lambda: "the client does not read a large message" in cluster.says(node.name), True)
