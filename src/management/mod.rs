@@ -111,6 +111,11 @@ impl Management {
         Target { name: self.settings.node_name.as_str().into(), number: self.broker.node_number(), node }
     }
 
+    /// To be waited for before an answer leaves: the process may have stood still while another node began to lead.
+    pub async fn await_lease(&self) {
+        self.node.await_lease().await;
+    }
+
     /// The cluster's name, and the one that stays when it is renamed.
     #[must_use]
     pub fn cluster_names(&self) -> (String, String) {

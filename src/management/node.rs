@@ -246,6 +246,9 @@ pub trait Node: TargetNode {
     /// Milliseconds since the epoch.
     fn now(&self) -> Timestamp;
 
+    /// Returns once it is certain that no other node leads by now: until then, what this one would say may be no longer true.
+    fn await_lease(&self) -> Eventually<()>;
+
     /// All nodes of the cluster by name, this one as well; none for a node that is alone.
     fn cluster(&self) -> Vec<ClusterNode>;
 

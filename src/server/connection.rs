@@ -5,7 +5,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::Interest;
@@ -40,8 +39,6 @@ const OUTPUT_LOW: usize = 64 * 1024;
 const LAST_READS: Duration = Duration::from_secs(1);
 /// After such a silence, all of it has been taken.
 const LAST_SILENCE: Duration = Duration::from_millis(20);
-/// How long a connection is silent while it is not known whether this node still leads, before it looks again.
-const LEASE_PAUSE: Duration = Duration::from_millis(20);
 const DISPLACED: &str = "connection closed before its login: others need its place";
 /// Lists that grew longer than this are given back after a while.
 const LIST_KEEP: usize = 256;
@@ -287,9 +284,9 @@ impl<P: FrontEnd> Driver<P> {
         loop {
             self.work(self.shared.clock.now());
             // The time after the work: the process may have stood still meanwhile.
-            if self.shared.clock.now().0 >= self.shared.lease.load(Ordering::Relaxed) {
+            if !self.shared.has_lease() {
                 // Another node may lead by now: what this one would say may be no longer true.
-                tokio::time::sleep(LEASE_PAUSE).await;
+                tokio::time::sleep(super::LEASE_PAUSE).await;
                 continue;
             }
             self.write()?;

@@ -176,7 +176,9 @@ pub(super) async fn converse(
         let (management, target) = (Arc::clone(&management), target.clone());
         async move {
             let request: Request = request.map(Body::new);
-            Ok::<_, Infallible>(serve(management, target, request, origin, scope).await)
+            let answer = serve(Arc::clone(&management), target, request, origin, scope).await;
+            management.await_lease().await;
+            Ok::<_, Infallible>(answer)
         }
     });
     let connection = http1::Builder::new()

@@ -131,6 +131,8 @@ const LAST_MOMENT: Duration = Duration::from_secs(1);
 const RETURNING: Duration = Duration::from_secs(15);
 /// How long all others wait for the next of them.
 const RESUMING: Duration = Duration::from_millis(500);
+/// How long a connection is silent while it is not known whether this node still leads, before it looks again.
+const LEASE_PAUSE: Duration = Duration::from_millis(20);
 /// Bytes of the disk's reserve that are worth keeping.
 const RESERVE_MIN: u64 = 16 * 1024;
 
@@ -163,6 +165,13 @@ struct Shared {
     care: log_threads::Care,
     /// Until then (milliseconds) no other node leads.
     lease: Arc<AtomicU64>,
+}
+
+impl Shared {
+    /// Whether no other node can lead at this moment.
+    fn has_lease(&self) -> bool {
+        self.clock.now().0 < self.lease.load(Ordering::Relaxed)
+    }
 }
 
 /// Threads that serve the management API and metrics.

@@ -23,7 +23,7 @@ use super::http_client::{self, CertificatesError, HttpClient};
 use super::listening::Sockets;
 use super::scrubber::Scrubber;
 use super::tls::Certificates;
-use super::{Adjustments, Shared, alarms, definitions, reload};
+use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, reload};
 
 /// See the module's documentation.
 pub(super) struct Process {
@@ -157,6 +157,15 @@ impl TargetNode for Process {
 impl Node for Process {
     fn now(&self) -> Timestamp {
         self.shared.clock.now()
+    }
+
+    fn await_lease(&self) -> Eventually<()> {
+        let shared = Arc::clone(&self.shared);
+        Box::pin(async move {
+            while !shared.has_lease() {
+                tokio::time::sleep(LEASE_PAUSE).await;
+            }
+        })
     }
 
     fn cluster(&self) -> Vec<ClusterNode> {

@@ -1,5 +1,8 @@
 """What three nodes survive."""
 
+import contextlib
+import http.client
+import json
 import os
 import pathlib
 import shutil
@@ -81,6 +84,31 @@ def test_a_frozen_leader_does_no_harm():
         connection = connect(leader.amqp)
         drop(connection, "orders", b"-1")
         check(publisher, leader.amqp)
+
+
+def test_the_api_of_a_frozen_leader_says_nothing_old():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        frozen = cluster.leader()
+        with connect(frozen.amqp) as connection:
+            connection.channel().queue_declare("q", durable=True)
+        askers = [http.client.HTTPConnection(frozen.host, frozen.http, timeout=10) for _ in range(8)]
+
+        def ask(asker):
+            asker.request("GET", "/api/queues/%2F/q", headers={"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="})
+
+        for asker in askers:
+            ask(asker)
+            assert json.load(asker.getresponse())["name"] == "q"
+        frozen.freeze()
+        with patiently(next(node for node in cluster.running() if node is not frozen)) as connection:
+            connection.channel().queue_delete("q")
+        for asker in askers:
+            ask(asker)
+        frozen.signal(signal.SIGCONT)
+        for asker in askers:
+            with contextlib.suppress(ConnectionError):
+                assert asker.getresponse().status != 200
 
 
 def test_a_node_that_stops_hands_over_and_follows_when_it_is_back():

@@ -430,7 +430,7 @@ impl Cluster {
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
         if self.detector.lock().has_other(node, *process) {
-            return Err(format!("another process with the name {name} is there"));
+            return Err(format!("another process with the name {name} is there, or was a moment ago"));
         }
         Ok(())
     }
