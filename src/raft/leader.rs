@@ -319,6 +319,8 @@ impl Group {
                 self.send(&mut other, &proposals, work);
                 work.busy.insert(self.log);
             }
+            // Who is filled takes all it has up to there for committed. If what was sent last is lost, that may be of an earlier leader.
+            Some(_) if other.matched < after => other.state = State::Asked,
             Some(Missing::Question) => {
                 let records = Bytes::copy_from_slice(&other.sent.to_le_bytes());
                 self.tell(&mut other, Message::Entries { joint, piece: 0, records }, work);

@@ -11,7 +11,8 @@ use super::super::{Event, Frame, Groups, Members, Node, Turn};
 use super::node::founding;
 use crate::log::memory::MemoryDisk;
 use crate::log::{
-    Batch, GroupState, Head, Keeping, Log, LogId, Missing, NextEntries, Opened, Options, SyncMode, Writer,
+    Batch, GroupState, Head, Keeping, Log, LogId, Missing, NextEntries, Opened, Options, Position, Proposal, SyncMode,
+    Writer,
 };
 
 const OPTIONS: Options = Options {
@@ -252,6 +253,20 @@ fn what_the_log_answers_to_an_earlier_question_is_not_sent() {
     let present = filling.begin_anew();
     assert!(!filling.answer(earlier, piece()));
     assert!(filling.answer(present, Missing::Question));
+}
+
+/// In place of proposals that were lost on their way it may have void ones, and would commit those.
+#[test]
+fn a_member_is_not_filled_behind_proposals_that_it_has_not_answered() {
+    let mut filling = Filling::new();
+    let asks = filling.has(1);
+    let sent = Proposal::new(LogId(0), Position { term: 0, index: 2 }, 0, &[]);
+    assert!(filling.answer(asks, Missing::Proposals(vec![sent])));
+    filling.group.serve(&mut filling.work);
+    let asks = filling.work.questions.pop().unwrap().asks;
+    assert!(!filling.answer(asks, Missing::Question));
+    let asks = filling.has(2);
+    assert!(filling.answer(asks, Missing::Question));
 }
 
 /// With a log that seems empty it would vote for anybody.

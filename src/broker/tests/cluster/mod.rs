@@ -230,10 +230,11 @@ fn a_seed_is_the_same_history_every_time() {
 
 /// Of long runs: a damaged node voted; a reader of the last chunk passed over messages with the next leader; a damaged
 /// founder led alone (three); the client of a node that had led went on with the next one; a WAL file
-/// whose entries did not ascend was kept, and then called damaged; a node that was filled never got some entries.
+/// whose entries did not ascend was kept, and then called damaged; a node that was filled never got some entries; one committed
+/// what an earlier leader had left.
 #[test]
 fn seeds_that_have_failed() {
-    for seed in [109_840, 116_633, 118_113, 124_762, 134_750, 2_006_821, 2_023_649, 2_111_179] {
+    for seed in [109_840, 116_633, 118_113, 124_762, 134_750, 2_006_821, 2_023_649, 2_111_179, 4_182_367] {
         run(seed, Mutation::None);
     }
 }
