@@ -1,7 +1,7 @@
 // The frame of all pages: menu, state of the connection, keys, and the page that the address names.
 
 import { signal } from '@preact/signals';
-import { useEffect } from 'preact/hooks';
+import { useEffect, useLayoutEffect } from 'preact/hooks';
 import { useAttention } from './lib/attention';
 import { clock, span } from './lib/format';
 import { connection, heardAt, isPaused, retryNow, useLive } from './lib/live';
@@ -343,7 +343,7 @@ function Help() {
 }
 
 function useShortcuts(): void {
-  useEffect(() => {
+  useLayoutEffect(() => {
     let wentAt = 0;
     const press = (event: KeyboardEvent) => {
       if ((event.ctrlKey || event.metaKey) && event.key.toLowerCase() === 'k') {

@@ -100,6 +100,34 @@ test('messages are gone through with keys, and what is open is one of those that
   await visited.close();
 });
 
+test('a key counts from the moment at which what it is for is there', async () => {
+  await declare('prompt');
+  for (const body of ['first', 'second']) await publish('prompt', body);
+  const visited = await visit(browser, broker.url);
+  const { page } = visited;
+  // Before the browser has drawn anything, which takes long on a busy machine.
+  const pressOnce = (selector, key) =>
+    page.evaluate(
+      ([selector, key]) =>
+        new MutationObserver((_, observer) => {
+          if (!document.querySelector(selector)) return;
+          observer.disconnect();
+          document.activeElement.dispatchEvent(new KeyboardEvent('keydown', { key, bubbles: true }));
+          window.pressed = key;
+        }).observe(document.body, { childList: true, subtree: true }),
+      [selector, key],
+    );
+  await visited.to('queues');
+  await pressOnce('[aria-label="Open message 1"]', 'j');
+  await page.getByRole('link', { name: 'prompt', exact: true }).click();
+  await page.locator('[aria-label="Open message 1"]:focus').waitFor();
+  await pressOnce('aside.panel', 'Escape');
+  await page.keyboard.press('Enter');
+  await page.waitForFunction(() => window.pressed === 'Escape');
+  await page.getByRole('complementary').waitFor({ state: 'detached' });
+  await visited.close();
+});
+
 test('on a phone a message opens where the finger is, and the menu is there as a whole', async () => {
   await declare('long');
   for (let n = 1; n <= 30; n += 1) await publish('long', `body ${n}.`);

@@ -284,7 +284,7 @@ export function Menu({
   class?: string;
 }) {
   const element = useRef<HTMLDetailsElement>(null);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const close = (event: Event) => {
       const menu = element.current;
       if (!menu?.open) return;

@@ -1,6 +1,6 @@
 // Messages where they are: a list that takes nothing out, and one of them with its body, its headers, and how it died.
 
-import { useEffect, useState } from 'preact/hooks';
+import { useEffect, useLayoutEffect, useState } from 'preact/hooks';
 import { at, post } from '../lib/api';
 import { draft } from '../lib/draft';
 import { bytes, count, moment, plural, visible } from '../lib/format';
@@ -261,7 +261,7 @@ export function MessagePanel({
       () => {},
     );
   }, [message, vhost, queue]);
-  useEffect(() => {
+  useLayoutEffect(() => {
     // Before the list hears of it: the row that was opened keeps the focus.
     const press = (event: KeyboardEvent) => {
       if (event.key !== 'Escape' || !isForPage(event) || document.querySelector('.menu[open]')) return;

@@ -397,7 +397,8 @@ function useRowActions(
 ) {
   const current = useRef({ total, tick, clear });
   current.current = { total, tick, clear };
-  useEffect(() => {
+  // Other effects run after the rows are drawn: a key that came before would be lost.
+  useLayoutEffect(() => {
     const click = ({ target }: MouseEvent) => {
       if (!(target instanceof Element) || !body.current?.contains(target)) return;
       // What is in the row has its own clicks, and a text that is being marked is none.
