@@ -9,6 +9,7 @@ use crate::model::names::ConsumerTag;
 use crate::model::request::{Event, Internal};
 use crate::queue::Command;
 
+use super::super::envelope::Envelope;
 use super::super::link::LinkGate;
 use super::super::origins;
 use super::super::outbox::Outbox;
@@ -17,11 +18,13 @@ use super::{OwnedStream, Shard};
 
 impl Shard {
     pub(super) fn channel_down(&mut self, channel: ChannelRef, now: Timestamp, topology: &Topology) {
+        if !self.forget_publisher(channel) {
+            return self.unfinished.push_front(Envelope::ChannelDown(channel));
+        }
         for queue in self.queues_of(channel.connection) {
             self.forget_waiting(queue, |asker| asker == channel);
             self.command(queue, Command::ChannelDown(channel), None, now, topology);
         }
-        self.forget_publisher(channel);
         if let Some(link) = self.links.get_mut(&channel.connection) {
             link.set_limit(channel.number, None);
             link.consumers.retain(|consumer, _| consumer.channel != channel.number);
@@ -30,6 +33,9 @@ impl Shard {
     }
 
     pub(super) fn connection_down(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        if !self.forget_publishers(connection) {
+            return self.unfinished.push_front(Envelope::ConnectionDown(connection));
+        }
         for queue in self.queues_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
             if self.common.is_shared && connection.node() != self.common.node {
@@ -37,7 +43,6 @@ impl Shard {
             }
             self.command(queue, Command::ConnectionDown(connection), None, now, topology);
         }
-        self.forget_publishers(connection);
         self.tell(connection, Event::Internal(Internal::ShardDown));
         self.hand_out();
         self.links.remove(&connection);

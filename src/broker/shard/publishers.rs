@@ -51,19 +51,24 @@ impl Publishing {
 }
 
 impl Shard {
-    /// A channel is closed.
-    pub(super) fn forget_publisher(&mut self, channel: ChannelRef) {
-        self.forget_publishers_between(channel, channel);
+    /// A channel is closed. False when the turn has done enough, and the rest is for another call.
+    #[must_use]
+    pub(super) fn forget_publisher(&mut self, channel: ChannelRef) -> bool {
+        self.forget_publishers_between(channel, channel)
     }
 
-    /// A connection is closed.
-    pub(super) fn forget_publishers(&mut self, connection: ConnectionId) {
+    /// The same for a connection.
+    #[must_use]
+    pub(super) fn forget_publishers(&mut self, connection: ConnectionId) -> bool {
         let first = ChannelRef { connection, serial: 0, number: 0 };
-        self.forget_publishers_between(first, ChannelRef { connection, serial: u32::MAX, number: u16::MAX });
+        self.forget_publishers_between(first, ChannelRef { connection, serial: u32::MAX, number: u16::MAX })
     }
 
-    fn forget_publishers_between(&mut self, first: ChannelRef, last: ChannelRef) {
+    fn forget_publishers_between(&mut self, first: ChannelRef, last: ChannelRef) -> bool {
         while let Some(&pair) = self.publishing.0.range((first, QueueId(0))..=(last, QueueId(u64::MAX))).next() {
+            if self.has_worked_enough() {
+                return false;
+            }
             self.publishing.0.remove(&pair);
             self.work += 1;
             let (channel, queue) = pair;
@@ -71,6 +76,7 @@ impl Shard {
             owned.publishers.iter_mut().for_each(|publishers| _ = publishers.channels.remove(&channel));
             show(owned);
         }
+        true
     }
 }
 

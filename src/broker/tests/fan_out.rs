@@ -576,6 +576,11 @@ fn a_shard_knows_only_so_many_publishers_of_quorum_queues() {
         bench.declare(&name, true, &full);
         bench.bind(&name);
     }
+    let pairs = |bench: &Bench| {
+        let topology = bench.broker.topology.load();
+        let queues = topology.vhost(&"/".into()).unwrap().queues.values();
+        queues.map(|queue| queue.statistics.quorum.get().unwrap().numbers.get(QuorumNumber::Publishers)).sum::<u64>()
+    };
     let publish_on = |bench: &mut Bench, number: u16| {
         bench.client.open(number, Mode::Plain);
         bench.client.work(&mut Oracle::default());
@@ -584,12 +589,17 @@ fn a_shard_knows_only_so_many_publishers_of_quorum_queues() {
         let request = Request::Publish(PublishRequest { channel, sequence: None, ..request });
         bench.client.session.submit(&mut vec![request], &mut Vec::new(), NOW);
         while bench.broker.finish_turns(NOW) {}
-        let topology = bench.broker.topology.load();
-        let queues = topology.vhost(&"/".into()).unwrap().queues.values();
-        queues.map(|queue| queue.statistics.quorum.get().unwrap().numbers.get(QuorumNumber::Publishers)).sum::<u64>()
+        pairs(bench)
     };
     let counted: Vec<u64> = (2..=130).map(|number| publish_on(&mut bench, number)).collect();
     assert_eq!((counted[0], &counted[127..]), (1024, &[128 * 1024; 2][..]));
     bench.ask(Ask::DeleteQueue { queue: "q0".into(), if_unused: false, if_empty: false });
     assert_eq!(publish_on(&mut bench, 131), 128 * 1024, "the pairs of a queue go with it");
+    bench.client.abandon(&mut Oracle::default());
+    let mut left = vec![128 * 1024, pairs(&bench)];
+    while bench.broker.finish_turns(NOW) {
+        left.push(pairs(&bench));
+    }
+    assert!(left.windows(2).all(|two| two[0] - two[1] <= 16 * 1024), "a turn forgets only so many: {left:?}");
+    assert_eq!(left.last(), Some(&0));
 }
