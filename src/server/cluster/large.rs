@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::model::narrow::narrow;
@@ -23,13 +23,15 @@ const PATIENCE_EACH: Duration = Duration::from_secs(1);
 pub(super) struct Budget {
     left: Arc<Semaphore>,
     all: u32,
+    /// Has a receiver for each connection that waits for room.
+    waiters: watch::Sender<()>,
 }
 
 impl Budget {
     /// Of a node with this watermark, in bytes. One message alone may be larger.
     pub(super) fn new(watermark: u64) -> Self {
         let all = u32::try_from(watermark / WATERMARK_SHARE / LARGE as u64).unwrap_or(u32::MAX).clamp(1, 1 << 24);
-        Self { left: Arc::new(Semaphore::new(all as usize)), all }
+        Self { left: Arc::new(Semaphore::new(all as usize)), all, waiters: watch::Sender::default() }
     }
 }
 
@@ -67,12 +69,11 @@ impl Room {
         self.due
     }
 
-    /// Whether the client has had its time to read, and there is no room for others.
+    /// Whether the client has had its time to read, and another one waits for room.
     pub(super) fn is_overdue(&mut self, now: Instant) -> bool {
         let Some(due) = self.due.as_mut().filter(|due| **due <= now) else { return false };
         *due = now + PATIENCE_EACH;
-        // Whoever waits is given what is left at once.
-        self.budget.left.available_permits() == 0
+        self.budget.waiters.receiver_count() > 0
     }
 
     /// Returns when there is room for a frame that was not admitted; never while the one before it waits for the client.
@@ -80,7 +81,29 @@ impl Room {
         let wanted = incoming.filter(|incoming| incoming.length >= LARGE && self.taken.is_none());
         let Some(Incoming { number, length }) = wanted else { return std::future::pending().await };
         let count = u32::try_from(length.div_ceil(LARGE)).unwrap_or(u32::MAX).min(self.budget.all);
+        let _waits = self.budget.waiters.subscribe();
         let taken = Arc::clone(&self.budget.left).acquire_many_owned(count).await;
         self.taken = Some((number, taken.expect("it is never closed")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_client_is_overdue_only_while_another_one_waits() {
+        let (budget, incoming) = (Budget::new(0), Some(Incoming { number: 1, length: LARGE }));
+        let (mut slow, mut other) = (Room::new(&budget), Room::new(&budget));
+        slow.take(incoming).await;
+        slow.admits(None, LARGE);
+        let mut is_overdue = || slow.is_overdue(slow.deadline().unwrap());
+        assert!(!is_overdue(), "all room is taken, and nobody wants any");
+        tokio::select! {
+            biased;
+            () = other.take(incoming) => panic!("there is no room"),
+            is_overdue = async { is_overdue() } => assert!(is_overdue),
+        }
+        assert!(!is_overdue(), "the other one is gone");
     }
 }
