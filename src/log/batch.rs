@@ -300,7 +300,9 @@ impl Batch {
     /// Notes what a member of a group has promised.
     pub fn promise(&mut self, log: LogId, promise: Promise) {
         self.set_term(promise.term);
-        self.plain(RecordKind::Promise, &control(log, promise.candidate), &[], 0);
+        let admission = promise.admission.to_le_bytes();
+        let payload = if promise.admission > 0 { &admission[..] } else { &[] };
+        self.plain(RecordKind::Promise, &control(log, promise.candidate), payload, 0);
         self.set_term(0);
         self.changes.push(LogChange::Promised { log, promise });
     }

@@ -79,7 +79,8 @@ pub enum RecordKind {
     /// The records behind it, as many as the payload says first, are one proposal of a group; `index` is its place among them.
     /// Then the payload has the highest index that was known to be committed. In the WAL only, like all that follow.
     Proposal = 6,
-    /// What the member has promised: its term, and in `index` the candidate it votes for; 0 is none.
+    /// What the member has promised: its term, and in `index` the candidate it votes for; 0 is none. The payload is nothing, or
+    /// the proposal that took it in, u64.
     Promise = 7,
     /// Who belongs to the group, as the layer above writes it: in a proposal, or alone when the group is founded.
     Members = 8,

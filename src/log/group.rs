@@ -28,11 +28,24 @@ pub struct Position {
     pub index: u64,
 }
 
-/// What a member may not forget: the highest term it knows, and the candidate it voted for in it; 0 is none.
+/// What a member may not forget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Promise {
+    /// The highest that it knows.
     pub term: u64,
+    /// Whom it voted for in that term; 0 is nobody.
     pub candidate: u64,
+    /// The proposal that took it in. Those before it, which it gets first, may speak of the same node with an earlier disk. May be 0 once
+    /// that proposal is here.
+    pub admission: u64,
+}
+
+impl Promise {
+    /// Of a member that has all there is and has not voted.
+    #[must_use]
+    pub fn of_term(term: u64) -> Self {
+        Self { term, ..Self::default() }
+    }
 }
 
 /// What is known of a group.
@@ -59,6 +72,18 @@ impl GroupState {
     #[must_use]
     pub fn founded(members: Bytes) -> Self {
         Self { members: vec![(0, members)], ..Self::default() }
+    }
+
+    /// Whether the proposal that took this member in is yet to come.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.last < self.promise.admission
+    }
+
+    /// Who belongs to the group, as far as this member knows. Nobody while it joins: who did before that is of no concern to it.
+    #[must_use]
+    pub fn present_members(&self) -> &[u8] {
+        self.members.last().filter(|_| !self.is_joining()).map_or(&[], |(_, members)| members)
     }
 
     /// The term of a proposal; none when it is too long ago or not there.

@@ -1,7 +1,8 @@
 //! What is left of a group's proposals, as bytes: in the checkpoints of segments, and for members who are told it.
 //!
 //! ```text
-//! state:   term u64, candidate u64, base term u64, base index u64, commit u64, born u64, flags u8, terms, members
+//! state:   term u64, candidate u64, base term u64, base index u64, commit u64, born u64, flags u8,
+//!          admission u64 if the flags say so, terms, members
 //! outcome: base term u64, base index u64, settled u64, terms, members, logs
 //! logs:    count u32, that many: log u64, through u64, delivered u64, length u32, live set in Roaring's 64-bit format
 //! next:    count u32, that many: log u64, index u64
@@ -19,6 +20,8 @@ use super::group::{GroupState, Position, Promise};
 use crate::model::narrow::narrow;
 
 const BROKEN: u8 = 1;
+/// The proposal that took the member in is behind the base.
+const JOINING: u8 = 2;
 
 /// What a group's logs are after some proposal, without their entries: for members who have the entries, and not the proposals.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -134,9 +137,13 @@ impl GroupState {
     /// Those of a checkpoint: there is one list of members at most.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        let (Promise { term, candidate }, Position { term: base_term, index }) = (self.promise, self.base);
+        let (Promise { term, candidate, admission }, Position { term: base_term, index }) = (self.promise, self.base);
         [term, candidate, base_term, index, self.commit, self.born].iter().for_each(|number| put(&mut out, *number));
-        out.push(u8::from(self.is_broken) * BROKEN);
+        let is_joining = index < admission;
+        out.push((u8::from(self.is_broken) * BROKEN) | (u8::from(is_joining) * JOINING));
+        if is_joining {
+            put(&mut out, admission);
+        }
         put_terms(&mut out, &self.terms);
         for (index, members) in &self.members {
             put_members(&mut out, *index, members);
@@ -146,11 +153,12 @@ impl GroupState {
 
     pub(super) fn read(mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
-        let promise = Promise { term: take(rest)?, candidate: take(rest)? };
+        let (term, candidate) = (take(rest)?, take(rest)?);
         let base = Position { term: take(rest)?, index: take(rest)? };
         let (commit, born) = (take(rest)?, take(rest)?);
         let (flags, behind) = rest.split_first()?;
         *rest = behind;
+        let promise = Promise { term, candidate, admission: if flags & JOINING == 0 { 0 } else { take(rest)? } };
         let (is_broken, terms, mut members) = (flags & BROKEN != 0, take_terms(rest)?, Vec::new());
         while !rest.is_empty() {
             members.push(take_members(rest)?);

@@ -199,7 +199,10 @@ pub(super) fn add_change(changes: &mut Vec<LogChange>, start: usize, header: &He
         }
         RecordKind::Delivered => LogChange::Delivered { log, index },
         RecordKind::Dropped => LogChange::Dropped { log },
-        RecordKind::Promise => LogChange::Promised { log, promise: Promise { term: header.term, candidate: index } },
+        RecordKind::Promise => {
+            let admission = payload.first_chunk().map_or(0, |admission| u64::from_le_bytes(*admission));
+            LogChange::Promised { log, promise: Promise { term: header.term, candidate: index, admission } }
+        }
         RecordKind::Members => LogChange::Members { log, members: Bytes::copy_from_slice(payload) },
         RecordKind::Cut => LogChange::Cut { log, from: index },
         RecordKind::Installed => match Outcome::read(payload) {

@@ -142,7 +142,7 @@ impl Log {
         let logs = self.shared().state.lock().outcomes(group).unwrap_or_default();
         let outcome = Outcome { base, settled: 1, terms: vec![base], members: members.clone(), logs };
         let mut batch = Batch::default();
-        batch.promise(group, Promise { term: 1, candidate: 0 });
+        batch.promise(group, Promise::of_term(1));
         batch.members(group, members);
         batch.install(group, &outcome);
         batch
@@ -158,7 +158,7 @@ impl Log {
         let mut records = Batch::default();
         records.members(group, members);
         let mut batch = Batch::default();
-        batch.promise(group, Promise { term, candidate: 0 });
+        batch.promise(group, Promise::of_term(term));
         batch.propose(group, &Proposal::new(group, position, position.index, &[&records]));
         Some(batch)
     }

@@ -20,10 +20,14 @@ impl Group {
 
     /// Leads at once: nobody else belongs to the group, so nobody has seen of it what this disk does not have.
     pub(super) fn lead_alone(&mut self, work: &mut Work) {
-        self.make_promise(Promise { term: self.promise.term + 1, candidate: self.me.number() }, work);
+        self.vote_for_itself(work);
         self.commit_to(self.last, work);
         self.lead(work);
         self.tell_ready(work);
+    }
+
+    fn vote_for_itself(&mut self, work: &mut Work) {
+        self.make_promise(Promise { term: self.promise.term + 1, candidate: self.me.number(), ..self.promise }, work);
     }
 
     fn campaign_in(&mut self, beats: u64, work: &mut Work) {
@@ -53,7 +57,7 @@ impl Group {
     }
 
     fn stand(&mut self, work: &mut Work) {
-        self.make_promise(Promise { term: self.promise.term + 1, candidate: self.me.number() }, work);
+        self.vote_for_itself(work);
         self.leader = None;
         self.ask_all(false, work);
         self.campaign_in(AGAIN, work);

@@ -54,10 +54,10 @@ impl Group {
     /// From what the log has.
     pub(super) fn open(log: LogId, node: Node, state: &GroupState) -> Self {
         let members: Vec<_> = state.members.iter().map(|(index, bytes)| (*index, Members::read(bytes))).collect();
-        let known = members.last().and_then(|(_, members)| members.of(node));
+        let known = Members::of_group(state).of(node);
         Self {
             log,
-            me: known.map_or(Member { node, since: 0 }, |(member, _)| member),
+            me: known.map_or(Member { node, since: state.promise.admission }, |(member, _)| member),
             promise: state.promise,
             part: Part::Follower,
             leader: None,
@@ -73,9 +73,15 @@ impl Group {
         }
     }
 
+    /// Whether the proposal that took this member in is yet to come.
+    pub(super) fn is_joining(&self) -> bool {
+        self.last < self.me.since
+    }
+
+    /// Nobody while it joins: proposals before its admission may say that this node, with an earlier disk, is all there is.
     pub(super) fn members(&self) -> &Members {
         static NONE: Members = Members::none();
-        self.members.last().map_or(&NONE, |(_, members)| members)
+        self.members.last().filter(|_| !self.is_joining()).map_or(&NONE, |(_, members)| members)
     }
 
     /// The proposal that said who belongs to the group.
@@ -187,7 +193,7 @@ impl Group {
 
     /// Follows whoever leads in a later term, if anybody does.
     pub(super) fn follow_term(&mut self, term: u64, work: &mut Work) {
-        self.make_promise(Promise { term, candidate: 0 }, work);
+        self.make_promise(Promise { term, candidate: 0, ..self.promise }, work);
         self.step_down(work);
     }
 
@@ -210,7 +216,10 @@ impl Group {
         if to.since < self.me.since {
             return;
         }
-        self.me = to;
+        if to.since > self.me.since {
+            self.me = to;
+            self.make_promise(Promise { admission: to.since, ..self.promise }, work);
+        }
         if let Message::Poll { last } = message {
             return self.on_poll(from, term, last, work);
         }

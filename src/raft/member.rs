@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 
+use crate::log::GroupState;
 use crate::model::narrow::narrow;
 
 /// A node of the cluster.
@@ -79,6 +80,12 @@ impl Members {
         list.sort_unstable_by_key(|place| place.member);
         list.dedup_by_key(|place| place.member.node);
         Self { id, list }
+    }
+
+    /// Those of a group that a log has.
+    #[must_use]
+    pub fn of_group(state: &GroupState) -> Self {
+        Self::read(state.present_members())
     }
 
     /// What tells the group from any other.

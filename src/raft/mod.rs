@@ -67,8 +67,7 @@ impl Groups {
     /// Goes on with a group that the log has. One that has lost something to a damaged disk may have lost what it promised: it
     /// takes no part until it is told to `forget`, and is taken in anew then. Whoever has nobody else goes on with what is left.
     pub fn open(&mut self, log: LogId, state: &GroupState) {
-        if state.is_broken && state.members.last().is_none_or(|(_, members)| Members::read(members).iter().count() != 1)
-        {
+        if state.is_broken && !Members::of_group(state).iter().map(|(member, _)| member.node).eq([self.node]) {
             self.dropped.insert(log);
             return;
         }
@@ -147,20 +146,17 @@ impl Groups {
         if self.dropped.contains(&log) {
             return;
         }
-        if !self.groups.contains_key(&log) {
-            let is_leader = matches!(letter.message, Message::Append { .. });
-            if letter.role == Role::Voter || !is_leader {
-                // Whoever was a voter and knows nothing has lost its disk, with what it had promised.
-                let (from, to, message) = (letter.to, letter.from, Message::Unknown);
-                if is_leader {
-                    self.work.send_later(&Letter { from, to, message, ..letter });
-                }
-                return;
+        let (known, is_leader) = (self.groups.get(&log), matches!(letter.message, Message::Append { .. }));
+        // A voter has had its own admission. Who lacks that has lost its disk, with what it had promised.
+        if letter.role == Role::Voter && known.is_none_or(|group| group.last < letter.to.since) {
+            if is_leader {
+                self.work.send_later(&Letter { from: letter.to, to: letter.from, message: Message::Unknown, ..letter });
             }
+            return;
+        }
+        if known.is_none() && is_leader {
             self.work.batch.members(log, &Bytes::new());
-            let mut group = Group::open(log, self.node, &GroupState::default());
-            group.me = letter.to;
-            self.groups.insert(log, group);
+            self.groups.insert(log, Group::open(log, self.node, &GroupState::default()));
         }
         if let Some(group) = self.groups.get_mut(&log) {
             group.receive(letter, &mut self.work);

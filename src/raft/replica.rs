@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::work::{Answer, Event, Frame, Question, Turn};
 use super::{BadFrame, Groups, Members, Node, NotLeading};
-use crate::log::{Batch, CommitError, GroupState, Log, LogError, LogId, Writer};
+use crate::log::{Batch, CommitError, Log, LogError, LogId, Writer};
 
 /// The group of all logs that a broker has.
 pub const ALL: LogId = LogId(0);
@@ -40,15 +40,11 @@ impl Past {
         match log.group(ALL) {
             None => Self::Nothing,
             // Somebody who led was about to take it in, and nobody else knows that.
-            Some(state) if state.last == 0 && is_without_members(&state) => Self::Nothing,
+            Some(state) if state.last == 0 && Members::of_group(&state).iter().next().is_none() => Self::Nothing,
             Some(state) if state.last == 0 => Self::Founded,
             Some(_) => Self::Written,
         }
     }
-}
-
-fn is_without_members(state: &GroupState) -> bool {
-    state.members.last().is_none_or(|(_, members)| Members::read(members).iter().next().is_none())
 }
 
 /// Gives up a log that has had peers and knows of none: it has lost what it knew, and must not go on alone. To be called when the log
@@ -60,8 +56,7 @@ pub fn check_peers(log: &Log, node: Node) {
 }
 
 fn names_peers(log: &Log, node: Node) -> bool {
-    let members = log.group(ALL).and_then(|mut state| state.members.pop());
-    members.is_some_and(|(_, members)| has_others(&Members::read(&members), node))
+    log.group(ALL).is_some_and(|state| state.is_joining() || has_others(&Members::of_group(&state), node))
 }
 
 fn has_others(members: &Members, node: Node) -> bool {
@@ -245,11 +240,12 @@ impl Replica {
         }
     }
 
-    /// Peers are noted after the disk has the record that names the first, and before any later turn, which may let that one vote.
-    /// The note goes before the record by which the last one leaves. So no crash leaves a note beside a log that knows of none.
+    /// Peers are noted after the disk has the record that names the first, or says that this node joins them, and before any later
+    /// turn, which may let that one vote. The note goes before the record by which the last one leaves. So no crash leaves a note
+    /// beside a log that knows of none.
     fn note_peers(&mut self) -> Result<(), CommitError> {
         let node = self.groups.node;
-        match self.members().map(|members| has_others(members, node)) {
+        match self.groups.groups.get(&ALL).map(|group| group.is_joining() || has_others(group.members(), node)) {
             Some(true) if !self.log.has_peers() && self.unwritten.is_none() && names_peers(&self.log, node) => {
                 self.writer.sync()?;
                 self.log.note_peers(true)

@@ -73,7 +73,7 @@ fn what_is_cut_off_never_was() {
         let Opened { log, mut writer, .. } = open(&disk);
         propose(&mut writer, position(1, 1), 0, 1..6);
         let mut batch = Batch::default();
-        batch.promise(GROUP, Promise { term: 2, candidate: 9 });
+        batch.promise(GROUP, Promise { term: 2, candidate: 9, admission: 0 });
         batch.cut(GROUP, 1);
         batch.propose(GROUP, &proposal(position(2, 1), 0, 1..3));
         commit(&mut writer, &batch);
@@ -88,9 +88,29 @@ fn what_is_cut_off_never_was() {
         disk.kill();
         let opened = open(&disk);
         let group = opened.logs.iter().find(|log| log.log == GROUP).and_then(|log| log.group.clone()).unwrap();
-        assert_eq!((group.promise, group.commit), (Promise { term: 2, candidate: 9 }, 1));
+        assert_eq!((group.promise, group.commit), (Promise { term: 2, candidate: 9, admission: 0 }, 1));
         assert_eq!(terms(&opened.log), [(1, 2), (2, 2)]);
     }
+}
+
+#[test]
+fn a_member_that_joins_knows_that_after_a_flush_and_a_crash() {
+    let disk = MemoryDisk::new();
+    let mut batch = Batch::default();
+    batch.promise(GROUP, Promise { term: 1, candidate: 0, admission: 3 });
+    batch.members(GROUP, &"earlier".into());
+    commit(&mut open(&disk).writer, &batch);
+    for index in 1..=3 {
+        disk.kill();
+        let Opened { log, mut writer, .. } = open(&disk);
+        let group = log.group(GROUP).unwrap();
+        assert_eq!((group.last, group.promise.admission, group.present_members()), (index - 1, 3, &b""[..]));
+        propose(&mut writer, position(1, index), index, index..index + 1);
+        flush(&log, &mut writer);
+        assert_eq!(log.group(GROUP).unwrap().base.index, index);
+    }
+    disk.kill();
+    assert!(!open(&disk).log.group(GROUP).unwrap().is_joining());
 }
 
 /// A member was cut back and catches up: until it is told the terms, nothing took the place of what was cut off.

@@ -115,7 +115,7 @@ impl Process {
         for (log, mut state) in logs.into_iter().filter_map(|log| Some((log.log, log.group?))) {
             if mutation == Mutation::ForgetsVotes {
                 let term = state.terms.last().map_or(0, |start| start.term);
-                state.promise = Promise { term, candidate: 0 };
+                state.promise = Promise { term, candidate: 0, ..state.promise };
             }
             groups.open(log, &state);
         }
@@ -314,8 +314,11 @@ impl Process {
             oracle.check(self.node, &self.log, *log, self.checked.entry(*log).or_default());
         }
         self.checked.retain(|log, _| self.groups.groups.contains_key(log));
-        // Each file may have all that is not committed once more, which nothing holds back here.
+    }
+
+    /// Each file may have all that is not committed once more, which nothing holds back here.
+    pub(super) fn check_wal(&self, bytes_max: u64) {
         let (files, usage) = (self.log.wal_files(), self.log.usage());
-        assert!(files <= 7 && usage.wal <= 2 * 1024 * 1024, "the WAL grows: {files} files, {usage:?}");
+        assert!(files <= 7 && usage.wal <= bytes_max, "the WAL grows: {files} files, {usage:?}");
     }
 }

@@ -1,19 +1,21 @@
 //! Cases with a name.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::super::group::Group;
+use super::super::message::{Letter, Message};
 use super::super::work::{Asks, Work};
-use super::super::{Event, Frame, Groups, Members, Node, Turn};
+use super::super::{Event, Frame, Groups, Members, Node, Role, Turn};
 use super::node::founding;
 use crate::log::memory::MemoryDisk;
 use crate::log::{
     Batch, GroupState, Head, Keeping, Log, LogId, Missing, NextEntries, Opened, Options, Position, Proposal, SyncMode,
     Writer,
 };
+use crate::raft;
 
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
@@ -28,6 +30,8 @@ struct Member {
     log: Log,
     writer: Writer,
     events: Vec<Event>,
+    /// Bytes that others get at once of what they lack.
+    piece_bytes: usize,
 }
 
 /// Nodes 1, 2, … without any faults.
@@ -42,16 +46,22 @@ impl Cluster {
         let member = |node| {
             let opened = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
             let Opened { log, writer, .. } = opened;
-            Member { groups: Groups::new(Node(node)), log, writer, events: Vec::new() }
+            Member { groups: Groups::new(Node(node)), log, writer, events: Vec::new(), piece_bytes: 1 << 20 }
         };
         Self((1..=nodes).map(member).collect())
     }
 
     /// Carries out everything until nothing is left to do. How many frames there were.
     fn settle(&mut self) -> usize {
+        self.settle_with(|_| ())
+    }
+
+    /// The same, with a look at all nodes whenever they have written.
+    fn settle_with(&mut self, mut look: impl FnMut(&[Member])) -> usize {
         let (mut frames, mut count, mut quiet) = (VecDeque::new(), 0, 0);
         while quiet < 3 {
             frames.extend(self.0.iter_mut().flat_map(Member::turn));
+            look(&self.0);
             quiet += 1;
             if let Some(Frame { to, pieces }) = frames.pop_front() {
                 (count, quiet) = (count + 1, 0);
@@ -82,7 +92,7 @@ impl Member {
         frames.extend(more);
         self.groups.written(written);
         for question in questions {
-            self.groups.answered(question.ask(&self.log).unwrap());
+            self.groups.answered(question.ask_for(&self.log, self.piece_bytes).unwrap());
         }
         frames
     }
@@ -137,6 +147,57 @@ fn whoever_knows_nothing_is_taken_in_anew() {
     assert!(member.since > 0 && members.voters().count() == 3, "{members:?}");
 }
 
+/// Three nodes of which the first has been alone, and the second leads. Then the first has lost its disk.
+fn without_founder(log: LogId) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.0[0].groups.found(log, &founding(&[Node(1)]));
+    for node in [Node(2), Node(3)] {
+        cluster.beats(10);
+        assert!(cluster.0[0].groups.add(log, node, ""));
+    }
+    cluster.beats(10);
+    assert!(cluster.0[0].groups.transfer(log, Node(2)));
+    cluster.beats(10);
+    cluster.0[0] = Cluster::new(1).0.remove(0);
+    cluster.0[1].piece_bytes = 1;
+    cluster.0[1].groups.back(Node(1));
+    cluster
+}
+
+/// The proposals that it gets say that it is the only voter, and then one of three.
+#[test]
+fn whoever_is_started_again_while_it_is_filled_is_not_who_it_was() {
+    let (log, mut lasts) = (LogId::of_group(16), BTreeSet::new());
+    without_founder(log).settle_with(|nodes| {
+        let Some(state) = nodes[0].log.group(log) else { return };
+        let (admitted, _) = nodes[1].groups.members(log).unwrap().of(Node(1)).unwrap();
+        let mut groups = Groups::new(Node(1));
+        groups.open(log, &state);
+        let group = &groups.groups[&log];
+        assert_eq!((group.me, group.leader), (admitted, None), "with {} proposals", state.last);
+        assert_eq!(group.members().iter().count(), if state.last < admitted.since { 0 } else { 3 });
+        lasts.insert(state.last);
+    });
+    assert!(lasts.len() > 6, "it gets one at a time: {lasts:?}");
+}
+
+/// A leader that was deposed and does not know it has begun to fill an empty disk, whose node others take for a voter.
+#[test]
+fn whoever_has_less_than_a_voter_has_had_does_not_vote() {
+    let (log, mut groups) = (LogId::of_group(16), Groups::new(Node(1)));
+    let (from, to) = (raft::Member { node: Node(2), since: 0 }, raft::Member { node: Node(1), since: 9 });
+    let append = || Message::Append { previous: Position::default(), commit: 0, proposals: Vec::new() };
+    groups.read(Letter { log, from, to, term: 1, role: Role::Learner, message: append() });
+    let _ = groups.end_turn();
+    let mut answers = |message| {
+        groups.read(Letter { log, from, to, term: 2, role: Role::Voter, message });
+        let frames = groups.end_turn().unwritten.frames;
+        frames.iter().map(|frame| Letter::take(&mut frame.pieces.concat().into()).unwrap().message).collect::<Vec<_>>()
+    };
+    assert!(answers(Message::Ask { last: Position { term: 1, index: 12 } }).is_empty());
+    assert!(matches!(answers(append())[..], [Message::Unknown]));
+}
+
 #[test]
 fn whoever_is_back_is_spoken_to_until_it_answers() {
     let mut cluster = Cluster::new(3);
@@ -171,7 +232,7 @@ fn a_leader_hands_over() {
 struct Filling {
     group: Group,
     work: Work,
-    other: super::super::Member,
+    other: raft::Member,
 }
 
 impl Filling {
@@ -272,11 +333,13 @@ fn a_member_is_not_filled_behind_proposals_that_it_has_not_answered() {
 /// With a log that seems empty it would vote for anybody.
 #[test]
 fn a_member_that_has_lost_even_who_belongs_to_its_group_takes_no_part() {
-    let mut groups = Groups::new(Node(1));
-    let mut state = GroupState::default();
-    state.is_broken = true;
-    groups.open(LogId(0), &state);
-    assert!(groups.groups.is_empty() && groups.dropped.contains(&LogId(0)));
+    // What is left may be of the time at which another node was alone.
+    for mut state in [GroupState::default(), GroupState::founded(founding(&[Node(2)]).bytes())] {
+        let mut groups = Groups::new(Node(1));
+        state.is_broken = true;
+        groups.open(LogId(0), &state);
+        assert!(groups.groups.is_empty() && groups.dropped.contains(&LogId(0)));
+    }
 }
 
 #[test]

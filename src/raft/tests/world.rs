@@ -44,6 +44,8 @@ pub(super) struct World {
     serials: u64,
     /// Bytes that a member gets at once of what it lacks.
     piece_bytes: usize,
+    /// More stays uncommitted where members catch up slowly.
+    wal_bytes_max: u64,
     oracle: Oracle,
 }
 
@@ -64,6 +66,7 @@ impl World {
             serials: 0,
             // Real logs are many times what is read at once, and these are short.
             piece_bytes: if seed.is_multiple_of(2) { 2048 } else { 1 << 20 },
+            wal_bytes_max: if seed.is_multiple_of(2) { 2 << 20 } else { 1 << 20 },
             oracle: Oracle::default(),
         };
         (0..world.machines.len()).for_each(|at| world.start(at));
@@ -127,6 +130,7 @@ impl World {
     fn send(&mut self, at: usize, frames: Vec<Frame>) {
         let Some(process) = &mut self.machines[at].process else { return };
         process.check(&mut self.oracle);
+        process.check_wal(self.wal_bytes_max);
         for Frame { to, pieces } in frames {
             let life = process.peers.get(&to).map_or(0, |peer| peer.life);
             self.sent.push(Sent { from: process.node, to, life, bytes: pieces.concat() });
@@ -214,6 +218,7 @@ impl World {
         }
         process.maintain().expect("the disk works");
         process.check(&mut self.oracle);
+        process.check_wal(self.wal_bytes_max);
     }
 
     /// Takes a node into a group, or out of it.

@@ -147,7 +147,7 @@ fn found_on(log: &Log, writer: &mut Writer, members: &Members) -> Result<(), Log
     // Nodes that join get what is in segments: all there is has to be there, however long nobody writes anything.
     log.seal();
     let mut next = Batch::default();
-    next.promise(ALL, Promise { term: 1, candidate: 0 });
+    next.promise(ALL, Promise::of_term(1));
     commit(log, writer, &next)?;
     loop {
         match log.maintain() {
@@ -189,7 +189,7 @@ fn is_shared(group: &GroupState) -> bool {
 }
 
 fn member_count(group: &GroupState) -> usize {
-    group.members.last().map_or(0, |(_, members)| Members::read(members).iter().count())
+    Members::of_group(group).iter().count()
 }
 
 pub(super) fn tell_all(reports: &[Report]) {

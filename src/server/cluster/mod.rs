@@ -386,8 +386,7 @@ impl Cluster {
     }
 
     fn members(&self) -> Members {
-        let group = self.log.group(ALL);
-        group.and_then(|group| group.members.last().map(|(_, members)| Members::read(members))).unwrap_or_default()
+        self.log.group(ALL).as_ref().map(Members::of_group).unwrap_or_default()
     }
 
     /// Whether another node is to be let in.

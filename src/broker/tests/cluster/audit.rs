@@ -2,12 +2,11 @@
 
 use super::World;
 use super::faults::used;
-use super::machine::members_of;
 use super::oracle::{Committed, Kind};
 use super::tally::Seen;
 use crate::broker::Broker;
 use crate::model::ids::QueueId;
-use crate::raft::ALL;
+use crate::raft::{ALL, Members};
 
 /// Bytes that a message takes besides its body, at most.
 const OVERHEAD: usize = 400;
@@ -23,7 +22,7 @@ impl World {
         let (process, drive) = (machine.process.as_mut().unwrap(), &mut machine.drive);
         let Some(group) = process.log.group(ALL) else { return };
         assert!(drive.is_rotten || !group.is_broken, "a good disk has lost something: {at}");
-        drive.members = members_of(&group);
+        drive.members = Members::of_group(&group);
         if drive.filling.take_if(|last| *last < group.last).is_some() {
             drive.ahead = self.oracle.highest_commit();
             self.oracle.tally.note(Seen::FilledFromSegments);

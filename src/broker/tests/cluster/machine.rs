@@ -47,6 +47,8 @@ pub(super) struct Drive {
     pub(super) filling: Option<u64>,
     /// Up to this commit it may have entries that others got later.
     pub(super) ahead: u64,
+    /// How often the power is yet to fail soon after it has got something.
+    relapses: u8,
 }
 
 pub(super) struct Process {
@@ -110,10 +112,6 @@ impl Process {
     }
 }
 
-pub(super) fn members_of(group: &GroupState) -> Members {
-    group.members.last().map(|(_, members)| Members::read(members)).unwrap_or_default()
-}
-
 impl World {
     pub(super) fn process(&self, at: usize) -> &Process {
         self.machines[at].process.as_ref().unwrap()
@@ -147,7 +145,7 @@ impl World {
         self.detect(at);
         let process = self.process(at);
         process.log.set_copies(self.copies(at));
-        let is_whole = |group: GroupState| !group.is_broken && members_of(&group).iter().count() > 0;
+        let is_whole = |group: GroupState| !group.is_broken && Members::of_group(&group).iter().count() > 0;
         if process.is_damaged
             && !process.log.group(ALL).is_some_and(is_whole)
             && self.others(at).any(|(_, other)| other.is_open())
@@ -165,7 +163,7 @@ impl World {
         watch(0, &(self.beat, at, end));
         let machine = &mut self.machines[at];
         if let Some(Process { guest, house, log, .. }) = machine.process.take() {
-            machine.drive.members = log.group(ALL).as_ref().map(members_of).unwrap_or_default();
+            machine.drive.members = log.group(ALL).as_ref().map(Members::of_group).unwrap_or_default();
             guest.leave(&mut self.oracle);
             house.inspect(|house| self.oracle.release(|holder| holder == house.resident.client.id));
             self.oracle.tally.note(Seen::ClientLostNode);
@@ -186,7 +184,8 @@ impl World {
     pub(super) fn wipe(&mut self, at: usize) {
         self.end(at, End::Kill);
         watch(0, &(at, "has nothing"));
-        self.machines[at].drive = Drive::default();
+        let relapses = if self.faults.is_empty() { 0 } else { self.relapses };
+        self.machines[at].drive = Drive { relapses, ..Drive::default() };
     }
 
     /// The log cannot go on: for no other reason than a fault that was made.
@@ -227,6 +226,15 @@ impl World {
         let done = self.run_errands(at);
         if self.survives(at, written.and(done)) {
             self.look_at_standing(at);
+            self.relapse(at);
+        }
+    }
+
+    fn relapse(&mut self, at: usize) {
+        let Machine { drive, process: Some(process), .. } = &mut self.machines[at] else { return };
+        if drive.relapses > 0 && Past::of(&process.log) == Past::Written && self.dice.one_in(4) {
+            drive.relapses -= 1;
+            self.end(at, End::Crash);
         }
     }
 
@@ -283,12 +291,13 @@ impl World {
             assert!(self.oracle.latest_term() == 0, "a member founds a cluster of its own: {reports:?}");
             found_on(&log, &mut writer, &Members::founding(!life, &[(node(at), "")]))?;
         }
-        drive.members = log.group(ALL).as_ref().map(members_of).unwrap_or_default();
+        drive.members = log.group(ALL).as_ref().map(Members::of_group).unwrap_or_default();
         let count = drive.members.iter().count();
-        if count > 1 && drive.is_known_damaged {
+        let is_shared = log.has_peers() || count > 1;
+        if is_shared && drive.is_known_damaged {
             log.give_up(ALL);
         }
-        let is_damaged = log.group(ALL).is_some_and(|group| count == 0 || count > 1 && group.is_broken);
+        let is_damaged = log.group(ALL).is_some_and(|group| count == 0 || is_shared && group.is_broken);
         watch(0, &(self.beat, at, "starts", log.group(ALL).map(|it| (it.commit, it.last)), is_damaged, reports));
         let errands = Arc::new(Mutex::new(Vec::new()));
         let (list, replica) = (Arc::clone(&errands), Replica::open(node(at), log.clone(), writer));
@@ -393,7 +402,7 @@ impl World {
 /// Founds a cluster of one node on what its log has, all of which is in segments then.
 fn found_on(log: &Log, writer: &mut Writer, members: &Members) -> Result<(), LogError> {
     let mut next = Batch::default();
-    next.promise(ALL, Promise { term: 1, candidate: 0 });
+    next.promise(ALL, Promise::of_term(1));
     let mut found = || {
         while log.maintain()?.worked {}
         writer.commit(&[&log.founding(ALL, &members.bytes())])?;

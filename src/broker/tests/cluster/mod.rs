@@ -48,6 +48,8 @@ struct World {
     options: Options,
     /// Bytes that a node gets at once of what it lacks.
     piece_bytes: usize,
+    /// How often the power fails at a node that has lost its disk, soon after it has got something.
+    relapses: u8,
     machines: Vec<Machine>,
     /// So many of them begin the cluster.
     founders: usize,
@@ -108,6 +110,7 @@ impl World {
                 keeping,
             },
             piece_bytes: 1 << 20,
+            relapses: 0,
             machines,
             founders,
             network: Network::default(),
@@ -167,6 +170,10 @@ fn run(seed: u64, mutation: Mutation) -> Tally {
     // Real logs are many times what is read at once, and these are short.
     if (4..=8).contains(&(seed % 10)) {
         world.piece_bytes = 2048;
+    }
+    // A node is filled in a few beats: other faults seldom hit those.
+    if matches!(seed % 10, 4 | 5 | 8) {
+        world.relapses = 2;
     }
     if world.dice.one_in(4) {
         world.be_alone();
@@ -231,10 +238,12 @@ fn a_seed_is_the_same_history_every_time() {
 /// Of long runs: a damaged node voted; a reader of the last chunk passed over messages with the next leader; a damaged
 /// founder led alone (three); the client of a node that had led went on with the next one; a WAL file
 /// whose entries did not ascend was kept, and then called damaged; a node that was filled never got some entries; one committed
-/// what an earlier leader had left.
+/// what an earlier leader had left; a founder that was filled up to where it had been alone led (two); a node whose
+/// damaged log ended there kept it.
 #[test]
 fn seeds_that_have_failed() {
-    for seed in [109_840, 116_633, 118_113, 124_762, 134_750, 2_006_821, 2_023_649, 2_111_179, 4_182_367] {
+    let (first, later) = ([109_840, 116_633, 118_113, 124_762, 134_750], [2_006_821, 2_023_649, 2_111_179]);
+    for seed in first.into_iter().chain(later).chain([4_182_367, 4_047_626, 4_091_501, 5_009_720]) {
         run(seed, Mutation::None);
     }
 }
