@@ -1,8 +1,8 @@
 //! What is left of a group's proposals, as bytes: in the checkpoints of segments, and for members who are told it.
 //!
 //! ```text
-//! state:   term u64, candidate u64, base term u64, base index u64, commit u64, born u64, flags u8,
-//!          admission u64 if the flags say so, terms, members
+//! state:   term u64, candidate u64, base term u64, base index u64, commit u64, born u64, flags u8, terms, admission, members
+//! admission: only if the flags say so: 0 u64, 8 u32, index u64. Who does not know the flag takes it for members of the past.
 //! outcome: base term u64, base index u64, settled u64, terms, members, logs
 //! logs:    count u32, that many: log u64, through u64, delivered u64, length u32, live set in Roaring's 64-bit format
 //! next:    count u32, that many: log u64, index u64
@@ -141,10 +141,10 @@ impl GroupState {
         [term, candidate, base_term, index, self.commit, self.born].iter().for_each(|number| put(&mut out, *number));
         let is_joining = index < admission;
         out.push((u8::from(self.is_broken) * BROKEN) | (u8::from(is_joining) * JOINING));
-        if is_joining {
-            put(&mut out, admission);
-        }
         put_terms(&mut out, &self.terms);
+        if is_joining {
+            put_members(&mut out, 0, &admission.to_le_bytes());
+        }
         for (index, members) in &self.members {
             put_members(&mut out, *index, members);
         }
@@ -158,8 +158,9 @@ impl GroupState {
         let (commit, born) = (take(rest)?, take(rest)?);
         let (flags, behind) = rest.split_first()?;
         *rest = behind;
-        let promise = Promise { term, candidate, admission: if flags & JOINING == 0 { 0 } else { take(rest)? } };
         let (is_broken, terms, mut members) = (flags & BROKEN != 0, take_terms(rest)?, Vec::new());
+        let admission = if flags & JOINING == 0 { 0 } else { take(&mut &take_members(rest)?.1[..])? };
+        let promise = Promise { term, candidate, admission };
         while !rest.is_empty() {
             members.push(take_members(rest)?);
         }
@@ -215,4 +216,21 @@ fn take_members(rest: &mut &[u8]) -> Option<(u64, Bytes)> {
     let (members, behind) = rest.split_at_checked(length)?;
     *rest = behind;
     Some((index, Bytes::copy_from_slice(members)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Segments of the time at which a node joined stay for long, and an update may be taken back.
+    #[test]
+    fn a_release_that_knows_of_no_admission_reads_the_rest() {
+        let promise = Promise { term: 2, candidate: 0, admission: 9 };
+        let state = GroupState { promise, ..GroupState::founded("members".into()) };
+        let mut bytes = state.bytes();
+        assert_eq!(GroupState::read(&bytes), Some(state));
+        bytes[6 * size_of::<u64>()] &= !JOINING;
+        let read = GroupState::read(&bytes).unwrap();
+        assert_eq!((read.promise, read.present_members()), (Promise::of_term(2), &b"members"[..]));
+    }
 }
