@@ -387,8 +387,13 @@ impl Group {
     fn promote(&mut self, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         let commit = self.commit;
+        // One that has gone since it last answered may not come back, or without its disk: the group would wait for it.
+        let is_there = |other: &Progress| other.state == State::Streaming && !work.gone.contains(&other.member.node);
         let is_ready = |member: Member| {
-            leading.others.iter().any(|other| other.member == member && other.matched >= commit && other.matched > 0)
+            leading
+                .others
+                .iter()
+                .any(|other| other.member == member && is_there(other) && other.matched >= commit.max(1))
         };
         let is_even = self.members().voters().count().is_multiple_of(2);
         let mut ready = self.members().iter().filter(|(member, role)| *role == Role::Learner && is_ready(*member));

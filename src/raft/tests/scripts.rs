@@ -181,7 +181,8 @@ fn whoever_is_started_again_while_it_is_filled_is_not_who_it_was() {
     assert!(lasts.len() > 6, "it gets one at a time: {lasts:?}");
 }
 
-/// A leader that was deposed and does not know it has begun to fill an empty disk, whose node others take for a voter.
+/// A leader that was deposed and does not know it has begun to fill an empty disk, whose node others take for a voter. If that leader
+/// gets as far as the admission, nothing tells the disks apart: docs/guarantees.md has that limit.
 #[test]
 fn whoever_has_less_than_a_voter_has_had_does_not_vote() {
     let (log, mut groups) = (LogId::of_group(16), Groups::new(Node(1)));
@@ -196,6 +197,32 @@ fn whoever_has_less_than_a_voter_has_had_does_not_vote() {
     };
     assert!(answers(Message::Ask { last: Position { term: 1, index: 12 } }).is_empty());
     assert!(matches!(answers(append())[..], [Message::Unknown]));
+}
+
+/// With it the leader would be one of two voters, who can do nothing alone.
+#[test]
+fn a_learner_that_had_everything_and_is_gone_does_not_become_a_voter() {
+    for is_back in [false, true] {
+        let founded = GroupState::founded(founding(&[Node(1)]).bytes());
+        let (mut group, mut work) = (Group::open(LogId(0), Node(1), &founded), Work::begin());
+        group.lead_alone(&mut work);
+        let learners = [2, 3].map(|number| raft::Member { node: Node(number), since: number.into() });
+        for learner in learners {
+            assert!(group.change(&group.members().with(learner, Some(Role::Learner)), &mut work));
+            group.on_written(work.turn, &mut work);
+        }
+        group.on_appended(learners[0], 3, 3, &mut work);
+        if is_back {
+            group.greet(learners[0], &mut work);
+        } else {
+            work.gone.insert(Node(2));
+        }
+        group.on_appended(learners[1], 3, 3, &mut work);
+        assert_eq!(group.members().voters().count(), 1, "back: {is_back}");
+        work.gone.clear();
+        group.on_appended(learners[0], 3, 3, &mut work);
+        assert_eq!(group.members().voters().count(), 2);
+    }
 }
 
 #[test]
