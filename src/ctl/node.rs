@@ -196,7 +196,8 @@ fn force_boot(call: &Call<'_>) -> Done {
     made.map_err(|error| CtlError::plain(code::UNAVAILABLE, format!("{}: {error}", file.display())))?;
     call.line(&format!(
         "The node of {} goes on alone with what it has when it starts next, unless another node leads then, or it had not got all that \
-         the others had: its log will say so. The other nodes do not belong to it any more: they join with an empty node.data_dir",
+         the others had: its log will say so. Keep the data of the other nodes until it has started and serves clients: then they \
+         do not belong to it any more, and join with an empty node.data_dir",
         directory.display()
     ));
     Ok(())

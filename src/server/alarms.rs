@@ -162,13 +162,13 @@ pub(super) fn start(shared: &Arc<Shared>, memory: &Memory, storage: &Storage, da
         None => tracing::warn!("the machine's memory is not known: there is no memory alarm"),
         Some(total) => {
             let watermark = memory.high_watermark.bytes(total);
-            tracing::info!(watermark_mib = watermark >> 20, "memory alarm");
+            tracing::info!(watermark_mib = watermark >> 20, "above this watermark publishers will be blocked");
             shared.alarms.memory_limit.store(watermark, Ordering::Relaxed);
             tokio::spawn(watch_memory(Arc::clone(shared), memory.check_interval));
         }
     }
     let limit = storage.disk_free_limit.bytes(total.unwrap_or(0));
-    tracing::info!(limit_mib = limit >> 20, "disk alarm");
+    tracing::info!(limit_mib = limit >> 20, "with less free disk space than this publishers will be blocked");
     shared.alarms.disk_limit.store(limit, Ordering::Relaxed);
     // Before the first client comes.
     if let Some(free) = check_disk(shared, data_dir) {

@@ -16,6 +16,7 @@ import pytest
 from pika.exceptions import AMQPError
 
 from nodes import BINARY, Cluster, Node, get
+from test_operation import eventually
 from traffic import PERSISTENT, Publisher, check, connect
 
 KILLS = int(os.environ.get("KILLS", "10"))
@@ -131,8 +132,12 @@ def test_a_node_with_an_empty_disk_gets_everything_again():
         lost.end()
         shutil.rmtree(lost.data)
         publisher.wait_for_confirm(time.monotonic())
+        leader = cluster.leader().name
+        said = len(cluster.says(leader))
         cluster.start(lost.name)
         time.sleep(3)
+        voter = f'a node is a voter: it counts for majorities node="{lost.name}"'
+        eventually(lambda: voter in cluster.says(leader)[said:], True)
         # With another one gone, it is needed.
         gone = next(node for node in cluster.running() if node not in (lost, cluster.leader()))
         gone.end()
@@ -243,6 +248,7 @@ def test_a_broker_that_was_alone_grows_to_three():
         b.start(f"{own},b=127.0.0.1:{b.port}")
         c.start(f"{own},c=127.0.0.1:{c.port}")
         cluster.wait_for_voters(3)
+        eventually(lambda: [cluster.says(name).count("cluster.peers names this node alone") for name in "abc"], [1, 0, 0])
         a.end()
         publisher.wait_for_confirm(time.monotonic())
         publisher.stop()

@@ -194,7 +194,7 @@ def keep_full(broker, filler):
     def has_noticed():
         fill_more(filler)
         log = broker.log()
-        return log.rfind("disk alarm is set") > max(log.rfind("disk alarm is cleared"), log.rfind("disk alarm limit"))
+        return log.rfind("disk alarm is set") > max(log.rfind("disk alarm is cleared"), log.rfind("with less free disk space than this"))
 
     wait_until(has_noticed, "the disk alarm", 30)
 

@@ -83,7 +83,7 @@ fn go_on_alone(data_dir: &Path, log: &Log, writer: &mut Writer, founder: &Member
             "this node goes on alone with what it has, as force_boot said: other nodes can join it with an empty node.data_dir"
         );
     } else {
-        tracing::error!("this node cannot go on alone, as force_boot said: it has not got all that the others had");
+        tracing::error!("force_boot is refused, this node cannot go on alone: it has not got all that the others had");
     }
     let removed = std::fs::remove_file(data_dir.join(FORCED)).and_then(|()| std::fs::File::open(data_dir)?.sync_all());
     removed.map_err(|error| LogError::Io { path: FORCED.to_owned(), action: "remove", error })

@@ -19,6 +19,7 @@ mod hello;
 mod keys;
 mod large;
 mod links;
+mod membership;
 mod observer;
 mod orders;
 mod passage;
@@ -414,8 +415,10 @@ impl Cluster {
         let members = self.members();
         if *cluster != 0 && members.id() != 0 && *cluster != members.id() {
             return Err(format!(
-                "{name} has the data of another cluster, or of a broker that was alone: only a node with an empty node.data_dir \
-                 can join"
+                "{name} has the data of another cluster, or of a broker that was alone; that of {} has the nodes {}. Find out whose \
+                 data is wanted before any is removed: only a node with an empty node.data_dir can join",
+                self.own.0,
+                membership::names(&members)
             ));
         }
         if !is_empty && self.has_taken_out(node) {
@@ -522,7 +525,7 @@ impl Cluster {
         let (mut members, mut standing) = (self.journal.members(), self.standing());
         // Some may be known from the log already.
         members.mark_changed();
-        let mut leaderless = 0;
+        let (mut leaderless, mut told) = (0, Members::default());
         let mut gone: BTreeMap<u16, u64> = BTreeMap::new();
         for count in 0_u64.. {
             while tokio::select! {
@@ -555,7 +558,7 @@ impl Cluster {
             self.beat();
             self.renew_lease();
             self.log.set_copies(self.copies(&members.borrow()));
-            if Past::of(&self.log) == Past::Nothing && self.is_first(count) {
+            if self.log.group(ALL).is_none() && self.is_first(count) {
                 tracing::info!("all nodes are there, and none has anything: the cluster begins");
                 let founder = (Node(number_of(&self.own.0)), &*label(&self.own.0, &self.own.1));
                 self.journal.tell(Letter::Found(Members::founding(self.process, &[founder])));
@@ -565,7 +568,9 @@ impl Cluster {
                 tracing::warn!("{}", self.why_nobody_leads());
             }
             if members.has_changed().unwrap_or(false) {
-                self.look_at(&members.borrow_and_update().clone());
+                let before = std::mem::replace(&mut told, members.borrow_and_update().clone());
+                membership::tell_changes(&before, &told, self.seeds.keys().eq([&self.own.0]));
+                self.look_at(&told);
             }
             if is_leading {
                 self.take_in(&members.borrow().clone());
@@ -586,7 +591,8 @@ impl Cluster {
         let why = if self.is_damaged {
             "no node leads, and this one has not got all that the others had: it waits for them"
         } else if Past::of(&self.log) == Past::Nothing {
-            "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or cluster.size"
+            "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or \
+             cluster.size. If it has, and this node has lost its disk, it waits for the others"
         } else {
             "no node leads: clients wait until most of those are there that belong to the cluster"
         };
