@@ -85,6 +85,17 @@ def assert_verify_finds(broker, file, between=None):
     assert_tells(text, file, between=between)
 
 
+@pytest.fixture(params=["classic", "quorum"])
+def queue_type(request):
+    return request.param
+
+
+@pytest.fixture
+def flags(queue_type):
+    """No declaration here names a type, so everything is tried with both."""
+    return ["--set", f"queues.default_type={queue_type}"]
+
+
 @pytest.fixture
 def killed(broker):
     """A broker killed with 40 messages in the WAL, each in a batch of its own; the bodies."""
@@ -135,6 +146,12 @@ def in_segments(broker, sent):
 
 
 # The WAL ---------------------------------------------------------------------------------------------------------------
+
+
+def test_the_queues_here_are_of_the_type_that_is_tried(broker, queue_type):
+    publish_each(broker, [])
+    with connect(broker) as connection:
+        connection.channel().queue_declare(QUEUE, durable=True, arguments={"x-queue-type": queue_type})
 
 
 def test_an_undamaged_wal_is_read_without_complaint(killed):
