@@ -67,12 +67,12 @@ test('a node is taken out of service and back, from the page of another one', as
     const dialog = page.getByRole('dialog');
     await dialog.getByText('those of other nodes stay').waitFor();
     await dialog.getByRole('button', { name: 'Take it out of service' }).click();
-    while ((await parts().catch(() => [name]))[0] === name) await page.waitForTimeout(100);
+    await cluster.until('a', (nodes) => isWhole(nodes) && nodes[0].name !== `rabbit@${name}`);
     await rowOf(page, name).getByText('In maintenance').waitFor();
+    // The list may hear of it before the dialog has its answer, and the page's node before another one.
+    await dialog.waitFor({ state: 'detached' });
+    await cluster.until(leader, (nodes) => nodes.filter((node) => node.being_drained).length === 1);
     await page.locator('main:not(.lost)').waitFor();
-    const served = async (asked) =>
-      (await api(cluster.nodes[asked].http, 'GET', 'nodes')).map((node) => node.being_drained);
-    assert.equal((await served(leader)).filter((isDrained) => isDrained).length, 1);
     assert.deepEqual(await seriousFindings(page), []);
     await page.getByRole('button', { name: 'Take it back into service' }).click();
     await rowOf(page, name).getByText('Running').waitFor();
@@ -120,7 +120,7 @@ test('a node that is away is seen at once, and taken out after a word about what
   await dialog.getByRole('button', { name: 'Take it out' }).click();
   await page.getByText('Both nodes are there').waitFor();
   assert.equal(await rowOf(page, lost).count(), 0);
-  assert.equal((await api(http, 'GET', 'nodes')).length, 2);
+  await cluster.until(follower, (nodes) => nodes.length === 2);
   // As the dialog says.
   await cluster.lose(lost);
   await cluster.startAgain(lost);
@@ -137,7 +137,8 @@ test('the page goes on when another node leads, and says so when most are away',
   await cluster.kill(leader);
   await rowOf(page, leader).getByText('Away').waitFor({ timeout: 10_000 });
   await page.getByRole('cell', { name: 'Leads' }).waitFor();
-  assert.equal(await page.getByText('The broker does not answer.').count(), 0);
+  // One answer may tell of the nodes before the page has all that it asked for again.
+  await page.getByText('The broker does not answer.').waitFor({ state: 'detached' });
   await cluster.kill(other);
   await page.getByText('A cluster answers as long as most of its nodes run').waitFor();
   await cluster.startAgain(other);

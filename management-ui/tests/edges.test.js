@@ -5,8 +5,9 @@ import { after, before, test } from 'node:test';
 import amqp from 'amqplib';
 import { api } from './shop.js';
 import { Broker } from './support/broker.js';
-import { launch, visit } from './support/browser.js';
+import { goByKeys, launch, visit } from './support/browser.js';
 import { PathProxy } from './support/proxy.js';
+import { holds } from './support/wait.js';
 
 let broker;
 let browser;
@@ -33,6 +34,7 @@ test('a walk without a pointer: find a queue, look into it, purge it, come back'
   await declare('walk.one');
   await declare('walk.two');
   await publish('walk.two', '{"found":true}', { contentType: 'application/json' });
+  await holds(broker.http, 'walk.two', 1);
   const visited = await visit(browser, broker.url);
   const { page } = visited;
   const press = async (...keys) => {
@@ -54,11 +56,12 @@ test('a walk without a pointer: find a queue, look into it, purge it, come back'
   await page.getByRole('option', { name: /Purge walk\.two/ }).waitFor();
   await press('Enter');
   await page.getByRole('dialog').getByText('1 message').waitFor();
-  // The focus is on Cancel: the button before it takes the space bar.
+  // The focus goes to Cancel once the dialog is drawn: the button before it takes the space bar.
+  await page.locator('button:focus', { hasText: 'Cancel' }).waitFor();
   await press('Shift+Tab', 'Space');
   await page.getByText('Purged walk.two').waitFor();
   // The list, its rows, and back.
-  await press('g', 'q');
+  await goByKeys(page, 'q');
   await page.getByRole('heading', { name: 'Queues', exact: true }).waitFor();
   await page.getByRole('link', { name: 'walk.one' }).waitFor();
   await press('j', 'x');
@@ -245,7 +248,10 @@ test('a header of 64 bits is shown, looked for and published again as it is', as
   const { page } = visited;
   await visited.to('queues/%2F/wide');
   await page.getByPlaceholder('Headers: tenant=a').fill(`id=${large}`);
+  // Until there is an answer the same is said of the list as it was.
+  const found = page.waitForResponse((answer) => answer.request().postData()?.includes(large) ?? false);
   await page.getByRole('button', { name: 'Search' }).click();
+  await found;
   await page.getByText('1 of 1 message.').waitFor();
   await page.getByRole('button', { name: 'Open message 1' }).click();
   await page.getByRole('radio', { name: /^Headers/ }).check();
@@ -335,7 +341,7 @@ test('dead letters stay on the page while the broker is gone', async () => {
   channel.sendToQueue('dying', Buffer.from('x'), { persistent: true });
   await channel.waitForConfirms();
   channel.nack(await channel.get('dying'), false, false);
-  await channel.waitForConfirms();
+  await holds(broker.http, 'graveyard', 1);
   connection.on('error', () => {});
   const visited = await visit(browser, broker.url, { isRefused: true });
   const { page } = visited;
@@ -344,8 +350,12 @@ test('dead letters stay on the page while the broker is gone', async () => {
   await queue.waitFor();
   await page.getByRole('cell', { name: 'Rejected' }).waitFor();
   await broker.kill();
-  // Longer than it takes until the page asks again.
-  await page.waitForTimeout(7_000);
+  // Until the page has asked again, and has drawn what it makes of getting no answer.
+  await page.waitForEvent('requestfailed', (request) => request.url().endsWith('/graveyard'));
+  await page.getByText('The broker does not answer.').waitFor();
+  await page.evaluate(async () => {
+    for (let frame = 0; frame < 3; frame += 1) await new Promise(requestAnimationFrame);
+  });
   assert.ok(await queue.isVisible());
   assert.ok(await page.getByRole('cell', { name: 'Rejected' }).isVisible());
   assert.equal(await page.getByText('No queue sends its dead letters').count(), 0);
@@ -397,8 +407,7 @@ test('a proxy may serve the page below a path', async (context) => {
   const visited = await visit(browser, proxy.url);
   const { page } = visited;
   await page.getByText('Longest queues').waitFor();
-  await page.keyboard.press('g');
-  await page.keyboard.press('q');
+  await goByKeys(page, 'q');
   await page.getByRole('heading', { name: 'Queues', exact: true }).waitFor();
   await visited.close();
   assert.deepEqual(proxy.strangers, []);
@@ -412,15 +421,16 @@ test('a stream is read from any offset, and from a time', async () => {
   await visited.to('queues/%2F/kept');
   await page.getByText('Offsets 0 to 4, in 1 segment').waitFor();
   await page.getByRole('button', { name: 'Open message 0' }).waitFor();
-  const begin = async (where, first) => {
+  const begin = async (where, first, many) => {
     await page.getByLabel('Where to begin').fill(where);
     await page.getByRole('button', { name: 'Search' }).click();
+    // The first one may be in the former list as well.
+    await page.locator('.message-foot').getByText(`${many} messages.`).waitFor();
     await page.getByRole('button', { name: `Open message ${first}` }).waitFor();
+    assert.equal(await page.getByRole('button', { name: 'Open message' }).count(), many);
   };
-  await begin('3', 3);
-  assert.equal(await page.getByRole('button', { name: 'Open message' }).count(), 2);
-  await begin('1h', 0);
-  assert.equal(await page.getByRole('button', { name: 'Open message' }).count(), 5);
+  await begin('3', 3, 2);
+  await begin('1h', 0, 5);
   assert.equal(await page.getByRole('button', { name: 'Purge…' }).count(), 0, 'nobody takes anything out of a stream');
   await visited.close();
 });

@@ -9,6 +9,7 @@ import amqp from 'amqplib';
 import { api } from './shop.js';
 import { Broker } from './support/broker.js';
 import { launch, visit } from './support/browser.js';
+import { becomes, holds } from './support/wait.js';
 
 const CLIPBOARD = { permissions: ['clipboard-read', 'clipboard-write'] };
 
@@ -33,12 +34,13 @@ beforeEach(async () => {
   channel = await connection.createConfirmChannel();
 });
 
-/** A queue with messages that are in it for certain. */
+/** A queue with messages that are in it for certain, and counted. */
 async function filled(queue, bodies, options = {}) {
   await channel.assertQueue(queue, options);
   for (const body of bodies)
     channel.sendToQueue(queue, Buffer.from(body), { persistent: true, contentType: 'application/json' });
   await channel.waitForConfirms();
+  await holds(broker.http, queue, bodies.length);
 }
 
 const call = (method, path, body) => api(broker.http, method, path, body);
@@ -97,11 +99,12 @@ test('a queue is declared, found, and purged with its name typed; Enter confirms
   await dialog.getByLabel('Type made here to confirm').fill('made here');
   await purge.focus();
   await page.keyboard.press('Enter');
-  await page.waitForTimeout(300);
+  // It would be at work from the moment of the key, however late the broker hears of it.
+  assert.ok(await purge.isEnabled(), 'Enter must not confirm');
   assert.equal((await call('GET', 'queues/%2F/made%20here')).messages, 1_200, 'Enter must not confirm');
   await page.keyboard.press('Space');
   await page.getByText('Purged made here').waitFor();
-  assert.equal((await call('GET', 'queues/%2F/made%20here')).messages, 0);
+  await holds(broker.http, 'made here', 0);
   await visited.close();
 });
 
@@ -114,6 +117,8 @@ test('looking at messages changes nothing', async () => {
   await page.getByLabel('Message 2').getByText('"n": 2').waitFor();
   await page.getByPlaceholder('Text in the body').fill('"n":3');
   await page.getByRole('button', { name: 'Search' }).click();
+  // The third is in the list before the search as well.
+  await page.getByText('1 of 3 messages.').waitFor();
   await page.getByRole('button', { name: 'Open message 3' }).waitFor();
   assert.equal(await page.getByRole('button', { name: /Open message/ }).count(), 1);
   await visited.close();
@@ -161,7 +166,9 @@ test('a policy does what its preview said', async () => {
   assert.equal((await call('GET', 'queues/%2F/capped.one')).messages, 3);
   await question.getByRole('button', { name: 'Save and remove' }).click();
   await page.getByText('1 queue', { exact: true }).waitFor();
-  assert.equal(await page.getByRole('dialog').count(), 0);
+  // The list may hear of the policy before the dialogs have their answer.
+  await dialog.first().waitFor({ state: 'detached' });
+  await holds(broker.http, 'capped.one', 2);
   // So is the end of a queue that nobody uses, with all that is in it.
   await page.getByRole('button', { name: 'cap', exact: true }).click();
   await dialog.getByRole('combobox', { name: 'Add' }).selectOption('expires');
@@ -179,7 +186,7 @@ test('dead letters go back to where they died', async () => {
   await channel.bindQueue('letters', 'dead', '');
   await filled('work', ['a', 'b', 'c'], { arguments: { 'x-dead-letter-exchange': 'dead' } });
   for (let n = 0; n < 3; n += 1) channel.nack(await channel.get('work'), false, false);
-  await channel.waitForConfirms();
+  await holds(broker.http, 'letters', 3);
   const visited = await visit(browser, broker.url);
   const { page } = visited;
   await visited.to('dead-letters');
@@ -188,9 +195,9 @@ test('dead letters go back to where they died', async () => {
   const dialog = page.getByRole('dialog');
   await dialog.getByText('3 messages would go to').waitFor();
   await dialog.getByRole('button', { name: 'Send back', exact: true }).click();
-  await page.getByText('Done').first().waitFor();
+  await page.getByText('Done', { exact: true }).waitFor();
   await visited.close();
-  assert.equal((await call('GET', 'queues/%2F/letters')).messages, 0);
+  await holds(broker.http, 'letters', 0);
   const bodies = [];
   for (let n = 0; n < 3; n += 1) bodies.push((await channel.get('work', { noAck: true })).content.toString());
   assert.deepEqual(bodies, ['a', 'b', 'c']);
@@ -202,7 +209,7 @@ test('a limit is what was typed or nothing is sent, and what is left is shown by
   await channel.bindQueue('some letters', 'dead too', '');
   await filled('some work', ['a', 'b', 'c'], { arguments: { 'x-dead-letter-exchange': 'dead too' } });
   for (let n = 0; n < 3; n += 1) channel.nack(await channel.get('some work'), false, false);
-  await channel.waitForConfirms();
+  await holds(broker.http, 'some letters', 3);
   const visited = await visit(browser, broker.url);
   const { page } = visited;
   // From the queue itself, where somebody finds the messages.
@@ -230,8 +237,10 @@ test('a limit is what was typed or nothing is sent, and what is left is shown by
   await dialog.getByRole('button', { name: 'Send back', exact: true }).click();
   const causes = page.getByRole('table', { name: 'Dead letters by what happened to them' });
   await causes.getByRole('cell', { name: '1', exact: true }).waitFor();
+  // One is left on the way to none as well: it counts when the job is over.
+  await page.getByRole('listitem').filter({ hasText: 'some letters' }).getByText('Done', { exact: true }).waitFor();
   await visited.close();
-  assert.equal((await call('GET', 'queues/%2F/some%20letters')).messages, 1);
+  await holds(broker.http, 'some letters', 1);
 });
 
 test('numbers of arguments and filters are read as the page writes them', async () => {
@@ -241,6 +250,8 @@ test('numbers of arguments and filters are read as the page writes them', async 
   await visited.to('queues?find=numbered');
   await page.getByRole('link', { name: 'numbered' }).waitFor();
   await page.getByPlaceholder(/^Filter/).fill('numbered ready<1,000');
+  // Until the answer is there, the list is that of the former filter.
+  await page.locator('table:not(.former)').waitFor();
   await page.getByText('1 of').waitFor();
   await page.getByPlaceholder(/^Filter/).fill('numbered ready<1o');
   await page.getByText('“1o” is not a number').waitFor();
@@ -421,9 +432,16 @@ test('copied commands do all of it, from any directory', async () => {
   const { page } = visited;
   const copied = async (label) => {
     const button = page.getByRole('dialog').getByRole('button', { name: label });
+    // It says “Copied” for a moment only, which may be over before anybody looks from outside.
+    await button.evaluate((button) => {
+      window.said = undefined;
+      new MutationObserver((_, observer) => {
+        observer.disconnect();
+        window.said = button.textContent;
+      }).observe(button, { childList: true, characterData: true, subtree: true });
+    });
     await button.click();
-    // It says “Copied” for a moment.
-    await button.waitFor({ state: 'detached' });
+    await becomes(() => page.evaluate(() => window.said), 'Copied');
     return page.evaluate(() => navigator.clipboard.readText());
   };
   await visited.to('access');
@@ -475,6 +493,9 @@ test('a binding is made once, with a queue that is there, and named as a whole w
   await channel.assertQueue('shop.orders');
   const visited = await visit(browser, broker.url);
   const { page } = visited;
+  // The broker has the same binding once, however often it is asked for.
+  const sent = [];
+  page.on('request', (request) => request.method() === 'POST' && sent.push(new URL(request.url()).pathname));
   await visited.to('exchanges/%2F/shop?tab=bindings');
   await page.getByText('Bind a queue or an exchange').click();
   const name = page.getByLabel('Name', { exact: true });
@@ -485,7 +506,6 @@ test('a binding is made once, with a queue that is there, and named as a whole w
   await page.keyboard.press('Enter');
   await page.getByText('Bound shop.orders to shop').waitFor();
   await page.keyboard.press('Enter');
-  await page.waitForTimeout(300);
   const own = await call('GET', 'exchanges/%2F/shop/bindings/source');
   assert.deepEqual(
     own.map((binding) => binding.routing_key),
@@ -496,6 +516,7 @@ test('a binding is made once, with a queue that is there, and named as a whole w
   assert.ok(offered.some((text) => text.startsWith('x-match')) && !offered.some((text) => /max-length/.test(text)));
   await page.getByRole('button', { name: 'Remove' }).click();
   await page.getByRole('dialog').getByText('shop → shop.orders with the key order.#').waitFor();
+  assert.deepEqual(sent, ['/api/bindings/%2F/e/shop/q/shop.orders']);
   await visited.close();
 });
 
@@ -547,6 +568,7 @@ test('what happened is known whichever page was open, with who did it', async ()
   await page.getByText(/ since \d\d:\d\d/).waitFor();
   await visited.to('now');
   await channel.bindQueue('eventful', 'eventful', 'a.b');
+  // Time for the event to come while this page is open, which does not show it. It may come later without harm.
   await page.waitForTimeout(1_500);
   await visited.to('queues/%2F/eventful?tab=activity');
   const event = page.getByRole('row', { name: /Binding created/ });
@@ -565,16 +587,19 @@ test('a message is published to a queue from its own page', async () => {
   await dialog.getByText('It would go to one queue').waitFor();
   await dialog.getByLabel('Body', { exact: true }).fill('{"from":"here"}');
   await dialog.getByRole('button', { name: 'Publish', exact: true }).click();
-  await page.getByRole('cell', { name: '{"from":"here"}' }).waitFor();
-  // What is said about it covers nothing.
+  // What is said about it covers nothing. It comes first, because it goes by itself.
   const notice = await page.getByText('Published', { exact: true }).boundingBox();
   const main = await page.locator('main').boundingBox();
   assert.ok(main.y + main.height <= notice.y, 'the notice lies on the page');
+  await page.getByRole('cell', { name: '{"from":"here"}' }).waitFor();
   // Its age goes on without any news.
+  await page.getByTitle('Pause live values').click();
   const age = page.getByRole('row', { name: /from/ }).getByRole('time');
-  const before = await age.textContent();
-  await page.waitForTimeout(2_500);
-  assert.notEqual(await age.textContent(), before);
+  // Twice: an answer that was on its way may have it drawn anew once.
+  for (let n = 0; n < 2; n += 1) {
+    const before = await age.textContent();
+    await becomes(async () => (await age.textContent()) !== before, true, `its age stays ${before}`);
+  }
   await visited.close();
 });
 
@@ -586,6 +611,7 @@ test('letters that are searched for go back from where they are, with a word abo
   for (const tenant of ['a', 'b', 'a']) channel.sendToQueue('picky', Buffer.from(tenant), { headers: { tenant } });
   await channel.waitForConfirms();
   await channel.consume('picky', (message) => message && channel.reject(message, false));
+  await holds(broker.http, 'found letters', 3);
   const visited = await visit(browser, broker.url);
   const { page } = visited;
   await visited.to('queues/%2F/found%20letters');
@@ -619,8 +645,9 @@ test('what is not there can be declared, and a first program knows the port', as
   await call('DELETE', 'vhosts/empty');
 });
 
-test('the first walk of the documentation, from an empty page to a dead letter that is back', async () => {
+test('the first walk of the documentation, from an empty page to a dead letter that is back', async (context) => {
   const fresh = await Broker.start();
+  context.after(() => fresh.remove());
   const visited = await visit(browser, fresh.url);
   const { page } = visited;
   const dialog = page.getByRole('dialog');
@@ -647,6 +674,8 @@ test('the first walk of the documentation, from an empty page to a dead letter t
   await declare('Exchange', 'shop');
   await bind('orders', 'order.#');
   await page.getByRole('link', { name: 'Publish', exact: true }).click();
+  // The form for bindings has a routing key as well.
+  await page.getByText('It would go nowhere').waitFor();
   await page.getByLabel('Routing key').fill('order.new');
   await page.getByText('It would go to one queue').waitFor();
   await page.getByLabel('Body', { exact: true }).fill('{"id":1}');
@@ -682,7 +711,6 @@ test('the first walk of the documentation, from an empty page to a dead letter t
   await dialog.getByRole('button', { name: 'Send back', exact: true }).click();
   await page.getByText('Done', { exact: true }).waitFor();
   await page.getByText('There are no dead letters here.').waitFor();
-  assert.equal((await api(fresh.http, 'GET', 'queues/%2F/orders')).messages, 1);
+  await holds(fresh.http, 'orders', 1);
   await visited.close();
-  await fresh.remove();
 });

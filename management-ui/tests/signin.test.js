@@ -7,6 +7,7 @@ import { Broker } from './support/broker.js';
 import { launch, seriousFindings, visit } from './support/browser.js';
 import { Provider } from './support/provider.js';
 import { PathProxy } from './support/proxy.js';
+import { becomes } from './support/wait.js';
 
 const CLIENT = {
   id: 'mq-page',
@@ -40,7 +41,7 @@ after(async () => {
   await provider?.stop();
 });
 beforeEach(() =>
-  Object.assign(provider, { lifetime: 300, renews: true, audience: 'rabbitmq', logins: [], logouts: [] }),
+  Object.assign(provider, { lifetime: 300, renews: true, audience: 'rabbitmq', logins: [], logouts: [], issuedAt: [] }),
 );
 
 const open = (options = {}, base = broker.url) =>
@@ -51,9 +52,10 @@ async function signIn({ page }, user) {
   await page.getByRole('link', { name: user ? `I am ${user}` : 'Cancel' }).click();
 }
 
+/** Ends when the provider has sent the user back: the page offers to sign in before it has left for there. */
 const signOut = async ({ page }, user) => {
   await page.getByTitle(new RegExp(`^${user}:`)).click();
-  await page.getByRole('button', { name: 'Sign out' }).click();
+  await Promise.all([page.waitForEvent('load'), page.getByRole('button', { name: 'Sign out' }).click()]);
 };
 
 test('there and back: the page where the user was, with what they may do, until they sign out here and there', async () => {
@@ -113,12 +115,9 @@ test('tokens are renewed before they end, and a login that ends says so', async 
   const before = provider.renewals;
   await signIn(visited, 'ann');
   await page.getByText('Longest queues').waitFor();
-  const began = Date.now();
-  while (provider.renewals < before + 3) {
-    assert.ok(Date.now() - began < 60_000, 'no renewal');
-    await new Promise((resolve) => setTimeout(resolve, 100));
-  }
-  assert.ok(Date.now() - began > 5_000);
+  for (const more of [1, 2, 3]) await becomes(() => provider.renewals >= before + more, true, 'no renewal');
+  // By the provider's clock: the page may be seen long after it got its first token.
+  assert.ok(provider.issuedAt[3] - provider.issuedAt[0] > 5_000);
   await page.getByText('Longest queues').waitFor();
   // What is new after the first token has ended is seen with the others.
   await api(broker.http, 'PUT', 'queues/%2F/orders.new', {});
@@ -136,13 +135,15 @@ test('a token that ended while the machine slept is renewed when it is refused',
   await signIn(visited, 'ann');
   await page.getByText('Longest queues').waitFor();
   const ended = provider.token('ann', { exp: Math.floor(Date.now() / 1000) - 60 });
-  await page.evaluate((ended) => {
+  // At the beginning of the next page: this one writes its own token there now and then.
+  await page.addInitScript((ended) => {
     const session = JSON.parse(sessionStorage.getItem('warren.session'));
     sessionStorage.setItem('warren.session', JSON.stringify({ ...session, authorization: `Bearer ${ended}` }));
   }, ended);
   const before = provider.renewals;
   await page.reload();
-  await page.getByText('Longest queues').waitFor();
+  // Headings are there before any answer. A queue is shown only to somebody whose token is taken.
+  await page.getByRole('link', { name: 'orders.eu', exact: true }).first().waitFor();
   assert.equal(provider.renewals, before + 1);
   await visited.close();
 });
@@ -209,12 +210,13 @@ test('it works below a path, and without https on another host', async (context)
   await remote.close();
 });
 
-test('a portal signs people in, where passwords are switched off', async () => {
+test('a portal signs people in, where passwords are switched off', async (context) => {
   const other = await Broker.start({
     ...settings(),
     'management.oauth_disable_basic_auth': true,
     'management.oauth_initiated_logon_type': 'idp_initiated',
   });
+  context.after(() => other.remove());
   const visited = await open({ isRefused: true }, other.url);
   const { page } = visited;
   await page.getByRole('button', { name: 'Sign in with OAuth 2' }).waitFor();
@@ -234,9 +236,8 @@ test('a portal signs people in, where passwords are switched off', async () => {
   await page.getByText('Longest queues').waitFor();
   assert.equal(page.url(), `${other.url}/`);
   await page.reload();
-  await page.getByText('Longest queues').waitFor();
+  await page.getByText('No queues yet').waitFor();
   await visited.close();
-  await other.remove();
   // Where no portal is configured, none is heard.
   const body = new URLSearchParams({ access_token: provider.token('ann') });
   assert.equal((await fetch(`${broker.url}/login`, { method: 'POST', body })).status, 400);

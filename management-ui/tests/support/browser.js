@@ -51,10 +51,13 @@ export async function visit(browser, base, { user = 'guest:guest', isRefused = f
   }
   return {
     page,
-    /** Goes to an address behind the `#`. */
+    /** Goes to an address behind the `#`. The former page is gone then: nothing on it is taken for a part of the next. */
     async to(address) {
-      await page.evaluate((address) => {
+      await page.evaluate(async (address) => {
+        const former = location.href;
         location.hash = `#/${address}`;
+        if (location.href === former) return;
+        await new Promise((resolve) => addEventListener('hashchange', resolve, { once: true }));
       }, address);
     },
     async close() {
@@ -62,6 +65,12 @@ export async function visit(browser, base, { user = 'guest:guest', isRefused = f
       if (wrongs.length) throw new Error(`the page did what it must not:\n${wrongs.slice(0, 10).join('\n')}`);
     },
   };
+}
+
+/** Goes to a page with `g` and its key. The page waits only a moment for the second, so it does not wait for the first. */
+export async function goByKeys({ keyboard }, key) {
+  await Promise.all([keyboard.down('g'), keyboard.down(key)]);
+  for (const pressed of ['g', key]) await keyboard.up(pressed);
 }
 
 /** Widths at which the page does not fit. */

@@ -22,6 +22,8 @@ export class Provider {
   renews = true;
   /** How often tokens were renewed. */
   renewals = 0;
+  /** When tokens were given out, at a login or for a renewal. */
+  issuedAt = [];
   /** The queries of all who came to log in, and of those who came to log out. */
   logins = [];
   logouts = [];
@@ -179,6 +181,7 @@ export class Provider {
   }
 
   #issued(user) {
+    this.issuedAt.push(Date.now());
     const refresh_token = randomUUID();
     this.#refreshTokens.set(refresh_token, user);
     return { access_token: this.token(user), token_type: 'Bearer', expires_in: this.lifetime, refresh_token };
