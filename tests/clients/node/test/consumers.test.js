@@ -221,21 +221,21 @@ test('an exclusive queue goes with its connection', async (t) => {
 
 test('a queue expires when it is not used', async (t) => {
   const s = await session(t);
-  const channel = await s.channel();
-  const used = await s.queue(channel, 'used', { expires: 300 });
+  const channel = await s.confirmChannel();
+  // Not durable: its time would run out while a slow disk holds up the answer, before the consumer is there.
+  const { queue: used } = await channel.assertQueue(s.name('used'), { expires: 300, exclusive: true, durable: false });
   await Inbox.open(channel, used);
-  const unused = await s.queue(channel, 'unused', { expires: 300 });
-  // Looking the queue up would count as use, so an exchange that goes with its last binding tells when it is gone.
-  const exchange = await s.exchange(channel, 'tell', 'fanout', { autoDelete: true });
-  await channel.bindQueue(unused, exchange, '');
   const start = Date.now();
+  const unused = await s.queue(channel, 'unused', { expires: 300 });
+  // Looking the queue up would count as use, so a message that comes back tells when it is gone.
+  let returned = false;
+  channel.once('return', () => (returned = true));
   await eventually(async () => {
-    const probe = await s.channel();
-    const gone = await probe.checkExchange(exchange).then(() => false, () => true);
-    if (!gone) await probe.close();
-    return gone;
+    await confirmed(channel, '', unused, 'probe', { mandatory: true });
+    return returned;
   }, 'the unused queue is gone');
   assert.ok(Date.now() - start >= 250, 'it does not go too early');
+  assert.ok(await isAbsent(s, unused));
   assert.equal((await channel.checkQueue(used)).consumerCount, 1, 'a queue with a consumer stays');
 });
 
