@@ -111,8 +111,11 @@ def global_worker(global_qos, start_worker):
 def test_many_countdowns_raise_the_prefetch_limit(global_worker):
     """Each task that waits for its time makes the worker ask for one message more than its limit."""
     worker = global_worker
-    results = [worker.send("suite.add", number, 0, countdown=4) for number in range(8)]
-    wait_until(lambda: len(worker.inspect().scheduled()[worker.node]) == 8, "the arrival of all", seconds=4)
+    # None of these is due, and makes room, before the last is there, however long their confirms take.
+    for number in range(8):
+        worker.send("suite.add", number, 0, countdown=600)
+    wait_until(lambda: len(worker.inspect().scheduled()[worker.node]) == 8, "the arrival of all")
+    results = [worker.send("suite.add", number, 0, countdown=0.5) for number in range(8)]
     assert [result.get(timeout=SECONDS) for result in results] == list(range(8))
 
 

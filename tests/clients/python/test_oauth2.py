@@ -181,7 +181,7 @@ def test_a_new_token_without_read_ends_consumers(broker, issuer):
             channel.queue_declare(name, exclusive=True)
             channel.basic_consume(name, lambda *_: None, consumer_tag=name)
         connection.update_secret(issuer.token("read:*/kept", "write:*/*", "configure:*/*"), "")
-        connection.process_data_events(time_limit=1)
+        wait_until(lambda: ended, "the end of a consumer", step=lambda: connection.process_data_events(time_limit=0.05))
         assert ended == ["lost"]
         assert channel.queue_declare("kept", passive=True).method.consumer_count == 1
         assert channel.queue_declare("lost", passive=True).method.consumer_count == 0
