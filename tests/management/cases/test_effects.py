@@ -231,7 +231,7 @@ class Permissions(Case):
         self.assertEqual(ended, [])
         self.put(f"permissions/{self.vhost}/{user}", {**EVERYTHING, "read": "^q1$"})
         connection.update_secret("any", "permissions are looked at again")
-        connection.process_data_events(time_limit=1)
+        self.wait_until("a consumer ends", lambda: connection.process_data_events() or ended)
         self.assertEqual(ended, ["q2"])
         self.assertEqual(channel.queue_declare("q1", passive=True).method.consumer_count, 1)
         self.assertEqual(channel.queue_declare("q2", passive=True).method.consumer_count, 0)
@@ -275,7 +275,8 @@ class Alarms(Case):
             self.assertEqual(self.call("PUT", path, sets).status, 204)
             for _ in range(2):
                 channel.basic_publish("", "q", b"x")
-            connection.process_data_events(time_limit=0.3)
+            self.wait_until("it is blocked", lambda: connection.process_data_events() or told)
+            self.wait_until("the first is taken", lambda: self.depth("q") > 0)
             self.assertEqual((told, self.depth("q")), ([reason], 1))
             self.assertEqual(self.call("PUT", path, clears).status, 204)
             channel.basic_publish("", "q", b"x")

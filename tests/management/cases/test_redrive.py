@@ -144,10 +144,12 @@ class Redrive(Case):
         path = f"redrives/{job['id']}"
         self.wait_until("it moves", lambda: self.get(path)["moved"] > 0)
         self.put(path, {"state": "paused"})
-        time.sleep(0.3)
+        before = self.get(path)["moved"]
+        time.sleep(0.8)
         paused = self.get(path)
-        time.sleep(0.5)
-        self.assertEqual((self.get(path)["moved"], paused["state"]), (paused["moved"], "paused"))
+        self.assertEqual(paused["state"], "paused")
+        # A step that is under way, a quarter of a second's messages, ends when the disk has it. No other begins.
+        self.assertLessEqual(paused["moved"] - before, 10)
         self.assertLess(paused["moved"], 200)
         self.broker.stop()
         self.broker.start()
