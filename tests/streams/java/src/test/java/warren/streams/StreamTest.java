@@ -27,6 +27,7 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -203,14 +204,15 @@ class StreamTest {
 
   @Test
   void valuesFilterMessages() throws Exception {
-    var done = new CountDownLatch(300);
     try (var producer =
         environment
             .producerBuilder()
             .stream(stream)
             .filterValue(message -> message.getApplicationProperties().get("region").toString())
             .build()) {
+      // One after the other, so that no batch has two regions.
       for (String region : List.of("eu", "us", "asia")) {
+        var done = new CountDownLatch(100);
         for (int number = 0; number < 100; number++) {
           var message =
               producer
@@ -222,9 +224,8 @@ class StreamTest {
                   .build();
           producer.send(message, status -> done.countDown());
         }
-        Thread.sleep(100);
+        assertTrue(done.await(10, TimeUnit.SECONDS));
       }
-      assertTrue(done.await(10, TimeUnit.SECONDS));
     }
     var all = new AtomicInteger();
     var wanted = new AtomicInteger();
@@ -269,6 +270,7 @@ class StreamTest {
     environment.streamCreator().name(name).superStream().partitions(3).creator().create();
     Set<String> read = ConcurrentHashMap.newKeySet();
     Set<String> readers = ConcurrentHashMap.newKeySet();
+    var active = new ConcurrentHashMap<String, String>();
     List<Consumer> consumers = new ArrayList<>();
     for (int number = 0; number < 3; number++) {
       String reader = "reader " + number;
@@ -278,7 +280,13 @@ class StreamTest {
               .superStream(name)
               .name("app")
               .singleActiveConsumer()
-              .offset(OffsetSpecification.first())
+              .consumerUpdateListener(
+                  update -> {
+                    if (update.isActive()) {
+                      active.put(update.stream(), reader);
+                    }
+                    return OffsetSpecification.first();
+                  })
               .messageHandler(
                   (context, message) -> {
                     read.add(text(message));
@@ -286,7 +294,7 @@ class StreamTest {
                   })
               .build());
     }
-    Thread.sleep(500);
+    await("a partition for each", () -> new HashSet<>(active.values()).size() == 3);
     var done = new CountDownLatch(300);
     try (var producer =
         environment
@@ -319,27 +327,27 @@ class StreamTest {
   @Test
   void oneConsumerOfAGroupIsActive() throws Exception {
     List<Consumer> consumers = new ArrayList<>();
-    List<AtomicInteger> counts = List.of(new AtomicInteger(), new AtomicInteger());
-    for (AtomicInteger count : counts) {
+    List<List<String>> reads = List.of(new CopyOnWriteArrayList<>(), new CopyOnWriteArrayList<>());
+    for (List<String> read : reads) {
       consumers.add(
           environment
               .consumerBuilder()
               .stream(stream)
               .name("app")
               .singleActiveConsumer()
-              .offset(OffsetSpecification.next())
-              .messageHandler((context, message) -> count.incrementAndGet())
+              // Not from the end, where it would miss what is published before it has become active.
+              .offset(OffsetSpecification.first())
+              .messageHandler((context, message) -> read.add(text(message)))
               .build());
     }
-    Thread.sleep(300);
     try (var producer = environment.producerBuilder().stream(stream).build()) {
       publish(producer, 0, 10);
-      await("the first", () -> counts.get(0).get() == 10);
-      assertEquals(0, counts.get(1).get());
+      await("the first", () -> reads.get(0).size() == 10);
+      assertEquals(List.of(), reads.get(1));
       consumers.get(0).close();
-      Thread.sleep(300);
       publish(producer, 10, 20);
-      await("the second", () -> counts.get(1).get() == 10);
+      await("the second", () -> reads.get(1).size() == 10);
+      assertEquals("10", reads.get(1).get(0), "it goes on behind the offset that the first has stored");
     }
     consumers.get(1).close();
   }
@@ -370,6 +378,8 @@ class StreamTest {
     Set<String> confirmed = ConcurrentHashMap.newKeySet();
     Set<String> followed = ConcurrentHashMap.newKeySet();
     var writing = new AtomicBoolean(true);
+    var sent = new AtomicInteger();
+    var newest = new AtomicInteger();
     try (var consumer =
             environment
                 .consumerBuilder()
@@ -381,7 +391,7 @@ class StreamTest {
       var writer =
           new Thread(
               () -> {
-                for (int number = 0; writing.get(); number++) {
+                for (int number = 0; writing.get(); number = sent.incrementAndGet()) {
                   var text = Integer.toString(number);
                   var body = text.getBytes(StandardCharsets.UTF_8);
                   producer.send(
@@ -389,6 +399,7 @@ class StreamTest {
                       status -> {
                         if (status.isConfirmed()) {
                           confirmed.add(text);
+                          newest.accumulateAndGet(Integer.parseInt(text), Math::max);
                         }
                       });
                   LockSupport.parkNanos(100_000);
@@ -396,14 +407,15 @@ class StreamTest {
               });
       writer.start();
       try {
+        // Confirms of a killed broker may still be on their way: only a later message shows that the next one is there.
         for (int kill = 0; kill < 2; kill++) {
-          int before = confirmed.size();
-          await("confirms", () -> confirmed.size() > before + 1000);
+          int before = confirmed.size(), last = sent.get();
+          await("confirms", () -> confirmed.size() > before + 1000 && newest.get() > last + 1000);
           var broker = Long.parseLong(Files.readString(Path.of(System.getenv("TEST_PID_FILE"))).strip());
           assertTrue(ProcessHandle.of(broker).orElseThrow().destroyForcibly());
         }
-        int before = confirmed.size();
-        await("confirms", () -> confirmed.size() > before + 1000);
+        int before = confirmed.size(), last = sent.get();
+        await("confirms", () -> confirmed.size() > before + 1000 && newest.get() > last + 1000);
       } finally {
         writing.set(false);
         writer.join();
