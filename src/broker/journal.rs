@@ -114,7 +114,8 @@ pub enum Letter {
     Frame(Bytes),
     /// Nobody hears of a node any more, or it was started again.
     Gone(Node),
-    Back(Node),
+    /// A node is there, as this process.
+    Back(Node, u64),
     /// 100 ms have passed.
     Beat,
     /// The log was read for another node.
@@ -505,7 +506,7 @@ fn deliver(replica: &mut Replica, letter: Letter) {
         // What is no frame is lost: it comes again.
         Letter::Frame(bytes) => _ = replica.receive(bytes),
         Letter::Gone(node) => replica.gone(node),
-        Letter::Back(node) => replica.back(node),
+        Letter::Back(node, process) => replica.back(node, process),
         Letter::Beat => replica.beat(),
         Letter::Answer(answer) => replica.answered(answer),
         Letter::Found(members) => replica.found(&members),

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::group::{Group, Part};
-use super::member::{Member, Members, Role};
+use super::member::{Member, Members, Node, Role};
 use super::message::{Joint, Message};
 use super::work::{Asks, Event, Question, Work};
 use crate::log::{Batch, Missing, NextEntries, Position, Proposal};
@@ -38,6 +38,8 @@ pub(super) struct Leading {
 #[derive(Clone, Debug)]
 struct Progress {
     member: Member,
+    /// The process that this leader has taken in; none if an earlier leader took the member in.
+    admitted: Option<u64>,
     /// On its disk up to here.
     matched: u64,
     next: u64,
@@ -69,9 +71,10 @@ enum State {
 }
 
 impl Progress {
-    fn new(member: Member, next: u64) -> Self {
+    fn new(member: Member, admitted: Option<u64>, next: u64) -> Self {
         Self {
             member,
+            admitted,
             matched: 0,
             next,
             commit: 0,
@@ -109,7 +112,7 @@ impl Group {
         let leading = Leading { turn, first, others, recent, ready_at: None, is_told: false, heir: None };
         self.part = Part::Leader(Box::new(leading));
         (self.leader, self.campaign_at) = (Some(self.me), 0);
-        self.note_members();
+        self.note_members(|_| None);
         self.add_own(&[], self.is_alone(), work);
     }
 
@@ -162,23 +165,27 @@ impl Group {
             // What was proposed alone says that it is committed: it must be, before others have it.
             leading.turn = turn;
         }
-        self.note_members();
+        self.note_members(|node| Some(work.process(node)));
         true
     }
 
-    fn note_members(&mut self) {
+    fn note_members(&mut self, admitted: impl Fn(Node) -> Option<u64>) {
         let (members, me, next) = (self.members().clone(), self.me, self.last + 1);
         let Some(leading) = self.leading() else { return };
         leading.others.retain(|other| members.role(other.member).is_some());
         for (member, _) in members.iter().filter(|(member, _)| *member != me) {
             if !leading.others.iter().any(|other| other.member == member) {
-                leading.others.push(Progress::new(member, next));
+                leading.others.push(Progress::new(member, admitted(member.node), next));
             }
         }
     }
 
     /// Sends everybody what he lacks.
     pub(super) fn serve(&mut self, work: &mut Work) {
+        let Part::Leader(leading) = &self.part else { return };
+        if let Some(other) = leading.others.iter().find(|other| self.is_stranger(other, work)) {
+            self.admit_anew(other.member, work);
+        }
         let Some(leading) = self.leading() else { return };
         let mut others = std::mem::take(&mut leading.others);
         for other in &mut others {
@@ -190,6 +197,7 @@ impl Group {
                     self.send(other, &[], work);
                     other.state = State::Asked;
                 }
+                State::Streaming if self.is_stranger(other, work) => {}
                 State::Streaming if other.next <= self.last => self.stream(other, work),
                 State::Streaming | State::Asked | State::Reading | State::Filling => {}
             }
@@ -197,6 +205,23 @@ impl Group {
         if let Some(leading) = self.leading() {
             leading.others = others;
         }
+    }
+
+    /// Whether a learner lacks its admission, and must not get it from here. A disk that has an admission is that member, so only one
+    /// may ever get it: from the leader that made it, through the process it was made for. Otherwise a leader that is deposed and does
+    /// not know it would make an empty disk pass for one that has become a voter meanwhile, and was lost with all it had promised.
+    fn is_stranger(&self, other: &Progress, work: &Work) -> bool {
+        other.state == State::Streaming
+            && other.next <= other.member.since
+            && other.admitted != Some(work.process(other.member.node))
+            && self.members().role(other.member) == Some(Role::Learner)
+    }
+
+    /// Takes a node in as another member, unless it is too early for that. Only who still leads can commit it.
+    fn admit_anew(&mut self, member: Member, work: &mut Work) {
+        let anew = Member { since: self.last + 1, ..member };
+        let members = self.members().with(anew, Some(Role::Learner));
+        self.change(&members, work);
     }
 
     fn stream(&self, other: &mut Progress, work: &mut Work) {
@@ -408,9 +433,7 @@ impl Group {
     /// A voter says that it knows nothing: its disk is another one. It is taken in anew.
     pub(super) fn on_unknown(&mut self, from: Member, work: &mut Work) {
         if self.members().role(from) == Some(Role::Voter) {
-            let anew = Member { since: self.last + 1, ..from };
-            let members = self.members().with(anew, Some(Role::Learner));
-            self.change(&members, work);
+            self.admit_anew(from, work);
         }
     }
 

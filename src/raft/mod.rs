@@ -12,7 +12,7 @@
 //!   in [`Unwritten`], which opens with the log's word that the batch is there, and for nothing else.
 //! - A group without anything to do costs its memory and no more: no letters, no beats.
 //! - Nobody finds out by himself that a node is gone, or back: whoever watches over nodes says so. A node that was started
-//!   again was gone. A frame reaches the process and the disk that it was made for, or nobody.
+//!   again was gone. A frame names the process that it was made for, and is to reach that one or nobody. A process has one disk.
 
 mod catching_up;
 mod election;
@@ -179,9 +179,9 @@ impl Groups {
         }
     }
 
-    /// A node is there again.
-    pub fn back(&mut self, node: Node) {
-        self.work.gone.remove(&node);
+    /// A node is there again, as the same process or another one. No two processes have the same number, and none has 0.
+    pub fn back(&mut self, node: Node, process: u64) {
+        self.work.meet(node, process);
         for group in self.groups.values_mut() {
             if let Some((member, _)) = group.members().of(node) {
                 group.greet(member, &mut self.work);

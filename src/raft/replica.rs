@@ -163,9 +163,9 @@ impl Replica {
         self.groups.gone(node);
     }
 
-    /// A node is there again.
-    pub fn back(&mut self, node: Node) {
-        self.groups.back(node);
+    /// A node is there again, as this process.
+    pub fn back(&mut self, node: Node, process: u64) {
+        self.groups.back(node, process);
     }
 
     /// Time passes: 100 ms, say.

@@ -16,6 +16,8 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
     pub to: Node,
+    /// The process of that node which it was made for; no other may get it. 0 while none was ever there.
+    pub process: u64,
     /// In order.
     pub pieces: Vec<Bytes>,
 }
@@ -165,6 +167,8 @@ pub(super) struct Work {
     pub(super) restless: BTreeSet<LogId>,
     /// Nodes that nobody hears of.
     pub(super) gone: BTreeSet<Node>,
+    /// The last process of each node that was there.
+    processes: BTreeMap<Node, u64>,
     pub(super) beat: u64,
     /// The number of this turn, from 1.
     pub(super) turn: u64,
@@ -177,6 +181,19 @@ pub(super) struct Work {
 impl Work {
     pub(super) fn begin() -> Self {
         Self { turn: 1, ..Self::default() }
+    }
+
+    pub(super) fn process(&self, node: Node) -> u64 {
+        self.processes.get(&node).copied().unwrap_or(0)
+    }
+
+    /// A process of a node is there. Letters for the one before are lost.
+    pub(super) fn meet(&mut self, node: Node, process: u64) {
+        self.gone.remove(&node);
+        if self.processes.insert(node, process) != Some(process) {
+            self.now.remove(&node);
+            self.later.remove(&node);
+        }
     }
 
     /// For a letter that promises nothing.
@@ -196,15 +213,16 @@ impl Work {
     }
 
     pub(super) fn end_turn(&mut self) -> Turn {
-        let frames = |letters: &mut BTreeMap<Node, Pieces>| {
-            std::mem::take(letters).into_iter().map(|(to, pieces)| Frame { to, pieces: pieces.end() }).collect()
-        };
+        let [now, later] = [std::mem::take(&mut self.now), std::mem::take(&mut self.later)].map(|letters| {
+            let frame = |(to, pieces): (Node, Pieces)| Frame { to, process: self.process(to), pieces: pieces.end() };
+            letters.into_iter().map(frame).collect()
+        });
         let turn = Turn {
-            frames: frames(&mut self.now),
+            frames: now,
             batch: std::mem::take(&mut self.batch),
             unwritten: Unwritten {
                 turn: self.turn,
-                frames: frames(&mut self.later),
+                frames: later,
                 commits: std::mem::take(&mut self.later_commits).into_iter().collect(),
             },
             commits: std::mem::take(&mut self.commits).into_iter().collect(),

@@ -45,9 +45,9 @@ const QUEUES: usize = 4;
 
 /// What a process knows of another.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Peer {
+struct Peer {
     /// Which process that is; 0 is none.
-    pub(super) life: u64,
+    life: u64,
     silent: u64,
     is_gone: bool,
 }
@@ -97,7 +97,7 @@ pub(super) struct Process {
     pub(super) questions: Vec<Question>,
     /// Of each group that is led here, by their logs.
     pub(super) queues: BTreeMap<LogId, BTreeMap<LogId, Queue>>,
-    pub(super) peers: BTreeMap<Node, Peer>,
+    peers: BTreeMap<Node, Peer>,
     checked: BTreeMap<LogId, u64>,
     mutation: Mutation,
 }
@@ -290,7 +290,7 @@ impl Process {
                         self.groups.gone(*node);
                     }
                     if peer.life != *life || peer.is_gone {
-                        self.groups.back(*node);
+                        self.groups.back(*node, *life);
                     }
                     *peer = Peer { life: *life, silent: 0, is_gone: false };
                 }

@@ -32,6 +32,8 @@ struct Member {
     events: Vec<Event>,
     /// Bytes that others get at once of what they lack.
     piece_bytes: usize,
+    /// It does nothing, and what is sent to it is lost.
+    is_frozen: bool,
 }
 
 /// Nodes 1, 2, … without any faults.
@@ -46,9 +48,27 @@ impl Cluster {
         let member = |node| {
             let opened = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
             let Opened { log, writer, .. } = opened;
-            Member { groups: Groups::new(Node(node)), log, writer, events: Vec::new(), piece_bytes: 1 << 20 }
+            let (groups, events) = (Groups::new(Node(node)), Vec::new());
+            Member { groups, log, writer, events, piece_bytes: 1 << 20, is_frozen: false }
         };
         Self((1..=nodes).map(member).collect())
+    }
+
+    fn awake(&mut self) -> impl Iterator<Item = &mut Member> {
+        self.0.iter_mut().filter(|member| !member.is_frozen)
+    }
+
+    /// All other nodes are frozen.
+    fn run_only(&mut self, nodes: &[u16]) {
+        self.0.iter_mut().for_each(|member| member.is_frozen = !nodes.contains(&member.groups.node.0));
+    }
+
+    /// A node begins anew with an empty disk, as this process, and all others hear of that.
+    fn wipe(&mut self, node: u16, process: u64) {
+        self.0[usize::from(node) - 1] = Self::new(node).0.pop().unwrap();
+        for other in self.0.iter_mut().filter(|other| other.groups.node.0 != node) {
+            other.groups.back(Node(node), process);
+        }
     }
 
     /// Carries out everything until nothing is left to do. How many frames there were.
@@ -60,12 +80,14 @@ impl Cluster {
     fn settle_with(&mut self, mut look: impl FnMut(&[Member])) -> usize {
         let (mut frames, mut count, mut quiet) = (VecDeque::new(), 0, 0);
         while quiet < 3 {
-            frames.extend(self.0.iter_mut().flat_map(Member::turn));
+            frames.extend(self.awake().flat_map(Member::turn));
             look(&self.0);
             quiet += 1;
-            if let Some(Frame { to, pieces }) = frames.pop_front() {
+            if let Some(Frame { to, pieces, .. }) = frames.pop_front() {
                 (count, quiet) = (count + 1, 0);
-                self.0[usize::from(to.0) - 1].groups.receive(Bytes::from(pieces.concat())).unwrap();
+                if let Some(member) = self.awake().find(|member| member.groups.node == to) {
+                    member.groups.receive(Bytes::from(pieces.concat())).unwrap();
+                }
             }
         }
         count
@@ -74,7 +96,7 @@ impl Cluster {
     fn beats(&mut self, beats: usize) -> usize {
         (0..beats)
             .map(|_| {
-                self.0.iter_mut().for_each(|member| member.groups.beat());
+                self.awake().for_each(|member| member.groups.beat());
                 self.settle()
             })
             .sum()
@@ -158,9 +180,8 @@ fn without_founder(log: LogId) -> Cluster {
     cluster.beats(10);
     assert!(cluster.0[0].groups.transfer(log, Node(2)));
     cluster.beats(10);
-    cluster.0[0] = Cluster::new(1).0.remove(0);
     cluster.0[1].piece_bytes = 1;
-    cluster.0[1].groups.back(Node(1));
+    cluster.wipe(1, 1);
     cluster
 }
 
@@ -181,8 +202,89 @@ fn whoever_is_started_again_while_it_is_filled_is_not_who_it_was() {
     assert!(lasts.len() > 6, "it gets one at a time: {lasts:?}");
 }
 
-/// A leader that was deposed and does not know it has begun to fill an empty disk, whose node others take for a voter. If that leader
-/// gets as far as the admission, nothing tells the disks apart: docs/guarantees.md has that limit.
+/// If the empty disk passed for the one that was lost, it would elect the fourth node, with the first. None of them has what the second
+/// has committed.
+#[test]
+fn a_deposed_leader_does_not_fill_the_empty_disk_of_one_who_has_become_a_voter() {
+    let (log, mut cluster) = (LogId::of_group(16), Cluster::new(5));
+    cluster.run_only(&[1, 2, 3, 4]);
+    cluster.awake().for_each(|member| member.groups.found(log, &founding(&[1, 2, 3, 4].map(Node))));
+    cluster.beats(10);
+    cluster.wipe(5, 1);
+    cluster.run_only(&[1, 2, 3, 4]);
+    assert!(cluster.0[0].groups.add(log, Node(5), ""));
+    // It gets its admission, and the leader never hears of that.
+    cluster.beats(10);
+    cluster.run_only(&[1, 5]);
+    cluster.0[0].groups.back(Node(5), 1);
+    while cluster.0[4].groups.members(log).is_none_or(|members| members.of(Node(5)).is_none()) {
+        cluster.0[0].groups.beat();
+        let frames = cluster.0[0].turn().into_iter().chain(cluster.0[4].turn());
+        for Frame { to, pieces, .. } in frames.filter(|frame| [1, 5].contains(&frame.to.0)) {
+            cluster.0[usize::from(to.0) - 1].groups.receive(pieces.concat().into()).unwrap();
+        }
+    }
+    let _ = cluster.0[4].turn();
+
+    cluster.run_only(&[2, 3, 4, 5]);
+    cluster.awake().for_each(|member| member.groups.gone(Node(1)));
+    cluster.beats(20);
+    assert_eq!(cluster.0[1].groups.members(log).unwrap().voters().count(), 5);
+    cluster.run_only(&[2, 3, 5]);
+    let term = cluster.0[1].groups.groups[&log].promise.term;
+    let index = cluster.0[1].groups.propose(log, term, &[]).unwrap();
+    cluster.beats(2);
+    assert!(cluster.0[1].events.contains(&Event::Committed { log, index }));
+
+    cluster.wipe(5, 2);
+    cluster.run_only(&[1, 5]);
+    cluster.beats(20);
+    cluster.run_only(&[1, 4, 5]);
+    cluster.0[3].groups.back(Node(1), 1);
+    cluster.awake().for_each(|member| [2, 3].into_iter().for_each(|node| member.groups.gone(Node(node))));
+    cluster.beats(60);
+    assert_eq!(cluster.0[3].groups.leader(log), None);
+
+    cluster.run_only(&[1, 2, 3, 4, 5]);
+    cluster.awake().for_each(|member| (1..=5).for_each(|node| member.groups.back(Node(node), 2)));
+    cluster.beats(60);
+    for group in cluster.0.iter().map(|member| &member.groups.groups[&log]) {
+        assert_eq!((group.term_of(index), group.members().voters().count()), (Some(term), 5));
+    }
+}
+
+/// Neither a start nor another leader makes it another member: meanwhile it would know of no members, and could not be forced to boot.
+#[test]
+fn a_learner_that_has_its_admission_stays_who_it_is() {
+    let (log, mut cluster) = (LogId::of_group(16), Cluster::new(4));
+    cluster.0[..3].iter_mut().for_each(|member| member.groups.found(log, &founding(&[1, 2, 3].map(Node))));
+    cluster.beats(10);
+    assert!(cluster.0[0].groups.add(log, Node(4), ""));
+    cluster.beats(10);
+    let before = cluster.0[3].groups.members(log).unwrap().clone();
+    cluster.0[0].groups.back(Node(4), 9);
+    cluster.beats(10);
+    assert!(cluster.0[0].groups.transfer(log, Node(2)));
+    cluster.beats(10);
+    assert_eq!((cluster.0[3].groups.members(log), cluster.0[3].groups.leader(log)), (Some(&before), Some(Node(2))));
+}
+
+/// They may be about what its disk had.
+#[test]
+fn letters_for_a_process_are_not_sent_to_the_next() {
+    let (log, mut cluster) = (LogId::of_group(16), Cluster::new(2));
+    cluster.0.iter_mut().for_each(|member| member.groups.found(log, &founding(&[Node(1), Node(2)])));
+    cluster.beats(10);
+    let groups = &mut cluster.0[1].groups;
+    for (next, processes) in [(7, vec![7]), (8, Vec::new())] {
+        groups.back(Node(1), 7);
+        groups.groups.get_mut(&log).unwrap().campaign(&mut groups.work);
+        groups.back(Node(1), next);
+        assert_eq!(groups.end_turn().unwritten.frames.iter().map(|frame| frame.process).collect::<Vec<_>>(), processes);
+    }
+}
+
+/// A leader has begun to fill an empty disk, whose node others take for a voter.
 #[test]
 fn whoever_has_less_than_a_voter_has_had_does_not_vote() {
     let (log, mut groups) = (LogId::of_group(16), Groups::new(Node(1)));
@@ -235,7 +337,7 @@ fn whoever_is_back_is_spoken_to_until_it_answers() {
     cluster.beats(20);
     assert_eq!(cluster.beats(10), 0);
     let leader = &mut cluster.0[0];
-    leader.groups.back(Node(3));
+    leader.groups.back(Node(3), 1);
     // What it says at once is lost.
     let turn = leader.groups.end_turn();
     assert_eq!(turn.frames.len() + turn.unwritten.frames.len(), 1);

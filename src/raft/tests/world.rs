@@ -131,8 +131,7 @@ impl World {
         let Some(process) = &mut self.machines[at].process else { return };
         process.check(&mut self.oracle);
         process.check_wal(self.wal_bytes_max);
-        for Frame { to, pieces } in frames {
-            let life = process.peers.get(&to).map_or(0, |peer| peer.life);
+        for Frame { to, process: life, pieces } in frames {
             self.sent.push(Sent { from: process.node, to, life, bytes: pieces.concat() });
         }
     }

@@ -41,7 +41,8 @@ pub(super) struct Detector {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     Gone(Node),
-    Back(Node),
+    /// As this process.
+    Back(Node, u64),
 }
 
 impl Detector {
@@ -53,6 +54,11 @@ impl Detector {
     /// Whether another process of a node is connected than this one.
     pub(super) fn has_other(&self, node: u16, process: u64) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.is_connected && peer.process != process)
+    }
+
+    /// Whether another process of a node has connected since this one, even if that was the late greeting of an earlier one.
+    pub(super) fn is_replaced(&self, node: u16, process: u64) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.process != process)
     }
 
     /// A process of a node has connected. What was told to the one before is lost.
@@ -68,7 +74,7 @@ impl Detector {
             ..Peer::default()
         };
         let gone = was_there.then_some(Change::Gone(Node(node)));
-        gone.into_iter().chain([Change::Back(Node(node))]).collect()
+        gone.into_iter().chain([Change::Back(Node(node), process)]).collect()
     }
 
     /// Its connection has ended. It may make another one.
@@ -144,7 +150,11 @@ impl Detector {
             if is_heard != peer.is_there {
                 // It comes back with a connection, or with a beat after a silence.
                 peer.is_there = is_heard;
-                changes.push(if is_heard { Change::Back(Node(*node)) } else { Change::Gone(Node(*node)) });
+                changes.push(if is_heard {
+                    Change::Back(Node(*node), peer.process)
+                } else {
+                    Change::Gone(Node(*node))
+                });
             }
         }
         changes
@@ -159,20 +169,21 @@ mod tests {
     fn a_node_is_gone_when_it_is_silent_or_its_connection_ends() {
         let mut detector = Detector::default();
         assert_eq!(detector.tick(false, 0), []);
-        assert_eq!(detector.connected(2, 9, 100), [Change::Back(Node(2))]);
+        assert_eq!(detector.connected(2, 9, 100), [Change::Back(Node(2), 9)]);
         assert_eq!(detector.tick(false, 1_599), []);
         assert_eq!(detector.tick(false, 1_600), [Change::Gone(Node(2))]);
         detector.heard(2, (5, 1_500, Past::Founded as u8), false, 1_700);
         assert!(!detector.has_nothing(2) && !detector.has_nothing(3), "3 has not been there");
-        assert_eq!((detector.tick(false, 1_700), detector.echo(2)), (vec![Change::Back(Node(2))], 5));
+        assert_eq!((detector.tick(false, 1_700), detector.echo(2)), (vec![Change::Back(Node(2), 9)], 5));
         assert_eq!(detector.ended(2, 9), None, "it is connected");
         detector.disconnected(2, 9);
         assert_eq!(detector.ended(2, 8), None, "another process");
         assert_eq!(detector.ended(2, 9), Some(Change::Gone(Node(2))));
-        assert_eq!(detector.connected(2, 10, 1_800), [Change::Back(Node(2))]);
+        assert_eq!(detector.connected(2, 10, 1_800), [Change::Back(Node(2), 10)]);
         assert!(detector.has_other(2, 11) && !detector.has_other(2, 10) && !detector.has_other(3, 11));
-        assert_eq!(detector.connected(2, 11, 1_900), [Change::Gone(Node(2)), Change::Back(Node(2))]);
+        assert_eq!(detector.connected(2, 11, 1_900), [Change::Gone(Node(2)), Change::Back(Node(2), 11)]);
         assert_eq!(detector.alive().collect::<Vec<_>>(), [2]);
+        assert!(detector.is_replaced(2, 10) && !detector.is_replaced(2, 11) && !detector.is_replaced(3, 11));
     }
 
     #[test]

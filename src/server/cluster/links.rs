@@ -19,7 +19,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
-use crate::raft::Past;
+use crate::raft::{Frame, Past};
 
 use super::super::stream::Stream;
 use super::detector::LEADS;
@@ -57,6 +57,8 @@ struct Link {
     name: String,
     /// Where it was reached last, or says that it is reached, and where the configuration says it is: they are tried in turn.
     addresses: Vec<String>,
+    /// That the last connection went to.
+    process: u64,
     frames: mpsc::Sender<Vec<Bytes>>,
 }
 
@@ -73,7 +75,8 @@ impl Links {
             return None;
         }
         let (frames, waiting) = mpsc::channel(WAITING_MAX);
-        links.insert(number_of(name), Link { name: name.to_owned(), addresses: vec![address.to_owned()], frames });
+        let link = Link { name: name.to_owned(), addresses: vec![address.to_owned()], process: 0, frames };
+        links.insert(number_of(name), link);
         Some(waiting)
     }
 
@@ -103,11 +106,22 @@ impl Links {
         addresses.get(attempt % addresses.len().max(1)).cloned()
     }
 
-    /// Sends what groups have for a node, or loses it.
-    pub(super) fn send(&self, node: u16, mut pieces: Vec<Bytes>) {
+    /// A connection to a process of a node begins. What waits was for one that is not there any more.
+    fn begin(&self, node: u16, process: u64, waiting: &mut mpsc::Receiver<Vec<Bytes>>) {
+        if let Some(link) = self.0.lock().get_mut(&node) {
+            link.process = process;
+            while waiting.try_recv().is_ok() {}
+        }
+    }
+
+    /// Sends what groups have for a process, or loses it. A connection to the next process may be there before they know of that,
+    /// and it may have another disk.
+    pub(super) fn send(&self, Frame { to, process, mut pieces }: Frame) {
         let length = pieces.iter().map(Bytes::len).sum();
         pieces.insert(0, front(GROUPS, length).into());
-        self.put(node, pieces);
+        if let Some(link) = self.0.lock().get(&to.0).filter(|link| link.process == process) {
+            let _ = link.frames.try_send(pieces);
+        }
     }
 
     pub(super) fn beat(&self, node: u16, (now_ms, echo_ms): (u64, u64), (past, leads, leader): (Past, bool, u16)) {
@@ -152,8 +166,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
                 let mut stream = BufWriter::with_capacity(BUFFER, stream);
                 told.clear();
                 reply.others.iter().for_each(|(name, address)| cluster.meet(name, address));
-                // That was for a connection that is not there any more.
-                while frames.try_recv().is_ok() {}
+                cluster.links.begin(node, reply.from.process, &mut frames);
                 cluster.report();
                 while let Some(frame) = frames.recv().await {
                     let written = tokio::time::timeout(WRITE_TIMEOUT, async {
@@ -306,6 +319,8 @@ async fn listen(cluster: &Arc<Cluster>, other: &Introduction, stream: Stream) {
     let mut stream = BufReader::with_capacity(BUFFER, stream);
     while let Ok((kind, body)) = read(&mut stream).await {
         match kind {
+            // Groups speak to the other one. If this one lives, it connects again.
+            BEAT if cluster.detector.lock().is_replaced(node, other.process) => break,
             BEAT if body.len() >= 19 => {
                 let number = |from: usize| body[from..from + 8].try_into().map_or(0, u64::from_le_bytes);
                 let follows = u16::from_le_bytes([body[17], body[18]]) == number_of(&cluster.own.0);
@@ -366,4 +381,25 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<(u8, Byt
         }
     }
     Ok((head[4], body.freeze()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Node;
+
+    #[test]
+    fn what_was_made_for_one_process_does_not_reach_the_next() {
+        let (links, node) = (Links::default(), number_of("b"));
+        let mut waiting = links.add("b", "b:25672").unwrap();
+        let send = |process| links.send(Frame { to: Node(node), process, pieces: Vec::new() });
+        links.begin(node, 7, &mut waiting);
+        send(7);
+        assert_eq!(waiting.len(), 1);
+        links.begin(node, 8, &mut waiting);
+        send(7);
+        assert_eq!(waiting.len(), 0);
+        send(8);
+        assert_eq!(waiting.len(), 1);
+    }
 }

@@ -220,7 +220,7 @@ impl Cluster {
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
             let (outgoing, reader, blocking) = (links.clone(), itself.clone(), Handle::current());
             let run = move |errand| match errand {
-                Errand::Send(frame) => outgoing.send(frame.to.0, frame.pieces),
+                Errand::Send(frame) => outgoing.send(frame),
                 Errand::Ask(question) => {
                     let Some(cluster) = reader.upgrade() else { return };
                     blocking.spawn_blocking(move || cluster.answer(question));
@@ -511,9 +511,9 @@ impl Cluster {
                 // Its claims may be the last that are waited for.
                 self.claimed.notify_one();
             }
-            Change::Back(node) => {
+            Change::Back(node, process) => {
                 tracing::info!(node = self.name_of(node), "another node is there");
-                self.journal.tell(Letter::Back(node));
+                self.journal.tell(Letter::Back(node, process));
             }
         }
     }
@@ -544,7 +544,7 @@ impl Cluster {
                 }
                 match change {
                     Change::Gone(node) => _ = gone.insert(node.0, count + FORGETTING_BEATS),
-                    Change::Back(node) => _ = gone.remove(&node.0),
+                    Change::Back(node, _) => _ = gone.remove(&node.0),
                 }
                 self.tell(change);
             }

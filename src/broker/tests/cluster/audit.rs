@@ -1,9 +1,9 @@
 //! Looks into the logs, disks and memory of nodes, for what no client can see. It changes nothing that a history depends on.
 
-use super::World;
 use super::faults::used;
 use super::oracle::{Committed, Kind};
 use super::tally::Seen;
+use super::{World, node};
 use crate::broker::Broker;
 use crate::model::ids::QueueId;
 use crate::raft::{ALL, Members};
@@ -23,6 +23,10 @@ impl World {
         let Some(group) = process.log.group(ALL) else { return };
         assert!(drive.is_rotten || !group.is_broken, "a good disk has lost something: {at}");
         drive.members = Members::of_group(&group);
+        if let Some((member, _)) = drive.members.of(node(at)) {
+            let disk = *self.oracle.disks.entry((drive.members.id(), member)).or_insert(drive.number);
+            assert_eq!(disk, drive.number, "two disks pass for {member:?}");
+        }
         if drive.filling.take_if(|last| *last < group.last).is_some() {
             drive.ahead = self.oracle.highest_commit();
             self.oracle.tally.note(Seen::FilledFromSegments);

@@ -1,16 +1,16 @@
-//! What befalls the cluster. Anything may at any time, but for one thing: no disk loses its data before the others have made up
-//! for the last one that did.
+//! What befalls the cluster. Anything may at any time, but for one thing: no disk loses its data unless most voters keep
+//! theirs.
 
 use std::io::ErrorKind;
 
 use super::machine::{End, Machine};
 use super::network::Barrier;
 use super::tally::Seen;
-use super::{World, node, watch};
+use super::{World, node, place, watch};
 use crate::broker::Letter;
 use crate::log::memory::{MemoryDisk, Operation};
 use crate::log::{CommitError, Storage};
-use crate::raft::ALL;
+use crate::raft::{ALL, Member, Members, Role};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -111,7 +111,8 @@ impl World {
             Fault::LostFrame | Fault::DelayedFrame | Fault::DoubledFrame | Fault::OvertakingFrame => false,
             Fault::Join => machine.is_retired && self.are_members_agreed(),
             _ if machine.is_retired => false,
-            Fault::BitFlip | Fault::EmptyDisk | Fault::Leave => self.can_spare(at),
+            Fault::BitFlip | Fault::EmptyDisk => self.can_spare(at),
+            Fault::Leave => self.can_spare(at) && self.are_members_agreed(),
             Fault::Kill | Fault::Stop | Fault::Pause | Fault::ClientGone => self.is_awake(at),
             Fault::HandOver => self.house(at).is_some(),
             // No request is on its way for minutes.
@@ -149,6 +150,9 @@ impl World {
             }
             Fault::EmptyDisk => {
                 machine.down_until = until;
+                if !self.are_members_agreed() {
+                    self.oracle.tally.note(Seen::LostDiskInDisagreement);
+                }
                 self.wipe(at);
             }
             Fault::Pause => machine.paused_until = until,
@@ -223,21 +227,31 @@ impl World {
 
     /// Whether all who are to belong to the cluster do, and nobody else, and all disks say so.
     pub(super) fn are_members_agreed(&self) -> bool {
-        let Some(leader) = self.leader() else { return false };
-        let (group, members) = (self.process(leader).log.group(ALL).unwrap(), &self.machines[leader].drive.members);
+        let Some(members) = self.committed_members() else { return false };
         let agrees = |(at, machine): (usize, &Machine)| match members.of(node(at)) {
             Some(_) => machine.drive.members == *members,
             None => machine.is_retired,
         };
-        group.members.last().is_some_and(|(since, _)| *since <= group.commit)
-            && self.machines.iter().enumerate().all(agrees)
+        self.machines.iter().enumerate().all(agrees)
     }
 
-    /// Whether the others can do without the data of a node.
+    /// Whether the others can do without the data of a node: most voters are left, even if the leader lets all learners vote before it
+    /// has noticed that their disks are lost. Nodes that are behind may think of the members what they like.
     fn can_spare(&self, at: usize) -> bool {
-        let mut others = (0..self.machines.len()).filter(|other| *other != at);
-        self.are_members_agreed()
-            && self.machines[at].drive.members.voters().count() >= 3
-            && others.all(|other| !self.machines[other].drive.is_rotten)
+        let Some(members) = self.committed_members() else { return false };
+        let is_left = |member: Member| {
+            let drive = &self.machines[place(member.node)].drive;
+            member.node != node(at) && !drive.is_rotten && drive.members.iter().any(|(own, _)| own == member)
+        };
+        let counted = members.iter().filter(|(member, role)| *role == Role::Voter || !is_left(*member));
+        2 * members.voters().filter(|voter| is_left(*voter)).count() > counted.count()
+    }
+
+    /// As the latest leader has them, unless it is about to change them.
+    fn committed_members(&self) -> Option<&Members> {
+        let leader = self.leader()?;
+        let group = self.process(leader).log.group(ALL).unwrap();
+        let is_committed = group.members.last().is_some_and(|(since, _)| *since <= group.commit);
+        is_committed.then(|| &self.machines[leader].drive.members)
     }
 }

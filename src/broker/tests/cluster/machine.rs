@@ -43,6 +43,8 @@ pub(super) struct Drive {
     is_known_damaged: bool,
     /// As the disk has them.
     pub(super) members: Members,
+    /// How many disks the machine has had before this one.
+    pub(super) number: u64,
     /// It gets entries without their proposals, and had so many proposals then.
     pub(super) filling: Option<u64>,
     /// Up to this commit it may have entries that others got later.
@@ -185,7 +187,8 @@ impl World {
         self.end(at, End::Kill);
         watch(0, &(at, "has nothing"));
         let relapses = if self.faults.is_empty() { 0 } else { self.relapses };
-        self.machines[at].drive = Drive { relapses, ..Drive::default() };
+        let number = self.machines[at].drive.number + 1;
+        self.machines[at].drive = Drive { number, relapses, ..Drive::default() };
     }
 
     /// The log cannot go on: for no other reason than a fault that was made.
@@ -361,7 +364,7 @@ impl World {
         let mut outcome = Ok(());
         for errand in errands {
             match errand {
-                Errand::Send(frame) => self.send(at, place(frame.to), frame.pieces.concat().into()),
+                Errand::Send(frame) => self.send(at, &frame),
                 Errand::Ask(question) => {
                     let Process { log, journal, standing, .. } = self.process(at);
                     let asked =

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::faults::Fault;
 use super::tally::Seen;
-use super::{World, node};
+use super::{World, node, place};
 use crate::broker::Letter;
+use crate::raft::Frame;
 
 /// Beats of silence until a node is gone. Like all patience here it is shorter than a server's, so that short histories reach it.
 const SILENCE: u64 = 3;
@@ -60,8 +61,10 @@ impl World {
         self.is_awake(a) && self.is_awake(b) && self.is_open(a, b) && self.is_open(b, a)
     }
 
-    pub(super) fn send(&mut self, from: usize, to: usize, bytes: Bytes) {
-        if self.machines[to].process.is_none() || !self.is_open(from, to) || self.befalls(Fault::LostFrame) {
+    pub(super) fn send(&mut self, from: usize, frame: &Frame) {
+        let (to, bytes) = (place(frame.to), frame.pieces.concat().into());
+        let is_there = self.machines[to].process.as_ref().is_some_and(|process| process.life == frame.process);
+        if !is_there || !self.is_open(from, to) || self.befalls(Fault::LostFrame) {
             return;
         }
         let mut flying = Flying { from, to, due: self.beat, bytes };
@@ -103,7 +106,7 @@ impl World {
         let process = self.process_mut(at);
         let before = std::mem::replace(&mut process.peers[other].life, life);
         if before != life {
-            let letters = [before.map(|_| Letter::Gone(node(other))), life.map(|_| Letter::Back(node(other)))];
+            let letters = [before.map(|_| Letter::Gone(node(other))), life.map(|life| Letter::Back(node(other), life))];
             letters.into_iter().flatten().for_each(|letter| process.journal.tell(letter));
         }
     }

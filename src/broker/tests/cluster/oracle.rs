@@ -7,6 +7,7 @@ use super::watch;
 use crate::log::LogId;
 use crate::model::ids::ConnectionId;
 use crate::model::message::{Body, Envelope, Message, Properties};
+use crate::raft::Member;
 
 /// Of a message: from 1, in the order in which they were published.
 pub(super) type Number = u64;
@@ -72,6 +73,8 @@ pub(super) struct Committed {
 
 #[derive(Default)]
 pub(super) struct Oracle {
+    /// Which disk of its machine each member of a cluster is.
+    pub(super) disks: BTreeMap<(u64, Member), u64>,
     messages: Vec<Published>,
     /// By kind and index.
     places: [BTreeMap<u64, Number>; 3],
