@@ -457,13 +457,16 @@ impl Client {
         self.declare_queue(channel, name, queue::PASSIVE, &Table::new()).1
     }
 
-    /// Polls until the queue has this many ready messages.
+    /// Polls until the queue has this many ready messages, for as long as it gets nearer to that.
     pub(crate) fn wait_for_count(&mut self, channel: u16, name: &str, count: u32) {
-        let deadline = Instant::now() + PATIENCE;
+        let (mut nearest, mut deadline) = (u32::MAX, Instant::now() + PATIENCE);
         loop {
             let now = self.message_count(channel, name);
             if now == count {
                 return;
+            }
+            if now.abs_diff(count) < nearest {
+                (nearest, deadline) = (now.abs_diff(count), Instant::now() + PATIENCE);
             }
             assert!(Instant::now() < deadline, "{name} has {now} ready messages, expected {count}");
             std::thread::sleep(Duration::from_millis(10));

@@ -210,10 +210,10 @@ fn automatic_retries_are_counted() {
 #[test]
 fn a_cycle_without_a_rejection_drops_the_message() {
     let mut names = Names::new();
-    let (one, two) = (names.queue("one"), names.queue("two"));
+    let (one, two, letters) = (names.queue("one"), names.queue("two"), names.exchange("letters"));
     let expiring_to = |name: &str| {
         table([
-            ("x-dead-letter-exchange", "".into()),
+            ("x-dead-letter-exchange", letters.as_str().into()),
             ("x-dead-letter-routing-key", name.into()),
             ("x-message-ttl", 20.into()),
         ])
@@ -221,8 +221,15 @@ fn a_cycle_without_a_rejection_drops_the_message() {
     let mut client = broker().connect();
     client.declare_queue(1, &one, queue::DURABLE, &expiring_to(&two));
     client.declare_queue(1, &two, queue::DURABLE, &expiring_to(&one));
+    client.call(1, &exchange::declare(&letters, "direct", 0, &Table::new()));
+    let witness = client.exclusive_queue(1, &Table::new());
+    for (name, key) in [(&one, &one), (&two, &two), (&witness, &one), (&witness, &two)] {
+        client.call(1, &queue::bind(name, &letters, key, 0, &Table::new()));
+    }
+    client.consume(1, &witness, "witness", basic::NO_ACK, &Table::new());
     client.publish(1, "", &one, "m");
-    std::thread::sleep(std::time::Duration::from_millis(400));
+    (1..=2).for_each(|count| assert_eq!(deaths(&client.expect_delivery(1)).len(), count));
+    client.expect_silence(1);
     assert_eq!((client.message_count(1, &one), client.message_count(1, &two)), (0, 0));
     let itself =
         client.exclusive_queue(1, &table([("x-dead-letter-exchange", "".into()), ("x-message-ttl", 20.into())]));

@@ -112,20 +112,26 @@ fn messages_expire_by_their_own_ttl() {
     assert_eq!(client.get(1, &name, 1).unwrap().text(), "long");
     publish(&mut client, "0", "never");
     assert!(client.get(1, &name, 1).is_none());
+    client.open_channel(2);
+    client.consume(2, &name, "c", 0, &none());
     publish(&mut client, "150", "requeued");
-    let message = client.get(1, &name, 0).unwrap();
-    client.send(1, &basic::reject(message.tag, basic::REQUEUE));
+    let message = client.expect_delivery(2);
+    client.call(2, &basic::cancel("c", 0));
+    client.send(2, &basic::reject(message.tag, basic::REQUEUE));
+    client.call(2, &basic::qos(0, 0, 0));
     client.wait_for_count(1, &name, 0);
 }
 
 #[test]
 fn an_unacknowledged_message_does_not_expire() {
     let (mut client, name) = client_with(&table([("x-message-ttl", 100.into())]));
+    client.open_channel(2);
+    client.consume(2, &name, "c", 0, &none());
     publish_all(&mut client, &name, &["m"]);
-    let message = client.get(1, &name, 0).unwrap();
+    let message = client.expect_delivery(2);
     thread::sleep(Duration::from_millis(250));
-    client.send(1, &basic::ack(message.tag, 0));
-    client.call(1, &basic::qos(0, 0, 0));
+    client.send(2, &basic::ack(message.tag, 0));
+    client.call(2, &basic::qos(0, 0, 0));
 }
 
 #[test]
@@ -160,10 +166,11 @@ fn an_unused_queue_expires() {
     let name = names.queue("q");
     let mut client = broker().connect();
     let arguments = table([("x-expires", 600.into())]);
-    client.declare_queue(1, &name, queue::DURABLE, &arguments);
+    // Not durable: its lease would run while the disk writes its declaration.
+    client.declare_queue(1, &name, queue::EXCLUSIVE, &arguments);
     let start = Instant::now();
-    for _ in 0..4 {
-        thread::sleep(Duration::from_millis(250));
+    for _ in 0..10 {
+        thread::sleep(Duration::from_millis(100));
         client.get(1, &name, 1);
     }
     assert!(start.elapsed() > Duration::from_secs(1), "a get restarts the lease");
@@ -171,7 +178,7 @@ fn an_unused_queue_expires() {
     thread::sleep(Duration::from_millis(900));
     client.call(1, &basic::cancel("c", 0));
     client.publish(1, "", &name, "publishing is no use");
-    client.declare_queue(1, &name, queue::DURABLE, &arguments);
+    client.declare_queue(1, &name, queue::EXCLUSIVE, &arguments);
     let start = Instant::now();
     thread::sleep(Duration::from_millis(700));
     wait_until_absent(&mut client, &name);

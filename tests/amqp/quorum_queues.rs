@@ -1,6 +1,9 @@
 //! What quorum queues do that classic ones do not, as clients see it.
 
-use std::{thread, time::Duration};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 use crate::{
     client::{Client, Message},
@@ -82,10 +85,11 @@ fn a_failed_message_waits_before_it_is_delivered_again() {
     let (mut client, name) = declared(&mut names, retry);
     client.publish(1, "", &name, "a");
     let first = client.wait_for_message(1, &name, 0);
+    let start = Instant::now();
     client.send(1, &basic::reject(first.tag, 1));
-    assert!(client.get(1, &name, 0).is_none());
-    thread::sleep(Duration::from_millis(350));
     assert_eq!(client.wait_for_message(1, &name, 0).text(), "a");
+    // The broker counts whole milliseconds.
+    assert!(start.elapsed() > Duration::from_millis(299), "it came after {:?}", start.elapsed());
 }
 
 #[test]
@@ -97,13 +101,14 @@ fn a_late_consumer_is_cancelled_and_its_message_goes_to_others() {
     let late = client.expect_delivery(1);
     let cancelled = client.expect(1, (60, 30));
     assert_eq!(cancelled.method.reader().short_string(), "late");
-    let again = client.wait_for_message(1, &name, 0);
+    // Its tag is free. Who has it now takes its time: the disk may need more than the queue allows.
+    client.consume(1, &name, "late", 0, &table([("x-consumer-timeout", 60_000.into())]));
+    let again = client.expect_delivery(1);
     assert!(again.redelivered);
-    // Its late answer means nothing, and its tag is free.
+    // The late answer means nothing.
     client.send(1, &basic::ack(late.tag, 0));
-    client.consume(1, &name, "late", 0, &Table::new());
-    client.send(1, &basic::ack(again.tag, 0));
-    client.wait_for_count(1, &name, 0);
+    client.send(1, &basic::reject(again.tag, 1));
+    assert_eq!(client.expect_delivery(1).text(), "a");
 }
 
 #[test]

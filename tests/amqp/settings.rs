@@ -49,7 +49,8 @@ fn ready_after_expiry(broker: &Broker) -> u32 {
     client.publish(1, "", &name, "stays");
     client.publish_with(1, &basic::publish("", &name, 0), &Properties::with_expiration("50"), b"goes");
     client.publish_with(1, &basic::publish("", &name, 0), &Properties::with_expiration("60000"), b"stays too");
-    client.wait_for_count(1, &name, 3);
+    // All three have come with the answer, and one may have gone.
+    assert!(client.message_count(1, &name) >= 2);
     std::thread::sleep(Duration::from_millis(200));
     let ready = client.message_count(1, &name);
     // Never delivered after its time, wherever it was.
