@@ -57,6 +57,11 @@ pub(super) enum Envelope {
         outbox: Arc<Outbox>,
         bytes: usize,
     },
+    /// The same for its searches, whose credit does not wait for the log.
+    Searched {
+        outbox: Arc<Outbox>,
+        bytes: usize,
+    },
     /// Dead letters precede it that come of publishes with this credit; so many shards have passed it on.
     Followed {
         spent: Arc<Spent>,

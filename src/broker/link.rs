@@ -11,6 +11,7 @@ use crate::model::request::Event;
 use crate::model::statistics::ConnectionRecord;
 use crate::queue::{AckMode, Gate};
 
+use super::holdings::Holdings;
 use super::outbox::Outbox;
 use super::shard::Turns;
 
@@ -56,8 +57,7 @@ pub(super) struct Link {
     /// The last turn of which it has events that are in their order and wait for the log: until that is durable whatever it is
     /// told does, so that the order stays.
     waits_for: u64,
-    /// Queues that have, or had, consumers or unacknowledged messages of this connection.
-    pub(super) queues: BTreeSet<QueueId>,
+    pub(super) holdings: Holdings,
     /// Its consumers, and the queue each is on.
     pub(super) consumers: IdMap<ConsumerId, QueueId>,
     /// Queues whose consumers the gate refused.
@@ -80,7 +80,7 @@ impl Link {
             events: Vec::new(),
             held: Vec::new(),
             waits_for: 0,
-            queues: BTreeSet::new(),
+            holdings: Holdings::default(),
             consumers: IdMap::default(),
             refused: BTreeSet::new(),
             limits: Limits::new(),

@@ -20,6 +20,7 @@ mod described;
 mod envelope;
 pub mod events;
 mod firehose;
+mod holdings;
 mod journal;
 mod link;
 mod loads;

@@ -124,6 +124,8 @@ pub struct Outbox {
     notify: Notify,
     /// Bytes the connection may publish before a shard has taken what it published; negative stops its reading.
     publish_credit: AtomicI64,
+    /// Bytes of that credit which searches have spent.
+    searching: AtomicUsize,
     pool: Arc<CreditPool>,
     /// The connection was told that it has no credit to publish.
     is_held_back: AtomicBool,
@@ -147,6 +149,7 @@ impl Outbox {
             events: Mutex::default(),
             notify: Notify::new(),
             publish_credit: AtomicI64::new(given[0]),
+            searching: AtomicUsize::new(0),
             pool: Arc::default(),
             is_held_back: AtomicBool::new(false),
             delivering: AtomicI64::new(0),
@@ -276,6 +279,21 @@ impl Outbox {
         if self.is_held_back.load(Ordering::SeqCst) && self.is_held_back.swap(false, Ordering::SeqCst) {
             self.notify.notify_one();
         }
+    }
+
+    pub(super) fn spend_search_credit(&self, bytes: usize) {
+        self.searching.fetch_add(bytes, Ordering::SeqCst);
+        self.spend_publish_credit(bytes);
+    }
+
+    pub(super) fn return_search_credit(&self, bytes: usize) {
+        // First: whoever is woken by the rest looks at it.
+        self.searching.fetch_sub(bytes, Ordering::SeqCst);
+        self.return_publish_credit(bytes);
+    }
+
+    pub(super) fn is_searching(&self) -> bool {
+        self.searching.load(Ordering::SeqCst) > 0
     }
 
     pub(super) fn is_memory_short(&self) -> bool {

@@ -405,9 +405,9 @@ impl Consumers {
         found.into_iter().map(|(_, slot)| slot).collect()
     }
 
-    /// Consumers in order of registration.
-    pub(super) fn views(&self) -> Vec<ConsumerView> {
-        let slots = self.matching(|_| true);
+    /// Such consumers, in order of registration.
+    pub(super) fn views(&self, is_such: impl Fn(ConsumerId) -> bool) -> Vec<ConsumerView> {
+        let slots = self.matching(is_such);
         slots
             .into_iter()
             .filter_map(|slot| Some((slot, self.holder(slot)?)))

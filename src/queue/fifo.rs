@@ -300,7 +300,12 @@ impl Fifo {
     /// The consumers in order of registration.
     #[must_use]
     pub fn consumers(&self) -> Vec<ConsumerView> {
-        self.consumers.views()
+        self.consumers_such(|_| true)
+    }
+
+    /// Some of them.
+    pub fn consumers_such(&self, is_such: impl Fn(ConsumerId) -> bool) -> Vec<ConsumerView> {
+        self.consumers.views(is_such)
     }
 
     /// Panics when the queue's books do not balance. Looks at every message: for tests and simulation.
@@ -516,7 +521,7 @@ impl Fifo {
             return Reply::InUse;
         }
         let ready = self.ready.len();
-        let consumers = self.consumers.views();
+        let consumers = self.consumers();
         self.finish(gate);
         effects.extend(
             consumers.into_iter().map(|view| Effect::ConsumerCancelled { consumer: view.consumer, tag: view.tag }),

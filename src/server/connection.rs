@@ -434,9 +434,10 @@ impl<P: FrontEnd> Driver<P> {
     }
 
     /// Whether more input may be handled: there is credit for what comes of it. An alarm holds publishes back before they
-    /// need credit, and acknowledgements are to get through.
+    /// need credit, and acknowledgements are to get through; searches it does not hold back.
     fn takes_requests(&self) -> bool {
-        (self.session.has_credit() || self.protocol.is_alarmed()) && !self.session.is_waiting()
+        let is_exempt = || self.protocol.is_alarmed() && !self.session.is_searching();
+        (self.session.has_credit() || is_exempt()) && !self.session.is_waiting()
     }
 
     fn takes_input(&self) -> bool {

@@ -241,6 +241,65 @@ fn messages_come_back_from_a_channel_that_closes() {
     assert!(client.get(1, "held", 1).unwrap().redelivered);
 }
 
+/// The end of a channel is no matter for queues that only others of its connection have used.
+#[test]
+fn channels_close_on_a_connection_that_has_used_many_queues() {
+    const USED: usize = 5_000;
+    let Some(broker) = own_broker("[queues]\nshards = 1\n") else { return };
+    let mut client = broker.connect();
+    for number in 0..USED {
+        let (name, ..) = client.declare_queue(1, &format!("q{number}"), 0, &none());
+        assert!(client.get(1, &name, 0).is_none());
+    }
+    let channels = 2..=2_000;
+    channels.clone().for_each(|number| client.open_channel(number));
+    bounded(&broker, HELD_GROWTH, || {
+        client.send_bytes(&channels.clone().flat_map(|number| channel::close().frame(number)).collect::<Vec<u8>>());
+        channels.for_each(|number| _ = client.expect(number, channel::CLOSE_OK));
+    });
+}
+
+/// Each acknowledgement makes room below the limit of its channel, and thousands of queues wait for room below that of another.
+#[test]
+fn acknowledgements_come_on_a_connection_that_many_queues_wait_for() {
+    const WAITING: usize = 5_000;
+    const SETTLED: u16 = 8_000;
+    let Some(broker) = own_broker("[queues]\nshards = 1\n") else { return };
+    let mut client = broker.connect();
+    client.open_channel(2);
+    client.call(1, &basic::qos(0, 1, 1));
+    client.call(2, &basic::qos(0, SETTLED, 1));
+    client.call(2, &exchange::declare("all", "fanout", 0, &none()));
+    for name in queues_at(&mut client, "all", WAITING) {
+        client.consume(1, &name, &name, 0, &none());
+    }
+    let work = client.exclusive_queue(2, &none());
+    client.consume(2, &work, "work", 0, &none());
+    client.publish(2, "all", "", "m");
+    (0..SETTLED).for_each(|_| client.publish(2, "", &work, "m"));
+    // In turns, so that they are not made into one.
+    let settle = |tag: u64| if tag.is_multiple_of(2) { basic::ack(tag, 0) } else { basic::reject(tag, 0) };
+    let settles: Vec<u8> = (0..SETTLED).flat_map(|_| settle(client.expect_delivery(2).tag).frame(2)).collect();
+    bounded(&broker, HELD_GROWTH, || {
+        client.send_bytes(&settles);
+        client.message_count(2, &work);
+    });
+}
+
+/// What is told of a consumer does not depend on how many others its queue has.
+#[test]
+fn consumers_come_while_somebody_listens_to_events() {
+    let Some(broker) = own_broker("[queues]\nshards = 1\n") else { return };
+    let mut client = broker.connect();
+    let (name, events) = (client.exclusive_queue(1, &none()), client.exclusive_queue(1, &none()));
+    client.call(1, &queue::bind(&events, "amq.rabbitmq.event", "consumer.created", 0, &none()));
+    let consume = |number| basic::consume(&name, &format!("c{number}"), basic::NOWAIT, &none()).frame(1);
+    let start = Instant::now();
+    client.send_bytes(&(0..5_000).flat_map(consume).collect::<Vec<u8>>());
+    client.wait_for_count(1, &events, 5_000);
+    assert!(start.elapsed() < PATIENCE, "it took {:?}", start.elapsed());
+}
+
 #[test]
 fn messages_come_back_with_recover() {
     let Some((broker, mut client, mut consumer)) = unacknowledged(HELD, &none()) else { return };

@@ -145,6 +145,23 @@ fn ttl_zero_reaches_a_waiting_consumer_only() {
     assert_eq!(client.expect_delivery(2).text(), "seen");
 }
 
+/// The consumer was passed over for the limit of its channel before.
+#[test]
+fn ttl_zero_reaches_a_consumer_that_has_just_made_room() {
+    if !is_warren() {
+        return;
+    }
+    let (mut client, name) = client_with(&table([("x-message-ttl", 0.into())]));
+    client.open_channel(2);
+    client.call(2, &basic::qos(0, 1, 1));
+    client.consume(2, &name, "c", 0, &none());
+    publish_all(&mut client, &name, &["first", "lost"]);
+    let ack = basic::ack(client.expect_delivery(2).tag, 0).frame(2);
+    let next = client.message_bytes(2, &basic::publish("", &name, 0), &Properties::default(), b"next");
+    client.send_bytes(&[ack, next].concat());
+    assert_eq!(client.expect_delivery(2).text(), "next");
+}
+
 /// RabbitMQ's classic queues look at the head only.
 #[test]
 fn messages_expire_wherever_they_are() {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::model::ids::QueueId;
-use crate::queue::Publish;
+use crate::queue::{Command, Publish};
 
 use super::super::envelope::{Envelope, Recipients, Run};
 use super::super::outbox::Outbox;
@@ -14,6 +14,9 @@ use super::super::outbox::Outbox;
 const RUN_MAX: usize = 64;
 /// For how many there is room in one at least.
 const RUN_MIN: usize = 4;
+/// Bytes of publish credit that a search costs. One may take milliseconds, and a shard does things in the order they came: others are to
+/// wait behind some dozens of a connection's searches, and not behind the thousands that one read has room for.
+const SEARCH_COST: usize = 32 * 1024;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -21,6 +24,8 @@ pub(super) struct ShardBatch {
     envelopes: Vec<Envelope>,
     /// Bytes of credit of what is published among them.
     published: usize,
+    /// The same of the searches.
+    searched: usize,
     /// The session has introduced itself to the shard.
     pub(super) is_attached: bool,
     /// Messages in the last run so far.
@@ -34,8 +39,16 @@ impl ShardBatch {
         self.envelopes.is_empty()
     }
 
-    pub(super) fn push(&mut self, envelope: Envelope) {
+    pub(super) fn has_searches(&self) -> bool {
+        self.searched > 0
+    }
+
+    /// Adds anything but a publish. The bytes of credit that it costs.
+    pub(super) fn push(&mut self, envelope: Envelope) -> usize {
+        let cost = if is_search(&envelope) { SEARCH_COST } else { 0 };
+        self.searched += cost;
         self.envelopes.push(envelope);
+        cost
     }
 
     /// Adds an envelope that costs so many bytes of credit to publish.
@@ -87,6 +100,11 @@ impl ShardBatch {
             self.envelopes.push(Envelope::Taken { outbox: Arc::clone(outbox), bytes: self.published });
             self.published = 0;
         }
+        if self.searched > 0 {
+            outbox.spend_search_credit(self.searched);
+            self.envelopes.push(Envelope::Searched { outbox: Arc::clone(outbox), bytes: self.searched });
+            self.searched = 0;
+        }
         &mut self.envelopes
     }
 
@@ -94,4 +112,15 @@ impl ShardBatch {
     pub(super) fn trim(&mut self, keep: usize) {
         self.envelopes.shrink_to(keep);
     }
+}
+
+/// Whether a queue may have to look through all its consumers, or all that they hold.
+fn is_search(envelope: &Envelope) -> bool {
+    matches!(
+        envelope,
+        Envelope::ChannelDown(_)
+            | Envelope::CancelConsumer(_)
+            | Envelope::Limit { .. }
+            | Envelope::Command { command: Command::Subscribe(_) | Command::Purge, .. }
+    )
 }

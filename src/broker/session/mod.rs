@@ -124,7 +124,7 @@ pub struct Session {
     pacing: Pacing,
     /// For each shard, what is to be pushed.
     batches: Vec<ShardBatch>,
-    /// Bytes published in all batches, which the next push spends.
+    /// Bytes of credit that all batches cost, which the next push spends.
     gathered: usize,
     /// Comparisons made since the last push to find out where publishes go.
     comparisons: usize,
@@ -241,6 +241,12 @@ impl Session {
     #[must_use]
     pub fn has_credit(&self) -> bool {
         self.comparisons < COMPARISONS_MAX && self.outbox.has_publish_credit(self.gathered)
+    }
+
+    /// Whether some of the credit is spent by searches (see `batch`): that returns whatever becomes of the log.
+    #[must_use]
+    pub fn is_searching(&self) -> bool {
+        self.batches.iter().any(ShardBatch::has_searches) || self.outbox.is_searching()
     }
 
     /// Whether one publish alone may use up much of the credit, so that it is to be looked at after each.
@@ -621,7 +627,7 @@ impl Session {
 
     /// Adds an envelope to a shard's batch.
     fn send(&mut self, shard: u16, envelope: Envelope) {
-        self.batch(shard).push(envelope);
+        self.gathered += self.batch(shard).push(envelope);
     }
 
     /// What is gathered for a shard, after this session's introduction.

@@ -1,5 +1,6 @@
 //! What a shard does for connections: their ends and those of channels and consumers, and queues that they held up.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
@@ -10,24 +11,40 @@ use crate::model::request::{Event, Internal};
 use crate::queue::Command;
 
 use super::super::envelope::Envelope;
-use super::super::link::LinkGate;
+use super::super::holdings::Holdings;
+use super::super::link::{Link, LinkGate};
 use super::super::origins;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
-use super::{OwnedStream, Shard};
+use super::watch::Watched;
+use super::{OwnedQueue, Shard};
+
+impl OwnedQueue {
+    /// Whether somebody holds messages, or waits for one.
+    fn has(&self, holder: ConsumerId) -> bool {
+        let is_his = |command: &Command| matches!(command, Command::Get { holder: asker, .. } if *asker == holder);
+        self.machine.knows(holder) || self.waiting.iter().any(|(command, _)| is_his(command))
+    }
+}
 
 impl Shard {
     pub(super) fn channel_down(&mut self, channel: ChannelRef, now: Timestamp, topology: &Topology) {
         if !self.forget_publisher(channel) {
             return self.unfinished.push_front(Envelope::ChannelDown(channel));
         }
-        for queue in self.queues_of(channel.connection) {
+        loop {
+            if self.has_worked_enough() {
+                return self.unfinished.push_front(Envelope::ChannelDown(channel));
+            }
+            let Some(link) = self.links.get_mut(&channel.connection) else { break };
+            let Some((queue, holders)) = link.holdings.take_of_channel(channel.number) else {
+                link.set_limit(channel.number, None);
+                break;
+            };
+            holders.iter().for_each(|holder| _ = link.consumers.remove(holder));
+            self.work += holders.len();
             self.forget_waiting(queue, |asker| asker == channel);
             self.command(queue, Command::ChannelDown(channel), None, now, topology);
-        }
-        if let Some(link) = self.links.get_mut(&channel.connection) {
-            link.set_limit(channel.number, None);
-            link.consumers.retain(|consumer, _| consumer.channel != channel.number);
         }
         self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
     }
@@ -36,12 +53,15 @@ impl Shard {
         if !self.forget_publishers(connection) {
             return self.unfinished.push_front(Envelope::ConnectionDown(connection));
         }
-        for queue in self.queues_of(connection) {
+        while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
             if self.common.is_shared && connection.node() != self.common.node {
                 origins::note_leaving(&mut self.output.origins, connection, queue);
             }
             self.command(queue, Command::ConnectionDown(connection), None, now, topology);
+            if self.has_worked_enough() {
+                return self.unfinished.push_front(Envelope::ConnectionDown(connection));
+            }
         }
         self.tell(connection, Event::Internal(Internal::ShardDown));
         self.hand_out();
@@ -50,18 +70,25 @@ impl Shard {
 
     /// The connection's queues hear of its end from here, and not from what follows. It gets nothing more, having no link then.
     pub(super) fn node_lost(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
-        let queues = self.links.get_mut(&connection).map(|link| mem::take(&mut link.queues)).unwrap_or_default();
-        for queue in queues {
+        while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
             self.disconnect(queue, connection, now, topology);
+            if self.has_worked_enough() {
+                return self.unfinished.push_front(Envelope::NodeLost(connection));
+            }
         }
     }
 
     /// A connection that had something when another node led has not come back.
     pub(super) fn never_back(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
-        for queue in self.claimed.remove(&connection).unwrap_or_default() {
+        while let Some(queue) = self.claimed.get_mut(&connection).and_then(Holdings::take_queue) {
+            self.work += 1;
             self.disconnect(queue, connection, now, topology);
+            if self.has_worked_enough() {
+                return self.unfinished.push_front(Envelope::NeverBack(connection));
+            }
         }
+        self.claimed.remove(&connection);
     }
 
     /// A queue with a timeout for that waits: the client may still be at work.
@@ -101,24 +128,77 @@ impl Shard {
     }
 
     pub(super) fn list_consumers(&mut self, queues: &[QueueId], outbox: Arc<Outbox>) {
-        let consumers =
-            queues.iter().flat_map(|queue| self.consumers_of(*queue).into_iter().map(|view| (*queue, view)));
+        let consumers = queues
+            .iter()
+            .flat_map(|queue| self.consumers_of(*queue, Watched::All).into_iter().map(|view| (*queue, view)));
         let consumers = consumers.collect();
         self.output.events.push((outbox, vec![Event::Internal(Internal::Consumers { consumers })]));
     }
 
     /// The consumers of a queue or stream, in order of registration.
-    pub(super) fn consumers_of(&self, queue: QueueId) -> Vec<ConsumerView> {
+    pub(super) fn consumers_of(&self, queue: QueueId, watched: Watched) -> Vec<ConsumerView> {
         match self.queues.get(&queue) {
-            Some(owned) => owned.machine.consumers(),
-            None => self.streams.get(&queue).map(OwnedStream::consumers).unwrap_or_default(),
+            Some(owned) => owned.machine.consumers_such(|id| watched.has(id)),
+            None => self.streams.get(&queue).map(|owned| owned.machine.views(|id| watched.has(id))).unwrap_or_default(),
         }
     }
 
-    pub(super) fn queues_of(&mut self, connection: ConnectionId) -> Vec<QueueId> {
-        let Some(link) = self.links.get_mut(&connection) else { return Vec::new() };
-        link.queues.retain(|queue| self.queues.contains_key(queue) || self.streams.contains_key(queue));
-        link.queues.iter().copied().collect()
+    /// Takes out a queue that is to hear of the connection's end.
+    fn next_queue_of(&mut self, connection: ConnectionId) -> Option<QueueId> {
+        let holdings = &mut self.links.get_mut(&connection)?.holdings;
+        let mut queues = std::iter::from_fn(|| holdings.take_queue()).inspect(|_| self.work += 1);
+        queues.find(|queue| self.queues.contains_key(queue) || self.streams.contains_key(queue))
+    }
+
+    /// Keeps what is noted of a connection in proportion to what it has. To be called before it may come to have more.
+    pub(super) fn sweep_holdings(&mut self, connection: ConnectionId) {
+        let link = self.links.get_mut(&connection).filter(|link| link.holdings.wants_sweep());
+        let Some(Link { holdings, consumers, .. }) = link else { return };
+        self.work += holdings.len();
+        let mut readers: BTreeMap<QueueId, BTreeSet<ConsumerId>> = BTreeMap::new();
+        let exists = |queue| self.queues.contains_key(&queue) || self.streams.contains_key(&queue);
+        holdings.sweep(exists, |holder, queue| {
+            let holds = match self.streams.get(&queue) {
+                Some(owned) => {
+                    readers.entry(queue).or_insert_with(|| owned.machine.known().collect()).contains(&holder)
+                }
+                None => self.queues.get(&queue).is_some_and(|owned| owned.has(holder)),
+            };
+            if !holds {
+                consumers.remove(&holder);
+            }
+            holds
+        });
+    }
+
+    /// How much is noted of where connections may have something.
+    #[cfg(test)]
+    pub(in crate::broker) fn holdings(&self) -> usize {
+        self.links.values().map(|link| link.holdings.len() + link.consumers.len()).sum()
+    }
+
+    /// Resumes connections that have room again below the limit of a channel, or that of streams: at once, so that what follows an
+    /// acknowledgement finds the consumer ready. One that has more than `consumers_max` consumers here is postponed.
+    pub(super) fn resume_limited(&mut self, consumers_max: usize, now: Timestamp, topology: &Topology) {
+        while let Some(connection) = self.resumed.pop() {
+            let consumers = self.links.get(&connection).map_or(0, |link| link.consumers.len());
+            // A channel that some queues know to have ended is not to get more from the others.
+            if consumers > consumers_max || self.is_ending(connection) {
+                self.postponed.insert(connection);
+            } else {
+                self.output.resumed.push(connection);
+                self.resume(connection, now, topology);
+            }
+        }
+    }
+
+    /// Whether the next turn goes on with the end of the connection, or of one of its channels.
+    fn is_ending(&self, connection: ConnectionId) -> bool {
+        use Envelope::{ChannelDown, ConnectionDown, NodeLost};
+        matches!(
+            self.unfinished.front(),
+            Some(ChannelDown(ChannelRef { connection: one, .. }) | ConnectionDown(one) | NodeLost(one)) if *one == connection
+        )
     }
 
     /// Lets queues try again that this connection's consumers were refused by the gate.

@@ -43,6 +43,7 @@ use crate::queue::{Command, DeathHistory, Effect, Fifo, IndexRange, Memo};
 use crate::routing::Targets;
 
 use super::envelope::{AskKind, Envelope};
+use super::holdings::Holdings;
 use super::link::Link;
 pub(super) use common::Common;
 use history::History;
@@ -117,7 +118,7 @@ pub(super) struct Shard {
     links: IdMap<ConnectionId, Link>,
     publishing: Publishing,
     /// Queues with messages that connections hold which have not come back yet.
-    claimed: IdMap<ConnectionId, BTreeSet<QueueId>>,
+    claimed: IdMap<ConnectionId, Holdings>,
     turns: Turns,
     /// The last turn of which all is on the disk, and nothing waits for it any more.
     durable: Arc<AtomicU64>,
@@ -160,6 +161,8 @@ pub(super) struct Shard {
     effects: Vec<Effect>,
     /// Connections whose channel-wide limits have room again since the last command.
     resumed: Vec<ConnectionId>,
+    /// Those of them that wait for the end of a turn.
+    postponed: BTreeSet<ConnectionId>,
     histories: HashMap<(VhostName, ExchangeName), History>,
     targets: Targets,
     scratch: Vec<u8>,
@@ -207,6 +210,7 @@ impl Shard {
             ranges: Vec::new(),
             effects: Vec::new(),
             resumed: Vec::new(),
+            postponed: BTreeSet::new(),
             histories: HashMap::new(),
             targets: Targets::default(),
             scratch: Vec::new(),

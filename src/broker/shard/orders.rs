@@ -25,6 +25,9 @@ impl Shard {
         now: Timestamp,
         topology: &Topology,
     ) {
+        if matches!(order, StreamOrder::Subscribe { .. } | StreamOrder::DeclarePublisher { .. }) {
+            self.sweep_holdings(connection);
+        }
         let Some(owned) = self.streams.get_mut(&queue) else {
             let event = match order {
                 StreamOrder::Append(Append { publisher, ids, .. }) => StreamEvent::Lost { publisher, ids },
@@ -51,7 +54,7 @@ impl Shard {
             StreamOrder::Subscribe { request, .. } => note_consumer(&mut self.links, request.consumer, queue),
             StreamOrder::DeclarePublisher { .. } => {
                 if let Some(link) = self.links.get_mut(&connection) {
-                    link.queues.insert(queue);
+                    link.holdings.note_queue(queue);
                 }
             }
             StreamOrder::DeletePublisher { .. }

@@ -49,8 +49,8 @@ impl Shard {
 
     pub(super) fn adopt(&mut self, queue: Arc<Queue>, machine: Fifo) {
         let id = queue.id;
-        for connection in machine.holding_connections() {
-            self.claimed.entry(connection).or_default().insert(id);
+        for holder in machine.holders() {
+            self.claimed.entry(holder.connection).or_default().note_holder(holder, id);
         }
         let marked = machine.delivered_through();
         let owned = OwnedQueue {
@@ -98,7 +98,7 @@ impl Shard {
         }
         match &command {
             Command::Subscribe(subscription) => note_consumer(&mut self.links, subscription.consumer, queue),
-            Command::Get { holder, .. } => note_queue(&mut self.links, *holder, queue),
+            Command::Get { holder, .. } => note_getter(&mut self.links, *holder, queue),
             Command::Settle { indexes, .. } => self.work += indexes.len().saturating_sub(1),
             Command::Enqueue(_)
             | Command::Cancel(_)
@@ -114,7 +114,7 @@ impl Shard {
             | Command::Loaded { .. } => {}
         }
         let again = matches!(command, Command::Get { .. }).then(|| command.clone());
-        let before = watch::changes_consumers(&command, topology).then(|| owned.machine.consumers());
+        let before = watch::before(&command, topology, |watched| owned.machine.consumers_such(|id| watched.has(id)));
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
         let reply = owned.machine.apply(now, command, &mut gate, &mut self.effects);
         if let (Reply::Later, Some(command)) = (&reply, again) {
@@ -280,15 +280,15 @@ impl Shard {
     }
 }
 
-pub(super) fn note_queue(links: &mut IdMap<ConnectionId, Link>, consumer: ConsumerId, queue: QueueId) {
+fn note_getter(links: &mut IdMap<ConnectionId, Link>, consumer: ConsumerId, queue: QueueId) {
     if let Some(link) = links.get_mut(&consumer.connection) {
-        link.queues.insert(queue);
+        link.holdings.note_holder(consumer, queue);
     }
 }
 
 pub(super) fn note_consumer(links: &mut IdMap<ConnectionId, Link>, consumer: ConsumerId, queue: QueueId) {
     if let Some(link) = links.get_mut(&consumer.connection) {
-        link.queues.insert(queue);
+        link.holdings.note_holder(consumer, queue);
         link.consumers.insert(consumer, queue);
     }
 }

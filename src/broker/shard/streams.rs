@@ -5,7 +5,6 @@ use std::mem;
 use std::sync::Arc;
 
 use crate::log::{LogId, Range};
-use crate::model::consumer::ConsumerView;
 use crate::model::entity::Queue;
 use crate::model::ids::{ChannelRef, MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
@@ -41,10 +40,6 @@ pub(super) struct OwnedStream {
 }
 
 impl OwnedStream {
-    pub(super) fn consumers(&self) -> Vec<ConsumerView> {
-        self.machine.views()
-    }
-
     /// The turns up to this one are on the disk.
     fn forget_written(&mut self, durable: u64) {
         while self.written.front().is_some_and(|(_, turn)| *turn <= durable) {
@@ -66,7 +61,7 @@ impl Shard {
     pub(super) fn adopt_stream(&mut self, queue: Arc<Queue>, machine: Stream) {
         let id = queue.id;
         for consumer in machine.holders() {
-            self.claimed.entry(consumer.connection).or_default().insert(id);
+            self.claimed.entry(consumer.connection).or_default().note_holder(consumer, id);
         }
         let has_memos = machine.tracked().next().is_some();
         let stream = OwnedStream {
@@ -124,7 +119,7 @@ impl Shard {
         } else if let Command::Settle { indexes, .. } = &command {
             self.work += indexes.len().saturating_sub(1);
         }
-        let before = watch::changes_consumers(&command, topology).then(|| owned.machine.views());
+        let before = watch::before(&command, topology, |watched| owned.machine.views(|id| watched.has(id)));
         let connections =
             if matches!(command, Command::Delete { .. }) { owned.machine.connections() } else { Vec::new() };
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);

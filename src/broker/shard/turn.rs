@@ -20,6 +20,9 @@ const TURN_MAX: usize = 16 * 1024;
 /// Bytes for the log after which a turn ends, so that no batch takes long to write.
 const TURN_LOG_BYTES: usize = 1024 * 1024;
 
+/// Consumers of a connection that are all asked again for each acknowledgement below a channel-wide prefetch. More are asked once a turn.
+const RESUMED_AT_ONCE_MAX: usize = 64;
+
 /// Shards that credit follows letters through. Letters of letters come back to a shard seldom, and what others send there
 /// meanwhile is not to keep credit away for ever.
 const PASSED_MAX: u8 = 8;
@@ -42,12 +45,12 @@ impl Shard {
             let Some(envelope) = self.next() else { break };
             self.work += 1;
             self.handle(envelope, now, topology);
-            // Empty unless some channel has a limit of its own, or a connection is at that of streams.
-            while let Some(connection) = self.resumed.pop() {
-                self.output.resumed.push(connection);
-                self.resume(connection, now, topology);
+            if !self.resumed.is_empty() {
+                self.resume_limited(RESUMED_AT_ONCE_MAX, now, topology);
             }
         }
+        self.resumed.extend(mem::take(&mut self.postponed));
+        self.resume_limited(usize::MAX, now, topology);
         self.end_streams(now, topology);
         self.sent_in_turn = 0;
         if self.own_change != 0 {
@@ -100,15 +103,19 @@ impl Shard {
             Envelope::Enqueue { queue, publish, ticket } => self.enqueue(queue, publish, ticket, now, topology),
             Envelope::Run(run) => self.run(run, now, topology),
             Envelope::FanOut(fan_out) => self.fan_out(fan_out, now, topology),
-            Envelope::Command { queue, command, ask } => self.command(queue, command, ask, now, topology),
+            Envelope::Command { queue, command, ask } => {
+                ask.inspect(|(channel, _)| self.sweep_holdings(channel.connection));
+                self.command(queue, command, ask, now, topology);
+            }
             Envelope::Create { queue, ask } => self.create(queue, ask, now),
             Envelope::Attach { connection, outbox, record } => {
                 let mut link = Link::new(outbox, record);
-                link.queues = self.claimed.remove(&connection).unwrap_or_default();
+                link.holdings = self.claimed.remove(&connection).unwrap_or_default();
                 self.links.insert(connection, link);
             }
             Envelope::FromShard(envelopes) => self.own.extend(envelopes),
             Envelope::Taken { outbox, bytes } => self.taken(Spent::new(outbox, bytes)),
+            Envelope::Searched { outbox, bytes } => outbox.return_search_credit(bytes),
             Envelope::Followed { spent, passed } => self.follow(spent, passed),
             Envelope::Limit { connection, channel, limit } => {
                 if let Some(link) = self.links.get_mut(&connection) {

@@ -1,7 +1,9 @@
 //! What a shard tells of its work besides doing it: copies for the trace exchange, and events about consumers.
 
+use std::collections::BTreeSet;
+
 use crate::model::consumer::ConsumerView;
-use crate::model::ids::{ChannelRef, ConnectionId, QueueId, Timestamp};
+use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::names::UserName;
 use crate::model::request::Delivery;
@@ -13,17 +15,45 @@ use super::super::firehose::{self, TracePlace};
 use super::super::topology::Topology;
 use super::Shard;
 
-/// Whether a command may begin or end consumers, and somebody wants to know.
-pub(super) fn changes_consumers(command: &Command, topology: &Topology) -> bool {
-    matches!(
-        command,
-        Command::Subscribe(_)
-            | Command::Cancel(_)
-            | Command::ChannelDown(_)
-            | Command::ConnectionDown(_)
-            | Command::NodeLost(_)
-            | Command::Delete { .. }
-    ) && topology.news.has_listeners()
+/// Some of the consumers of a queue.
+#[derive(Clone, Copy)]
+pub(super) enum Watched {
+    One(ConsumerId),
+    Channel(ChannelRef),
+    Connection(ConnectionId),
+    All,
+}
+
+impl Watched {
+    pub(super) fn has(self, consumer: ConsumerId) -> bool {
+        match self {
+            Self::One(one) => consumer == one,
+            Self::Channel(channel) => consumer.connection == channel.connection && consumer.channel == channel.number,
+            Self::Connection(connection) => consumer.connection == connection,
+            Self::All => true,
+        }
+    }
+}
+
+/// Those that a command may begin or end, as they were before it.
+pub(super) struct Before(Watched, Vec<ConsumerView>);
+
+/// Looks at the consumers that a command may begin or end, if somebody wants to know.
+#[inline]
+pub(super) fn before(
+    command: &Command,
+    topology: &Topology,
+    views: impl FnOnce(Watched) -> Vec<ConsumerView>,
+) -> Option<Before> {
+    let watched = match command {
+        Command::Subscribe(subscription) => Watched::One(subscription.consumer),
+        Command::Cancel(consumer) => Watched::One(*consumer),
+        Command::ChannelDown(channel) => Watched::Channel(*channel),
+        Command::ConnectionDown(connection) | Command::NodeLost(connection) => Watched::Connection(*connection),
+        Command::Delete { .. } => Watched::All,
+        _ => return None,
+    };
+    topology.news.has_listeners().then(|| Before(watched, views(watched)))
 }
 
 impl Shard {
@@ -62,16 +92,16 @@ impl Shard {
     }
 
     /// Tells which consumers a queue has now and did not have before, and the other way round.
-    pub(super) fn note_consumers(&mut self, queue: QueueId, before: &[ConsumerView], is_deleted: bool) {
+    pub(super) fn note_consumers(&mut self, queue: QueueId, Before(watched, before): &Before, is_deleted: bool) {
         let Some(definition) = self.definition(queue).cloned() else { return };
-        let after = if is_deleted { Vec::new() } else { self.consumers_of(queue) };
-        let is_in = |view: &ConsumerView, views: &[ConsumerView]| views.iter().any(|v| v.consumer == view.consumer);
-        for view in before.iter().filter(|view| !is_in(view, &after)) {
+        let after = if is_deleted { Vec::new() } else { self.consumers_of(queue, *watched) };
+        let [were, are] = [before, &after].map(|views| views.iter().map(|view| view.consumer).collect::<BTreeSet<_>>());
+        for view in before.iter().filter(|view| !are.contains(&view.consumer)) {
             if let Some(link) = self.links.get(&view.consumer.connection) {
                 self.output.notices.push(described::consumer_deleted(&definition, view, &link.record));
             }
         }
-        for view in after.iter().filter(|view| !is_in(view, before)) {
+        for view in after.iter().filter(|view| !were.contains(&view.consumer)) {
             if let Some(link) = self.links.get(&view.consumer.connection) {
                 self.output.notices.push(described::consumer_created(&definition, view, &link.record));
             }

@@ -9,10 +9,12 @@ use super::super::{Broker, CreditPool, Limits, Outbox};
 use super::client::{Client, Mode, Oracle};
 use super::{NOW, broker};
 use crate::model::entity::Destination;
-use crate::model::ids::{ChannelRef, QueueId};
+use crate::model::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId};
 use crate::model::message::{Envelope as Address, Message, Properties};
 use crate::model::names::{QueueName, RoutingKey};
-use crate::model::request::{Ask, BindingRequest, DeclareQueue, Event, Internal, PublishRequest, Request};
+use crate::model::request::{
+    Ask, BindingRequest, ConsumeRequest, DeclareQueue, Event, Internal, PublishRequest, Request,
+};
 use crate::model::table::{FieldTable, FieldValue};
 
 /// A broker and a client with a channel in confirm mode.
@@ -99,17 +101,29 @@ impl Bench {
         events.into_iter().map(verdict).collect()
     }
 
+    fn id_of(&self, queue: &str) -> QueueId {
+        self.broker.topology.load().vhost(&"/".into()).unwrap().queues.get(queue).unwrap().id
+    }
+
     fn ready(&self, queue: &str) -> u64 {
-        let topology = self.broker.topology.load();
-        let id: QueueId = topology.vhost(&"/".into()).unwrap().queues.get(queue).unwrap().id;
-        let shard = self.shard_of(queue);
+        let (id, shard) = (self.id_of(queue), self.shard_of(queue));
         self.broker.shards[usize::from(shard)].state.lock().counts(id).unwrap().ready
     }
 
     fn shard_of(&self, queue: &str) -> u16 {
-        let topology = self.broker.topology.load();
-        let id = topology.vhost(&"/".into()).unwrap().queues.get(queue).unwrap().id;
-        super::super::metadata::shard_of(id, self.broker.shard_count())
+        super::super::metadata::shard_of(self.id_of(queue), self.broker.shard_count())
+    }
+
+    /// A channel asks a queue for a message, which it is to acknowledge.
+    fn get(&mut self, channel: u16, queue: &str, oracle: &mut Oracle) {
+        let ChannelRef { connection, serial, .. } = self.client.channels[&channel].reference;
+        let holder = ConsumerId { connection, serial, channel };
+        self.client.ask(channel, Ask::Get { queue: queue.into(), no_ack: false, holder });
+        while self.client.work(oracle) || self.broker.finish_turns(NOW) {}
+    }
+
+    fn holdings(&self) -> usize {
+        self.broker.shards[0].state.lock().holdings()
     }
 
     /// What waits in each shard's mailbox with a message in it.
@@ -602,4 +616,114 @@ fn a_shard_knows_only_so_many_publishers_of_quorum_queues() {
     }
     assert!(left.windows(2).all(|two| two[0] - two[1] <= 16 * 1024), "a turn forgets only so many: {left:?}");
     assert_eq!(left.last(), Some(&0));
+}
+
+#[test]
+fn a_shard_forgets_where_channels_have_found_nothing_and_not_what_they_hold() {
+    let (mut bench, mut oracle) = (Bench::new(1), Oracle::default());
+    bench.queues(100);
+    let id = bench.id_of("q0");
+    bench.client.publish(1, ("", "q0"), false, vec![id], &mut oracle);
+    bench.get(1, "q0", &mut oracle);
+    for channel in 2..50 {
+        bench.client.open(channel, Mode::Plain);
+        (0..100).for_each(|number| bench.get(channel, &format!("q{number}"), &mut oracle));
+        assert!(bench.holdings() <= 258, "{} notes", bench.holdings());
+    }
+    assert_eq!(bench.ready("q0"), 0);
+    bench.client.close(1, &mut oracle);
+    while bench.client.work(&mut oracle) {}
+    assert_eq!(bench.ready("q0"), 1);
+}
+
+#[test]
+fn a_turn_tells_only_so_many_queues_of_the_end_of_a_connection() {
+    let (mut bench, mut oracle) = (Bench::new(1), Oracle::default());
+    for name in (0..17_000).map(|number| format!("q{number}")) {
+        bench.declare(&name, false, &[]);
+        bench.get(1, &name, &mut oracle);
+    }
+    let before = bench.holdings();
+    bench.client.abandon(&mut oracle);
+    assert_eq!(before - bench.holdings(), 16 * 1024 - 1);
+    while bench.broker.finish_turns(NOW) {}
+    assert_eq!(bench.holdings(), 0);
+}
+
+/// The first queue that hears of the end makes room below the channel's limit, and the last has a message that waits for that.
+#[test]
+fn a_channel_whose_end_takes_several_turns_gets_nothing_meanwhile() {
+    const QUEUES: usize = 17_000;
+    let (mut bench, mut oracle) = (Bench::new(1), Oracle::default());
+    bench.ask(Ask::ChannelPrefetch { limit: 1 });
+    for name in (0..QUEUES).map(|number| format!("q{number}")) {
+        bench.declare(&name, false, &[]);
+        let consumer = ConsumerId { connection: bench.client.id, serial: bench.client.next_serial(), channel: 1 };
+        bench.client.channels.get_mut(&1).unwrap().consumers.insert(consumer, (false, MessageIndex(0)));
+        bench.ask(Ask::Consume(ConsumeRequest {
+            consumer,
+            queue: name.as_str().into(),
+            tag: name.as_str().into(),
+            prefetch: 0,
+            no_ack: false,
+            exclusive: false,
+            arguments: FieldTable::default(),
+            resumes: false,
+        }));
+    }
+    for name in [0, QUEUES - 1].map(|number| format!("q{number}")) {
+        let id = bench.id_of(&name);
+        bench.client.publish(1, ("", &name), false, vec![id], &mut oracle);
+        while bench.client.work(&mut oracle) {}
+    }
+    assert_eq!(bench.client.channels[&1].unacked.len(), 1);
+    let mut events = Vec::new();
+    bench.client.session.submit(&mut vec![Request::CloseChannel(bench.channel)], &mut events, NOW);
+    assert!(bench.broker.finish_turns(NOW), "it takes another turn");
+    bench.client.outbox.take(&mut events);
+    assert!(matches!(events[..], [Event::Internal(Internal::Joined { .. })]), "{events:?}");
+}
+
+#[test]
+fn a_connection_has_only_so_many_searches_on_their_way() {
+    let mut bench = Bench::new(1);
+    bench.declare("q", false, &[]);
+    let broker = Arc::clone(&bench.broker);
+    let busy = broker.shards[0].state.lock();
+    let purge = |_: &usize| {
+        let request = Request::Ask { channel: bench.channel, ask: Ask::PurgeQueue { queue: "q".into() } };
+        bench.client.session.submit(&mut vec![request], &mut Vec::new(), NOW);
+        !bench.client.session.has_credit()
+    };
+    assert_eq!((1..100).find(purge), Some(4), "of 100,000 bytes of credit");
+    assert!(bench.client.session.is_searching());
+    drop(busy);
+    broker.drive(0, NOW);
+    assert_eq!((bench.client.outbox.credits().0, bench.client.session.is_searching()), (100_000, false));
+}
+
+#[test]
+fn a_shard_forgets_readers_of_a_stream_that_have_ended() {
+    use crate::model::stream::{OffsetSpec, ReadRequest, StreamOrder};
+    let mut bench = Bench::new(1);
+    bench.declare("stream", true, &[("x-queue-type", FieldValue::LongString(b"stream".to_vec().into()))]);
+    let (connection, queue) = (bench.client.id, bench.id_of("stream"));
+    for serial in 2..1000 {
+        let consumer = ConsumerId { connection, serial, channel: 0 };
+        let request = Box::new(ReadRequest {
+            subscription: 1,
+            consumer,
+            from: OffsetSpec::First,
+            credit: 0,
+            values: Vec::new(),
+            match_unfiltered: false,
+            group: None,
+            properties: FieldTable::default(),
+        });
+        for order in [StreamOrder::Subscribe { number: serial, request }, StreamOrder::Unsubscribe { consumer }] {
+            bench.broker.post(0, Envelope::Order { connection, queue, order: Box::new(order) });
+        }
+        while bench.broker.finish_turns(NOW) {}
+        assert!((1..=512).contains(&bench.holdings()), "{} notes", bench.holdings());
+    }
 }

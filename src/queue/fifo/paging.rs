@@ -1,14 +1,13 @@
 //! What the queue and its log do for each other: records that may go, messages that leave memory and come back, and the
 //! queue as it begins after a restart.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::super::backlog::{Entry, NEVER, Window};
 use super::super::{ColdChunk, Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
 use super::Fifo;
 use crate::model::entity::QueueOptions;
-use crate::model::ids::{ConnectionId, MessageIndex, Timestamp};
+use crate::model::ids::{ConsumerId, MessageIndex, Timestamp};
 
 impl Fifo {
     /// A queue after a restart, or when another node goes on with it: its messages are in the log only, and ready but for those
@@ -60,12 +59,18 @@ impl Fifo {
         }
     }
 
-    /// Connections that hold messages, or are awaited for another reason.
+    /// Those that hold messages, or are awaited for another reason.
     #[must_use]
-    pub fn holding_connections(&self) -> BTreeSet<ConnectionId> {
+    pub fn holders(&self) -> Vec<ConsumerId> {
         let slots = if self.unacked.is_empty() { Vec::new() } else { self.consumers.matching(|_| true) };
         let holders = slots.into_iter().filter_map(|slot| self.consumers.holder(slot)).map(|holder| holder.id);
-        holders.chain(self.consumers.returning()).map(|holder| holder.connection).collect()
+        holders.chain(self.consumers.returning()).collect()
+    }
+
+    /// Whether the end of its channel would change anything.
+    #[must_use]
+    pub fn knows(&self, holder: ConsumerId) -> bool {
+        self.consumers.find(holder).is_some() || self.consumers.returning() == Some(holder)
     }
 
     /// Moves out the indexes of records that are needed no more since the last call: of messages that left for good.

@@ -413,17 +413,20 @@ impl Stream {
             let before = effects.len() + self.told.len() + self.referred.len();
             self.served = (self.served + 1) % self.readers.len();
             let unsettled = self.readers[self.served].unsettled();
-            self.serve(self.served, gate, effects);
-            // What is reserved for a referral was work as well.
-            let reserved = usize::try_from(self.readers[self.served].unsettled() - unsettled).unwrap_or(usize::MAX);
-            *left = left.saturating_sub(reserved.max(effects.len() + self.told.len() + self.referred.len() - before));
+            let examined = self.serve(self.served, gate, effects);
+            // What is reserved for a referral was work as well, and so is what a filter has turned down.
+            let reserved = self.readers[self.served].unsettled() - unsettled;
+            let other = usize::try_from(reserved.max(examined)).unwrap_or(usize::MAX);
+            *left = left.saturating_sub(other.max(effects.len() + self.told.len() + self.referred.len() - before));
         }
         self.trim_loaded();
         turns == 0
     }
 
-    /// Hands a reader what follows for it, as far as it can take that and memory has it. The only place where that happens.
-    fn serve(&mut self, place: usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
+    /// Hands a reader what follows for it, as far as it can take that and memory has it. The only place where that happens. How
+    /// many messages its filter had to look at.
+    fn serve(&mut self, place: usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> u64 {
+        let mut examined = 0;
         while self.readers[place].has_room()
             && let Some(next) = self.readers[place].offset()
             && next < self.end
@@ -431,18 +434,21 @@ impl Stream {
             // What it wanted first has gone.
             let next = next.max(self.first);
             if self.refer(place, next, gate) {
-                return;
+                break;
             }
             let Some(chunk) = self.find(next) else {
                 // What it cannot take now may be forgotten again at once, and read again and again.
                 if gate.admits_copy(self.readers[place].id, self.readers[place].refused_cost) {
                     self.want(next);
                 }
-                return;
+                break;
             };
             let reader = &mut self.readers[place];
             let next = if matches!(reader.place, Place::ChunkOf(_)) { chunk.first().max(self.first) } else { next };
             reader.place = Place::At(next);
+            if reader.filter.is_some() && matches!(chunk.content(), Content::Messages(_)) {
+                examined += chunk.end() - chunk.first();
+            }
             let before = chunk.memory();
             let is_done = if reader.filter.as_ref().is_none_or(|filter| filter.may_want(&chunk)) {
                 let (delivered, is_done) = match reader.pace {
@@ -461,11 +467,12 @@ impl Stream {
             let more = chunk.memory() - before;
             *(if next >= self.recent_first() { &mut self.recent_memory } else { &mut self.loaded_memory }) += more;
             if !is_done {
-                return;
+                break;
             }
             self.readers[place].place = Place::At(chunk.end());
             self.read_ahead(chunk.end());
         }
+        examined
     }
 
     /// The chunk with this offset, if it is in memory.
@@ -635,14 +642,19 @@ impl Stream {
         self.readers.iter().filter(|reader| !reader.is_cancelled)
     }
 
-    #[must_use]
-    pub fn views(&self) -> Vec<ConsumerView> {
-        self.consumers().map(Reader::view).collect()
+    /// Such consumers, in order of registration.
+    pub fn views(&self, is_such: impl Fn(ConsumerId) -> bool) -> Vec<ConsumerView> {
+        self.consumers().filter(|reader| is_such(reader.id)).map(Reader::view).collect()
     }
 
     /// Consumers that are to come back.
     pub fn holders(&self) -> impl Iterator<Item = ConsumerId> {
         self.held.keys().copied()
+    }
+
+    /// Those and its readers: all for whom the end of their channel changes anything.
+    pub fn known(&self) -> impl Iterator<Item = ConsumerId> {
+        self.holders().chain(self.readers.iter().map(|reader| reader.id))
     }
 
     #[must_use]

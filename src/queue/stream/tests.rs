@@ -546,7 +546,7 @@ mod protocol {
             Subscription { consumer, tag, prefetch: 5, no_ack, exclusive, priority, timeout_ms, arguments };
         world.apply(Command::Subscribe(subscription));
         let referred = Referred { stream: QueueId(9), name: "s".into(), consumer, referral: world.referral() };
-        assert_eq!((referred.referral.credit, world.gate.spent, world.stream.views()[0].unacked), (4, 4, 0));
+        assert_eq!((referred.referral.credit, world.gate.spent, world.stream.views(|_| true)[0].unacked), (4, 4, 0));
         let indexes = |(deliveries, progress): (Vec<Delivery>, Progress)| {
             (deliveries.iter().map(|delivery| delivery.index.0).collect::<Vec<_>>(), progress)
         };
@@ -701,4 +701,14 @@ fn nothing_is_read_for_readers_that_cannot_take_it() {
         stream.serve_round(&mut 100, &mut Limited { credit, ..Limited::default() }, &mut Vec::new());
         assert_eq!(stream.take_wanted().count(), reads);
     }
+}
+
+#[test]
+fn what_a_filter_turns_down_is_work_of_the_round() {
+    let mut stream = read_at(100, [0, 0]);
+    stream.readers.iter_mut().for_each(|reader| reader.filter = filter::Filter::new(vec!["a".into()], false));
+    let chunk = Chunk::new(0, Timestamp(0), Content::Messages((0..100).map(message).collect()));
+    stream.found(Found::Chunks { from: 0, chunks: vec![Arc::new(chunk)] });
+    assert!(!stream.serve_round(&mut 100, &mut Limited { credit: 1, ..Limited::default() }, &mut Vec::new()));
+    assert!(stream.readers.iter().filter_map(Reader::offset).eq([0, 100]));
 }
