@@ -87,6 +87,7 @@ impl Log {
         if let Some(proposals) = proposals(self.shared(), group, after + 1, bytes_max)? {
             return Ok(Some(Missing::Proposals(proposals)));
         }
+        self.seal_outcome(group);
         let Some(next) = next else { return Ok(Some(Missing::Question)) };
         let wanted = {
             let state = self.shared().state.lock();
@@ -122,9 +123,11 @@ impl Log {
     }
 
     /// Has the WAL file flushed soon if an outcome was installed in it: until then there is nothing to bring others as far.
-    pub fn seal_outcome(&self, group: LogId) {
+    fn seal_outcome(&self, group: LogId) {
         let mut state = self.shared().state.lock();
-        if state.index.group(group).is_some_and(|group| group.complete_from > group.known.base.index + 1) {
+        let has_one = state.index.group(group).is_some_and(|group| group.complete_from > group.known.base.index + 1);
+        // It may be in a full one.
+        if has_one && state.wal.full.is_empty() {
             state.wal.is_sealed = true;
         }
     }

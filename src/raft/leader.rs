@@ -355,6 +355,12 @@ impl Group {
                 (other.next_entries, other.piece, other.sent) = (Some(next), piece, piece);
                 self.tell(&mut other, Message::Entries { joint, piece, records }, work);
             }
+            // This node was filled itself, and has nothing to give before that is flushed. A flush begins with a write, and nobody else
+            // may write anything: perhaps the leader needs this very member to get ready.
+            Some(Missing::Outcome(outcome)) if outcome.base().index <= after => {
+                self.make_promise(self.promise, work);
+                other.state = State::Asked;
+            }
             Some(Missing::Outcome(outcome)) => {
                 let (piece, outcome) = (other.piece + 1, outcome.bytes().into());
                 self.tell(&mut other, Message::Outcome { joint, piece, outcome }, work);

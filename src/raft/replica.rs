@@ -272,10 +272,7 @@ impl Replica {
     fn hear(&mut self, event: Event) {
         match event {
             // Who was deposed begins anew, whatever comes.
-            Event::Leads { term, .. } if self.standing == Standing::Follows => {
-                self.standing = Standing::Leads(term);
-                self.log.seal_outcome(ALL);
-            }
+            Event::Leads { term, .. } if self.standing == Standing::Follows => self.standing = Standing::Leads(term),
             Event::Leads { .. } => {}
             Event::Committed { index, .. } => self.committed = self.committed.max(index),
             Event::Follows { .. } => {

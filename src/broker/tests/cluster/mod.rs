@@ -239,11 +239,11 @@ fn a_seed_is_the_same_history_every_time() {
 /// founder led alone (three); the client of a node that had led went on with the next one; a WAL file
 /// whose entries did not ascend was kept, and then called damaged; a node that was filled never got some entries; one committed
 /// what an earlier leader had left; a founder that was filled up to where it had been alone led (two); a node whose
-/// damaged log ended there kept it.
+/// damaged log ended there kept it; a leader could not fill the voter that it needed.
 #[test]
 fn seeds_that_have_failed() {
     let (first, later) = ([109_840, 116_633, 118_113, 124_762, 134_750], [2_006_821, 2_023_649, 2_111_179]);
-    for seed in first.into_iter().chain(later).chain([4_182_367, 4_047_626, 4_091_501, 5_009_720]) {
+    for seed in first.into_iter().chain(later).chain([4_182_367, 4_047_626, 4_091_501, 5_009_720, 4_016_370]) {
         run(seed, Mutation::None);
     }
 }

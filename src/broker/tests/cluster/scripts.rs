@@ -257,6 +257,28 @@ fn a_leader_that_was_filled_itself_fills_others_while_nobody_writes() {
     });
 }
 
+/// Before that one has caught up the leader commits nothing, and no broker begins that would write something.
+#[test]
+fn a_leader_that_was_filled_itself_fills_the_voter_that_it_needs() {
+    for seed in 0..12 {
+        let mut world = World::new(Dice(Random::new(seed)), 5);
+        world.options.wal_file_bytes = 256 * 1024;
+        world.wait_until("the cluster begins", |world| (0..5).all(|at| world.is_served(at)));
+        [1, 4].into_iter().for_each(|at| world.inflict(Fault::Kill, at, u64::MAX));
+        Kind::ALL.into_iter().for_each(|kind| world.does(2, Action::Declare, kind));
+        world.process(0).log.seal();
+        world.end_log(0);
+        world.pass(20);
+        world.cut(0, 4);
+        [1, 4].into_iter().for_each(|at| world.machines[at].down_until = 0);
+        world.pass(20);
+        // In most orders of steps the one that was filled wins.
+        [0, 2].into_iter().for_each(|at| world.inflict(Fault::Kill, at, u64::MAX));
+        world.wait_until("another node leads", |world| world.leader().is_some());
+        world.drain();
+    }
+}
+
 #[test]
 fn a_node_that_has_caught_up_since_its_start_keeps_its_data() {
     let mut world = World::new(Dice(Random::new(0)), 3);
