@@ -9,6 +9,20 @@ pub(super) fn names(members: &Members) -> String {
     by_name(members).into_keys().collect::<Vec<_>>().join(", ")
 }
 
+/// Why nobody leads a cluster that has begun. Whoever is there may be a learner, or have lost its disk.
+pub(super) fn who_is_needed(members: &Members) -> String {
+    let voters = by_name(members).into_iter().filter(|(_, (_, role))| *role == Role::Voter);
+    let voters: Vec<String> = voters.map(|(name, _)| format!("rabbit@{name}")).collect();
+    if voters.is_empty() {
+        return "no node leads that this one knows of, and it does not count yet: it waits until the others take it in"
+            .to_owned();
+    }
+    format!(
+        "no node leads: clients wait until most of the voters are there, with their data; voters: {}",
+        voters.join(", ")
+    )
+}
+
 /// Says what has changed. `asks_nobody`: the configuration names this node as the only one.
 pub(super) fn tell_changes(before: &Members, now: &Members, asks_nobody: bool) {
     let (before, now) = (by_name(before), by_name(now));
@@ -34,4 +48,17 @@ pub(super) fn tell_changes(before: &Members, now: &Members, asks_nobody: bool) {
 fn by_name(members: &Members) -> BTreeMap<&str, (Member, Role)> {
     let names = members.labels().map(|(.., label)| label.split_once('=').map_or(label, |(name, _)| name));
     names.zip(members.iter()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Node;
+
+    #[test]
+    fn those_who_count_are_named() {
+        let members = Members::founding(1, &[(Node(1), "b=host:1"), (Node(2), "a=host:2")]);
+        assert!(who_is_needed(&members).ends_with("voters: rabbit@a, rabbit@b"));
+        assert!(who_is_needed(&Members::default()).contains("does not count yet"));
+    }
 }

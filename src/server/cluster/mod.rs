@@ -588,13 +588,15 @@ impl Cluster {
             self.nodes().into_iter().filter(|node| node.is_running).map(|node| node.name).collect();
         let refused = |(node, why): (&u16, &String)| format!("; {} refuses it: {why}", self.name_of(Node(*node)));
         let refusals: String = self.refusals.lock().iter().map(refused).collect();
+        let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
         let why = if self.is_damaged {
-            "no node leads, and this one has not got all that the others had: it waits for them"
-        } else if Past::of(&self.log) == Past::Nothing {
+            "no node leads, and this one has not got all that the others had: it waits for them".to_owned()
+        } else if Past::of(&self.log) == Past::Nothing && !others_have_data {
             "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or \
              cluster.size. If it has, and this node has lost its disk, it waits for the others"
+                .to_owned()
         } else {
-            "no node leads: clients wait until most of those are there that belong to the cluster"
+            membership::who_is_needed(&self.members())
         };
         let last = self.log.group(ALL).map_or(0, |group| group.last);
         format!("{why}; there: {}; this node has the log up to entry {last}{refusals}", there.join(", "))
