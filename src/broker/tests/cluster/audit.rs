@@ -23,7 +23,8 @@ impl World {
         let Some(group) = process.log.group(ALL) else { return };
         assert!(drive.is_rotten || !group.is_broken, "a good disk has lost something: {at}");
         drive.members = Members::of_group(&group);
-        if let Some((member, _)) = drive.members.of(node(at)) {
+        // One that is known to be damaged may have lost the record of who it is, and takes no part.
+        if let Some((member, _)) = drive.members.of(node(at)).filter(|_| !group.is_broken) {
             let disk = *self.oracle.disks.entry((drive.members.id(), member)).or_insert(drive.number);
             assert_eq!(disk, drive.number, "two disks pass for {member:?}");
         }
