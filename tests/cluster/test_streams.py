@@ -331,7 +331,10 @@ def test_a_node_that_is_short_of_memory_leaves_reading_to_the_one_that_leads(wri
 def test_a_reader_gets_nothing_that_is_damaged_in_its_replica(written):
     cluster, client_of = written
     node = one_that(cluster, "follows")
-    with sorted((node.data / "streams").glob("*/*"), key=lambda path: -path.stat().st_size)[0].open("r+b") as file:
+    # The oldest file with messages: the last megabytes come from the memory of the node that leads, and nobody reads them here.
+    large = lambda: [path for path in (node.data / "streams").glob("*/*") if path.stat().st_size > 900_000]  # noqa: E731
+    eventually(lambda: len(large()) > 2, True)
+    with min(large()).open("r+b") as file:
         file.seek(300_000)
         file.write(b"rot")
     reader = client_of(node)
