@@ -8,12 +8,10 @@ import random
 import re
 import shutil
 import signal
-import socket
 import struct
 import sys
 import time
 import urllib.request
-import zlib
 
 import pytest
 
@@ -22,7 +20,9 @@ from test_operation import ctl, eventually, one_that
 from traffic import connect
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "crash"))
+sys.path.append(str(pathlib.Path(__file__).parents[1] / "streams/python"))
 from streaming import Kept, Reader  # noqa: E402
+from wire import Client  # noqa: E402
 
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(1 << 32))
 SMALL_FILES = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
@@ -109,42 +109,8 @@ def test_nodes_catch_up_with_a_long_stream_that_loses_its_beginning():
         assert not any("ERROR" in line and "lost" in line for name in cluster.nodes for line in cluster.says(name).splitlines())
 
 
-class StreamClient:
-    """Speaks as much of the stream protocol as these tests take."""
-
-    def __init__(self, port: int):
-        self.port = port
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=10)
-        self.ask(0x11, struct.pack(">i", 0))
-        self.ask(0x12)
-        login = b"\0guest\0guest"
-        self.ask(0x13, struct.pack(">h5si", 5, b"PLAIN", len(login)) + login)
-        assert self.read()[0] == 0x14, "the broker says what frames may be like"
-        self.send(0x8014, struct.pack(">II", 1 << 20, 0))
-        self.ask(0x15, struct.pack(">h1s", 1, b"/"))
-
-    def send(self, key: int, body: bytes, version: int = 1) -> None:
-        self.socket.sendall(struct.pack(">IHH", len(body) + 4, key, version) + body)
-
-    def read(self) -> tuple[int, bytes]:
-        frame = self._take(struct.unpack(">I", self._take(4))[0])
-        return struct.unpack(">H", frame[:2])[0], frame[4:]
-
-    def _take(self, count: int) -> bytes:
-        taken = b""
-        while len(taken) < count:
-            taken += self.socket.recv(count - len(taken)) or self._ended()
-        return taken
-
-    def _ended(self) -> bytes:
-        raise ConnectionError("the broker has closed the connection")
-
-    def ask(self, key: int, body: bytes = b"") -> bytes:
-        """The answer to a command, which must have succeeded."""
-        self.send(key, struct.pack(">I", 7) + body)
-        answered, answer = self.read()
-        assert (answered, answer[:6]) == (key | 0x8000, struct.pack(">IH", 7, 1)), (hex(answered), answer)
-        return answer[6:]
+class StreamClient(Client):
+    """Writes and reads the stream "s"."""
 
     def write(self, offsets: range) -> None:
         """Publishes to the stream "s", five messages at a time; those from 100 to 109 have the filter value "rare"."""
@@ -155,18 +121,9 @@ class StreamClient:
             self.send(0x02, struct.pack(">Bi", 1, 5) + b"".join(some), version=2)
             assert self.read()[0] == 0x03
 
-    def subscribe(self, credit: int, **properties: str) -> None:
-        """To the stream "s", from its first message on."""
-        pairs = [text.replace("_", "-").encode() for pair in properties.items() for text in pair]
-        pairs = b"".join(struct.pack(">h", len(text)) + text for text in pairs)
-        self.ask(0x07, struct.pack(">Bh1sHHi", 1, 1, b"s", 1, credit, len(properties)) + pairs)
-
     def chunk(self) -> list[int]:
         """The offsets of the next chunk, which has to be what `write` has written."""
-        key, frame = self.read()
-        _, _, count, _, _, _, first, checksum = struct.unpack(">BHHIQQQI", frame[:37])
-        offsets, entries = list(range(first, first + count)), frame[49:]
-        assert (key, checksum) == (0x08, zlib.crc32(entries))
+        offsets, _, entries = self.delivered()
         assert entries == b"".join(struct.pack(">i", 20_000) + offset.to_bytes(4) * 5000 for offset in offsets)
         return offsets
 

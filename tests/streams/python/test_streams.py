@@ -6,10 +6,10 @@ import itertools
 import os
 import pathlib
 import signal
-import ssl
 import warnings
 
 import pika
+from brokers import trust
 from rstream import (
     AMQPMessage,
     Consumer,
@@ -264,10 +264,7 @@ def test_the_next_consumer_of_a_group_goes_on_behind_the_stored_offset():
 
 
 def test_a_connection_has_tls():
-    trust = ssl.create_default_context(cafile=os.environ["TEST_CA_FILE"])
-    # From Python 3.13 on it asks for extensions that the authority of ../run does not have.
-    trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    login = {**LOGIN, "port": int(os.environ["TEST_STREAM_TLS_PORT"]), "ssl_context": trust}
+    login = {**LOGIN, "port": int(os.environ["TEST_STREAM_TLS_PORT"]), "ssl_context": trust()}
 
     async def scenario():
         async with Producer(**login) as producer, Consumer(**login) as consumer:
