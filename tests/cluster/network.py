@@ -126,6 +126,16 @@ def partitioned(node: Node):
     return _dropping(node, f"INPUT --source {NODES}", f"OUTPUT --destination {NODES}")
 
 
+@contextlib.contextmanager
+def split(some: list[Node], others: list[Node]) -> Iterator[None]:
+    """Nothing passes between the two sides. Within each all is well, and so it is for nodes that are on neither."""
+    hosts = ",".join(node.host for node in others)
+    with contextlib.ExitStack() as stack:
+        for node in some:
+            stack.enter_context(_dropping(node, f"INPUT --source {hosts}", f"OUTPUT --destination {hosts}"))
+        yield
+
+
 # In one direction only what has content is lost: without the acknowledgements of TCP the other one would soon end, too.
 CONTENT = "--protocol tcp --tcp-flags PSH PSH"
 

@@ -1,9 +1,14 @@
 """What runs of test_nemesis.py came to, in the form of docs/guarantees.md."""
 
 import collections
+import pathlib
+import subprocess
+import time
 
 FAULTS = {
     "partitioned": ("a node is cut off", ""),
+    "split": ("two nodes are cut off from three", "the two still hear each other"),
+    "pair cut": ("two nodes do not reach each other", "both reach all others"),
     "deaf": ("a node hears nobody, and is heard", ""),
     "mute": ("a node is heard by nobody, and hears", ""),
     "lossy": ("packets are lost (5 %)", ""),
@@ -23,21 +28,45 @@ FAULTS = {
 COLUMNS = ["connections", "confirmed", "deliveries", "redeliveries"]
 
 
-class Report:
+class Outcome:
+    """Of one cluster."""
+
     def __init__(self) -> None:
         self.faults: collections.Counter[str] = collections.Counter()
         self.counts: collections.Counter[tuple[str, str]] = collections.Counter()
         """By library and column."""
-        self.verdicts: dict[int, str] = {}
+        self.verdict = ""
+        self.failure: str | None = None
+
+
+class Report:
+    def __init__(self, settings: str) -> None:
+        self.head = f"{time.strftime('%Y-%m-%d', time.gmtime())}, revision {_revision()}, `{settings}`"
+        self.outcomes: dict[int, Outcome] = {}
         """By number of nodes."""
 
     def __str__(self) -> str:
-        faults = [[FAULTS[name][0], times, FAULTS[name][1]] for name, times in self.faults.most_common()]
-        libraries = sorted({library for library, _ in self.counts})
-        totals = [[library, *(self.counts[library, column] for column in COLUMNS)] for library in libraries]
-        totals.append(["all", *(sum(self.counts[library, column] for library in libraries) for column in COLUMNS)])
-        tables = [_table(["Fault", "Times", ""], faults), _table(["Client", *map(str.title, COLUMNS)], totals)]
-        return "\n\n".join([*tables, *(f"{size} nodes: {verdict}" for size, verdict in self.verdicts.items())])
+        outcomes = self.outcomes.values()
+        faults = [[what, *(each.faults[name] for each in outcomes), remark] for name, (what, remark) in FAULTS.items()]
+        counts = sum((each.counts for each in outcomes), collections.Counter())
+        libraries = sorted({library for library, _ in counts})
+        totals = [[library, *(counts[library, column] for column in COLUMNS)] for library in libraries]
+        totals.append(["all", *(sum(counts[library, column] for library in libraries) for column in COLUMNS)])
+        tables = [
+            _table(["Fault", *(f"{size} nodes" for size in self.outcomes), ""], faults),
+            _table(["Client", *map(str.title, COLUMNS)], totals),
+        ]
+        verdicts = [f"{size} nodes: {'FAILED' if each.failure else each.verdict}" for size, each in self.outcomes.items()]
+        return "\n\n".join([self.head, *tables, *verdicts])
+
+
+def _revision() -> str:
+    """Of the sources that these tests are part of."""
+    command = ["git", "-C", pathlib.Path(__file__).parent, "describe", "--always", "--dirty", "--exclude=*"]
+    try:
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
 
 
 def _table(heads: list[str], rows: list[list]) -> str:

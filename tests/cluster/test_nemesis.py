@@ -2,10 +2,11 @@
 
 import contextlib
 import functools
-import itertools
+import multiprocessing
 import os
 import random
 import time
+import traceback
 
 import pika
 import pytest
@@ -16,15 +17,18 @@ import network
 from clients import Clients
 from nodes import Cluster, Node, fetch
 from oracle import Oracle
-from report import Report
+from report import FAULTS, Outcome, Report
 from traffic import QUEUES
 
 NEMESIS_SECONDS = int(os.environ.get("NEMESIS_SECONDS", "60"))
 SEED = int(os.environ.get("SEED", random.randrange(1_000_000)))
+SIZES = [int(size) for size in os.environ.get("NEMESIS_NODES", "3,5").split(",")]
 AGAIN = 30
 """Seconds until all clients are served again, once nothing fails any more."""
 LONG_FREEZE = 30
 """Seconds: longer than the others keep what the clients of a silent node hold."""
+LONG_RUN = 300
+"""Seconds in which each kind of fault has to occur: more than twice as many as that takes."""
 
 pytestmark = [
     pytest.mark.skipif(bool(reason := network.why_not()), reason=str(reason)),
@@ -39,22 +43,43 @@ def libraries():
     return {"pika": links.Pika} | {name: functools.partial(links.Program, fetch(name)) for name in ("lapin", "amqp091-go")}
 
 
-@pytest.fixture(scope="module")
-def report():
-    yield (report := Report())
-    print(f"\n\nSEED={SEED} NEMESIS_SECONDS={NEMESIS_SECONDS}\n\n{report}")
+def test_nothing_is_lost_or_doubled(libraries):
+    """The clusters run side by side: they mostly wait, and have neither networks nor disks in common."""
+    report = Report(f"SEED={SEED} NEMESIS_SECONDS={NEMESIS_SECONDS}")
+    print(report.head)
+    with multiprocessing.get_context("spawn").Pool(len(SIZES)) as pool:
+        outcomes = pool.starmap(try_cluster, [(size, libraries, SEED) for size in SIZES])
+    report.outcomes = dict(zip(SIZES, outcomes, strict=True))
+    print(f"\n{report}")
+    failures = [f"{size} nodes, {report.head}\n{each.failure}" for size, each in report.outcomes.items() if each.failure]
+    if failures:
+        pytest.fail("\n".join(failures), pytrace=False)
 
 
-@pytest.mark.parametrize("names", ["abc", "abcde"])
-def test_nothing_is_lost_or_doubled(names, libraries, report):
-    print(f"SEED={SEED} NEMESIS_SECONDS={NEMESIS_SECONDS}")
-    report.verdicts[len(names)] = "FAILED"
-    oracle = Oracle(QUEUES, report.counts)
+def try_cluster(size: int, libraries: dict, seed: int) -> Outcome:
+    """In a process of its own."""
+    outcome = Outcome()
+    try:
+        again = survive(size, libraries, seed, outcome)
+        outcome.verdict = (
+            "nothing was lost, out of order, doubled without `redelivered`, or back after its acknowledgement was known; "
+            f"{again:.1f} s after the last fault all clients were served."
+        )
+    except Exception:
+        outcome.failure = traceback.format_exc()
+    return outcome
+
+
+def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
+    """Seconds from the last fault until all clients were served."""
+    names = "abcde"[:size]
+    oracle = Oracle(QUEUES, outcome.counts)
     with network.remote_cluster(names) as cluster:
         declare(cluster)
-        with Clients(cluster, libraries, oracle, SEED) as clients:
+        with Clients(cluster, libraries, oracle, seed) as clients:
             clients.wait_until_served(AGAIN)
-            Nemesis(cluster, clients, random.Random(f"{SEED} {names}"), report).torment()
+            nemesis = Nemesis(cluster, clients, random.Random(f"{seed} {names}"), outcome)
+            nemesis.torment(freezes_first=size == (3, 5)[seed % 2])
             again = clients.wait_until_served(AGAIN)
             members.wait_until_whole(cluster)
             clients.finish(60)
@@ -62,17 +87,18 @@ def test_nothing_is_lost_or_doubled(names, libraries, report):
         missing, left = list(oracle.missing.values()), count(cluster)
         assert not missing, f"{len(missing)} confirmed messages are lost, {left} left: {', '.join(map(str, missing[:5]))}"
         assert not any(left.values()), f"something came back: {left}"
-    report.verdicts[len(names)] = (
-        "nothing was lost, out of order, doubled without `redelivered`, or back after its acknowledgement was known; "
-        f"{again:.1f} s after the last fault all clients were served."
-    )
+    if NEMESIS_SECONDS >= LONG_RUN:
+        never = [name for name in FAULTS if not outcome.faults[name] and (name != "split" or size == 5)]
+        assert not never, f"never occurred: {', '.join(never)}"
+    return again
 
 
 class Nemesis:
-    def __init__(self, cluster: Cluster, clients: Clients, dice: random.Random, report: Report):
-        self.cluster, self.clients, self.dice, self.report = cluster, clients, dice, report
-        self.faults = {
+    def __init__(self, cluster: Cluster, clients: Clients, dice: random.Random, outcome: Outcome):
+        self.cluster, self.clients, self.dice, self.outcome = cluster, clients, dice, outcome
+        self.small = {
             "partitioned": network.partitioned,
+            "pair cut": lambda node, other: network.split([node], [other]),
             "deaf": network.deaf,
             "mute": network.mute,
             "lossy": network.lossy,
@@ -84,14 +110,23 @@ class Nemesis:
             "full": network.full,
             "full and started again": functools.partial(network.full_at_start, cluster),
         }
+        """Two of these may occur at a time."""
+        if len(cluster.nodes) == 5:
+            self.small["split"] = lambda *two: network.split([*two], [node for node in cluster.nodes.values() if node not in two])
+        self.large = {
+            "all without power": self._cut_all_power,
+            "restarted in turn": self._restart_in_turn,
+            "emptied": self._empty,
+            "forgotten": self._forget,
+            "frozen for long": self._freeze_for_long,
+        }
+        self.deck: list[str] = []
+        """The faults that occur before any does so again, the next one last."""
 
-    def torment(self) -> None:
-        """Until the time is over or something went wrong. The large faults take turns, so that short runs have most."""
-        large = [self._cut_all_power, self._restart_in_turn, self._empty, self._forget]
-        if NEMESIS_SECONDS >= 4 * LONG_FREEZE:
-            large.append(self._freeze_for_long)
-        self.dice.shuffle(large)
-        rounds = itertools.cycle(each for fault in large for each in (fault, self._hit_some, self._hit_some))
+    def torment(self, freezes_first: bool) -> None:
+        """Until the time is over or something went wrong. The long freeze is half of a short run: one cluster has it."""
+        self._shuffle()
+        self.deck.sort(key=lambda name: (name == "frozen for long") == freezes_first)
         end = time.monotonic() + NEMESIS_SECONDS
         while time.monotonic() < end and not self.clients.oracle.violations:
             time.sleep(self.dice.choice([0, self.dice.uniform(0, 3)]))
@@ -100,16 +135,28 @@ class Nemesis:
             if self.dice.random() < 0.5:
                 leader = self.cluster.leader(members.PATIENCE)
                 nodes.sort(key=lambda node: node is not leader)
-            next(rounds)(nodes)
-            say("all is well")
+            if not self.deck:
+                self._shuffle()
+            if self.deck[-1] in self.large:
+                self.large[self.deck.pop()](nodes)
+            else:
+                self._hit_some(nodes)
+            self._say("all is well")
+
+    def _shuffle(self) -> None:
+        self.deck = [*self.small, *self.large]
+        self.dice.shuffle(self.deck)
 
     def _hit_some(self, nodes: list[Node]) -> None:
         """One or two things fail at a time, on different nodes."""
         with contextlib.ExitStack() as stack:
-            for node in nodes[: self.dice.choice([1, 1, 2])]:
-                name = self.dice.choice(list(self.faults))
-                self._note(name, node)
-                stack.enter_context(self.faults[name](node))
+            for node in nodes[: self.dice.choice([1, 2])]:
+                if not self.deck or self.deck[-1] in self.large:
+                    break
+                name = self.deck.pop()
+                hit = [node, nodes[-1]] if name in ("pair cut", "split") else [node]
+                self._note(name, *hit)
+                stack.enter_context(self.small[name](*hit))
                 time.sleep(self.dice.uniform(0, 1))
             self._linger()
 
@@ -144,8 +191,11 @@ class Nemesis:
         time.sleep(self.dice.uniform(0.2, 5))
 
     def _note(self, fault: str, *nodes: Node) -> None:
-        say(f"{', '.join(node.name for node in nodes)}: {fault}")
-        self.report.faults[fault] += 1
+        self._say(f"{', '.join(node.name for node in nodes)}: {fault}")
+        self.outcome.faults[fault] += 1
+
+    def _say(self, text: str) -> None:
+        print(f"{time.strftime('%H:%M:%S', time.gmtime())} {len(self.cluster.nodes)} nodes, {text}\n", end="", flush=True)
 
 
 def declare(cluster: Cluster) -> None:
@@ -166,7 +216,3 @@ def connection(cluster: Cluster):
     opened = pika.BlockingConnection(pika.ConnectionParameters(leader.host, leader.amqp))
     yield opened.channel()
     opened.close()
-
-
-def say(text: str) -> None:
-    print(time.strftime("%H:%M:%S", time.gmtime()), text, flush=True)
