@@ -68,15 +68,20 @@ def drain(port: int) -> dict[str, list[int]]:
     """All that is in the queues."""
     connection = connect(port)
     channel = connection.channel()
-    found: dict[str, list[int]] = {}
+    found: dict[str, list[int]] = {queue: [] for queue in QUEUES}
+    heard_at = 0.0
+
+    def take(_, method, __, body: bytes) -> None:
+        nonlocal heard_at
+        found[method.consumer_tag].append(int(body))
+        channel.basic_ack(method.delivery_tag)
+        heard_at = time.monotonic()
+
     for queue in QUEUES:
-        found[queue] = []
-        for method, _, body in channel.consume(queue, inactivity_timeout=2):
-            if method is None:
-                break
-            found[queue].append(int(body))
-            channel.basic_ack(method.delivery_tag)
-        channel.cancel()
+        channel.basic_consume(queue, take, consumer_tag=queue)
+    heard_at = time.monotonic()
+    while time.monotonic() < heard_at + 2:
+        connection.process_data_events(0.1)
     connection.close()
     return found
 
