@@ -48,8 +48,8 @@ spec:
       labels: { app: warren }
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "15692" }
     spec:
-      # As long as shutdown.timeout, and a moment for another node to lead.
-      terminationGracePeriodSeconds: 60
+      # For preStop (120 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment.
+      terminationGracePeriodSeconds: 180
       securityContext: { runAsUser: 999, runAsGroup: 999, fsGroup: 999 }
       containers:
         - name: warren
@@ -77,6 +77,15 @@ spec:
             httpGet: { path: /metrics, port: metrics }
             periodSeconds: 10
             failureThreshold: 6
+          # Waits until the others are a majority without this node, then sends its clients to them. If that fails,
+          # Kubernetes tells of it (FailedPreStopHook) and stops the node all the same.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - /bin/sh
+                  - -c
+                  - rabbitmq-upgrade await_online_quorum_plus_one --timeout 120 && rabbitmq-upgrade drain
           volumeMounts:
             - { name: data, mountPath: /var/lib/rabbitmq }
           resources:
