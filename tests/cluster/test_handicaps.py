@@ -1,0 +1,144 @@
+"""Nodes that are alone, slow, or wrong about the time."""
+
+import http.client
+import re
+import signal
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from pika.exceptions import AMQPConnectionError, ConnectionClosedByBroker
+
+from nodes import Cluster, Node, fetch, get
+from test_commands import LED, QUORUM
+from test_operation import UNAVAILABLE, check, ctl, eventually, facts, one_that
+from test_streams import resident_mib
+from traffic import PERSISTENT, connect
+
+MIB = 1 << 20
+
+
+def put_queue(node: Node, name: str) -> tuple[int, str]:
+    asker = http.client.HTTPConnection(node.host, node.http, timeout=30)
+    headers = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q=", "Content-Type": "application/json"}
+    asker.request("PUT", f"/api/queues/%2F/{name}", '{"durable": true}', headers)
+    answer = asker.getresponse()
+    return answer.status, answer.read().decode()
+
+
+@pytest.mark.parametrize("part", ["follows", "leads"])
+def test_a_minority_declares_nothing_and_says_why(part):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        last = one_that(cluster, part)
+        others = [node for node in cluster.running() if node is not last]
+        channel = connect(last.amqp).channel()
+        channel.queue_declare("before", durable=True, arguments=QUORUM)
+        # Or the last one might lead with the help of the second.
+        for node in others:
+            node.freeze()
+        for node in others:
+            node.end()
+        # Each of them waits for a node that leads.
+        with ThreadPoolExecutor(3) as pool:
+            declared = pool.submit(channel.queue_declare, "by-client", durable=True)
+            eventually(lambda: check(last, "is-in-service"), 503)
+            put, checked = pool.submit(put_queue, last, "by-api"), pool.submit(ctl, last, *LED)
+        if part == "follows":
+            with pytest.raises(ConnectionClosedByBroker, match="320.*no node of the cluster leads"):
+                declared.result()
+        else:
+            # It begins anew, and its connections end with that.
+            assert isinstance(declared.exception(), AMQPConnectionError)
+        why = "no node leads: clients wait until most of the voters are there, with their data; "
+        why += f"voters: rabbit@a, rabbit@b, rabbit@c; there: rabbit@{last.name};"
+        assert put.result()[0] == 503 and why in put.result()[1], put.result()
+        assert checked.result().returncode == UNAVAILABLE and why in checked.result().stderr, checked.result()
+
+        for node in others:
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        # What the node that led had written before it knew of the others' end may count now.
+        found = {queue["name"] for queue in get(last, "queues")} - ({"by-client"} if part == "leads" else set())
+        assert found == {"before"}
+        assert put_queue(last, "by-api")[0] == 201
+
+
+@pytest.mark.parametrize("runs", [0, 0.005], ids=["frozen", "slow"])
+def test_a_follower_that_does_not_keep_up_holds_up_nobody_and_fills_no_memory(runs):
+    """It runs for so many seconds after every 8 MiB, and never while a confirm is waited for."""
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, slow = cluster.leader(), one_that(cluster, "follows")
+        channels = [connect(node.amqp).channel() for node in cluster.running() if node is not slow]
+        for channel in channels:
+            channel.confirm_delivery()
+            channel.queue_declare("q", durable=True, arguments=QUORUM)
+        body, waits, memory = bytes(MIB // 2), [], [resident_mib(leader)]
+        for _ in range(32):
+            slow.freeze()
+            began = time.monotonic()
+            for channel in channels:
+                channel.basic_publish("", "q", b"", PERSISTENT, mandatory=True)
+            waits.append(time.monotonic() - began)
+            for channel in channels * 8:
+                channel.basic_publish("", "q", body, PERSISTENT, mandatory=True)
+            memory.append(resident_mib(leader))
+            # So what the leader keeps is not for the queue.
+            assert channels[0].queue_purge("q").method.message_count == 18
+            if runs:
+                slow.signal(signal.SIGCONT)
+                time.sleep(runs)
+        print(f"two confirms: median {statistics.median(waits):.3f} s, longest {max(waits):.3f} s; MiB: {memory}")
+        assert statistics.median(waits) < 0.5
+        assert max(memory) - memory[0] < 128, "half of all that was published"
+        slow.signal(signal.SIGCONT)
+        eventually(lambda: facts(cluster, "entries_behind")[slow.name], 0, seconds=60)
+        # It has all that counts: with the other follower gone, it is needed.
+        next(node for node in cluster.running() if node not in (slow, cluster.leader())).end()
+        cluster.wait_for_voters(2)
+        assert put_queue(slow, "after")[0] == 201
+
+
+def test_a_wrong_clock_is_told_on_both_sides():
+    def told(name: str) -> dict[str, int]:
+        """Hours that others are ahead."""
+        found = re.findall(r'the clock of another node differs.* node="(\w)" seconds_ahead=(-?\d+)', cluster.says(name))
+        # A greeting that waits for a busy machine looks like some seconds.
+        return {other: hours for other, seconds in found if (hours := round(int(seconds) / 3600))}
+
+    with Cluster(begins=False) as cluster:
+        cluster.nodes["c"].environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME": "+1h", "DONT_FAKE_MONOTONIC": "1"}
+        for name in cluster.nodes:
+            cluster.start(name)
+        eventually(lambda: [told(name) for name in "abc"], [{"c": 1}, {"c": 1}, {"a": -1, "b": -1}])
+        cluster.wait_for_voters(3)
+
+
+def test_disks_are_checked_no_faster_than_allowed():
+    def most_read(name: str) -> int:
+        """MiB in one round."""
+        return max(map(int, re.findall(r"was read and checked mib=(\d+)", cluster.says(name))), default=0)
+
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            settings = {"SCRUB_RATE": "1MiB", "SCRUB_INTERVAL": "1s", "WAL_FILE_SIZE": "1MiB"}
+            node.environment = {f"WARREN_STORAGE__{key}": value for key, value in settings.items()}
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        with connect(cluster.leader().amqp) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("q", durable=True)
+            began = time.monotonic()
+            for _ in range(24):
+                channel.basic_publish("", "q", bytes(MIB // 4), PERSISTENT, mandatory=True)
+        waiting = set(cluster.nodes)
+        while waiting:
+            assert time.monotonic() < began + 60, waiting
+            for name in sorted(waiting):
+                if (read := most_read(name)) >= 4:
+                    assert time.monotonic() - began >= read, name
+                    waiting.remove(name)
+            time.sleep(0.05)
