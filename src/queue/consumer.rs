@@ -382,6 +382,11 @@ impl Consumers {
         }
     }
 
+    /// The connection of each blocked consumer.
+    pub(super) fn blocked(&self) -> impl ExactSizeIterator<Item = ConnectionId> {
+        self.blocked.iter().map(|slot| self.holder(*slot).expect(HELD).id.connection)
+    }
+
     /// Makes the connection's blocked consumers ready, in the order they were blocked.
     pub(super) fn resume(&mut self, connection: ConnectionId) {
         let blocked = std::mem::take(&mut self.blocked);

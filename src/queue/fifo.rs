@@ -297,6 +297,11 @@ impl Fifo {
         self.consumers.active()
     }
 
+    /// The connection of each consumer that the gate has refused, and that waits for `Command::Resume`.
+    pub fn blocked(&self) -> impl ExactSizeIterator<Item = crate::model::ids::ConnectionId> {
+        self.consumers.blocked()
+    }
+
     /// The consumers in order of registration.
     #[must_use]
     pub fn consumers(&self) -> Vec<ConsumerView> {

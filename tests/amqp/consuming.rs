@@ -5,7 +5,7 @@ use crate::{
     client::{Client, Handshake},
     harness::{Names, broker, is_warren},
     methods::{basic, channel, exchange, queue},
-    wire::{Table, Value, table},
+    wire::{Properties, Table, Value, table},
 };
 
 fn none() -> Table {
@@ -172,6 +172,36 @@ fn global_prefetch_is_shared_by_the_channels_consumers() {
     client.expect_silence(1);
     client.call(1, &basic::qos(0, 0, 1));
     next(&mut client, 1, 5);
+}
+
+/// However many consumers the connection has: with many, a shard does not look at all of them for each acknowledgement.
+#[test]
+fn a_publish_behind_an_acknowledgement_finds_room_below_the_global_prefetch() {
+    if !is_warren() {
+        return;
+    }
+    let mut client = broker().connect();
+    let name = client.exclusive_queue(1, &table([("x-message-ttl", 0.into())]));
+    client.call(1, &basic::qos(0, 1, 1));
+    for number in 0..600 {
+        let other = client.exclusive_queue(1, &none());
+        client.consume(1, &other, &format!("other-{number}"), 0, &none());
+    }
+    client.consume(1, &name, "hasty", 0, &none());
+    client.publish(1, "", &name, "first");
+    let mut tag = client.expect_delivery(1).tag;
+    for _ in 0..10 {
+        // In one piece, so that they are of one turn.
+        let publish =
+            |body: &[u8]| client.message_bytes(1, &basic::publish("", &name, 0), &Properties::default(), body);
+        let mut bytes = publish(b"no room");
+        bytes.extend(basic::ack(tag, 0).frame(1));
+        bytes.extend(publish(b"room"));
+        client.send_bytes(&bytes);
+        let delivery = client.expect_delivery(1);
+        assert_eq!(delivery.content.body, b"room");
+        tag = delivery.tag;
+    }
 }
 
 #[test]

@@ -22,6 +22,7 @@ impl Shard {
         now: Timestamp,
         topology: &Topology,
     ) {
+        self.resume_postponed_in(queue, now, topology);
         let came = (publish.origin, publish.message.is_persistent());
         let put = self.put(queue, publish, now);
         self.arrived(queue, (came, put), ticket, now, topology);
@@ -69,6 +70,7 @@ impl Shard {
     /// any other effect at once: whether a confirm waits for a dead letter is known only right behind its message.
     pub(super) fn run(&mut self, mut run: Run, now: Timestamp, topology: &Topology) {
         let queue = run.queue;
+        self.resume_postponed_in(queue, now, topology);
         while let Some(publish) = run.publishes.pop_front() {
             let (origin, is_persistent, before) = (publish.origin, publish.message.is_persistent(), self.effects.len());
             match (self.put(queue, publish, now), &self.effects[before..]) {
@@ -98,6 +100,7 @@ impl Shard {
             }
             self.work += 1;
             fan_out.done += 1;
+            self.resume_postponed_in(queue, now, topology);
             let put = self.put(queue, fan_out.publish.clone(), now);
             if matches!(put, Put::Nowhere) {
                 if is_awaited && fan_out.publish.message.is_persistent() {

@@ -16,6 +16,7 @@ use super::super::link::{Link, LinkGate};
 use super::super::origins;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
+use super::turn::RESUMED_AT_ONCE_MAX;
 use super::watch::Watched;
 use super::{OwnedQueue, Shard};
 
@@ -205,13 +206,32 @@ impl Shard {
     pub(super) fn resume(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         for queue in mem::take(&mut link.refused) {
-            let Some(owned) = self.queues.get_mut(&queue) else {
-                self.command_stream(queue, Command::Resume(connection), None, now, topology);
-                continue;
-            };
-            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
-            owned.machine.apply(now, Command::Resume(connection), &mut gate, &mut self.effects);
-            self.after(queue, now, topology);
+            self.resume_in(queue, connection, now, topology);
         }
+    }
+
+    /// A message is about to come to a queue, where it may be dropped unless somebody takes it at once: consumers whose connections
+    /// were postponed do not wait any longer, unless they are too many here as well.
+    #[inline]
+    pub(super) fn resume_postponed_in(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) {
+        if self.postponed.is_empty() {
+            return;
+        }
+        let blocked = self.queues.get(&queue).map(|owned| owned.machine.blocked());
+        let blocked = blocked.filter(|blocked| blocked.len() <= RESUMED_AT_ONCE_MAX).into_iter().flatten();
+        let connections: BTreeSet<ConnectionId> = blocked.filter(|one| self.postponed.contains(one)).collect();
+        for connection in connections {
+            self.work += 1;
+            self.resume_in(queue, connection, now, topology);
+        }
+    }
+
+    fn resume_in(&mut self, queue: QueueId, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        let Some(owned) = self.queues.get_mut(&queue) else {
+            return self.command_stream(queue, Command::Resume(connection), None, now, topology);
+        };
+        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
+        owned.machine.apply(now, Command::Resume(connection), &mut gate, &mut self.effects);
+        self.after(queue, now, topology);
     }
 }

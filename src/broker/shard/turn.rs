@@ -20,8 +20,9 @@ const TURN_MAX: usize = 16 * 1024;
 /// Bytes for the log after which a turn ends, so that no batch takes long to write.
 const TURN_LOG_BYTES: usize = 1024 * 1024;
 
-/// Consumers of a connection that are all asked again for each acknowledgement below a channel-wide prefetch. More are asked once a turn.
-const RESUMED_AT_ONCE_MAX: usize = 64;
+/// Consumers of a connection that are all asked again for each acknowledgement below a channel-wide prefetch. More are asked once a turn,
+/// and so many of one queue before a message comes to it.
+pub(super) const RESUMED_AT_ONCE_MAX: usize = 64;
 
 /// Shards that credit follows letters through. Letters of letters come back to a shard seldom, and what others send there
 /// meanwhile is not to keep credit away for ever.
