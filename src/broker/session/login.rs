@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::names::{UserName, VhostName};
 use crate::model::request::{Event, Mechanism};
+use crate::model::statistics::Protocol;
 use crate::model::vhost::VhostLimits;
 
 use super::super::Broker;
@@ -122,11 +123,14 @@ impl Session {
     }
 
     /// A password says who somebody is when the connection begins, and no more: with a new one nothing changes but what
-    /// the user may do by now, so any will do. A token must be another one of the same user.
+    /// the user may do by now, so any will do. A token must be another one of the same user. Clients of the stream protocol
+    /// log in again, and are told whether the password is right.
     pub(super) fn update_secret(&mut self, secret: &[u8], events: &mut Vec<Event>) {
         let Some(login) = &self.login else { return events.push(secret_refused()) };
         let user = Arc::clone(&login.user);
+        let logs_in = self.record.facts.lock().protocol == Protocol::Stream;
         match &self.authority {
+            Authority::Internal | Authority::Remote(_) if logs_in => self.ask_whose(&user.name, secret),
             Authority::Internal if self.expires.is_none() => {
                 let own = self.topology.user(&user.name);
                 let may_stay = own.is_some_and(|user| user.permissions.contains_key(&login.vhost));
