@@ -25,6 +25,8 @@ struct Segment {
     bytes: u64,
     /// When its last chunk was written, or later.
     until: Timestamp,
+    /// It may be several, of which nobody knows where they end: it was found at a start, or made of two.
+    is_joined: bool,
 }
 
 /// See the module's documentation.
@@ -47,6 +49,7 @@ impl Segments {
             let until = pieces.get(place + 1).map_or(piece.since, |next| next.since);
             segments.add(piece.end, piece.bytes, until, options);
         }
+        segments.all.iter_mut().for_each(|segment| segment.is_joined = true);
         segments.has_rolled = true;
         segments
     }
@@ -56,9 +59,9 @@ impl Segments {
         let segment_bytes = options.stream.unwrap_or_default().segment_bytes;
         self.bytes += bytes;
         match self.all.back_mut().filter(|last| last.bytes < segment_bytes) {
-            Some(last) => *last = Segment { end, bytes: last.bytes + bytes, until: now.max(last.until) },
+            Some(last) => *last = Segment { end, bytes: last.bytes + bytes, until: now.max(last.until), ..*last },
             None => {
-                self.all.push_back(Segment { end, bytes, until: now });
+                self.all.push_back(Segment { end, bytes, until: now, is_joined: false });
                 self.has_rolled = true;
             }
         }
@@ -73,6 +76,7 @@ impl Segments {
             end: pair[pair.len() - 1].end,
             bytes: pair.iter().map(|segment| segment.bytes).sum(),
             until: pair[pair.len() - 1].until,
+            is_joined: true,
         });
         self.all = joined.collect();
     }
@@ -90,8 +94,9 @@ impl Segments {
         {
             let usual = options.stream.unwrap_or_default().segment_bytes.saturating_mul(2);
             while self.bytes > limit && self.all.len() > 1 {
-                // One that is several, since nobody knows where they end, goes when nothing is lost by that which may stay.
-                let may_go = |first: &Segment| first.bytes <= usual || self.bytes - first.bytes >= limit;
+                // One that is several goes when nothing is lost by that which may stay.
+                let may_go =
+                    |first: &Segment| !first.is_joined || first.bytes <= usual || self.bytes - first.bytes >= limit;
                 let Some(segment) = self.all.front().copied().filter(may_go) else { break };
                 self.all.pop_front();
                 self.bytes -= segment.bytes;
