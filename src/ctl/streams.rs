@@ -230,7 +230,8 @@ fn restart_stream(call: &Call<'_>) -> Done {
     let leader = found["leader"].as_str().unwrap_or_default();
     let preferred = call.arguments.option("preferred-leader-node").unwrap_or(leader);
     if preferred != leader {
-        let text = format!("{leader} leads all streams: another node does when it is drained or stopped");
+        let text =
+            format!("{leader} leads all streams and queues: transfer_leadership --all-queues moves them together");
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
     call.banner(&format!("Stream {stream} runs, and needs no restart. Its leader is:"));
@@ -431,9 +432,9 @@ fn list_group(call: &Call<'_>) -> Done {
     let mut consumers = group(call)?;
     for consumer in &mut consumers {
         consumer["state"] = match (consumer["active"] == true, is_asked(consumer)) {
-            (true, _) => "active",
-            (false, true) => "deactivating",
-            (false, false) => "waiting",
+            (true, _) => "active (connected)",
+            (false, true) => "deactivating (connected)",
+            (false, false) => "waiting (connected)",
         }
         .into();
     }

@@ -23,4 +23,15 @@ pub struct ConsumerView {
     /// How long it may leave a delivery unanswered, in milliseconds, if it has a limit of its own.
     pub timeout_ms: Option<u64>,
     pub arguments: FieldTable,
+    /// Of a reader of a stream, once that is known.
+    pub position: Option<ReaderPosition>,
+}
+
+/// Where a reader stands in its stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReaderPosition {
+    /// The offset with which it goes on.
+    pub next: u64,
+    /// Messages from there to the end of the stream.
+    pub lag: u64,
 }

@@ -128,6 +128,9 @@ pub struct Referral {
     /// As in [`ReadRequest`].
     pub values: Vec<Vec<u8>>,
     pub match_unfiltered: bool,
+    /// As in [`ChunkDelivery`], and so not for clients of AMQP. 0 from a node of an earlier release.
+    #[serde(skip)]
+    pub last_chunk: u64,
 }
 
 /// A [`Referral`] with whom it is about.
@@ -330,6 +333,8 @@ pub enum StreamRefusal {
 pub struct ChunkDelivery {
     /// The offset of its first message.
     pub first: u64,
+    /// The same of the stream's last chunk: by that clients know how far behind they are.
+    pub last_chunk: u64,
     pub time: Timestamp,
     pub count: u16,
     pub messages: u32,

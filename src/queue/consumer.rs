@@ -430,6 +430,7 @@ impl Consumers {
                     has_room: holder.has_room(),
                     timeout_ms: holder.timeout_ms.filter(|_| self.serving.by_priority),
                     arguments: holder.arguments.clone(),
+                    position: None,
                 })
             })
             .collect()

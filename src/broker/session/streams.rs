@@ -148,13 +148,13 @@ impl Session {
     fn add_stream(&mut self, stream: &QueueName, arguments: &FieldTable) -> Result<(), StreamRefusal> {
         let mut arguments = arguments.clone();
         arguments.push("x-queue-type", FieldValue::string(QueueType::Stream.name()));
-        if stream.as_str().is_empty() || stream.as_str().len() > 255 || stream.as_str().starts_with("amq.") {
-            return Err(StreamRefusal::Precondition);
-        }
+        self.check_new_name(stream.as_str())?;
         let existing = self.vhost().ok().and_then(|vhost| vhost.queues.get(stream).cloned());
         if let Some(existing) = existing {
             let difference = queue_arguments_difference(Comparison::Full, &existing.arguments, &arguments);
-            return Err(if difference.is_none() { StreamRefusal::Exists } else { StreamRefusal::Precondition });
+            let Some((argument, difference)) = difference else { return Err(StreamRefusal::Exists) };
+            self.explain(stream.as_str(), &format!("it is there with another {argument}: {difference}"));
+            return Err(StreamRefusal::Precondition);
         }
         let declare = DeclareQueue {
             queue: stream.clone(),
@@ -165,7 +165,26 @@ impl Session {
             arguments,
         };
         let nobody = self.nobody();
-        self.declare_queue(nobody, declare).map(|_| ()).map_err(|exception| refusal_of(&exception))
+        self.declare_queue(nobody, declare).map(|_| ()).map_err(|exception| {
+            self.explain(stream.as_str(), &exception.to_string());
+            refusal_of(&exception)
+        })
+    }
+
+    fn check_new_name(&self, name: &str) -> Result<(), StreamRefusal> {
+        if (1..=255).contains(&name.len()) && !name.starts_with("amq.") {
+            return Ok(());
+        }
+        self.explain(
+            &name.chars().take(255).collect::<String>(),
+            "a name has 1 to 255 bytes, and does not begin with amq.",
+        );
+        Err(StreamRefusal::Precondition)
+    }
+
+    /// The answers of the stream protocol have a number and no room for words: these go to the log.
+    fn explain(&self, stream: &str, reason: &str) {
+        tracing::warn!(stream, peer = %self.peer, reason, "a stream was not made");
     }
 
     /// Deletes streams, and answers when they are gone for good.
@@ -200,9 +219,7 @@ impl Session {
         if vhost.exchanges.contains_key(name) || partitions.iter().any(is_there) {
             return Err(StreamRefusal::Exists);
         }
-        if name.as_str().is_empty() || name.as_str().starts_with("amq.") {
-            return Err(StreamRefusal::Precondition);
-        }
+        self.check_new_name(name.as_str())?;
         let made = self.make_super_stream(name, partitions, arguments);
         if let Err(refusal) = made {
             // Nothing of it stays.

@@ -132,7 +132,7 @@ pub(super) fn publish_stream(owned: &OwnedStream, now: Timestamp) {
     for (number, value) in [
         (StreamNumber::First, first),
         (StreamNumber::End, end),
-        (StreamNumber::LastChunk, machine.last_chunk().unwrap_or_else(|| end.saturating_sub(1))),
+        (StreamNumber::LastChunk, machine.last_chunk()),
         (StreamNumber::Segments, machine.segments() as u64),
         (StreamNumber::Lag, machine.lag()),
     ] {

@@ -241,6 +241,10 @@ pub(crate) fn consumer(
     if let Value::Object(map) = &mut shown {
         let timeout = view.timeout_ms.or(call.management.settings.consumer_timeout_ms);
         map.insert("consumer_timeout".into(), timeout.map_or_else(|| 0.into(), Value::from));
+        if let Some(position) = view.position {
+            map.insert("next_offset".into(), position.next.into());
+            map.insert("offset_lag".into(), position.lag.into());
+        }
     }
     Some(shown)
 }

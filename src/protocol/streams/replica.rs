@@ -30,7 +30,7 @@ pub struct Errand {
 
 impl Errand {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
-        let Referral { from, to, credit, values, match_unfiltered } = &self.referral;
+        let Referral { from, to, credit, values, match_unfiltered, last_chunk } = &self.referral;
         frame(out, key::REFERRAL, 1, |out| {
             out.push(self.subscription);
             out.extend_from_slice(&self.serial.to_be_bytes());
@@ -45,6 +45,7 @@ impl Errand {
                 put_count(out, value.len());
                 out.extend_from_slice(value);
             }
+            out.extend_from_slice(&last_chunk.to_be_bytes());
         });
     }
 
@@ -55,7 +56,8 @@ impl Errand {
         let (from, to, credit) = (fields.long_long()?, fields.long_long()?, fields.short()?);
         let match_unfiltered = fields.octet()? != 0;
         let values = fields.array(|fields| fields.bytes().map(<[u8]>::to_vec))?;
-        let referral = Referral { from, to, credit, values, match_unfiltered };
+        let last_chunk = fields.long_long().unwrap_or_default();
+        let referral = Referral { from, to, credit, values, match_unfiltered, last_chunk };
         Some(Self { subscription, serial, stream, version, referral })
     }
 
@@ -175,7 +177,7 @@ mod tests {
 
     fn errand(serial: u32) -> Errand {
         let values = vec![b"north".to_vec(), Vec::new()];
-        let referral = Referral { from: 3, to: 9, credit: 2, values, match_unfiltered: true };
+        let referral = Referral { from: 3, to: 9, credit: 2, values, match_unfiltered: true, last_chunk: 12 };
         Errand { subscription: 7, serial, stream: QueueId(5), version: 2, referral }
     }
 

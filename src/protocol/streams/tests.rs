@@ -107,6 +107,19 @@ impl Client {
     }
 }
 
+/// The chunk of the recorded session.
+fn recorded_chunk(entries: bytes::Bytes) -> ChunkDelivery {
+    ChunkDelivery {
+        last_chunk: 0,
+        first: 0,
+        time: Timestamp(0x0000_01a2_2d2f_a94a),
+        count: 3,
+        messages: 3,
+        checksum: 0x31ee_74b4,
+        pieces: vec![entries],
+    }
+}
+
 #[test]
 fn a_session_as_recorded() {
     let mut client = Client::new();
@@ -145,14 +158,7 @@ fn a_session_as_recorded() {
     );
     client.says("0000001200070001000000080700037265630001000a");
     assert_eq!(client.answered(StreamAnswer::Joined(QueueId(5))), "0000000a80070001000000080001");
-    let chunk = ChunkDelivery {
-        first: 0,
-        time: Timestamp(0x0000_01a2_2d2f_a94a),
-        count: 3,
-        messages: 3,
-        checksum: 0x31ee_74b4,
-        pieces: vec![append.entries.bytes],
-    };
+    let chunk = recorded_chunk(append.entries.bytes);
     // RabbitMQ says besides how long the trailer is that it leaves out.
     assert_eq!(
         client.told(StreamEvent::Chunk { subscription: 7, chunk }),
@@ -283,7 +289,7 @@ proptest! {
 #[test]
 fn nothing_is_delivered_to_a_subscription_that_is_not_there() {
     let (time, pieces) = (NOW, vec![vec![0, 0, 0, 1, 7].into()]);
-    let chunk = ChunkDelivery { first: 0, time, count: 1, messages: 1, checksum: 0, pieces };
+    let chunk = ChunkDelivery { first: 0, last_chunk: 0, time, count: 1, messages: 1, checksum: 0, pieces };
     let mut client = Client::open();
     assert_eq!(client.told(StreamEvent::Chunk { subscription: 7, chunk }), "");
     client.connection.return_credit(1, &mut client.requests);

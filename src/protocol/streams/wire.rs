@@ -219,7 +219,7 @@ pub(super) fn put_delivery(output: &mut Output, subscription: u8, version: u16, 
         out.extend_from_slice(&version.to_be_bytes());
         out.push(subscription);
         if version == 2 {
-            out.extend_from_slice(&chunk.first.to_be_bytes());
+            out.extend_from_slice(&chunk.last_chunk.to_be_bytes());
         }
         put_chunk_front(out, chunk, length);
     });

@@ -160,8 +160,8 @@ impl Chunk {
         }
     }
 
-    /// The same, to be sent.
-    pub(super) fn delivery(&self) -> ChunkDelivery {
+    /// The same, to be sent, with where the last chunk of its stream begins.
+    pub(super) fn delivery(&self, last_chunk: u64) -> ChunkDelivery {
         let Packed { pieces, count, messages, .. } = self.packed();
         let checksum = self.checksum.get_or_init(|| {
             let mut checksum = crc32fast::Hasher::new();
@@ -170,6 +170,7 @@ impl Chunk {
         });
         ChunkDelivery {
             first: self.first,
+            last_chunk: last_chunk.max(self.first),
             time: self.time,
             count: *count,
             messages: *messages,
@@ -283,7 +284,7 @@ mod tests {
         assert_eq!(bodies(&chunk, 10), all);
         assert_eq!(bodies(&chunk, 12), all[2..]);
         assert_eq!(bodies(&chunk, 14), all[3..]);
-        let delivery = chunk.delivery();
+        let delivery = chunk.delivery(0);
         assert_eq!((delivery.count, delivery.messages, delivery.length()), (4, 7, bytes.len()));
         assert_eq!(delivery.checksum, crc32fast::hash(bytes));
     }

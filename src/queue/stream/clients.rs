@@ -142,7 +142,7 @@ impl Stream {
                 let there = self.end > self.first;
                 StreamAnswer::Statistics(ChunkStatistics {
                     first: there.then_some(self.first),
-                    last_chunk: there.then(|| self.last_chunk().unwrap_or(self.end - 1)),
+                    last_chunk: there.then(|| self.last_chunk()),
                     last: there.then(|| self.end - 1),
                 })
             }
@@ -165,7 +165,7 @@ impl Stream {
         match spec {
             OffsetSpec::First => self.first,
             OffsetSpec::Next => self.end,
-            OffsetSpec::Last => self.last_chunk().unwrap_or_else(|| self.end.saturating_sub(1)).max(self.first),
+            OffsetSpec::Last => self.last_chunk().max(self.first),
             OffsetSpec::At(offset) if offset >= self.end => self.end,
             OffsetSpec::At(offset) => {
                 let offset = offset.max(self.first);

@@ -39,7 +39,7 @@ use crate::model::request::{Delivery, SettleOutcome};
 use crate::model::stream::{OffsetSpec, Referral, StreamEvent};
 pub use chunk::{Chunk, Content, Packed};
 pub use offset::OFFSET;
-use reader::{Pace, Place, Reader, Turn};
+use reader::{Pace, Place, Reader};
 pub use referral::{chunks_for, messages_for};
 pub use segments::Piece;
 use segments::Segments;
@@ -426,7 +426,7 @@ impl Stream {
     /// Hands a reader what follows for it, as far as it can take that and memory has it. The only place where that happens. How
     /// many messages its filter had to look at.
     fn serve(&mut self, place: usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> u64 {
-        let mut examined = 0;
+        let (mut examined, last_chunk) = (0, self.last_chunk());
         while self.readers[place].has_room()
             && let Some(next) = self.readers[place].offset()
             && next < self.end
@@ -453,7 +453,7 @@ impl Stream {
             let is_done = if reader.filter.as_ref().is_none_or(|filter| filter.may_want(&chunk)) {
                 let (delivered, is_done) = match reader.pace {
                     Pace::Messages { .. } => hand_out(reader, &chunk, &self.name, gate, effects),
-                    Pace::Chunks { .. } => hand_over(reader, &chunk, gate, &mut self.told),
+                    Pace::Chunks { .. } => hand_over(reader, &chunk, last_chunk, gate, &mut self.told),
                 };
                 self.tally.delivered += delivered;
                 if matches!(reader.pace, Pace::Messages { .. }) {
@@ -644,7 +644,7 @@ impl Stream {
 
     /// Such consumers, in order of registration.
     pub fn views(&self, is_such: impl Fn(ConsumerId) -> bool) -> Vec<ConsumerView> {
-        self.consumers().filter(|reader| is_such(reader.id)).map(Reader::view).collect()
+        self.consumers().filter(|reader| is_such(reader.id)).map(|reader| reader.view(self.offsets())).collect()
     }
 
     /// Consumers that are to come back.
@@ -668,10 +668,10 @@ impl Stream {
         (self.first, self.end)
     }
 
-    /// Where its last chunk begins, if that is known.
+    /// Where its last chunk begins; if that is on the disk alone, its last offset, which is in there.
     #[must_use]
-    pub fn last_chunk(&self) -> Option<u64> {
-        self.recent.back().map(|chunk| chunk.first())
+    pub fn last_chunk(&self) -> u64 {
+        self.recent.back().map_or_else(|| self.end.saturating_sub(1), |chunk| chunk.first())
     }
 
     #[must_use]
@@ -682,8 +682,8 @@ impl Stream {
     /// How many messages the slowest consumer is behind. A member of a group that waits for its turn is not.
     #[must_use]
     pub fn lag(&self) -> u64 {
-        let reading = self.consumers().filter(|reader| reader.group().is_none_or(|(_, turn)| turn == Turn::Active));
-        reading.filter_map(Reader::offset).min().map_or(0, |slowest| self.end.saturating_sub(slowest))
+        let positions = self.consumers().filter_map(|reader| reader.position(self.offsets()));
+        positions.map(|position| position.lag).max().unwrap_or_default()
     }
 }
 
@@ -729,6 +729,7 @@ fn hand_out(
 fn hand_over(
     reader: &mut Reader,
     chunk: &Chunk,
+    last_chunk: u64,
     gate: &mut impl Gate,
     told: &mut Vec<(ConnectionId, StreamEvent)>,
 ) -> (u64, bool) {
@@ -737,7 +738,7 @@ fn hand_over(
         return (0, false);
     }
     let Pace::Chunks { subscription, credit, .. } = &mut reader.pace else { return (0, false) };
-    let delivery = chunk.delivery();
+    let delivery = chunk.delivery(last_chunk);
     gate.spend(consumer, delivery.length(), AckMode::Automatic);
     *credit -= 1;
     told.push((consumer.connection, StreamEvent::Chunk { subscription: *subscription, chunk: delivery }));

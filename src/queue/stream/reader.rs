@@ -2,7 +2,7 @@
 
 use super::filter::Filter;
 use super::referral::Replica;
-use crate::model::consumer::ConsumerView;
+use crate::model::consumer::{ConsumerView, ReaderPosition};
 use crate::model::ids::{ConsumerId, Timestamp};
 use crate::model::names::ConsumerTag;
 use crate::model::stream::{GroupMember, ReadRequest};
@@ -134,11 +134,19 @@ impl Reader {
         &self.view.tag
     }
 
-    pub(super) fn view(&self) -> ConsumerView {
+    /// Where it stands in a stream that has the offsets from `first` to before `end`. One that waits for its turn says then where
+    /// it begins.
+    pub(super) fn position(&self, (first, end): (u64, u64)) -> Option<ReaderPosition> {
+        let is_reading = self.group().is_none_or(|(_, turn)| turn == Turn::Active);
+        let next = self.offset().filter(|_| is_reading)?.max(first);
+        Some(ReaderPosition { next, lag: end.saturating_sub(next) })
+    }
+
+    pub(super) fn view(&self, offsets: (u64, u64)) -> ConsumerView {
         let active = self.group().is_none_or(|(_, turn)| matches!(turn, Turn::Active | Turn::Beginning(_)));
         let reserved = if let Replica::Reading { credit, .. } = self.replica { credit.into() } else { 0 };
         let (unacked, has_room) = (self.unsettled().saturating_sub(reserved), reserved > 0 || self.has_room());
-        ConsumerView { active, unacked, has_room, ..self.view.clone() }
+        ConsumerView { active, unacked, has_room, position: self.position(offsets), ..self.view.clone() }
     }
 }
 
@@ -155,5 +163,6 @@ fn view(consumer: ConsumerId, tag: ConsumerTag, arguments: crate::model::table::
         has_room: true,
         timeout_ms: None,
         arguments,
+        position: None,
     }
 }

@@ -39,7 +39,7 @@ impl Stream {
     /// Refers a reader that has room to its node, if it stands before what is in memory and that may have it. Whether there is
     /// nothing else to be done for it.
     pub(super) fn refer(&mut self, place: usize, from: u64, gate: &mut impl Gate) -> bool {
-        let to = self.recent_first();
+        let (to, last_chunk) = (self.recent_first(), self.last_chunk());
         let reader = &mut self.readers[place];
         let may_have = from < to && matches!(reader.replica, Replica::From(first) if first <= from);
         if !may_have || !matches!(reader.place, Place::At(_)) || !gate.has_replica(reader.id) {
@@ -49,7 +49,7 @@ impl Stream {
         if credit > 0 {
             (reader.replica, reader.place) = (Replica::Reading { from, to, credit }, Place::At(from));
             let (values, match_unfiltered) = reader.filter.as_ref().map(Filter::parts).unwrap_or_default();
-            self.referred.push((reader.id, Referral { from, to, credit, values, match_unfiltered }));
+            self.referred.push((reader.id, Referral { from, to, credit, values, match_unfiltered, last_chunk }));
         }
         true
     }
@@ -112,7 +112,7 @@ pub fn chunks_for(referral: &Referral, chunks: &mut VecDeque<Arc<Chunk>>) -> (Ve
     let (filter, mut deliveries, mut progress) = (filter_of(referral), Vec::new(), Progress::none(referral));
     while let Some(chunk) = next_of(referral, &progress, chunks) {
         if filter.as_ref().is_none_or(|filter| filter.may_want(&chunk)) {
-            let delivery = chunk.delivery();
+            let delivery = chunk.delivery(referral.last_chunk);
             progress.add(delivery.messages.into(), delivery.length() as u64, chunk.end() - 1);
             deliveries.push(delivery);
         }

@@ -566,7 +566,7 @@ mod protocol {
         let world = with_replica();
         for (value, match_unfiltered, wanted) in [("a", false, (0, 0)), ("a", true, (3, 5)), ("", false, (3, 5))] {
             let (values, match_unfiltered) = filter::Filter::new(vec![value.into()], match_unfiltered).unwrap().parts();
-            let referral = Referral { from: 1, to: 6, credit: 9, values, match_unfiltered };
+            let referral = Referral { from: 1, to: 6, credit: 9, values, match_unfiltered, last_chunk: 0 };
             let (chunks, of_chunks) = chunks_for(&referral, &mut world.replica(&[0, 1, 2, 3]));
             let referred = Referred { stream: QueueId(9), name: "s".into(), consumer: consumer(2), referral };
             let (messages, of_messages) = messages_for(&referred, &mut world.replica(&[0, 1, 2, 3]));
