@@ -205,7 +205,7 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
     let cluster = &config.cluster;
     let key = "cluster.peers";
     let origin = origins.of(key);
-    if cluster.peers.is_empty() && cluster.dns.is_empty() {
+    if cluster.peers.is_empty() && cluster.dns.is_empty() && cluster.listen.is_empty() {
         return;
     }
     if !cluster.peers.is_empty() && !cluster.dns.is_empty() {
@@ -231,7 +231,7 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
         let key = "cluster.secret";
         problems.value(&origins.of(key), key, "is set and so are certificates: nodes know each other by one of them");
     }
-    if cluster.dns.is_empty() && !cluster.peers.contains_key(&config.node.name) {
+    if cluster.dns.is_empty() && !cluster.peers.is_empty() && !cluster.peers.contains_key(&config.node.name) {
         problems.value(&origin, key, format!("has no node {:?}, which is the node.name of this one", config.node.name));
     }
     for (name, address) in &cluster.peers {
@@ -241,12 +241,17 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
             problems.value(&origin, key, format!("the address of {name} has to be a host and a port, not {address:?}"));
         }
     }
-    for (key, is_missing) in
-        [("cluster.listen", cluster.listen.is_empty()), ("cluster.secret", cluster.secret.is_none() && !has_files)]
-    {
-        if is_missing {
-            problems.value(&origins.of(key), key, "has to be set where there are cluster.peers or cluster.dns");
-        }
+    if cluster.listen.is_empty() {
+        let key = "cluster.listen";
+        problems.value(&origins.of(key), key, "has to be set where there are cluster.peers or cluster.dns");
+    }
+    if cluster.secret.is_none() && !has_files {
+        let key = "cluster.secret";
+        problems.value(
+            &origins.of(key),
+            key,
+            "has to be set where there are cluster.peers, cluster.dns or cluster.listen",
+        );
     }
 }
 

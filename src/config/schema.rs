@@ -198,7 +198,8 @@ schema! {
         /// With cluster.dns: how many nodes there are. A cluster begins when so many are there for the first time.
         size: u32 = "3", Number::between(1_u32, 64);
 
-        /// Where this node listens for the others: ["0.0.0.0:25672"].
+        /// Where this node listens for the others: ["0.0.0.0:25672"]. Without cluster.peers and cluster.dns it is a cluster of one,
+        /// which others join with `join_cluster`; they reach it there, or by its node.name if that is 0.0.0.0.
         listen: Vec<SocketAddr> = "", List::of(Endpoint);
 
         /// What all nodes know and nobody else, long and random: who does not know it is refused. From it follows the key that

@@ -11,7 +11,9 @@ use super::client::path;
 use super::error::{CtlError, code};
 use super::format::{Empty, Formatter, Rows};
 use super::health::stopped;
+use super::quorum::lead;
 use super::target::TargetPlace;
+use super::upgrade::HAND_OVER;
 use super::verb::{ALL_TOOLS, BOTH, DIAGNOSTICS, Done, Group, Verb};
 
 /// How long `await_startup` and its kin wait without `--timeout`.
@@ -64,7 +66,7 @@ pub(crate) const VERBS: &[Verb] = &[
         "reset",
         "",
         "Removes all virtual hosts with their queues and messages, users and parameters, and begins as a new broker does; \
-         stop_app first",
+         stop_app first. A node of a cluster leaves it, and the others keep everything",
         reset,
     ),
     Verb::new(Group::Nodes, "force_reset", "", "The same, even while the broker runs", force_reset),
@@ -135,7 +137,7 @@ pub(crate) const VERBS: &[Verb] = &[
         Group::Cluster,
         "join_cluster",
         "[--disc] [--ram] <node>",
-        "Nodes join by their configuration: checks that this one is in the cluster of that one",
+        "Gives up what this node has, unless that is messages, and joins the cluster of that one: rabbit@HOST or HOST:PORT",
         join_cluster,
     ),
     Verb::new(Group::Cluster, "discover_peers", "", "Lists the nodes of the cluster", discover_peers).of(DIAGNOSTICS),
@@ -368,9 +370,44 @@ fn force_reset(call: &Call<'_>) -> Done {
 }
 
 fn remove_all(call: &Call<'_>, path: &str) -> Done {
-    let reply = call.client.delete(path)?;
+    let name = call.node();
+    let mut reply = call.client.delete(path)?;
     not_rabbitmq(call, reply.status)?;
-    reply.success().map(drop)
+    if reply.status == 412 && reply.reason().starts_with(&format!("{name} leads")) {
+        let nodes = call.client.get("/api/nodes")?;
+        let can_lead = |node: &&Value| node["cluster_part"] == "voter" && node["running"] == true;
+        if let Some(heir) = nodes.as_array().into_iter().flatten().find(can_lead) {
+            lead(call, heir["name"].as_str().unwrap_or_default())?;
+            reply = call.client.delete(path)?;
+        }
+    }
+    if reply.success()?.status != 202 {
+        return Ok(());
+    }
+    await_cluster(call, "has not begun anew", |own, count| count == 1 && own["cluster_part"] == "leader")
+}
+
+/// Waits until the node, which begins anew, and the number of nodes that it knows are as they should be.
+fn await_cluster(call: &Call<'_>, otherwise: &str, is_done: impl Fn(&Value, usize) -> bool) -> Done {
+    let limit = if call.arguments.has("timeout") { call.client.timeout } else { HAND_OVER };
+    let (name, began) = (call.node(), Instant::now());
+    loop {
+        match call.client.request(&Method::GET, "/api/nodes", None) {
+            // Its users are others now.
+            Ok(reply) if reply.status == 401 => return Ok(()),
+            Ok(reply) => {
+                let nodes = reply.json().as_array().cloned().unwrap_or_default();
+                if nodes.iter().any(|node| node["name"] == name && is_done(node, nodes.len())) {
+                    return Ok(());
+                }
+            }
+            Err(_) => {}
+        }
+        if !limit.is_zero() && began.elapsed() >= limit {
+            return Err(CtlError::failed(code::UNAVAILABLE, format!("{name} {otherwise}: its log says why")));
+        }
+        call.client.pause(PAUSE);
+    }
 }
 
 fn suspend_listeners(call: &Call<'_>) -> Done {
@@ -526,15 +563,17 @@ fn await_online_nodes(call: &Call<'_>) -> Done {
 fn join_cluster(call: &Call<'_>) -> Done {
     let other = call.argument(0);
     call.node_banner(|node| format!("Clustering node {node} with {other}"));
-    if !online_nodes(call)?.iter().any(|node| node == other || node.strip_prefix("rabbit@") == Some(other)) {
-        let text = format!(
-            "{other} is not among the running nodes of this one's cluster. A node joins those of its cluster.peers or cluster.dns \
-             when it starts with an empty node.data_dir: docs/cluster.md"
-        );
-        return Err(CtlError::failed(code::UNAVAILABLE, text));
+    let reply = call.client.post("/api/warren/join", &json!({"node": other}))?;
+    not_rabbitmq(call, reply.status)?;
+    if reply.status == 412 {
+        return Err(CtlError::failed(code::UNAVAILABLE, reply.reason()));
     }
-    call.line("The node is already a member of this cluster");
-    Ok(())
+    if reply.success()?.status != 202 {
+        call.line("The node is already a member of this cluster");
+        return Ok(());
+    }
+    let otherwise = "has given up its data, and the others have not taken it in yet; it goes on waiting for them";
+    await_cluster(call, otherwise, |own, count| count > 1 && own["cluster_part"] != "outside" && own["running"] == true)
 }
 
 fn discover_peers(call: &Call<'_>) -> Done {
@@ -546,14 +585,18 @@ fn discover_peers(call: &Call<'_>) -> Done {
 
 fn has_reached_target_cluster_size(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Checking if target cluster size has been reached on node {node} ..."));
-    let reply = call.client.request(&Method::GET, "/api/health/checks/reached-target-cluster-size", None)?;
-    if reply.status == 503 {
+    if !is_complete(call)? {
         let text = format!("Target cluster size has not been reached on node {}", call.node());
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
-    reply.success()?;
     call.line(&format!("Target cluster size has been reached on node {}", call.node()));
     Ok(())
+}
+
+/// Whether all nodes belong to the cluster that are to.
+pub(super) fn is_complete(call: &Call<'_>) -> Result<bool, CtlError> {
+    let reply = call.client.request(&Method::GET, "/api/health/checks/reached-target-cluster-size", None)?;
+    Ok(reply.status != 503 && reply.success().map(|_| true)?)
 }
 
 fn server_version(call: &Call<'_>) -> Done {

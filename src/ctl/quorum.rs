@@ -195,7 +195,7 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
 }
 
 /// Has a node lead, and waits until it does. Nobody answers for a moment.
-fn lead(call: &Call<'_>, node: &str) -> Done {
+pub(super) fn lead(call: &Call<'_>, node: &str) -> Done {
     let reply = call.client.post(&path(&["nodes", node, "lead"]), &json!({}))?;
     if reply.status == 400 {
         return Err(CtlError::failed(code::UNAVAILABLE, reply.reason()));

@@ -102,6 +102,8 @@ pub struct NodeReport {
     pub position: u64,
     /// The name of the cluster, and the one that stays when it is renamed; told by the node that leads.
     pub cluster: Option<(String, String)>,
+    /// Its configuration names no other node: after a reset it stays alone.
+    pub can_leave: bool,
 }
 
 /// What a node is in its cluster.
@@ -213,6 +215,8 @@ pub enum Order {
     SetService(ServiceState),
     /// Begins to read everything in segments, unless that is being done; answers with [`ScrubFacts`].
     Scrub,
+    /// Of a node that follows and was taken out: gives up all it has, soon, and is a cluster of its own.
+    Reset,
     /// Stops the process, soon.
     Stop,
 }
@@ -257,6 +261,15 @@ pub trait Node: TargetNode {
 
     /// Takes a node out of the cluster that is not there any more. Why that cannot be done, else.
     fn forget(&self, node: &str) -> Eventually<Result<(), String>>;
+
+    /// Takes a node out that runs and follows, so that it can be reset. Why that cannot be done, else.
+    fn release(&self, node: &str) -> Eventually<Result<(), String>>;
+
+    /// Whether this node could join the cluster of that one: false if it belongs to that already. Why it could not, else.
+    fn can_join(&self, node: &str) -> Eventually<Result<bool, String>>;
+
+    /// Gives up all that this node has and joins that one, a moment after the answer; from then on it is in this `service`.
+    fn join(&self, node: &str, service: ServiceState) -> Eventually<Result<(), String>>;
 
     /// Has another node lead, a moment after the answer. Why that one cannot, else.
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>>;

@@ -625,6 +625,7 @@ pub(super) static ROUTES: &[Route] = &[
             endpoint!("DELETE", ADMIN, service::start_app, "Starts it again"),
         ],
     ),
+    route("/api/warren/join", &[endpoint!("POST", ADMIN, service::join, "Joins the cluster of another node")]),
     route(
         "/api/warren/definitions",
         &[endpoint!("DELETE", ADMIN, service::reset, "Removes everything and begins anew, once the broker is stopped")],

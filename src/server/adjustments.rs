@@ -14,6 +14,18 @@ pub struct Adjustments {
     memory_limit: Option<u64>,
     disk_limit: Option<u64>,
     log_level: Option<String>,
+    /// Noted on the disk only when this process serves nobody any more.
+    #[serde(skip)]
+    pub(super) departure: Option<Departure>,
+}
+
+/// Why a node is about to give up all its data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Departure {
+    /// To be a cluster of its own.
+    Reset,
+    /// For those of another node's cluster.
+    Join { name: String, address: String },
 }
 
 impl Adjustments {
@@ -25,7 +37,7 @@ impl Adjustments {
             Order::SetDiskLimit(bytes) => self.disk_limit = Some(*bytes),
             Order::SetLogLevel(level) if Logging::is_level(level) => self.log_level = Some(level.clone()),
             Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {}
-            Order::Configuration | Order::Reload | Order::Scrub | Order::Stop => {}
+            Order::Configuration | Order::Reload | Order::Scrub | Order::Reset | Order::Stop => {}
         }
     }
 

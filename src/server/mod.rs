@@ -207,10 +207,15 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     between.shutdown_timeout(Duration::from_millis(100));
     runtime.shutdown_timeout(Duration::from_millis(100));
     adjustments.clone_from(&adjusted.lock());
+    let data_dir = &loaded.config.node.data_dir;
+    if let (Ok(Ended::Deposed), Some(departure)) = (&outcome, &adjustments.departure) {
+        let failed =
+            |error| ServerError::Cluster(format!("{}: its data cannot be given up: {error}", data_dir.display()));
+        cluster::note_departure(data_dir, departure).map_err(failed)?;
+    }
     match outcome {
         Err(error) if error.is_damage() => {
             tracing::error!("{error}: this node gets everything anew from the others");
-            let data_dir = &loaded.config.node.data_dir;
             cluster::note_damage(data_dir).map_err(|error| ServerError::Note { path: data_dir.clone(), error })?;
             Ok(Ended::Deposed)
         }

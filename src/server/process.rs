@@ -25,6 +25,9 @@ use super::scrubber::Scrubber;
 use super::tls::Certificates;
 use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, reload};
 
+const ALONE: &str = "this node is alone: there is no other one";
+const DEAF: &str = "this node does not listen for others: start both with cluster.listen and the same cluster.secret";
+
 /// See the module's documentation.
 pub(super) struct Process {
     shared: Arc<Shared>,
@@ -125,6 +128,10 @@ impl TargetNode for Process {
             return Box::pin(async { Err("the broker is stopping".to_owned()) });
         };
         Box::pin(async move {
+            if matches!(order, Order::SetService(_)) && process.cluster.as_ref().is_some_and(|it| it.is_joining()) {
+                // What clients brought now would go with its data.
+                return Err("this node is about to join a cluster".to_owned());
+            }
             process.adjustments.lock().note(&order);
             match order {
                 Order::Reload => {
@@ -145,6 +152,7 @@ impl TargetNode for Process {
                     process.stop.notify_one();
                     Ok(Value::Null)
                 }
+                Order::Reset => Err("this node leads".to_owned()),
                 Order::Configuration => Ok(describe(&process.loaded.lock())),
                 Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
                     order_log(Arc::clone(&process.logging), order).await
@@ -180,17 +188,29 @@ impl Node for Process {
 
     fn forget(&self, node: &str) -> Eventually<Result<(), String>> {
         let (cluster, node) = (self.cluster.clone(), node.to_owned());
-        Box::pin(async move {
-            match cluster {
-                Some(cluster) => cluster.forget(&node).await,
-                None => Err("this node is alone: there is no other one".to_owned()),
-            }
-        })
+        Box::pin(async move { cluster.ok_or(ALONE)?.forget(&node).await })
+    }
+
+    fn release(&self, node: &str) -> Eventually<Result<(), String>> {
+        let (cluster, node) = (self.cluster.clone(), node.to_owned());
+        Box::pin(async move { cluster.ok_or(ALONE)?.release(&node).await })
+    }
+
+    fn can_join(&self, node: &str) -> Eventually<Result<bool, String>> {
+        let (cluster, node) = (self.cluster.clone(), node.to_owned());
+        Box::pin(async move { cluster.ok_or(DEAF)?.can_join(&node).await })
+    }
+
+    fn join(&self, node: &str, service: ServiceState) -> Eventually<Result<(), String>> {
+        let (cluster, node) = (self.cluster.clone(), node.to_owned());
+        // It comes to its end also when nobody waits for that any more.
+        let joined = tokio::spawn(async move { cluster.ok_or(DEAF)?.join_other(&node, service).await });
+        Box::pin(async { joined.await.unwrap_or_else(|error| Err(error.to_string())) })
     }
 
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>> {
         let (cluster, node) = (self.cluster.clone(), node.to_owned());
-        Box::pin(async move { cluster.ok_or("this node is alone: there is no other one")?.transfer(&node).await })
+        Box::pin(async move { cluster.ok_or(ALONE)?.transfer(&node).await })
     }
 
     fn salt(&self) -> [u8; 4] {

@@ -248,7 +248,7 @@ def test_a_broker_that_was_alone_grows_to_three():
         b.start(f"{own},b=127.0.0.1:{b.port}")
         c.start(f"{own},c=127.0.0.1:{c.port}")
         cluster.wait_for_voters(3)
-        eventually(lambda: [cluster.says(name).count("cluster.peers names this node alone") for name in "abc"], [1, 0, 0])
+        eventually(lambda: [cluster.says(name).count("cluster.peers names no other node") for name in "abc"], [1, 0, 0])
         a.end()
         publisher.wait_for_confirm(time.monotonic())
         publisher.stop()

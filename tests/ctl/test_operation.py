@@ -59,7 +59,7 @@ class Program(CtlTest):
                    "list_stomp_connections", "list_web_stomp_connections", "list_amqp10_connections",
                    "clear_auth_backend_cache", "add_signing_key", "add_uaa_key", "list_trust_store_certificates",
                    "refresh_trust_store_certificates"]
-        self.fails(69, "cluster.peers or cluster.dns", "join_cluster", "rabbit@other")
+        self.fails(69, "cluster.listen and the same cluster.secret", "join_cluster", "rabbit@other")
         self.fails(*((65, "--data-dir") if URI else (69, "nothing to force")), "force_boot")
         for verb in refused:
             self.fails(69, f"\\AError:\n{verb} is not available\\. ", verb, "x")

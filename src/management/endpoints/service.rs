@@ -1,12 +1,15 @@
-//! Taking the node out of service and back: listeners, maintenance, the broker as an application.
+//! Taking the node out of service and back: listeners, maintenance, the broker as an application; joining others, leaving them.
 
 use std::sync::Arc;
 
+use axum::http::StatusCode;
+
 use crate::model::ids::Timestamp;
+use crate::model::statistics::QueueNumber;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
-use super::super::node::{Order, ServiceState};
+use super::super::node::{Order, Part, ServiceState};
 
 /// How long closed connections have to be gone, and how often that is looked at, in milliseconds.
 const GONE_WITHIN_MS: u64 = 5_000;
@@ -70,15 +73,14 @@ pub(crate) async fn start_app(call: Call) -> Result<Answer, Failure> {
 }
 
 /// Removes vhosts with all that is in them, users and parameters, and begins as a new broker does. `force`: even while it runs.
+/// A node that has others leaves them, and they keep everything.
 pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
-    if call.management.node.cluster().len() > 1 {
-        return Err(Failure::precondition_failed(
-            "the node belongs to a cluster, which would lose everything: to reset the node alone, stop it, take it out with \
-             forget_cluster_node, and start it with an empty node.data_dir",
-        ));
-    }
     if !call.target.node.service().stopped && !call.query.is_true("force") {
         return Err(Failure::precondition_failed("the broker runs: stop it with stop_app first"));
+    }
+    let members = call.management.node.cluster().iter().filter(|node| node.part != Part::Outside).count();
+    if members > 1 || is_passed_on(&call) {
+        return leave(&call).await;
     }
     call.management.broker.remove_definitions();
     call.management.history.clear();
@@ -86,4 +88,70 @@ pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
     call.management.broker.settled().await;
     tracing::warn!("the broker was reset: it has what a new one has");
     Ok(Answer::done())
+}
+
+/// Whether another node was asked than the one whose broker this is. It may have left a moment ago, and be no member.
+fn is_passed_on(call: &Call) -> bool {
+    *call.target.name != *call.management.settings.node_name
+}
+
+/// The answer comes first: the node begins anew.
+async fn leave(call: &Call) -> Result<Answer, Failure> {
+    let name = &*call.target.name;
+    call.management.node.release(name).await.map_err(Failure::precondition_failed)?;
+    let half_done = |error| {
+        format!(
+            "{name} was taken out of the cluster, but has kept its data: stop it, and empty its node.data_dir; {error}"
+        )
+    };
+    call.target.node.order(Order::Reset).await.map_err(|error| Failure::unavailable(half_done(error)))?;
+    close_connections(call, SHUTDOWN).await;
+    Ok(Answer::status(StatusCode::ACCEPTED))
+}
+
+/// Gives up all that this node has for what the cluster of another one has. The answer comes first: 202, or 204 if it belongs to
+/// that cluster already.
+pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
+    let body = call.object_with(&["node"])?;
+    let name = body["node"].as_str().ok_or_else(|| Failure::bad_request("node has to be a text"))?;
+    let node = &call.management.node;
+    if !node.can_join(name).await.map_err(Failure::precondition_failed)? {
+        return Ok(Answer::done());
+    }
+    if is_passed_on(&call) {
+        return Err(Failure::precondition_failed("this node is joining or leaving a cluster: try again in a moment"));
+    }
+    needs_no_messages(&call).await?;
+    let service = node.service();
+    set(&call, |state| state.stopped = true).await?;
+    close_connections(&call, SHUTDOWN).await;
+    let joined = async {
+        // Clients were at work until now.
+        needs_no_messages(&call).await?;
+        if !node.service().stopped {
+            return Err(Failure::precondition_failed("the broker was started again meanwhile"));
+        }
+        node.join(name, service).await.map_err(Failure::precondition_failed)
+    };
+    if let Err(failure) = joined.await {
+        set(&call, |state| *state = service).await?;
+        return Err(failure);
+    }
+    Ok(Answer::status(StatusCode::ACCEPTED))
+}
+
+/// Definitions go with the node's data, as in RabbitMQ. Messages do only when somebody says so.
+async fn needs_no_messages(call: &Call) -> Result<(), Failure> {
+    call.management.broker.settled().await;
+    let topology = call.management.broker.topology();
+    let mut queues = topology.vhosts().into_iter().flat_map(|(_, vhost)| vhost.queues.values());
+    let kinds = [QueueNumber::Ready, QueueNumber::Unacked, QueueNumber::Parked];
+    match queues.find(|queue| kinds.iter().any(|kind| queue.statistics.numbers.get(*kind) > 0)) {
+        Some(queue) => Err(Failure::precondition_failed(format!(
+            "a node gives up all it has when it joins others, and the queue '{}' has messages: have the others join this node, \
+             or remove everything with stop_app and reset",
+            queue.name
+        ))),
+        None => Ok(()),
+    }
 }

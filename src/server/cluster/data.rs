@@ -1,5 +1,7 @@
 //! The data directory of a node of a cluster: opened, made the first of a cluster, or given up when it is damaged.
 
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,6 +11,7 @@ use crate::log::{self, Batch, CommitError, GroupState, Log, LogError, Opened, Pr
 use crate::raft::{ALL, Members, Node, check_peers};
 
 use super::super::Waiting;
+use super::super::adjustments::Departure;
 use super::RETRY;
 
 /// The file that says that something is lost here which other nodes have. Not the log's directory of damaged files: what a broker
@@ -18,14 +21,21 @@ const DAMAGED: &str = "repair";
 const FORCE_BOOT: &str = "force_boot";
 /// Its name once a start has found that no other node leads.
 const FORCED: &str = "force_boot.confirmed";
+/// The file that says that all is to be given up, for a cluster of this node alone.
+const RESET: &str = "reset";
+/// The file of the nodes that are asked while the log knows of none: a line `name=address` for each.
+const REMEMBERED: &str = "nodes";
+/// Its name until all is given up, for the cluster of those.
+const JOIN: &str = "join";
 
-/// Opens the log, whose only member this node is if it was alone before. Also whether something is lost that others have: then this
+/// Opens the log, whose only member this node is if it was alone before or has just been reset. Also whether something is lost that others have: then this
 /// node takes no part.
 pub(super) fn open_log(
     data_dir: &Path,
     disk: &Arc<Disk>,
     options: log::Options,
     founder: &Members,
+    is_reset: bool,
 ) -> Result<(Log, Writer, bool), LogError> {
     // The node would vote without what it has promised to keep.
     if data_dir.join(log::PEERS).exists() && log::missing_wal(&**disk).is_some() {
@@ -44,7 +54,11 @@ pub(super) fn open_log(
     };
     tell_all(&reports);
     founder.iter().for_each(|(own, _)| check_peers(&log, own.node));
-    if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
+    if is_reset {
+        // Before it listens: its former cluster would take in a node that has nothing.
+        found_on(&log, &mut writer, &alone(founder))?;
+        end_reset(data_dir)?;
+    } else if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
         // None may vote before the broker has put its definitions into the log.
         found_on(&log, &mut writer, &alone(founder))?;
         tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
@@ -94,7 +108,7 @@ pub(super) fn is_force_boot_wanted(data_dir: &Path) -> bool {
 }
 
 /// Has the next start go on alone. Not synced: if that is lost, the others are looked for once more.
-pub(super) fn confirm_force_boot(data_dir: &Path) -> std::io::Result<()> {
+pub(super) fn confirm_force_boot(data_dir: &Path) -> io::Result<()> {
     std::fs::rename(data_dir.join(FORCE_BOOT), data_dir.join(FORCED))
 }
 
@@ -122,23 +136,89 @@ pub(super) fn is_whole(log: &Log) -> bool {
 /// # Errors
 ///
 /// When the disk refuses.
-pub(in crate::server) fn note_damage(data_dir: &Path) -> std::io::Result<()> {
+pub(in crate::server) fn note_damage(data_dir: &Path) -> io::Result<()> {
     std::fs::File::create(data_dir.join(DAMAGED))?.sync_all()?;
     std::fs::File::open(data_dir)?.sync_all()
 }
 
 /// Removes all that other nodes have, too. What says that the rest is not to be relied on is there first and goes last.
-pub(super) fn remove_all(data_dir: &Path) -> std::io::Result<()> {
+pub(super) fn remove_all(data_dir: &Path) -> io::Result<()> {
     std::fs::File::create(data_dir.join(log::PEERS))?;
     note_damage(data_dir)?;
     for name in ["wal", "segments", log::STREAMS, "definitions", DAMAGED, log::PEERS] {
         let path = data_dir.join(name);
         match if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) } {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => std::fs::File::open(data_dir)?.sync_all()?,
         }
     }
     Ok(())
+}
+
+/// Has the next start give up everything.
+///
+/// # Errors
+///
+/// When the disk refuses.
+pub(in crate::server) fn note_departure(data_dir: &Path, departure: &Departure) -> io::Result<()> {
+    match departure {
+        Departure::Reset => write_note(data_dir, RESET, &[]),
+        Departure::Join { name, address } => write_note(data_dir, JOIN, &[(name.clone(), address.clone())]),
+    }
+}
+
+/// Notes whom to ask after everything was removed.
+pub(super) fn remember(data_dir: &Path, others: &[(String, String)]) -> io::Result<()> {
+    write_note(data_dir, REMEMBERED, others)
+}
+
+/// Durably, and as a whole or not at all.
+fn write_note(data_dir: &Path, name: &str, nodes: &[(String, String)]) -> io::Result<()> {
+    let unfinished = data_dir.join(name).with_extension("new");
+    let mut file = std::fs::File::create(&unfinished)?;
+    nodes.iter().try_for_each(|(name, address)| writeln!(file, "{}", super::label(name, address)))?;
+    file.sync_all()?;
+    std::fs::rename(unfinished, data_dir.join(name))?;
+    std::fs::File::open(data_dir)?.sync_all()
+}
+
+/// Those nodes, by name.
+pub(super) fn remembered(data_dir: &Path) -> Result<BTreeMap<String, String>, LogError> {
+    let text = match std::fs::read_to_string(data_dir.join(REMEMBERED)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        text => text,
+    };
+    let node = |line: &str| {
+        let (name, address) = line.split_once('=').ok_or_else(|| io::Error::other("a line is not name=address"))?;
+        Ok((name.to_owned(), address.to_owned()))
+    };
+    let nodes = text.and_then(|text| text.lines().map(node).collect());
+    nodes.map_err(|error| LogError::Io { path: REMEMBERED.to_owned(), action: "read", error })
+}
+
+/// Removes what a node has whose last process was told to join others or to be reset. Whether it was the latter, which lasts until
+/// [`end_reset`]. The order goes last: a crash leaves it for the next start.
+pub(super) fn give_up_as_ordered(data_dir: &Path) -> Result<bool, LogError> {
+    if data_dir.join(JOIN).exists() {
+        let renamed =
+            remove_all(data_dir).and_then(|()| std::fs::rename(data_dir.join(JOIN), data_dir.join(REMEMBERED)));
+        renamed.and_then(|()| std::fs::File::open(data_dir)?.sync_all()).map_err(not_carried_out(JOIN))?;
+    }
+    let is_reset = data_dir.join(RESET).exists();
+    if is_reset {
+        remove_all(data_dir).and_then(|()| remember(data_dir, &[])).map_err(not_carried_out(RESET))?;
+    }
+    Ok(is_reset)
+}
+
+/// To be called before the node has anything again that somebody relies on.
+pub(super) fn end_reset(data_dir: &Path) -> Result<(), LogError> {
+    let removed = std::fs::remove_file(data_dir.join(RESET)).and_then(|()| std::fs::File::open(data_dir)?.sync_all());
+    removed.map_err(not_carried_out(RESET))
+}
+
+fn not_carried_out(order: &'static str) -> impl Fn(io::Error) -> LogError {
+    move |error| LogError::Io { path: order.to_owned(), action: "carry out", error }
 }
 
 /// Founds a cluster of this node alone on what its log has.

@@ -20,7 +20,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn own_address(config: &Config) -> Option<String> {
     let (name, listen) = (&config.cluster.dns, config.cluster.listen.first()?);
     if name.is_empty() {
-        return config.cluster.peers.get(&config.node.name).cloned();
+        let named = config.cluster.peers.get(&config.node.name).cloned();
+        let is_anywhere = listen.ip().is_unspecified();
+        let own = if is_anywhere { format!("{}:{}", config.node.name, listen.port()) } else { listen.to_string() };
+        return Some(named.unwrap_or(own));
     }
     let is_own = |address: &&SocketAddr| {
         let is_heard =

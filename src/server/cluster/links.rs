@@ -158,6 +158,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
     while let Some(name) = cluster.links.name_of(node).filter(|_| !frames.is_closed()) {
         let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
         match &opened {
+            Err(HelloError::Refused(_)) if cluster.forget_if_left(node) => break,
             Err(HelloError::Refused(why)) => cluster.refusals.lock().insert(node, why.clone()),
             Ok(_) | Err(_) => cluster.refusals.lock().remove(&node),
         };
@@ -222,11 +223,19 @@ pub(super) async fn open_at(
     address: &str,
     (purpose, guest): (Purpose, Option<Guest>),
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
+    greet_at(cluster, address, || Greeting::new(cluster.introduction(), purpose, guest)).await
+}
+
+/// The same with any greeting, which is made when it is said: it tells the time.
+pub(super) async fn greet_at(
+    cluster: &Cluster,
+    address: &str,
+    greeting: impl FnOnce() -> Greeting,
+) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let connected = tokio::time::timeout(WRITE_TIMEOUT, TcpStream::connect(address));
     let socket = connected.await.map_err(|_| HelloError::TimedOut)??;
     let _ = socket.set_nodelay(true);
-    let greeting = Greeting::new(cluster.introduction(), purpose, guest);
-    hello::greet(&cluster.keys.load_full(), socket, &greeting).await
+    hello::greet(&cluster.keys.load_full(), socket, &greeting()).await
 }
 
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {

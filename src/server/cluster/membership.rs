@@ -38,7 +38,7 @@ pub(super) fn tell_changes(before: &Members, now: &Members, asks_nobody: bool) {
     }
     if asks_nobody && before.len() < 2 && now.len() >= 2 {
         tracing::warn!(
-            "cluster.peers names this node alone: write the others into it, or it begins a second cluster if it loses its disk while \
+            "cluster.peers names no other node: write them into it, or this one begins a second cluster if it loses its disk while \
              they are away"
         );
     }

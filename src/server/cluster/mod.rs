@@ -16,6 +16,7 @@ mod detector;
 mod discovery;
 mod doors;
 mod hello;
+mod joining;
 mod keys;
 mod large;
 mod links;
@@ -30,7 +31,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -56,12 +57,13 @@ use super::ports::Ports;
 use super::stream::Stream;
 use super::{Ended, ServerError};
 use clients::Clients;
-pub(super) use data::note_damage;
 use data::open_log;
+pub(super) use data::{note_damage, note_departure};
 use detector::{Change, Detector};
 use doors::Doors;
 use hello::{Greeting, Introduction};
 pub(super) use hello::{Guest, Purpose};
+use joining::Acquaintances;
 use keys::Keys;
 use links::Links;
 pub(super) use observer::Observer;
@@ -76,8 +78,6 @@ const REPORT_BEATS: u64 = 10;
 const OVERSIGHT: Duration = Duration::from_millis(200);
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
-/// Beats until a node that names no others begins alone.
-const ALONE_BEATS: u64 = 20;
 /// Beats without a node that leads after which that is told.
 const LEADERLESS_BEATS: u64 = 50;
 /// The longest wait of a node that follows for something to write.
@@ -86,8 +86,6 @@ const REST: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a node that stops waits until another one leads.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// How long it may take to take a node out.
-const REMOVAL: Duration = Duration::from_secs(5);
 /// Bytes of what the clients of a node have, at most.
 const CLAIMS_MAX: u64 = 1 << 30;
 /// How long nodes have to say what their clients have.
@@ -145,10 +143,7 @@ pub(super) struct Cluster {
     own: (String, String),
     process: u64,
     keys: ArcSwap<Keys>,
-    /// Those of the configuration, by name.
-    seeds: BTreeMap<String, String>,
-    /// How many nodes a cluster begins with.
-    founders: usize,
+    acquaintances: Acquaintances,
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
@@ -178,6 +173,8 @@ pub(super) struct Cluster {
     refusals: Mutex<BTreeMap<u16, String>>,
     /// The node that an operator has chosen to lead, while that is under way.
     chosen: Mutex<Option<String>>,
+    /// It is about to join another cluster, and takes nobody into its own.
+    is_joining: AtomicBool,
     /// The process is to begin anew.
     begins_anew: watch::Sender<bool>,
 }
@@ -208,12 +205,17 @@ impl Cluster {
         observer: Observer,
         runtime: &Handle,
     ) -> Result<Option<Arc<Self>>, ServerError> {
-        let (name, seeds) = (&config.node.name, config.cluster.peers.clone());
-        let Some(address) = discovery::own_address(config).await else { return Ok(None) };
+        let (name, data_dir) = (&config.node.name, &config.node.data_dir);
+        let is_reset = data::give_up_as_ordered(data_dir).map_err(|error| failed(config, error))?;
+        let Some(address) = discovery::own_address(config).await else {
+            let ended = if is_reset { data::end_reset(data_dir) } else { Ok(()) };
+            return ended.map(|()| None).map_err(|error| failed(config, error));
+        };
+        let acquaintances = Acquaintances::of(config, &address).map_err(|error| failed(config, error))?;
         let process = getrandom::u64().map_err(ServerError::Random)?;
         let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
         let (log, writer, is_damaged) =
-            open_log(&config.node.data_dir, disk, options, &founder).map_err(|error| failed(config, error))?;
+            open_log(data_dir, disk, options, &founder, is_reset).map_err(|error| failed(config, error))?;
         let replica = Replica::open(Node(number_of(name)), log.clone(), writer);
         let keys = ArcSwap::from_pointee(Keys::of(&config.cluster).await.map_err(ServerError::Cluster)?);
         let links = Links::default();
@@ -234,8 +236,7 @@ impl Cluster {
                 own: (name.clone(), address),
                 process,
                 keys,
-                seeds: seeds.clone(),
-                founders: if seeds.is_empty() { config.cluster.size as usize } else { seeds.len() },
+                acquaintances,
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
@@ -255,6 +256,7 @@ impl Cluster {
                 is_damaged,
                 refusals: Mutex::default(),
                 chosen: Mutex::default(),
+                is_joining: AtomicBool::new(false),
                 begins_anew: watch::Sender::default(),
             }
         });
@@ -295,7 +297,7 @@ impl Cluster {
                 listener.map_err(|error| ServerError::Listen { key: "cluster.listen", address: *address, error })?;
             self.runtime.spawn(links::accept(Arc::clone(self), listener));
         }
-        for (name, address) in &self.seeds {
+        for (name, address) in self.acquaintances.all() {
             if self.clashes(name) {
                 return Err(ServerError::Cluster(format!(
                     "the name {name:?} comes to the number of another one: choose another name"
@@ -426,8 +428,13 @@ impl Cluster {
                 "{name} was taken out of the cluster: to take it in again, start it with an empty node.data_dir"
             ));
         }
+        if self.is_joining() {
+            return Err(format!("{} is about to join another cluster itself", self.own.0));
+        }
         match greeting.purpose {
             Purpose::Frames => {}
+            // It asks whether it could join.
+            Purpose::Order if *is_empty => {}
             Purpose::Claims | Purpose::Order => return Ok(()),
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
@@ -569,7 +576,7 @@ impl Cluster {
             }
             if members.has_changed().unwrap_or(false) {
                 let before = std::mem::replace(&mut told, members.borrow_and_update().clone());
-                membership::tell_changes(&before, &told, self.seeds.keys().eq([&self.own.0]));
+                membership::tell_changes(&before, &told, self.acquaintances.names_nobody);
                 self.look_at(&told);
             }
             if is_leading {
@@ -661,7 +668,7 @@ impl Cluster {
 
     /// Removes what this node has: all of it is with the others, one of whom leads.
     fn begin_with_nothing(&self) -> Result<(), ServerError> {
-        data::remove_all(&self.data_dir).map_err(|error| {
+        self.remember_others().and_then(|()| data::remove_all(&self.data_dir)).map_err(|error| {
             ServerError::Cluster(format!("{}: what is damaged cannot be removed: {error}", self.data_dir.display()))
         })?;
         self.observer.scrubber.note_repair();
@@ -678,69 +685,6 @@ impl Cluster {
             }
             _ = anew.wait_for(|anew| *anew) => {}
         }
-    }
-
-    /// Whether this is the first of the nodes that are to begin, and all others are there and know of no cluster. Whoever is to be
-    /// the only one waits for others who know it: its disk may be a new one.
-    fn is_first(&self, beats: u64) -> bool {
-        let nodes = self.links.nodes();
-        let comes_first = match self.seeds.keys().next() {
-            Some(first) => *first == self.own.0,
-            None => self.links.places().iter().all(|(name, _)| self.own.0 < *name),
-        };
-        let detector = self.detector.lock();
-        comes_first
-            && nodes.len() + 1 >= self.founders
-            && nodes.iter().all(|node| detector.has_nothing(*node))
-            && (self.founders > 1 || beats >= ALONE_BEATS)
-    }
-
-    /// Connects to nodes that others have taken in, and forgets those that were taken out and are not there.
-    fn look_at(&self, members: &Members) {
-        for (_, _, label) in members.labels() {
-            if let Some((name, address)) = label.split_once('=') {
-                self.meet(name, address);
-            }
-        }
-        for node in self.links.nodes() {
-            let is_seed = self.links.name_of(node).is_some_and(|name| self.seeds.contains_key(&name));
-            let is_there = self.detector.lock().alive().any(|other| other == node);
-            if members.of(Node(node)).is_none() && !is_seed && !is_there {
-                self.links.remove(node);
-                self.detector.lock().remove(node);
-                self.reports.lock().remove(&node);
-            }
-        }
-    }
-
-    /// Has those belong to the cluster who are there and have nothing; notes where members are reached.
-    fn take_in(&self, members: &Members) {
-        // Before the broker has begun, the log may lack what only this node has.
-        if self.house.get().is_none() && !self.is_forming(members) {
-            return;
-        }
-        let own = (self.own.0.clone(), self.own.1.clone());
-        for (name, address) in self.links.places().into_iter().chain([own]) {
-            let node = number_of(&name);
-            let known = members.labels().find(|(member, ..)| member.0 == node).map(|(.., label)| label);
-            let label = label(&name, &address);
-            let is_due = match known {
-                Some(known) => known != label && self.detector.lock().alive().any(|other| other == node),
-                None => self.detector.lock().has_nothing(node),
-            };
-            if is_due {
-                self.journal.tell(Letter::Add(Node(node), label.into()));
-                return;
-            }
-        }
-    }
-
-    /// Whether the cluster was founded by this process and lacks some of those who are to begin with it: clients wait until then,
-    /// so that what is confirmed is on the disks of most from the start.
-    fn is_forming(&self, members: &Members) -> bool {
-        let voters = members.voters().count();
-        let wanted = self.founders - usize::from(self.founders.is_multiple_of(2));
-        members.id() == self.process && self.house.get().is_none() && voters < wanted
     }
 
     /// Tells the others how this one is.
@@ -777,7 +721,7 @@ impl Cluster {
     fn own_report(&self) -> NodeReport {
         let position = self.log.group(ALL).map_or(0, |group| group.last);
         let cluster = self.house.get().map(|house| (house.names)());
-        NodeReport { position, cluster, ..self.observer.report(self) }
+        NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, ..self.observer.report(self) }
     }
 
     /// Another process of a node is there: what the one before had may be gone.
@@ -828,37 +772,6 @@ impl Cluster {
             ClusterNode { name: format!("rabbit@{name}"), address, part, is_running, behind, report }
         };
         places.into_iter().map(describe).collect()
-    }
-
-    /// Takes a node out that is not there any more.
-    ///
-    /// # Errors
-    ///
-    /// Why that cannot be done.
-    pub(super) async fn forget(&self, name: &str) -> Result<(), String> {
-        let name = short_name(name);
-        let node = Node(number_of(name));
-        let mut members = self.journal.members();
-        if self.members().of(node).is_none() || self.clashes(name) {
-            return Err(format!("{name} does not belong to the cluster"));
-        }
-        // Of two voters none can be stopped first: the other one could not go on.
-        let is_needed = self.members().voters().count() == 2 && self.members().voters().any(|voter| voter.node == node);
-        if is_needed && name == self.own.0 {
-            return Err(format!("{name} leads: drain it first, and leave it running until it is taken out"));
-        }
-        if !is_needed && (name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0)) {
-            return Err(format!("{name} is running: stop it first (shutdown; stop_app leaves its process running)"));
-        }
-        self.journal.tell(Letter::Remove(node));
-        let removed = members.wait_for(|members| members.of(node).is_none());
-        match tokio::time::timeout(REMOVAL, removed).await {
-            Ok(Ok(_)) => {
-                tracing::info!(node = name, "a node was taken out of the cluster");
-                Ok(())
-            }
-            _ => Err("most of the nodes have to agree, and they do not answer".to_owned()),
-        }
     }
 
     /// What this node shows to the others, unless they have a secret.

@@ -104,6 +104,7 @@ impl Observer {
                 self.stop.notify_one();
                 Ok(Value::Null)
             }
+            Order::Reset => unreachable!("that is for the node as a part of its cluster"),
             Order::Configuration => Ok(process::describe(&self.loaded.lock())),
             Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
                 process::order_log(Arc::clone(&self.logging), order).await
@@ -132,6 +133,7 @@ impl Observer {
             service: self.service(),
             position: 0,
             cluster: None,
+            can_leave: false,
         }
     }
 

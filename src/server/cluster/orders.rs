@@ -91,7 +91,10 @@ impl TargetNode for Follower {
 pub(super) async fn obey(cluster: Arc<Cluster>, mut stream: Stream) {
     if let Ok(Ok(order)) = tokio::time::timeout(PATIENCE, hello::hear_of::<Order>(&mut stream, ORDER_MAX)).await {
         tracing::info!(?order, "an operator wants this of the node");
-        let answer = cluster.observer.obey(order).await;
+        let answer = match order {
+            Order::Reset => cluster.reset(),
+            order => cluster.observer.obey(order).await,
+        };
         let _ = hello::say(&mut stream, &(answer, cluster.own_report())).await;
     }
 }

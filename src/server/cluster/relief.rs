@@ -31,7 +31,7 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
 /// The voter with disk space that is to lead next: one in service before others, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm);
-    able.min_by_key(|(node, report)| (report.service.drained, node.behind))
+    able.min_by_key(|(node, report)| (report.service.drained, report.service.is_closed(), node.behind))
 }
 
 impl Cluster {

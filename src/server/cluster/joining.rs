@@ -1,0 +1,343 @@
+//! How a cluster begins, and how nodes come to it and leave it: by their configuration, or because an operator says so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::broker::Letter;
+use crate::config::Config;
+use crate::log::LogError;
+use crate::management::{Part, ServiceState};
+use crate::raft::{ALL, Members, Node};
+
+use super::super::adjustments::Departure;
+use super::hello::{Greeting, Introduction, Purpose};
+use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name};
+
+/// Beats until a node that names no others begins alone.
+const ALONE_BEATS: u64 = 20;
+/// How long it may take to take a node out.
+const REMOVAL: Duration = Duration::from_secs(5);
+/// Until the process begins anew: whoever has asked for that gets an answer before.
+const ANSWERING: Duration = Duration::from_millis(500);
+
+/// Whom a node asks first, by name and with their addresses.
+pub(super) struct Acquaintances {
+    /// Those of the configuration, itself among them. None where they are found by a name.
+    seeds: BTreeMap<String, String>,
+    /// How many nodes a cluster begins with.
+    founders: usize,
+    /// The configuration leads to no other node.
+    pub(super) names_nobody: bool,
+    /// Those that such a node knew of when it gave up its data. It waits for them, and begins no cluster of its own.
+    remembered: BTreeMap<String, String>,
+    /// Where it listens itself; others do likewise, unless it is said otherwise.
+    port: u16,
+}
+
+impl Acquaintances {
+    /// `address` is that of this node.
+    pub(super) fn of(config: &Config, address: &str) -> Result<Self, LogError> {
+        let (cluster, mut seeds) = (&config.cluster, config.cluster.peers.clone());
+        if cluster.dns.is_empty() {
+            seeds.insert(config.node.name.clone(), address.to_owned());
+        }
+        let names_nobody = seeds.len() == 1;
+        Ok(Self {
+            founders: if seeds.is_empty() { cluster.size as usize } else { seeds.len() },
+            seeds,
+            names_nobody,
+            remembered: if names_nobody { data::remembered(&config.node.data_dir)? } else { BTreeMap::new() },
+            port: cluster.listen.first().expect("a node of a cluster listens").port(),
+        })
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.seeds.iter().chain(&self.remembered)
+    }
+}
+
+/// Where a node is that an operator names: `rabbit@host`, `host` or `host:port`.
+fn address_of(node: &str, usual_port: u16) -> String {
+    let host = node.split_once('@').map_or(node, |(_, host)| host);
+    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if has_port { host.to_owned() } else { format!("{host}:{usual_port}") }
+}
+
+impl Cluster {
+    /// Whether this is the first of the nodes that are to begin, and all others are there and know of no cluster. Whoever is to be
+    /// the only one waits for others who know it: its disk may be a new one.
+    pub(super) fn is_first(&self, beats: u64) -> bool {
+        let (nodes, Acquaintances { seeds, founders, remembered, .. }) = (self.links.nodes(), &self.acquaintances);
+        let comes_first = match seeds.keys().next() {
+            Some(first) => *first == self.own.0,
+            None => self.links.places().iter().all(|(name, _)| self.own.0 < *name),
+        };
+        let detector = self.detector.lock();
+        comes_first
+            && remembered.is_empty()
+            && nodes.len() + 1 >= *founders
+            && nodes.iter().all(|node| detector.has_nothing(*node))
+            && (*founders > 1 || beats >= ALONE_BEATS)
+    }
+
+    /// Connects to nodes that others have taken in, and forgets those that were taken out and are not there.
+    pub(super) fn look_at(&self, members: &Members) {
+        for (_, _, label) in members.labels() {
+            if let Some((name, address)) = label.split_once('=') {
+                self.meet(name, address);
+            }
+        }
+        for node in self.links.nodes() {
+            let is_there = self.detector.lock().alive().any(|other| other == node);
+            if self.is_stranger(node, members) && !is_there {
+                self.lose_sight_of(node);
+            }
+        }
+    }
+
+    /// Has those belong to the cluster who are there and have nothing; notes where members are reached.
+    pub(super) fn take_in(&self, members: &Members) {
+        // Before the broker has begun, the log may lack what only this node has.
+        if self.house.get().is_none() && !self.is_forming(members) || self.is_joining() {
+            return;
+        }
+        let own = (self.own.0.clone(), self.own.1.clone());
+        for (name, address) in self.links.places().into_iter().chain([own]) {
+            let node = number_of(&name);
+            let known = members.labels().find(|(member, ..)| member.0 == node).map(|(.., label)| label);
+            let label = label(&name, &address);
+            let is_due = match known {
+                Some(known) => known != label && self.detector.lock().alive().any(|other| other == node),
+                None => self.detector.lock().has_nothing(node),
+            };
+            if is_due {
+                self.journal.tell(Letter::Add(Node(node), label.into()));
+                return;
+            }
+        }
+    }
+
+    /// Whether the cluster was founded by this process and lacks some of those who are to begin with it: clients wait until then,
+    /// so that what is confirmed is on the disks of most from the start.
+    pub(super) fn is_forming(&self, members: &Members) -> bool {
+        let voters = members.voters().count();
+        let founders = self.acquaintances.founders;
+        let wanted = founders - usize::from(founders.is_multiple_of(2));
+        members.id() == self.process && self.house.get().is_none() && voters < wanted
+    }
+
+    /// Takes a node out that is not there any more.
+    ///
+    /// # Errors
+    ///
+    /// Why that cannot be done.
+    pub(in crate::server) async fn forget(&self, name: &str) -> Result<(), String> {
+        let name = short_name(name);
+        let node = Node(number_of(name));
+        if self.members().of(node).is_none() || self.clashes(name) {
+            return Err(format!("{name} does not belong to the cluster"));
+        }
+        // Of two voters none can be stopped first: the other one could not go on.
+        let is_needed = self.members().voters().count() == 2 && self.members().voters().any(|voter| voter.node == node);
+        if is_needed && name == self.own.0 {
+            return Err(format!("{name} leads: drain it first, and leave it running until it is taken out"));
+        }
+        if !is_needed && (name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0)) {
+            return Err(format!("{name} is running: stop it first (shutdown; stop_app leaves its process running)"));
+        }
+        self.take_out(name).await
+    }
+
+    /// Takes out a node that runs, for its reset.
+    ///
+    /// # Errors
+    ///
+    /// Why that cannot be done.
+    pub(in crate::server) async fn release(&self, name: &str) -> Result<(), String> {
+        let nodes = self.nodes();
+        let Some(leaving) = nodes.iter().find(|node| node.name == name && node.part != Part::Outside) else {
+            return Err(format!("{name} does not belong to the cluster"));
+        };
+        let is_own = short_name(name) == self.own.0;
+        let can_leave = leaving.report.as_ref().is_some_and(|report| report.can_leave);
+        if !(can_leave || is_own && self.acquaintances.names_nobody) {
+            return Err(format!(
+                "{name} would join again at once, by its cluster.peers or cluster.dns: stop it, take it out with \
+                 forget_cluster_node, and empty its node.data_dir"
+            ));
+        }
+        let voters = || nodes.iter().filter(|node| node.name != name && matches!(node.part, Part::Leads | Part::Votes));
+        let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
+        if voters().next().is_none() {
+            return Err(format!("{name} is the only node that counts: the others have to leave first"));
+        }
+        if 2 * away.len() >= voters().count() {
+            return Err(format!(
+                "the others could not go on without {name}, since these are away: {}",
+                away.join(", ")
+            ));
+        }
+        if is_own {
+            return Err(format!("{name} leads: another node has to, before this one can leave"));
+        }
+        self.take_out(short_name(name)).await
+    }
+
+    /// Returns once that is committed: until then the node may be needed.
+    async fn take_out(&self, name: &str) -> Result<(), String> {
+        let node = Node(number_of(name));
+        self.journal.tell(Letter::Remove(node));
+        let committed = async {
+            let mut removed_by = None;
+            loop {
+                tokio::time::sleep(BEAT / 10).await;
+                let Some(group) = self.log.group(ALL).filter(|group| Members::of_group(group).of(node).is_none())
+                else {
+                    continue;
+                };
+                if group.commit >= *removed_by.get_or_insert(group.last) {
+                    return;
+                }
+            }
+        };
+        let unanswered = |_| "most of the nodes have to agree, and they do not answer".to_owned();
+        tokio::time::timeout(REMOVAL, committed).await.map_err(unanswered)?;
+        tracing::info!(node = name, "a node was taken out of the cluster");
+        Ok(())
+    }
+
+    /// Gives up all that this node has, which was taken out, and begins as a cluster of its own.
+    pub(super) fn reset(self: &Arc<Self>) -> Result<Value, String> {
+        if !self.acquaintances.names_nobody || self.house.get().is_some() {
+            return Err("this node leads, or its configuration names others".to_owned());
+        }
+        tracing::warn!("this node was reset: it gives up its data, and is a cluster of its own");
+        self.depart(Departure::Reset);
+        Ok(Value::Null)
+    }
+
+    /// Whether this node could join the cluster of another one: false if they are of one cluster already.
+    ///
+    /// # Errors
+    ///
+    /// Why it could not.
+    pub(in crate::server) async fn can_join(&self, node: &str) -> Result<bool, String> {
+        self.find_other(node).await.map(|found| found.is_some())
+    }
+
+    /// The name of a node that would let this one in, and its address; none for one of this cluster.
+    async fn find_other(&self, node: &str) -> Result<Option<(String, String)>, String> {
+        let (members, address) = (self.members(), address_of(node, self.acquaintances.port));
+        let mut places = members.labels().filter_map(|(.., label)| label.split_once('='));
+        if places.any(|(name, place)| name == short_name(node) || place == address) {
+            return Ok(None);
+        }
+        if members.iter().count() > 1 {
+            return Err(format!("this node belongs to a cluster with {}: reset it first", membership::names(&members)));
+        }
+        if !self.acquaintances.names_nobody {
+            return Err(
+                "this node joins those of its cluster.peers or cluster.dns, when it has an empty node.data_dir"
+                    .to_owned(),
+            );
+        }
+        let ask = async |address: &str| {
+            // As what it is going to be.
+            let empty = || Introduction { cluster: 0, is_empty: true, ..self.introduction() };
+            let answer = links::greet_at(self, address, || Greeting::new(empty(), Purpose::Order, None)).await;
+            answer
+                .map(|(_, reply)| reply.from)
+                .map_err(|error| format!("{node} cannot be joined at {address}: {error}"))
+        };
+        // From then on it is looked for where it says it is.
+        let other = ask(&ask(&address).await?.address).await?;
+        if other.cluster == 0 {
+            return Err(format!("{node} belongs to no cluster yet: it is starting, or waits for others itself"));
+        }
+        Ok(Some((other.name, other.address)))
+    }
+
+    /// Gives up all that this node has, to be taken in by the cluster of another one; then it is in this `service`.
+    ///
+    /// # Errors
+    ///
+    /// Why it cannot. Nothing has changed then.
+    pub(in crate::server) async fn join_other(
+        self: Arc<Self>,
+        node: &str,
+        service: ServiceState,
+    ) -> Result<(), String> {
+        // Before the other one is asked: of two that join each other, one at least is refused.
+        if self.is_joining.swap(true, Ordering::SeqCst) {
+            return Err("this node is about to join a cluster already".to_owned());
+        }
+        let found = match self.find_other(node).await {
+            Ok(Some(found)) if self.detector.lock().alive().next().is_none() => Ok(found),
+            Ok(_) => Err("another node is joining this one".to_owned()),
+            Err(why) => Err(why),
+        };
+        let (name, address) = found.inspect_err(|_| self.is_joining.store(false, Ordering::SeqCst))?;
+        tracing::warn!(node = name, "this node gives up its data, and joins the cluster of another one");
+        self.observer.adjustments.lock().service = service;
+        self.depart(Departure::Join { name, address });
+        Ok(())
+    }
+
+    pub(in crate::server) fn is_joining(&self) -> bool {
+        self.is_joining.load(Ordering::SeqCst)
+    }
+
+    fn depart(self: &Arc<Self>, departure: Departure) {
+        self.observer.adjustments.lock().departure = Some(departure);
+        let cluster = Arc::clone(self);
+        self.others.spawn(async move {
+            tokio::time::sleep(ANSWERING).await;
+            cluster.begins_anew.send_replace(true);
+        });
+    }
+
+    /// Notes who the others are, if only the log says so: it is about to be removed.
+    pub(super) fn remember_others(&self) -> std::io::Result<()> {
+        if self.acquaintances.names_nobody { data::remember(&self.data_dir, &self.links.places()) } else { Ok(()) }
+    }
+
+    /// Whether there is no reason to know of a node.
+    fn is_stranger(&self, node: u16, members: &Members) -> bool {
+        let Acquaintances { seeds, remembered, .. } = &self.acquaintances;
+        let is_waiting = members.of(Node(number_of(&self.own.0))).is_none();
+        let is_asked = |name: String| seeds.contains_key(&name) || is_waiting && remembered.contains_key(&name);
+        members.of(Node(node)).is_none() && !self.links.name_of(node).is_some_and(is_asked)
+    }
+
+    /// Forgets a node that refuses this one, if it has left the cluster. Whether it has.
+    pub(super) fn forget_if_left(&self, node: u16) -> bool {
+        let members = self.members();
+        let has_left = members.of(Node(number_of(&self.own.0))).is_some() && self.is_stranger(node, &members);
+        if has_left {
+            self.lose_sight_of(node);
+        }
+        has_left
+    }
+
+    fn lose_sight_of(&self, node: u16) {
+        self.links.remove(node);
+        self.detector.lock().remove(node);
+        self.reports.lock().remove(&node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_named_as_rabbitmq_does_or_by_their_addresses() {
+        let addresses = ["rabbit@a", "a.example", "rabbit@a:7", "10.0.0.1:7", "[::1]", "[::1]:7"];
+        let expected = ["a:25672", "a.example:25672", "a:7", "10.0.0.1:7", "[::1]:25672", "[::1]:7"];
+        assert_eq!(addresses.map(|node| address_of(node, 25672)), expected);
+    }
+}

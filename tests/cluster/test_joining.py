@@ -1,0 +1,243 @@
+"""Nodes that are joined and parted by RabbitMQ's commands, and pods that find each other as those of its operator do."""
+
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from nodes import Cluster, Node, free_ports, get
+from test_forming import can_mount
+from test_operation import UNAVAILABLE, ctl, eventually, one_that
+from traffic import PERSISTENT, Publisher, check, connect
+
+
+def start_by_itself(node: Node, secret: str = "test") -> None:
+    node.options = ["--cluster-listen", f"127.0.0.1:{node.port}"]
+    node.start(None, secret)
+
+
+def does(node: Node, *words: str) -> str:
+    done = ctl(node, *words)
+    assert done.returncode == 0, done
+    return done.stdout
+
+
+def refuses(node: Node, *words: str) -> str:
+    done = ctl(node, *words)
+    assert done.returncode != 0, done
+    return done.stderr
+
+
+def wait_until_it_serves(node: Node) -> None:
+    eventually(lambda: ctl(node, "list_vhosts").returncode, 0)
+
+
+def join(node: Node, other: Node) -> str:
+    return does(node, "join_cluster", f"127.0.0.1:{other.port}")
+
+
+def names(node: Node) -> list[str]:
+    return sorted(other["name"].removeprefix("rabbit@") for other in get(node, "nodes"))
+
+
+def queues(node: Node) -> list[str]:
+    return sorted(queue["name"] for queue in get(node, "queues"))
+
+
+def keep_a_message(node: Node, queue: str) -> None:
+    with connect(node.amqp) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare(queue, durable=True)
+        channel.basic_publish("", queue, b"kept", PERSISTENT)
+
+
+@pytest.fixture
+def apart():
+    """Three nodes that listen for others, and know of none."""
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            start_by_itself(node)
+        for node in cluster.nodes.values():
+            wait_until_it_serves(node)
+        yield cluster
+
+
+def test_one_node_grows_to_three_and_shrinks_again_while_its_clients_work(apart):
+    a, b, c = apart.nodes.values()
+    publisher = Publisher(apart)
+    publisher.ports = [a.amqp]
+    publisher.start()
+    publisher.wait_for_confirm(time.monotonic())
+    with connect(a.amqp) as steady:
+        # As RabbitMQ's guide has it, and as it may be done since 4.1.
+        does(b, "stop_app")
+        does(b, "reset")
+        join(b, a)
+        does(b, "start_app")
+        join(c, b)
+        apart.wait_for_voters(3)
+        assert "already a member" in join(c, a) and "already a member" in does(c, "join_cluster", "rabbit@b")
+        for node in (b, c):
+            assert queues(node) == ["jobs", "orders"]
+            connect(node.amqp).close()
+
+        assert "stop_app first" in refuses(c, "reset")
+        does(c, "stop_app")
+        does(c, "reset")
+        does(b, "force_reset")
+        does(c, "start_app")
+        for node in (b, c):
+            assert (names(node), queues(node)) == ([node.name], [])
+            connect(node.amqp).close()
+        eventually(lambda: names(a), ["a"])
+        steady.channel().close()
+    publisher.stopping = True
+    publisher.join()
+    check(publisher, a.amqp)
+    assert "ERROR" not in "".join(map(apart.says, "abc"))
+
+
+def test_the_node_that_leads_leaves_and_joins_again(apart):
+    a, b, c = apart.nodes.values()
+    keep_a_message(a, "orders")
+    join(b, a)
+    join(c, a)
+    apart.wait_for_voters(3)
+    c.end()
+    eventually(apart.parts, {"a": "leader", "b": "voter"})
+    assert "could not go on without rabbit@b, since these are away: rabbit@c" in refuses(b, "force_reset")
+    start_by_itself(c)
+    apart.wait_for_voters(3)
+
+    does(a, "stop_app")
+    does(a, "reset")
+    assert (names(a), queues(a)) == (["a"], [])
+    eventually(lambda: names(b), ["b", "c"])
+    assert "belongs to a cluster with b, c: reset it first" in refuses(b, "join_cluster", f"127.0.0.1:{a.port}")
+    join(a, c)
+    does(a, "start_app")
+    apart.wait_for_voters(3)
+    with connect(a.amqp) as connection:
+        assert connection.channel().basic_get("orders")[2] == b"kept"
+
+
+def test_a_node_that_cannot_join_keeps_what_it_has(apart):
+    a, b, c = apart.nodes.values()
+    keep_a_message(b, "orders")
+    c.end(signal.SIGTERM)
+    assert "cannot be joined" in refuses(a, "join_cluster", f"127.0.0.1:{c.port}")
+    start_by_itself(c, secret="another")
+    wait_until_it_serves(c)
+    assert "its cluster.secret is not that of this node" in refuses(a, "join_cluster", f"127.0.0.1:{c.port}")
+    done = ctl(b, "join_cluster", f"127.0.0.1:{a.port}")
+    assert done.returncode == UNAVAILABLE and "the queue 'orders' has messages" in done.stderr, done
+    with connect(b.amqp) as connection:
+        assert connection.channel().basic_get("orders")[2] == b"kept"
+    assert [names(node) for node in (a, b, c)] == [["a"], ["b"], ["c"]]
+
+
+def test_of_two_nodes_that_join_each_other_one_keeps_its_data(apart):
+    a, b, c = apart.nodes.values()
+    c.end()
+    with ThreadPoolExecutor() as both:
+        done = list(both.map(lambda node, other: ctl(node, "join_cluster", f"127.0.0.1:{other.port}"), (a, b), (b, a)))
+    assert sum("gives up its data" in apart.says(name) for name in "ab") <= 1, done
+    for node in (a, b):
+        wait_until_it_serves(node)
+        connect(node.amqp).close()
+
+
+def test_a_node_with_the_name_of_a_member_does_not_join(apart):
+    a, b, c = apart.nodes.values()
+    join(b, a)
+    c.end()
+    c.name, c.data = "b", apart.folder / "twin"
+    start_by_itself(c)
+    wait_until_it_serves(c)
+    assert "another process with the name b is there" in refuses(c, "join_cluster", f"127.0.0.1:{a.port}")
+
+
+def test_a_node_that_has_given_up_its_data_waits_for_the_others(apart):
+    """It is killed when it has noted that, and they are away when it is back. A cluster of its own would be a second broker."""
+    a, b, c = apart.nodes.values()
+    c.end()
+    keep_a_message(a, "orders")
+    does(b, "add_vhost", "former")
+    a.end()
+    b.end()
+    (b.data / "join").write_text(f"a=127.0.0.1:{a.port}\n")
+    start_by_itself(b)
+    eventually((b.data / "join").exists, False)
+    b.end()
+    start_by_itself(b)
+    eventually(lambda: "no node leads" in apart.says("b"), True)
+    start_by_itself(a)
+    eventually(apart.parts, {"a": "leader", "b": "learner"})
+    assert queues(b) == ["orders"] and "former" not in does(b, "list_vhosts")
+
+
+def test_a_node_whose_configuration_names_others_is_not_reset():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        for node in (one_that(cluster, "follows"), leader):
+            assert "would join again at once" in refuses(node, "force_reset")
+        assert cluster.leader() is leader
+        cluster.wait_for_voters(3)
+
+
+OPERATORS_CONF = """
+queue_master_locator = min-masters
+disk_free_limit.absolute = 2GB
+cluster_partition_handling = pause_minority
+cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s
+cluster_formation.k8s.host = kubernetes.default
+cluster_formation.k8s.address_type = hostname
+cluster_formation.target_cluster_size_hint = 3
+cluster_name = shop
+total_memory_available_override_value = 1717986919
+"""
+STARTUP_PROBE = ["eval", "rabbit_nodes:reached_target_cluster_size()."]
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can give a process names of its own")
+def test_pods_of_rabbitmqs_operator_are_one_cluster():
+    """With the files and variables that it gives them. They share this machine's network, so each listens at its own address."""
+    pods = [f"shop-server-{ordinal}.shop-nodes.default" for ordinal in range(3)]
+    with Cluster(pods, begins=False) as cluster:
+        (port,), folder = free_ports(1), cluster.folder
+        (folder / "hosts").write_text("".join(f"127.0.0.{number} {pod}\n" for number, pod in enumerate(pods, 2)))
+        (folder / "rabbitmq.conf").write_text(OPERATORS_CONF)
+        (folder / "enabled_plugins").write_text("[rabbitmq_peer_discovery_k8s,rabbitmq_prometheus,rabbitmq_management].")
+        (folder / ".erlang.cookie").write_text(os.urandom(16).hex())
+        for number, node in enumerate(cluster.nodes.values(), 2):
+            # Neither a name nor a secret but those of RabbitMQ's.
+            hide = f'mount --bind {folder}/hosts /etc/hosts && unset WARREN_CLUSTER__SECRET && exec "$0" "$1" "${{@:4}}"'
+            node.within = ["unshare", "--mount", "bash", "-c", hide]
+            node.options = ["--cluster-listen", f"127.0.0.{number}:{port}"]
+            node.environment = {
+                "HOME": str(folder),
+                "RABBITMQ_CONFIG_FILE": str(folder / "rabbitmq.conf"),
+                "RABBITMQ_ENABLED_PLUGINS_FILE": str(folder / "enabled_plugins"),
+                "RABBITMQ_USE_LONGNAME": "true",
+                "RABBITMQ_NODENAME": f"rabbit@{node.name}",
+                "RABBITMQ_DIST_PORT": str(port),
+            }
+        first, *others = cluster.nodes.values()
+        for node in others:
+            node.start(None)
+        eventually(lambda: "another node is there" in cluster.says(others[0].name), True)
+        assert does(others[0], *STARTUP_PROBE) == "false\n"
+        first.start(None)
+        cluster.wait_for_voters(3)
+        for node in cluster.running():
+            assert does(node, *STARTUP_PROBE) == "true\n"
+        # What it does to pods after it has made them, and before it ends one.
+        does(first, "enable_feature_flag", "all")
+        does(first, "rebalance", "all")
+        for verb in ("await_online_quorum_plus_one", "await_online_synchronized_mirror", "drain"):
+            does(first, verb, "-t", "604800")
+        assert get(others[0], "cluster-name")["name"] == "shop"
