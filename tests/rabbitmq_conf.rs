@@ -469,7 +469,7 @@ fn what_has_no_effect_is_named_once() {
         "rabbitmq.conf:11: default_pass: the double quotes are a part of the value, as in RabbitMQ; its quotes are single ones",
         "rabbitmq.conf:12: vm_memory_high_watermark.relative: is taken as 33%",
         "rabbitmq.conf:2: cluster_formation.classic_config.nodes.1, cluster_formation.classic_config.nodes.2 have no effect: nodes \
-         are joined with cluster.peers, or by this where all have the same RABBITMQ_ERLANG_COOKIE",
+         are joined with cluster.peers, or by this where all have the same RABBITMQ_ERLANG_COOKIE or ~/.erlang.cookie",
         "rabbitmq.conf:4: mqtt.listeners.tcp.default has no effect: there is no MQTT in this version",
         "rabbitmq.conf:6: cluster_partition_handling has no effect: nodes are joined with cluster.peers",
         "rabbitmq.conf:10: queue_types.stream.enabled has no effect: no type of queues can be turned off",
@@ -499,6 +499,28 @@ fn nodes_are_found_by_a_name() {
     let loaded = load_with(text, &[("RABBITMQ_ERLANG_COOKIE", "crumbs")]).expect("it is a cluster");
     assert_eq!(loaded.warnings, Vec::<String>::new());
     assert_eq!((&*loaded.config.cluster.dns, loaded.config.cluster.size), ("nodes.example", 5));
+}
+
+#[test]
+fn pods_find_each_other_by_their_names() {
+    let backend = "cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s\n";
+    let peers = |more: &str, node: &str| {
+        let environment = [("RABBITMQ_ERLANG_COOKIE", "crumbs"), ("RABBITMQ_NODENAME", node)];
+        let loaded = load_with(&format!("{backend}{more}"), &environment).expect("it is a cluster");
+        assert_eq!(loaded.warnings.len(), usize::from(!more.contains("size_hint")), "{:?}", loaded.warnings);
+        loaded.config.cluster.peers.into_values().collect::<Vec<_>>().join(" ").replace(":25672", "")
+    };
+    let three = "cluster_formation.target_cluster_size_hint = 3\n";
+    assert_eq!(peers(three, "rabbit@a-b-1.nodes.shop"), "a-b-0.nodes.shop a-b-1.nodes.shop a-b-2.nodes.shop");
+    assert_eq!(peers(three, "rabbit@a-4"), "a-0 a-1 a-2 a-4");
+    assert_eq!(peers("", "rabbit@a-0.nodes"), "a-0.nodes");
+    assert_eq!(peers("cluster_formation.k8s.ordinal_start = 1\n", "rabbit@a-3.nodes"), "a-1.nodes a-3.nodes");
+    for (node, missing) in [("rabbit@a", "that of a StatefulSet's"), ("rabbit@a-1", "RABBITMQ_ERLANG_COOKIE")] {
+        let loaded = load_with(backend, &[("RABBITMQ_NODENAME", node)]).expect("it is alone");
+        assert!(loaded.warnings.iter().any(|warning| warning.contains(missing)), "{:?}", loaded.warnings);
+        let several = load_with(&format!("{backend}{three}"), &[("RABBITMQ_NODENAME", node)]);
+        assert!(several.is_err_and(|errors| format!("{errors:?}").contains(missing)));
+    }
 }
 
 /// Every key of RabbitMQ 4.3 and its plugins, with `*` for free parts, and some that older versions had.

@@ -52,6 +52,19 @@ container_default() { # section, key, value
     export "$variable=$3"
 }
 
+# RabbitMQ's operator for Kubernetes, and many a compose file, have their volume at mnesia: what is beside it goes with the container.
+# A link, since the tools look for the broker's socket under the usual name.
+keep_data_on_volume() {
+    local usual=/var/lib/rabbitmq/warren volume=/var/lib/rabbitmq/mnesia
+    if [[ ${WARREN_NODE__DATA_DIR:-} != "$usual" ]] || ! mountpoint -q "$volume"; then return; fi
+    if [[ -d $usual && ! -L $usual ]]; then
+        echo "warning: the data is in $usual, and not on the volume at $volume: move it to $volume/warren" >&2
+        return
+    fi
+    [[ -d $volume/warren ]] || mkdir -m 700 "$volume/warren"
+    ln -sfn mnesia/warren "$usual"
+}
+
 # Flags alone are the broker's.
 if [[ $# == 0 || $1 == -* ]]; then set -- rabbitmq-server "$@"; fi
 if ! starts_broker "$@"; then exec "$@"; fi
@@ -63,7 +76,8 @@ if [[ $(id -u) == 0 ]]; then
     exec setpriv --reuid rabbitmq --regid rabbitmq --init-groups -- "$0" "$@"
 fi
 
-if [[ -e /var/lib/rabbitmq/mnesia ]]; then
+keep_data_on_volume
+if compgen -G '/var/lib/rabbitmq/mnesia/*@*' >/dev/null; then
     echo "warning: /var/lib/rabbitmq/mnesia holds RabbitMQ's data, which is not read" >&2
 fi
 

@@ -18,7 +18,14 @@ const fn no_op(tools: &'static [Tool], name: &'static str, about: &'static str) 
 }
 
 pub(crate) const VERBS: &[Verb] = &[
-    refused(CTL, "eval", "Evaluates Erlang: there is no Erlang here. Use the management API"),
+    Verb::new(
+        Group::NotHere,
+        "eval",
+        ANYTHING,
+        "Evaluates Erlang: there is no Erlang here. Use the management API",
+        eval,
+    )
+    .of(CTL),
     refused(CTL, "eval_file", "Evaluates Erlang: there is no Erlang here. Use the management API"),
     refused(CTL, "exec", "Evaluates Elixir: there is no Elixir here. Use the management API"),
     refused(DIAGNOSTICS, "remote_shell", "Starts an Erlang shell: there is no Erlang here"),
@@ -129,6 +136,15 @@ pub(crate) const VERBS: &[Verb] = &[
 fn refuse(call: &Call<'_>) -> Done {
     let (verb, about) = (call.verb.name, call.verb.about);
     Err(CtlError::failed(code::UNAVAILABLE, format!("{verb} is not available. {about}")))
+}
+
+/// One expression is answered: RabbitMQ's operator for Kubernetes has it as the startup probe of its pods.
+fn eval(call: &Call<'_>) -> Done {
+    if call.arguments.positional != ["rabbit_nodes:reached_target_cluster_size()."] {
+        return refuse(call);
+    }
+    call.line(&super::node::is_complete(call)?.to_string());
+    Ok(())
 }
 
 fn accept(call: &Call<'_>) -> Done {

@@ -14,6 +14,7 @@ import socket
 import struct
 import subprocess
 import sys
+import tempfile
 import traceback
 
 import amqp
@@ -309,6 +310,26 @@ def check_rabbitmqs_files(container):
     container.empty_volume()
 
 
+def check_volume_at_mnesia(container):
+    """As RabbitMQ's operator for Kubernetes has it: all else in /var/lib/rabbitmq goes with the pod."""
+    place = container.chroot.inside("/var/lib/rabbitmq/mnesia")
+    with tempfile.TemporaryDirectory() as volume:
+        for user in ("first", "second"):
+            os.mkdir(place)
+            subprocess.run(["mount", "--bind", volume, place], check=True)
+            try:
+                with container.start(RABBITMQ_DEFAULT_USER=user, RABBITMQ_DEFAULT_PASS="secret") as broker:
+                    broker.ready()
+                    amqp.login(LOCAL, "first", "secret")
+                    assert container.is_healthy()
+                    broker.stop()
+                    assert "RabbitMQ's data" not in broker.output(), broker.output()
+            finally:
+                subprocess.run(["umount", place], check=True)
+            container.remove("/var/lib/rabbitmq/warren")
+            container.empty_volume()
+
+
 def check_other_commands(container):
     with container.start("warren", "--version") as program:
         program.ends(0)
@@ -325,7 +346,7 @@ def check_container(chroot, binary, log):
     check_image(image)
     container = Container(chroot, image, log)
     for check in (check_default_user, check_guest_and_file, check_other_user, check_refusals, check_rabbitmqs_files,
-                  check_other_commands):
+                  check_volume_at_mnesia, check_other_commands):
         check(container)
         print(f"    {check.__name__}")
 

@@ -454,7 +454,23 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("cluster_formation.classic_config.nodes.*", Together(&["cluster.peers", "cluster.listen", "cluster.secret"])),
     (
         "cluster_formation.peer_discovery_backend",
-        Is(&["classic_config", "rabbit_peer_discovery_classic_config", "dns", "rabbit_peer_discovery_dns"], CLUSTER),
+        Is(
+            &[
+                "classic_config",
+                "rabbit_peer_discovery_classic_config",
+                "dns",
+                "rabbit_peer_discovery_dns",
+                "k8s",
+                "kubernetes",
+                "rabbit_peer_discovery_k8s",
+            ],
+            CLUSTER,
+        ),
+    ),
+    ("cluster_formation.k8s.ordinal_start", Together(&["cluster.peers", "cluster.listen", "cluster.secret"])),
+    (
+        "cluster_formation.k8s.**",
+        Nothing("Kubernetes is not asked: the pods of a StatefulSet are found by their names"),
     ),
     ("cluster_formation.dns.hostname", Together(&["cluster.dns", "cluster.listen", "cluster.secret"])),
     ("cluster_formation.target_cluster_size_hint", Key("cluster.size", Unit::Count)),
