@@ -49,7 +49,9 @@ test('the page of any node has all of them, each with what is its own', async ()
   assert.equal(await addressOf(leader).count(), 0);
   assert.equal(await page.getByText('What takes memory').count(), 0);
   await visited.to('queues/%2F/jobs');
-  for (const name of [leader, follower, other]) await page.getByText(`rabbit@${name}`, { exact: true }).waitFor();
+  for (const member of [`${leader} leads`, follower, other]) {
+    await page.getByText(`rabbit@${member}`, { exact: true }).waitFor();
+  }
   // A link of RabbitMQ's interface.
   await page.goto(`${cluster.url(follower)}/#/nodes/rabbit%40${other}`);
   await addressOf(other).waitFor();
@@ -78,6 +80,19 @@ test('a node is taken out of service and back, from the page of another one', as
     await rowOf(page, name).getByText('Running').waitFor();
     await visited.close();
   }
+});
+
+test('a node is made to lead', async () => {
+  const [, follower, chosen] = await parts();
+  // Requests that are under way end when another node takes the lead.
+  const visited = await visit(browser, cluster.url(follower), { isRefused: true });
+  const { page } = visited;
+  await page.goto(`${cluster.url(follower)}/#/nodes/rabbit%40${chosen}`);
+  await page.getByRole('button', { name: 'Have it lead…' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Have it lead' }).click();
+  await rowOf(page, chosen).getByText('Leads').waitFor();
+  await page.getByRole('button', { name: 'Have it lead…' }).waitFor({ state: 'detached' });
+  await visited.close();
 });
 
 test('a node that is away is seen at once, and taken out after a word about what follows', async () => {

@@ -434,3 +434,26 @@ test('a stream is read from any offset, and from a time', async () => {
   assert.equal(await page.getByRole('button', { name: 'Purge…' }).count(), 0, 'nobody takes anything out of a stream');
   await visited.close();
 });
+
+test('a stream says what it keeps, and how far behind each of its readers is', async (context) => {
+  const limits = { 'x-queue-type': 'stream', 'x-max-age': '7D', 'x-max-length-bytes': 2 ** 20 };
+  await api(broker.http, 'PUT', 'queues/%2F/read', { durable: true, arguments: limits });
+  const policy = { pattern: '^read$', 'apply-to': 'streams', definition: { 'max-age': '30D' } };
+  await api(broker.http, 'PUT', 'policies/%2F/month', policy);
+  const connection = await amqp.connect(`amqp://guest:guest@127.0.0.1:${broker.amqp}`, { frameMax: 0 });
+  context.after(() => connection.close());
+  const channel = await connection.createConfirmChannel();
+  for (let number = 0; number < 300; number++) channel.sendToQueue('read', Buffer.from('event'));
+  await channel.waitForConfirms();
+  await channel.prefetch(7);
+  for (const [consumerTag, offset] of Object.entries({ slow: 'first', quick: 'next' })) {
+    await channel.consume('read', () => {}, { consumerTag, arguments: { 'x-stream-offset': offset } });
+  }
+  const visited = await visit(browser, broker.url);
+  const { page } = visited;
+  await visited.to('queues/%2F/read?tab=consumers');
+  await page.getByText(/Old segments go beyond 1(\.0)? MiB or after 30D\./).waitFor();
+  await page.getByRole('row', { name: /^slow .* 7 293 / }).waitFor();
+  await page.getByRole('row', { name: /^quick .* 300 0 / }).waitFor();
+  await visited.close();
+});

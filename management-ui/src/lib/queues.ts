@@ -20,6 +20,8 @@ export const VERDICT_HISTORY = ACK_HISTORY;
 /** Changes of less than this a second are noise. */
 const STEADY = 1;
 const NEAR = 0.9;
+/** A reader of a stream is behind when more messages than this are yet to come for it. */
+export const LAG_TOLD = 100;
 
 /** A limit that an argument or a policy sets; the smaller one holds. */
 export function limitOf(queue: Queue, name: string): number | undefined {
@@ -33,7 +35,7 @@ function verdictOfStream(queue: Queue): Verdict {
   const kept = `${plural(queue.messages ?? 0, 'message')} kept`;
   const lag = queue.offset_lag ?? 0;
   const arriving = queue.message_stats?.publish_details?.rate ?? 0;
-  if (queue.consumers > 0 && lag > 100) {
+  if (queue.consumers > 0 && lag > LAG_TOLD) {
     const sentence = `${kept}. The consumer that is farthest back has ${count(lag)} to go.`;
     return { tone: 'calm', word: `${count(lag)} behind`, sentence };
   }

@@ -46,6 +46,9 @@ export interface Consumer {
   activity_status: string;
   exclusive: boolean;
   prefetch_count: number;
+  /** Of a reader of a stream: with which offset it goes on, and how many messages follow from there. */
+  next_offset?: number;
+  offset_lag?: number;
   arguments: Record<string, unknown>;
   queue: { name: string; vhost: string };
   channel_details: {
@@ -83,6 +86,7 @@ export type Queue = Lengths & {
   segments?: number;
   offset_lag?: number;
   /** The nodes that have a quorum queue or a stream, and those that are there. */
+  leader?: string;
   members?: string[];
   online?: string[];
 };

@@ -139,9 +139,16 @@ export function Service({ node }: { node: Node }) {
     );
   return (
     <Guarded allowed={isAllowed} needs="administrator">
-      <button type="button" class="start" onClick={() => drain(node)}>
-        Take it out of service…
-      </button>
+      <div class="row">
+        <button type="button" onClick={() => drain(node)}>
+          Take it out of service…
+        </button>
+        {node.cluster_part === 'voter' && (
+          <button type="button" onClick={() => lead(node)}>
+            Have it lead…
+          </button>
+        )}
+      </div>
     </Guarded>
   );
 }
@@ -162,6 +169,20 @@ function drain(node: Node): void {
     actions: [{ what: `Taking ${name} out of service`, method: 'POST', path: maintenance(node), cli: [['drain']] }],
     verb: 'Take it out of service',
     done: `Took ${name} out of service`,
+  });
+}
+
+function lead({ name }: Node): void {
+  ask({
+    title: `Have ${name} lead?`,
+    effects: [
+      'the connections of clients that are connected to the node that leads now, and those of the stream protocol',
+      'messages that are not persistent or whose queue is not durable',
+    ],
+    note: 'It takes over all queues and streams, within a moment.',
+    actions: [{ what: `Having ${name} lead`, method: 'POST', path: at`nodes/${name}/lead` }],
+    verb: 'Have it lead',
+    done: `${name} is about to lead`,
   });
 }
 

@@ -2,12 +2,19 @@
 
 import { ACK_FIELDS, ACK_HISTORY, unansweredFor } from '../lib/acks';
 import { type Applications, useApplications } from '../lib/applications';
-import { plural, span, visible } from '../lib/format';
+import { count, plural, span, visible } from '../lib/format';
 import { useLive } from '../lib/live';
+import { LAG_TOLD } from '../lib/queues';
 import { link } from '../lib/router';
 import type { Channel, Consumer, Page, Queue } from '../lib/types';
 import { Empty, Name, State } from '../ui/parts';
-import { List } from '../ui/table';
+import { type Column, List } from '../ui/table';
+
+/** Where a reader of a stream stands. */
+const POSITION: Column<Consumer>[] = [
+  { id: 'offset', title: 'Next offset', width: 120, isNumber: true, cell: (reader) => count(reader.next_offset) },
+  { id: 'lag', title: 'Behind', width: 110, isNumber: true, onPhone: true, cell: (reader) => count(reader.offset_lag) },
+];
 
 export function ConsumerList({ consumers, queue }: { consumers: Consumer[]; queue: Queue }) {
   // Those that hold the most: of the others there is nothing to say.
@@ -34,6 +41,7 @@ export function ConsumerList({ consumers, queue }: { consumers: Consumer[]; queu
           width: 180,
           cell: (consumer) => `${consumer.channel_details.peer_host}:${consumer.channel_details.peer_port}`,
         },
+        ...(queue.type === 'stream' ? POSITION : []),
         {
           id: 'held',
           title: 'Unacknowledged',
@@ -104,5 +112,6 @@ export function ConsumerState({ consumer, channel }: { consumer: Consumer; chann
   const share = consumer.prefetch_count ? unacked / consumer.prefetch_count : 0;
   if (share >= 1) return <State tone="warn">At its prefetch limit</State>;
   if (unacked > 0 && !channel?.message_stats?.ack_details?.rate) return <State tone="calm">Unacknowledged</State>;
+  if ((consumer.offset_lag ?? 0) > LAG_TOLD) return <State tone="calm">Behind</State>;
   return <State tone="good">Keeping up</State>;
 }

@@ -115,13 +115,22 @@ function Offsets({ queue }: { queue: Queue }) {
   return (
     <p class="muted">
       Offsets {count(queue.first_offset)} to {count(queue.committed_offset)}, in{' '}
-      {plural(queue.segments ?? 0, 'segment')}
+      {plural(queue.segments ?? 0, 'segment')} of {bytes(queue.message_bytes)} together. {retentionOf(queue)}
     </p>
   );
 }
 
+/** When the oldest segments of a stream go. */
+function retentionOf(queue: Queue): string {
+  const inForce = (name: string) => settingsOf(queue).find((setting) => setting.name === name)?.value;
+  const [size, age] = [inForce('max-length-bytes'), inForce('max-age')];
+  const limits = [typeof size === 'number' && `beyond ${bytes(size)}`, typeof age === 'string' && `after ${age}`];
+  const when = limits.filter(Boolean).join(' or ');
+  return when ? `Old segments go ${when}.` : 'All of it is kept.';
+}
+
 /** The nodes that have a quorum queue or a stream, where there are several. */
-function Members({ queue: { members = [], online = [] } }: { queue: Queue }) {
+function Members({ queue: { leader, members = [], online = [] } }: { queue: Queue }) {
   if (members.length < 2) return null;
   return (
     <p class="row members">
@@ -129,7 +138,7 @@ function Members({ queue: { members = [], online = [] } }: { queue: Queue }) {
       {members.map((member) =>
         online.includes(member) ? (
           <State key={member} tone="good" title="Online">
-            {member}
+            {member === leader ? `${member} leads` : member}
           </State>
         ) : (
           <State key={member} tone="bad">
@@ -240,6 +249,9 @@ function settingsOf(queue: Queue): Setting[] {
   const both = new Map(declared);
   const found: Setting[] = declared.map(([name, value]) => {
     const other = policy[name];
+    if (queue.type === 'stream' && other !== undefined) {
+      return { name, value: other, origin: <>policy, instead of the argument’s {visible(String(value))}</> };
+    }
     const isLess = typeof other === 'number' && typeof value === 'number' && other < value;
     return isLess
       ? { name, value: other, origin: <>policy, less than the argument’s {count(value)}</> }
