@@ -15,8 +15,10 @@ pub(super) struct Clock {
 
 impl Clock {
     pub(super) fn start() -> Self {
-        let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { started: Instant::now(), epoch_ms: millis(epoch) }
+        let (now, epoch) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        // Its milliseconds begin with the system's: who notes the time and publishes finds the message under that time.
+        let fraction = Duration::from_nanos((epoch.subsec_nanos() % 1_000_000).into());
+        Self { started: now.checked_sub(fraction).unwrap_or(now), epoch_ms: millis(epoch) }
     }
 
     pub(super) fn now(self) -> Timestamp {
