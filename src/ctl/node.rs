@@ -390,11 +390,16 @@ fn remove_all(call: &Call<'_>, path: &str) -> Done {
 /// Waits until the node, which begins anew, and the number of nodes that it knows are as they should be.
 fn await_cluster(call: &Call<'_>, otherwise: &str, is_done: impl Fn(&Value, usize) -> bool) -> Done {
     let limit = if call.arguments.has("timeout") { call.client.timeout } else { HAND_OVER };
-    let (name, began) = (call.node(), Instant::now());
+    let began = Instant::now();
     loop {
+        // It may not have been able to say its name before.
+        let name = call.client.get("/api/overview?columns=node").unwrap_or_default()["node"].clone();
         match call.client.request(&Method::GET, "/api/nodes", None) {
             // Its users are others now.
-            Ok(reply) if reply.status == 401 => return Ok(()),
+            Ok(reply) if reply.status == 401 => {
+                call.banner("The node has other users now: this login is not among them");
+                return Ok(());
+            }
             Ok(reply) => {
                 let nodes = reply.json().as_array().cloned().unwrap_or_default();
                 if nodes.iter().any(|node| node["name"] == name && is_done(node, nodes.len())) {
@@ -404,7 +409,10 @@ fn await_cluster(call: &Call<'_>, otherwise: &str, is_done: impl Fn(&Value, usiz
             Err(_) => {}
         }
         if !limit.is_zero() && began.elapsed() >= limit {
-            return Err(CtlError::failed(code::UNAVAILABLE, format!("{name} {otherwise}: its log says why")));
+            return Err(CtlError::failed(
+                code::UNAVAILABLE,
+                format!("the node {otherwise}: its log says how far it has come"),
+            ));
         }
         call.client.pause(PAUSE);
     }
@@ -572,7 +580,7 @@ fn join_cluster(call: &Call<'_>) -> Done {
         call.line("The node is already a member of this cluster");
         return Ok(());
     }
-    let otherwise = "has given up its data, and the others have not taken it in yet; it goes on waiting for them";
+    let otherwise = "has not become a member in time";
     await_cluster(call, otherwise, |own, count| count > 1 && own["cluster_part"] != "outside" && own["running"] == true)
 }
 

@@ -24,8 +24,8 @@ pub struct Adjustments {
 pub(super) enum Departure {
     /// To be a cluster of its own.
     Reset,
-    /// For those of another node's cluster.
-    Join { name: String, address: String },
+    /// For those of the cluster of these nodes, which are given by name and address.
+    Join(Vec<(String, String)>),
 }
 
 impl Adjustments {

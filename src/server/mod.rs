@@ -208,7 +208,7 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     runtime.shutdown_timeout(Duration::from_millis(100));
     adjustments.clone_from(&adjusted.lock());
     let data_dir = &loaded.config.node.data_dir;
-    if let (Ok(Ended::Deposed), Some(departure)) = (&outcome, &adjustments.departure) {
+    if let (Ok(_), Some(departure)) = (&outcome, &adjustments.departure) {
         let failed =
             |error| ServerError::Cluster(format!("{}: its data cannot be given up: {error}", data_dir.display()));
         cluster::note_departure(data_dir, departure).map_err(failed)?;

@@ -131,12 +131,42 @@ def test_a_node_that_cannot_join_keeps_what_it_has(apart):
     assert "cannot be joined" in refuses(a, "join_cluster", f"127.0.0.1:{c.port}")
     start_by_itself(c, secret="another")
     wait_until_it_serves(c)
+    assert "is this node itself" in refuses(a, "join_cluster", "rabbit@a")
     assert "its cluster.secret is not that of this node" in refuses(a, "join_cluster", f"127.0.0.1:{c.port}")
     done = ctl(b, "join_cluster", f"127.0.0.1:{a.port}")
     assert done.returncode == UNAVAILABLE and "the queue 'orders' has messages" in done.stderr, done
     with connect(b.amqp) as connection:
         assert connection.channel().basic_get("orders")[2] == b"kept"
     assert [names(node) for node in (a, b, c)] == [["a"], ["b"], ["c"]]
+
+
+def test_a_node_that_the_others_cannot_reach_does_not_join(apart):
+    a, _, c = apart.nodes.values()
+    c.end()
+    c.name, c.data, c.options = "nowhere.invalid", apart.folder / "other", ["--cluster-listen", f"0.0.0.0:{c.port}"]
+    c.start(None)
+    eventually(lambda: "node=\"nowhere.invalid\" version" in apart.says("c"), True)
+    wait_until_it_serves(c)
+    assert f"cannot be reached at nowhere.invalid:{c.port}" in refuses(c, "join_cluster", f"127.0.0.1:{a.port}")
+
+
+def test_a_node_that_was_forgotten_is_reset_and_joins_again(apart):
+    a, b, c = apart.nodes.values()
+    keep_a_message(a, "orders")
+    join(b, a)
+    join(c, a)
+    apart.wait_for_voters(3)
+    c.end()
+    eventually(lambda: ctl(a, "forget_cluster_node", "rabbit@c").returncode, 0)
+    start_by_itself(c)
+    eventually(lambda: "c was taken out of the cluster" in apart.says("c"), True)
+    does(c, "--quiet", "stop_app")
+    does(c, "--quiet", "reset")
+    assert (names(c), queues(c)) == (["c"], [])
+    join(c, a)
+    does(c, "start_app")
+    apart.wait_for_voters(3)
+    assert queues(c) == ["orders"]
 
 
 def test_of_two_nodes_that_join_each_other_one_keeps_its_data(apart):
@@ -173,7 +203,7 @@ def test_a_node_that_has_given_up_its_data_waits_for_the_others(apart):
     eventually((b.data / "join").exists, False)
     b.end()
     start_by_itself(b)
-    eventually(lambda: "no node leads" in apart.says("b"), True)
+    eventually(lambda: "waits to be taken in by a" in apart.says("b"), True)
     start_by_itself(a)
     eventually(apart.parts, {"a": "leader", "b": "learner"})
     assert queues(b) == ["orders"] and "former" not in does(b, "list_vhosts")

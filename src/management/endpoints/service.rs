@@ -101,7 +101,7 @@ async fn leave(call: &Call) -> Result<Answer, Failure> {
     call.management.node.release(name).await.map_err(Failure::precondition_failed)?;
     let half_done = |error| {
         format!(
-            "{name} was taken out of the cluster, but has kept its data: stop it, and empty its node.data_dir; {error}"
+            "{name} was taken out of the cluster, but has kept its data: reset it once more, on its machine; {error}"
         )
     };
     call.target.node.order(Order::Reset).await.map_err(|error| Failure::unavailable(half_done(error)))?;

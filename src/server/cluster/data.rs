@@ -163,7 +163,7 @@ pub(super) fn remove_all(data_dir: &Path) -> io::Result<()> {
 pub(in crate::server) fn note_departure(data_dir: &Path, departure: &Departure) -> io::Result<()> {
     match departure {
         Departure::Reset => write_note(data_dir, RESET, &[]),
-        Departure::Join { name, address } => write_note(data_dir, JOIN, &[(name.clone(), address.clone())]),
+        Departure::Join(nodes) => write_note(data_dir, JOIN, nodes),
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio_rustls::client::TlsStream as Tunnel;
 
 use crate::config::Listening;
+use crate::management::{Order, ServiceState};
 use crate::model::statistics::Protocol;
 use crate::raft::Node;
 
@@ -256,13 +257,19 @@ async fn pass_on(
     }
 }
 
-/// Answers a request while no node leads. Who may use the Unix socket may stop the node; nothing else can be done without a broker.
+/// Answers a request while no node leads. Who may use the Unix socket may stop the node, and reset one that is outside;
+/// nothing else can be done without a broker.
 async fn answer_alone(cluster: &Cluster, purpose: Purpose, mut client: impl AsyncRead + AsyncWrite + Unpin) {
     let mut request = vec![0; REQUEST_MAX];
     let _ = tokio::time::timeout(RETRY, client.read(&mut request)).await;
-    let stops = purpose == Purpose::Local && request.starts_with(b"POST /api/warren/stop ");
-    let answer = if stops {
+    let asks = |start: &str| purpose == Purpose::Local && request.starts_with(start.as_bytes());
+    let stops = asks("POST /api/warren/stop ");
+    let stopped = Order::SetService(ServiceState { stopped: true, ..cluster.observer.service() });
+    let stops_app = asks("POST /api/warren/app/stopped ") && cluster.is_outside();
+    let answer = if stops || stops_app && cluster.observer.obey(stopped).await.is_ok() {
         "HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n".to_owned()
+    } else if asks("DELETE /api/warren/definitions") && cluster.is_outside() && cluster.reset().is_ok() {
+        "HTTP/1.1 202 Accepted\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_owned()
     } else {
         let head = "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nconnection: close";
         let body =

@@ -11,16 +11,20 @@ use crate::broker::Letter;
 use crate::config::Config;
 use crate::log::LogError;
 use crate::management::{Part, ServiceState};
-use crate::raft::{ALL, Members, Node};
+use crate::raft::{ALL, Members, Node, Past};
 
 use super::super::adjustments::Departure;
 use super::hello::{Greeting, Introduction, Purpose};
 use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name};
 
+/// In what a node is told that has data of a cluster to which it belongs no more.
+pub(super) const TAKEN_OUT: &str = "was taken out of the cluster";
 /// Beats until a node that names no others begins alone.
 const ALONE_BEATS: u64 = 20;
 /// How long it may take to take a node out.
 const REMOVAL: Duration = Duration::from_secs(5);
+/// How long a node is given that is to be joined, and has just started or joined itself.
+const BEGINNING: Duration = Duration::from_secs(5);
 /// Until the process begins anew: whoever has asked for that gets an answer before.
 const ANSWERING: Duration = Duration::from_millis(500);
 
@@ -158,6 +162,8 @@ impl Cluster {
     ///
     /// Why that cannot be done.
     pub(in crate::server) async fn release(&self, name: &str) -> Result<(), String> {
+        // Whether the others can do without it depends on who has left before.
+        let _turn = self.releasing.acquire().await;
         let nodes = self.nodes();
         let Some(leaving) = nodes.iter().find(|node| node.name == name && node.part != Part::Outside) else {
             return Err(format!("{name} does not belong to the cluster"));
@@ -173,7 +179,9 @@ impl Cluster {
         let voters = || nodes.iter().filter(|node| node.name != name && matches!(node.part, Part::Leads | Part::Votes));
         let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
         if voters().next().is_none() {
-            return Err(format!("{name} is the only node that counts: the others have to leave first"));
+            return Err(format!(
+                "{name} is the only node that counts: reset the others first, or forget_cluster_node those that are gone"
+            ));
         }
         if 2 * away.len() >= voters().count() {
             return Err(format!(
@@ -190,18 +198,20 @@ impl Cluster {
     /// Returns once that is committed: until then the node may be needed.
     async fn take_out(&self, name: &str) -> Result<(), String> {
         let node = Node(number_of(name));
-        self.journal.tell(Letter::Remove(node));
         let committed = async {
             let mut removed_by = None;
             loop {
-                tokio::time::sleep(BEAT / 10).await;
-                let Some(group) = self.log.group(ALL).filter(|group| Members::of_group(group).of(node).is_none())
-                else {
+                let group = self.log.group(ALL).filter(|group| Members::of_group(group).of(node).is_none());
+                let Some(group) = group else {
+                    // It comes to nothing while another change is under way.
+                    self.journal.tell(Letter::Remove(node));
+                    tokio::time::sleep(BEAT).await;
                     continue;
                 };
                 if group.commit >= *removed_by.get_or_insert(group.last) {
                     return;
                 }
+                tokio::time::sleep(BEAT / 10).await;
             }
         };
         let unanswered = |_| "most of the nodes have to agree, and they do not answer".to_owned();
@@ -211,13 +221,26 @@ impl Cluster {
     }
 
     /// Gives up all that this node has, which was taken out, and begins as a cluster of its own.
-    pub(super) fn reset(self: &Arc<Self>) -> Result<Value, String> {
+    pub(super) fn reset(&self) -> Result<Value, String> {
         if !self.acquaintances.names_nobody || self.house.get().is_some() {
             return Err("this node leads, or its configuration names others".to_owned());
         }
         tracing::warn!("this node was reset: it gives up its data, and is a cluster of its own");
         self.depart(Departure::Reset);
         Ok(Value::Null)
+    }
+
+    /// Whether this node can be reset without a word from one that leads: it was taken out, or has nothing and waits to be taken in.
+    pub(super) fn is_outside(&self) -> bool {
+        let was_taken_out = self.refusals.lock().values().any(|why| why.contains(TAKEN_OUT));
+        self.acquaintances.names_nobody && (was_taken_out || self.awaited().is_some())
+    }
+
+    /// Who is to take this node in, if it has given up its data for theirs.
+    pub(super) fn awaited(&self) -> Option<String> {
+        let nodes = self.acquaintances.remembered.iter().map(|(name, address)| format!("{name} at {address}"));
+        let nodes: Vec<String> = nodes.collect();
+        (!nodes.is_empty() && Past::of(&self.log) == Past::Nothing).then(|| nodes.join(", "))
     }
 
     /// Whether this node could join the cluster of another one: false if they are of one cluster already.
@@ -229,12 +252,13 @@ impl Cluster {
         self.find_other(node).await.map(|found| found.is_some())
     }
 
-    /// The name of a node that would let this one in, and its address; none for one of this cluster.
-    async fn find_other(&self, node: &str) -> Result<Option<(String, String)>, String> {
+    /// Names and addresses of a node that would let this one in, and of those it knows; none for one of this cluster.
+    async fn find_other(&self, node: &str) -> Result<Option<Vec<(String, String)>>, String> {
         let (members, address) = (self.members(), address_of(node, self.acquaintances.port));
         let mut places = members.labels().filter_map(|(.., label)| label.split_once('='));
         if places.any(|(name, place)| name == short_name(node) || place == address) {
-            return Ok(None);
+            let is_alone = members.iter().count() == 1;
+            return if is_alone { Err(format!("{node} is this node itself")) } else { Ok(None) };
         }
         if members.iter().count() > 1 {
             return Err(format!("this node belongs to a cluster with {}: reset it first", membership::names(&members)));
@@ -249,16 +273,20 @@ impl Cluster {
             // As what it is going to be.
             let empty = || Introduction { cluster: 0, is_empty: true, ..self.introduction() };
             let answer = links::greet_at(self, address, || Greeting::new(empty(), Purpose::Order, None)).await;
-            answer
-                .map(|(_, reply)| reply.from)
-                .map_err(|error| format!("{node} cannot be joined at {address}: {error}"))
+            answer.map(|(_, reply)| reply).map_err(|error| format!("{node} cannot be joined at {address}: {error}"))
         };
         // From then on it is looked for where it says it is.
-        let other = ask(&ask(&address).await?.address).await?;
-        if other.cluster == 0 {
+        let mut other = ask(&ask(&address).await?.from.address).await?;
+        let until = tokio::time::Instant::now() + BEGINNING;
+        while other.from.cluster == 0 && tokio::time::Instant::now() < until {
+            tokio::time::sleep(BEAT).await;
+            other = ask(&other.from.address).await?;
+        }
+        if other.from.cluster == 0 {
             return Err(format!("{node} belongs to no cluster yet: it is starting, or waits for others itself"));
         }
-        Ok(Some((other.name, other.address)))
+        let known = [(other.from.name, other.from.address)].into_iter().chain(other.others);
+        Ok(Some(known.filter(|(name, _)| *name != self.own.0).collect()))
     }
 
     /// Gives up all that this node has, to be taken in by the cluster of another one; then it is in this `service`.
@@ -280,10 +308,10 @@ impl Cluster {
             Ok(_) => Err("another node is joining this one".to_owned()),
             Err(why) => Err(why),
         };
-        let (name, address) = found.inspect_err(|_| self.is_joining.store(false, Ordering::SeqCst))?;
-        tracing::warn!(node = name, "this node gives up its data, and joins the cluster of another one");
+        let others = found.inspect_err(|_| self.is_joining.store(false, Ordering::SeqCst))?;
+        tracing::warn!(node, "this node gives up its data, and joins the cluster of another one");
         self.observer.adjustments.lock().service = service;
-        self.depart(Departure::Join { name, address });
+        self.depart(Departure::Join(others));
         Ok(())
     }
 
@@ -291,12 +319,12 @@ impl Cluster {
         self.is_joining.load(Ordering::SeqCst)
     }
 
-    fn depart(self: &Arc<Self>, departure: Departure) {
+    fn depart(&self, departure: Departure) {
         self.observer.adjustments.lock().departure = Some(departure);
-        let cluster = Arc::clone(self);
+        let begins_anew = self.begins_anew.clone();
         self.others.spawn(async move {
             tokio::time::sleep(ANSWERING).await;
-            cluster.begins_anew.send_replace(true);
+            begins_anew.send_replace(true);
         });
     }
 

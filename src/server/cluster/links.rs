@@ -45,6 +45,8 @@ const TELL_AGAIN_MS: u64 = 60_000;
 /// How often, and how often in a row, it is looked whether a process has ended.
 const ENDING: Duration = Duration::from_millis(10);
 const ENDINGS: usize = 50;
+/// Less than a greeting may take.
+const CALLING_BACK: Duration = Duration::from_secs(2);
 /// A node that takes nothing for so long is connected to anew.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -282,7 +284,10 @@ impl Told {
 
 /// Lets a node in, or tells it why not.
 async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, told: &Told) {
-    let refused = cluster.judge(&greeting).err();
+    let mut refused = cluster.judge(&greeting).err();
+    if refused.is_none() && greeting.purpose == Purpose::Order && greeting.from.is_empty {
+        refused = call_back(&greeting.from).await.err();
+    }
     let reply =
         Reply { refused, version: greeting.version(), from: cluster.introduction(), others: cluster.links.places() };
     if hello::answer(&mut stream, &reply).await.is_err() {
@@ -309,6 +314,18 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
             }
         }
     }
+}
+
+/// Whether a node can be reached that asks if it could join. It is about to give up its data for that.
+async fn call_back(Introduction { name, address, .. }: &Introduction) -> Result<(), String> {
+    let why = match tokio::time::timeout(CALLING_BACK, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!(
+        "from there {name} cannot be reached at {address}, which follows from its cluster.listen and node.name: {why}"
+    ))
 }
 
 /// Reads what another node sends.

@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::broker::{Journal, Letter};
 use crate::config::Config;
@@ -63,7 +63,7 @@ use detector::{Change, Detector};
 use doors::Doors;
 use hello::{Greeting, Introduction};
 pub(super) use hello::{Guest, Purpose};
-use joining::Acquaintances;
+use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
 use links::Links;
 pub(super) use observer::Observer;
@@ -175,6 +175,8 @@ pub(super) struct Cluster {
     chosen: Mutex<Option<String>>,
     /// It is about to join another cluster, and takes nobody into its own.
     is_joining: AtomicBool,
+    /// Nodes are taken out for their resets one after the other.
+    releasing: Semaphore,
     /// The process is to begin anew.
     begins_anew: watch::Sender<bool>,
 }
@@ -257,6 +259,7 @@ impl Cluster {
                 refusals: Mutex::default(),
                 chosen: Mutex::default(),
                 is_joining: AtomicBool::new(false),
+                releasing: Semaphore::new(1),
                 begins_anew: watch::Sender::default(),
             }
         });
@@ -425,7 +428,7 @@ impl Cluster {
         }
         if !is_empty && self.has_taken_out(node) {
             return Err(format!(
-                "{name} was taken out of the cluster: to take it in again, start it with an empty node.data_dir"
+                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir, or reset it and have it join"
             ));
         }
         if self.is_joining() {
@@ -598,6 +601,10 @@ impl Cluster {
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
         let why = if self.is_damaged {
             "no node leads, and this one has not got all that the others had: it waits for them".to_owned()
+        } else if let Some(awaited) = self.awaited() {
+            format!(
+                "no node leads that this one knows of: it has nothing, and waits to be taken in by {awaited}; reset ends that"
+            )
         } else if Past::of(&self.log) == Past::Nothing && !others_have_data {
             "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or \
              cluster.size. If it has, and this node has lost its disk, it waits for the others"
