@@ -452,8 +452,8 @@ test('a stream says what it keeps, and how far behind each of its readers is', a
   const visited = await visit(browser, broker.url);
   const { page } = visited;
   await visited.to('queues/%2F/read?tab=consumers');
-  await page.getByText(/Old segments go beyond 1(\.0)? MiB or after 30D\./).waitFor();
-  await page.getByRole('row', { name: /^slow .* 7 293 / }).waitFor();
-  await page.getByRole('row', { name: /^quick .* 300 0 / }).waitFor();
+  await page.getByText(/ KiB\. Old segments go beyond 1(\.0)? MiB or after 30D\./).waitFor();
+  await page.getByRole('row', { name: /slow .* 7 293 .*7 of 7/ }).waitFor();
+  await page.getByRole('row', { name: /quick .* 300 0 .*0 of 7 Keeping up/ }).waitFor();
   await visited.close();
 });

@@ -46,6 +46,7 @@ export interface Consumer {
   activity_status: string;
   exclusive: boolean;
   prefetch_count: number;
+  messages_unacknowledged: number;
   /** Of a reader of a stream: with which offset it goes on, and how many messages follow from there. */
   next_offset?: number;
   offset_lag?: number;

@@ -352,7 +352,7 @@ function Slow({
   const byName = new Map(channels.map((channel) => [channel.name, channel]));
   const load = (consumer: Consumer) => {
     const channel = byName.get(consumer.channel_details.name);
-    const unacked = channel?.messages_unacknowledged ?? 0;
+    const unacked = consumer.messages_unacknowledged;
     const isStuck = unansweredFor(unacked, channel?.message_stats) !== undefined;
     return (isStuck ? 1000 : 0) + (consumer.prefetch_count ? unacked / consumer.prefetch_count : unacked / 1000);
   };
@@ -378,7 +378,7 @@ function Slow({
           title: 'Unacknowledged',
           width: 180,
           onPhone: true,
-          cell: (consumer) => <Held consumer={consumer} channel={byName.get(consumer.channel_details.name)} />,
+          cell: (consumer) => <Held consumer={consumer} />,
         },
         {
           id: 'ack',

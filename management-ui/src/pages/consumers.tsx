@@ -47,7 +47,7 @@ export function ConsumerList({ consumers, queue }: { consumers: Consumer[]; queu
           title: 'Unacknowledged',
           width: 170,
           onPhone: true,
-          cell: (consumer) => <Held consumer={consumer} channel={byName.get(consumer.channel_details.name)} />,
+          cell: (consumer) => <Held consumer={consumer} />,
         },
         {
           id: 'state',
@@ -83,11 +83,10 @@ export function ConsumerName({ consumer, applications }: { consumer: Consumer; a
   );
 }
 
-/** Unacknowledged messages of the channel against the prefetch limit. */
-export function Held({ consumer, channel }: { consumer: Consumer; channel: Channel | undefined }) {
+/** Unacknowledged messages against the prefetch limit. */
+export function Held({ consumer }: { consumer: Consumer }) {
   if (!consumer.ack_required) return <span class="muted">acknowledged automatically</span>;
-  if (!channel) return <>–</>;
-  const unacked = channel.messages_unacknowledged;
+  const unacked = consumer.messages_unacknowledged;
   const limit = consumer.prefetch_count;
   if (limit === 0) return <>{unacked.toLocaleString()}, without limit</>;
   return (
@@ -101,7 +100,7 @@ export function Held({ consumer, channel }: { consumer: Consumer; channel: Chann
 /** How a consumer does, in the same words wherever it is shown. */
 export function ConsumerState({ consumer, channel }: { consumer: Consumer; channel: Channel | undefined }) {
   if (consumer.activity_status === 'waiting') return <State tone="calm">Waiting its turn</State>;
-  const unacked = consumer.ack_required ? (channel?.messages_unacknowledged ?? 0) : 0;
+  const unacked = consumer.messages_unacknowledged;
   const time = unansweredFor(unacked, channel?.message_stats);
   if (time !== undefined)
     return (

@@ -115,7 +115,7 @@ function Offsets({ queue }: { queue: Queue }) {
   return (
     <p class="muted">
       Offsets {count(queue.first_offset)} to {count(queue.committed_offset)}, in{' '}
-      {plural(queue.segments ?? 0, 'segment')} of {bytes(queue.message_bytes)} together. {retentionOf(queue)}
+      {plural(queue.segments ?? 0, 'segment')}, {bytes(queue.message_bytes)}. {retentionOf(queue)}
     </p>
   );
 }

@@ -189,7 +189,8 @@ pub(crate) struct Served {
     queue: QueueName,
     /// It has a single active consumer.
     one_at_a_time: bool,
-    is_quorum: bool,
+    /// Only of those a consumer without room is called blocked.
+    is_classic: bool,
 }
 
 /// By queue.
@@ -198,8 +199,8 @@ pub(crate) type Consumed = BTreeMap<QueueId, Served>;
 impl Served {
     pub(crate) fn of(vhost: &VhostName, queue: &Queue) -> Self {
         let one_at_a_time = queue.options.single_active_consumer;
-        let is_quorum = queue.options.quorum.is_some();
-        Self { vhost: vhost.clone(), queue: queue.name.clone(), one_at_a_time, is_quorum }
+        let is_classic = queue.options.quorum.is_none() && queue.options.stream.is_none();
+        Self { vhost: vhost.clone(), queue: queue.name.clone(), one_at_a_time, is_classic }
     }
 }
 
@@ -211,11 +212,11 @@ pub(crate) fn consumer(
     (queue, view): &(QueueId, ConsumerView),
 ) -> Option<Value> {
     let facts = owners.get(&view.consumer.connection)?;
-    let Served { vhost, queue, one_at_a_time, is_quorum } = queues.get(queue)?;
+    let Served { vhost, queue, one_at_a_time, is_classic } = queues.get(queue)?;
     let status = match (view.active, view.has_room) {
         (false, _) => "waiting",
         (true, _) if *one_at_a_time => "single_active",
-        (true, false) if !is_quorum => "blocked",
+        (true, false) if *is_classic => "blocked",
         (true, _) => "up",
     };
     let number = view.consumer.channel;
@@ -235,6 +236,7 @@ pub(crate) fn consumer(
         },
         "consumer_tag": view.tag.as_str(),
         "exclusive": view.exclusive,
+        "messages_unacknowledged": view.unacked,
         "prefetch_count": view.prefetch,
         "queue": {"name": queue.as_str(), "vhost": vhost.as_str()},
     });

@@ -128,6 +128,8 @@ ALLOWED_EXTRA_KEYS = {
 ALLOWED_EXTRA_PLACES = [
     (r".*", r".*\.(listeners|contexts)\[.*\](\.socket_opts)?", r".*", "configuration"),
     (r"get/.*channel.*", r"\$.*", r"global_prefetch_count", "RabbitMQ 3's, for basic.qos with global set"),
+    (r"get/consumers.*", r"\$\[.*\]", r"messages_unacknowledged", "RabbitMQ tells it of channels alone"),
+    (r"get/.*", r".*\.consumer_details\[.*\]", r"messages_unacknowledged", "likewise"),
     (r"get/queues-detailed", r"\$\[.*\]", r"owner_pid_details", "as of one queue"),
     (r"get/queues\.totals", r"\$\[.*\]", r"internal|internal_owner", "as in any other list"),
 ]
