@@ -21,7 +21,7 @@ use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::{Body, Envelope, INLINE_BODY_MAX, Message, Properties, PropertiesError};
 use crate::model::narrow::narrow;
 use crate::model::stream::FilterValues;
-use crate::queue::stream::{Chunk, Content, Found, Packed, Wanted};
+use crate::queue::stream::{Chunk, Content, Found, Packed, Sought, Wanted};
 
 /// The version this code writes, and the newest it reads.
 const VERSION: u8 = 1;
@@ -215,6 +215,13 @@ pub(super) fn find(log: &Log, stream: QueueId, wanted: Wanted) -> Result<(Found,
         Wanted::Since { consumer, time, from, to } => {
             let offset = since(log, stream, time, (from, to))?;
             Ok((Found::Since { consumer, time, offset }, 0))
+        }
+        Wanted::Start { connection, number, sought, from, to } => {
+            let offset = match sought {
+                Sought::Since(time) => since(log, stream, time, (from, to))?,
+                Sought::With(offset) => read_from(log, stream, offset, 1)?.first().map_or(to, |chunk| chunk.first()),
+            };
+            Ok((Found::Start { connection, number, sought, offset }, 0))
         }
     }
 }

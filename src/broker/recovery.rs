@@ -581,6 +581,7 @@ fn revive_stream(
         if recovered.next > recovered.first {
             let last = super::chunks::read_from(log, queue.id, recovered.next - 1, 1)?;
             recovered.written = last.last().map_or(Timestamp(0), |chunk| chunk.time());
+            recovered.last_chunk = last.last().map(|chunk| chunk.first());
         }
     }
     Ok(Stream::recovered(queue.name.clone(), Arc::new(queue.options.clone()), recovered))

@@ -628,6 +628,7 @@ pub struct StreamPublisher {
 /// A reader, as listings show it.
 #[derive(Clone, Debug)]
 pub struct StreamReader {
+    pub consumer: super::ids::ConsumerId,
     pub stream: QueueName,
     /// Messages.
     pub consumed: u64,

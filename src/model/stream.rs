@@ -238,7 +238,7 @@ pub enum StreamQuestion {
     Resolve(OffsetSpec),
 }
 
-/// What a connection wants of streams by their names. All are answered but `StoreOffset`.
+/// What a connection wants of streams by their names. All are answered but `StoreOffset` and `CheckAgain`.
 #[derive(Clone, Debug)]
 pub enum StreamAsk {
     Create {
@@ -275,6 +275,12 @@ pub enum StreamAsk {
     Ask {
         stream: QueueName,
         question: StreamQuestion,
+    },
+    /// Ends all that the connection has of a stream, with `StreamEvent::Gone`, unless its user may still have all of it.
+    CheckAgain {
+        stream: QueueId,
+        publishers: Vec<u8>,
+        readers: Vec<ConsumerId>,
     },
     /// Which of these there are.
     Find {

@@ -27,7 +27,7 @@ type Outcome = Result<Option<StreamAnswer>, StreamRefusal>;
 
 impl Session {
     pub(super) fn ask_of_streams(&mut self, number: u32, ask: StreamAsk, events: &mut Vec<Event>) {
-        let answer = match self.carry_out(number, ask) {
+        let answer = match self.carry_out(number, ask, events) {
             Ok(None) => return,
             Ok(Some(answer)) => answer,
             Err(refusal) => StreamAnswer::Refused(refusal),
@@ -51,7 +51,7 @@ impl Session {
         self.order_of_stream(stream, Box::new(StreamOrder::Progress { consumer, progress }));
     }
 
-    fn carry_out(&mut self, number: u32, ask: StreamAsk) -> Outcome {
+    fn carry_out(&mut self, number: u32, ask: StreamAsk, events: &mut Vec<Event>) -> Outcome {
         match ask {
             StreamAsk::Create { stream, arguments } => self.create_stream(number, stream, arguments),
             StreamAsk::Delete { stream } => {
@@ -87,6 +87,10 @@ impl Session {
                 self.may(Access::Read, ResourceKind::Queue, stream.as_str())?;
                 self.order_by_name(&stream, StreamOrder::Ask { number, question })
             }
+            StreamAsk::CheckAgain { stream, publishers, readers } => {
+                events.extend(self.check_again(stream, &publishers, &readers));
+                Ok(None)
+            }
             StreamAsk::Find { streams } => {
                 let found = |stream: QueueName| {
                     let found = self.see(&stream);
@@ -100,6 +104,23 @@ impl Session {
                 Ok(Some(StreamAnswer::Names(partitions.iter().map(QueueName::to_string).collect())))
             }
         }
+    }
+
+    /// Ends publishers and readers of a stream if the user may not have all of them any more. What the client is told then.
+    fn check_again(&mut self, id: QueueId, publishers: &[u8], readers: &[ConsumerId]) -> Option<Event> {
+        let stream = self.vhost().ok()?.names.get(&id)?.clone();
+        let may = |access| self.may_use(access, ResourceKind::Queue, stream.as_str()).unwrap_or(false);
+        let may_stay = (publishers.is_empty() || may(Access::Write)) && (readers.is_empty() || may(Access::Read));
+        if may_stay || self.has_question() {
+            return None;
+        }
+        let user = self.user().map_or("", |user| user.as_str());
+        tracing::info!(user, stream = stream.as_str(), "publishers and readers ended: no access any more");
+        let publishers = publishers.iter().map(|&publisher| StreamOrder::DeletePublisher { publisher });
+        for order in publishers.chain(readers.iter().map(|&consumer| StreamOrder::Unsubscribe { consumer })) {
+            self.order_of_stream(id, Box::new(order));
+        }
+        Some(Event::Stream(Box::new(StreamEvent::Gone { stream, id })))
     }
 
     fn may(&self, access: Access, kind: ResourceKind, name: &str) -> Result<(), StreamRefusal> {

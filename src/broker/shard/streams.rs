@@ -9,7 +9,7 @@ use crate::model::entity::Queue;
 use crate::model::ids::{ChannelRef, MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::request::{Answer, Event};
-use crate::model::stream::StreamEvent;
+use crate::model::stream::{StreamAnswer, StreamEvent, StreamRefusal};
 use crate::queue::stream::{DELIVERIES_MAX, Found, Stream};
 use crate::queue::{Command, Publish, PublishOrigin, Reply};
 
@@ -156,7 +156,13 @@ impl Shard {
     /// Takes what the log had for a stream.
     pub(super) fn found(&mut self, queue: QueueId, found: Found) {
         self.output.loaded += 1;
-        let Some(owned) = self.streams.get_mut(&queue) else { return };
+        let Some(owned) = self.streams.get_mut(&queue) else {
+            if let Found::Start { connection, number, .. } = found {
+                let answer = StreamAnswer::Refused(StreamRefusal::NoStream);
+                self.tell(connection, Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
+            }
+            return;
+        };
         let count = owned.machine.found(found);
         if count > 0 {
             self.output.lost.push((queue, count));

@@ -1,6 +1,7 @@
 //! What only streams have: offsets, segments, names under which they keep something, clients of the stream protocol, and
 //! super streams.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
@@ -34,6 +35,7 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, record: &QueueRecord, node
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     put("segments", get(StreamNumber::Segments).into());
     put("readers", json!({node: record.numbers.get(QueueNumber::Consumers)}));
+    put("message_bytes", record.numbers.get(QueueNumber::ReadyBytes).into());
     put("first_offset", first.into());
     // RabbitMQ has the offset of the last message, and -1 as long as there is none.
     let last = end.checked_sub(1).filter(|last| *last >= first);
@@ -185,12 +187,15 @@ fn answer_publishers(call: &Call, publishers: &[Client<StreamPublisher>]) -> Res
     listing::answer(shown.collect(), &call.query)
 }
 
-fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result<Answer, Failure> {
+async fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result<Answer, Failure> {
+    let stream_of = |Client { facts, client, .. }: &Client<StreamReader>| {
+        Some(call.topology.vhost(facts.vhost.as_ref()?)?.queues.get(&client.stream)?.id)
+    };
+    let streams: Vec<_> = readers.iter().filter_map(stream_of).collect::<BTreeSet<_>>().into_iter().collect();
+    let views = call.management.broker.consumers_of(&streams).await;
+    let lags: BTreeMap<_, _> =
+        views.into_iter().filter_map(|(_, view)| Some((view.consumer, view.position?.lag))).collect();
     let shown = readers.iter().map(|Client { facts, number, client }| {
-        let vhost = facts.vhost.as_ref().and_then(|vhost| call.topology.vhost(vhost));
-        let queue = vhost.and_then(|vhost| vhost.queues.get(&client.stream));
-        let end =
-            queue.and_then(|queue| queue.statistics.stream.get()).map_or(0, |numbers| numbers.get(StreamNumber::End));
         let status = match (client.is_active, client.is_single) {
             (false, _) => "waiting",
             (true, true) => "single_active",
@@ -205,7 +210,7 @@ fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result<Answe
             "consumed": client.consumed,
             "credits": client.credits,
             "offset": client.offset,
-            "offset_lag": if client.consumed == 0 || !client.is_active { 0 } else { end.saturating_sub(client.offset + 1) },
+            "offset_lag": lags.get(&client.consumer).copied().unwrap_or_default(),
             "properties": table_to_json(&client.properties),
             "queue": {"name": client.stream.as_str(), "vhost": vhost_of(facts)},
         })
@@ -244,17 +249,17 @@ pub(crate) async fn publishers_of_connection(call: Call) -> Result<Answer, Failu
 }
 
 pub(crate) async fn consumers(call: Call) -> Result<Answer, Failure> {
-    answer_readers(&call, &readers_where(&call, |_| true))
+    answer_readers(&call, &readers_where(&call, |_| true)).await
 }
 
 pub(crate) async fn consumers_of_vhost(call: Call) -> Result<Answer, Failure> {
     let (name, _) = call.own_vhost(0)?;
-    answer_readers(&call, &readers_where(&call, |facts| facts.vhost.as_ref() == Some(&name)))
+    answer_readers(&call, &readers_where(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
 }
 
 pub(crate) async fn consumers_of_connection(call: Call) -> Result<Answer, Failure> {
     let name = of_connection(&call)?;
-    answer_readers(&call, &readers_where(&call, |facts| facts.name == name))
+    answer_readers(&call, &readers_where(&call, |facts| facts.name == name)).await
 }
 
 /// The partitions that a body asks for, with their keys.

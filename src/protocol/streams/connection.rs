@@ -623,6 +623,7 @@ impl Connection {
         match login::parse(mechanism, &self.mechanisms(), response, self.external.as_ref()).ok()? {
             Mechanism::Password { user, password, .. } if self.user.as_ref() == Some(&user) => {
                 requests.push(Request::UpdateSecret(password));
+                self.check_again(requests);
             }
             Mechanism::Password { .. } => {
                 self.respond(command, code::OTHER_USER, |_| {});
@@ -630,9 +631,20 @@ impl Connection {
             }
             Mechanism::Anonymous | Mechanism::Known { .. } | Mechanism::External { .. } => {
                 self.respond(command, code::OK, |_| {});
+                self.check_again(requests);
             }
         }
         Some(())
+    }
+
+    /// Has it asked anew whether the user may have its publishers and subscriptions.
+    fn check_again(&mut self, requests: &mut Vec<Request>) {
+        let mut streams: BTreeMap<QueueId, (Vec<u8>, Vec<ConsumerId>)> = BTreeMap::new();
+        self.publishers.iter().for_each(|(number, it)| streams.entry(it.id).or_default().0.push(*number));
+        self.subscriptions.values().for_each(|it| streams.entry(it.id).or_default().1.push(it.consumer));
+        for (stream, (publishers, readers)) in streams {
+            self.ask(None, StreamAsk::CheckAgain { stream, publishers, readers }, requests);
+        }
     }
 
     fn declare_publisher(
@@ -732,6 +744,7 @@ impl Connection {
         };
         let super_stream = find("super-stream").map(ExchangeName::new);
         let reader = Box::new(StreamReader {
+            consumer,
             stream: stream.clone(),
             consumed: 0,
             credits: credit.into(),

@@ -4,9 +4,9 @@ use std::mem;
 use std::sync::Arc;
 
 use super::chunk::Entry;
-use super::reader::{Pace, Reader};
-use super::{Content, Gate, Kind, Packed, Stream, Tracked, groups};
-use crate::model::ids::{ConnectionId, QueueId, Timestamp};
+use super::reader::{Pace, Place, Reader};
+use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted, groups};
+use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::stream::{
     Append, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder, StreamQuestion,
     StreamRefusal,
@@ -49,7 +49,7 @@ impl Stream {
                 let Some(place) = self.readers.iter().position(|reader| reader.id == consumer) else { return };
                 let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return };
                 if let Some(from) = from {
-                    self.readers[place].place = self.place_of(from, consumer, now);
+                    self.readers[place].place = self.place_of_client(from, consumer, now);
                 }
                 groups::arrange(&mut self.readers, &group, now, &mut self.told);
                 self.serve(place, gate, effects);
@@ -58,14 +58,17 @@ impl Stream {
             StreamOrder::StoreOffset { reference, offset } => {
                 self.untracked += u64::from(!self.tracking.set(Kind::Offset, &reference, offset));
             }
-            StreamOrder::Ask { number, question } => {
-                let answer = self.tell(&question, now);
-                self.answer(connection, number, answer);
-            }
+            StreamOrder::Ask { number, question } => match self.tell(&question, now) {
+                Ok(answer) => self.answer(connection, number, answer),
+                Err(sought) => {
+                    let (from, to) = (self.first, self.recent_first());
+                    self.wanted.push(Wanted::Start { connection, number, sought, from, to });
+                }
+            },
         }
     }
 
-    fn answer(&mut self, connection: ConnectionId, number: u32, answer: StreamAnswer) {
+    pub(super) fn answer(&mut self, connection: ConnectionId, number: u32, answer: StreamAnswer) {
         self.told.push((connection, StreamEvent::Answer { number, answer }));
     }
 
@@ -120,7 +123,7 @@ impl Stream {
     }
 
     fn read(&mut self, request: ReadRequest, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
-        let place = self.place_of(request.from, request.consumer, now);
+        let place = self.place_of_client(request.from, request.consumer, now);
         let group = request.group.as_ref().map(|group| Arc::clone(&group.name));
         self.readers.push(Reader::of_protocol(request, place));
         if let Some(group) = group {
@@ -129,8 +132,9 @@ impl Stream {
         self.serve(self.readers.len() - 1, gate, effects);
     }
 
-    fn tell(&self, question: &StreamQuestion, now: Timestamp) -> StreamAnswer {
-        match question {
+    /// The answer, or what the log has to be asked for it.
+    fn tell(&self, question: &StreamQuestion, now: Timestamp) -> Result<StreamAnswer, Sought> {
+        Ok(match question {
             StreamQuestion::Sequence(reference) => {
                 StreamAnswer::Number(self.tracking.get(Kind::Sequence, reference).unwrap_or(0))
             }
@@ -146,34 +150,27 @@ impl Stream {
                     last: there.then(|| self.end - 1),
                 })
             }
-            StreamQuestion::Resolve(spec) => StreamAnswer::Number(self.resolve(*spec, now)),
-        }
+            StreamQuestion::Resolve(spec) => StreamAnswer::Number(self.resolve(*spec, now)?),
+        })
     }
 
-    /// The offset of the first message that somebody gets who begins there; where that is not in memory, one that is not behind it.
-    fn resolve(&self, spec: OffsetSpec, now: Timestamp) -> u64 {
-        let since = |time: Timestamp| {
-            let is_older = self.recent.front().is_some_and(|oldest| oldest.time() < time);
-            if time > self.written {
-                self.end
-            } else if is_older || self.recent_first() == self.first {
-                self.since_in_recent(time)
-            } else {
-                self.first
-            }
+    /// The offset of the first message that somebody gets who begins there.
+    fn resolve(&self, spec: OffsetSpec, now: Timestamp) -> Result<u64, Sought> {
+        let sought = match spec {
+            OffsetSpec::First => return Ok(self.first),
+            OffsetSpec::Next => return Ok(self.end),
+            OffsetSpec::Last => return Ok(self.last_chunk().max(self.first)),
+            OffsetSpec::At(offset) => Sought::With(offset),
+            OffsetSpec::Since(time) => Sought::Since(time),
+            OffsetSpec::Ago(ms) => Sought::Since(Timestamp(now.0.saturating_sub(ms))),
         };
-        match spec {
-            OffsetSpec::First => self.first,
-            OffsetSpec::Next => self.end,
-            OffsetSpec::Last => self.last_chunk().max(self.first),
-            OffsetSpec::At(offset) if offset >= self.end => self.end,
-            OffsetSpec::At(offset) => {
-                let offset = offset.max(self.first);
-                self.find(offset).map_or(offset, |chunk| chunk.first())
-            }
-            OffsetSpec::Since(time) => since(time),
-            OffsetSpec::Ago(ms) => since(Timestamp(now.0.saturating_sub(ms))),
-        }
+        self.start_in_memory(sought).ok_or(sought)
+    }
+
+    /// Where a client of the stream protocol begins. Beyond the end is the end for these, which pass over messages themselves.
+    fn place_of_client(&mut self, spec: OffsetSpec, consumer: ConsumerId, now: Timestamp) -> Place {
+        let is_beyond = matches!(spec, OffsetSpec::At(offset) if offset > self.end);
+        self.place_of(if is_beyond { OffsetSpec::Next } else { spec }, consumer, now)
     }
 
     pub(super) fn tell_overdue(&mut self, now: Timestamp) {

@@ -36,7 +36,7 @@ use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, Timestamp};
 use crate::model::message::Message;
 use crate::model::names::QueueName;
 use crate::model::request::{Delivery, SettleOutcome};
-use crate::model::stream::{OffsetSpec, Referral, StreamEvent};
+use crate::model::stream::{OffsetSpec, Referral, StreamAnswer, StreamEvent};
 pub use chunk::{Chunk, Content, Packed};
 pub use offset::OFFSET;
 use reader::{Pace, Place, Reader};
@@ -71,6 +71,17 @@ pub enum Wanted {
     /// The offset at which the first chunk begins that was written then or later, among those from `from` to before `to`; `to` if
     /// there is none.
     Since { consumer: ConsumerId, time: Timestamp, from: u64, to: u64 },
+    /// Likewise where a chunk begins, for the question of a connection.
+    Start { connection: ConnectionId, number: u32, sought: Sought, from: u64, to: u64 },
+}
+
+/// Which chunk somebody asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sought {
+    /// The one that has this offset.
+    With(u64),
+    /// The first that was written then or later.
+    Since(Timestamp),
 }
 
 /// The answer.
@@ -86,6 +97,12 @@ pub enum Found {
         time: Timestamp,
         offset: u64,
     },
+    Start {
+        connection: ConnectionId,
+        number: u32,
+        sought: Sought,
+        offset: u64,
+    },
 }
 
 /// What is known of a stream after a restart.
@@ -99,6 +116,8 @@ pub struct RecoveredStream {
     pub pieces: Vec<Piece>,
     /// When the last chunk was written.
     pub written: Timestamp,
+    /// Where it begins, unless it cannot be read.
+    pub last_chunk: Option<u64>,
     /// Consumers that come back, and how many deliveries they have that are not settled.
     pub held: Vec<(ConsumerId, u64)>,
     /// What is kept under names, ascending by number.
@@ -124,6 +143,8 @@ pub struct Stream {
     arrived_memory: u64,
     /// When the last chunk was written.
     written: Timestamp,
+    /// Where it begins, if that is known.
+    last_chunk: Option<u64>,
     /// The latest chunks, without a gap up to `end`.
     recent: VecDeque<Arc<Chunk>>,
     recent_memory: u64,
@@ -164,7 +185,7 @@ impl Stream {
     /// A stream as the log has it, which can read all of it.
     #[must_use]
     pub fn recovered(name: QueueName, options: Arc<QueueOptions>, found: RecoveredStream) -> Self {
-        let RecoveredStream { next, first, pieces, written, held, tracked, next_tracked } = found;
+        let RecoveredStream { next, first, pieces, written, last_chunk, held, tracked, next_tracked } = found;
         let segments = Segments::recovered(&pieces, &options);
         Self {
             name,
@@ -175,6 +196,7 @@ impl Stream {
             arrived_count: 0,
             arrived_memory: 0,
             written,
+            last_chunk,
             recent: VecDeque::new(),
             recent_memory: 0,
             readable: next,
@@ -218,7 +240,7 @@ impl Stream {
         let chunk = Arc::new(Chunk::new(self.end, self.written, content));
         self.arrived_memory -= chunk.memory();
         self.arrived_count -= chunk.end() - chunk.first();
-        self.end = chunk.end();
+        (self.last_chunk, self.end) = (Some(chunk.first()), chunk.end());
         self.recent_memory += chunk.memory();
         self.recent.push_back(Arc::clone(&chunk));
         Some(chunk)
@@ -335,7 +357,7 @@ impl Stream {
         match spec {
             OffsetSpec::First => Place::At(self.first),
             OffsetSpec::Last if self.end > self.first => {
-                self.recent.back().map_or(Place::ChunkOf(self.end - 1), |last| Place::At(last.first()))
+                self.last_chunk.map_or(Place::ChunkOf(self.end - 1), Place::At)
             }
             OffsetSpec::Last | OffsetSpec::Next => Place::At(self.end),
             OffsetSpec::At(offset) => Place::At(offset.max(self.first)),
@@ -346,15 +368,32 @@ impl Stream {
 
     /// Where the first chunk begins that was written then or later.
     fn look_for(&mut self, consumer: ConsumerId, time: Timestamp) -> Place {
-        let to = self.recent_first();
-        if time > self.written {
-            return Place::At(self.end);
+        self.start_in_memory(Sought::Since(time)).map(Place::At).unwrap_or_else(|| {
+            self.wanted.push(Wanted::Since { consumer, time, from: self.first, to: self.recent_first() });
+            Place::Since(time)
+        })
+    }
+
+    /// Where a chunk begins, or the end if there is none such; unless the log has to be asked.
+    fn start_in_memory(&self, sought: Sought) -> Option<u64> {
+        match sought {
+            Sought::With(offset) if offset >= self.end => Some(self.end),
+            Sought::With(offset) if offset <= self.first => Some(self.first),
+            Sought::With(offset) => self.find(offset).map(|chunk| chunk.first()),
+            Sought::Since(time) if time > self.written => Some(self.end),
+            Sought::Since(time) => {
+                let is_later = self.recent.front().is_some_and(|oldest| oldest.time() < time);
+                (is_later || self.recent_first() == self.first).then(|| self.since_in_recent(time))
+            }
         }
-        if self.recent.front().is_some_and(|oldest| oldest.time() < time) || to == self.first {
-            return Place::At(self.since_in_recent(time));
+    }
+
+    /// The same with what the log has answered, which knows nothing of the latest chunks.
+    fn start_as_found(&self, sought: Sought, offset: u64) -> u64 {
+        match sought {
+            Sought::Since(time) if offset >= self.recent_first() => self.since_in_recent(time),
+            Sought::Since(_) | Sought::With(_) => offset,
         }
-        self.wanted.push(Wanted::Since { consumer, time, from: self.first, to });
-        Place::Since(time)
     }
 
     fn since_in_recent(&self, time: Timestamp) -> u64 {
@@ -545,11 +584,15 @@ impl Stream {
                 }
             }
             Found::Since { consumer, time, offset } => {
-                let offset = if offset >= self.recent_first() { self.since_in_recent(time) } else { offset };
+                let offset = self.start_as_found(Sought::Since(time), offset);
                 let waits = |reader: &&mut Reader| reader.id == consumer && reader.place == Place::Since(time);
                 if let Some(reader) = self.readers.iter_mut().find(waits) {
                     reader.place = Place::At(offset);
                 }
+            }
+            Found::Start { connection, number, sought, offset } => {
+                let offset = self.start_as_found(sought, offset).max(self.first);
+                self.answer(connection, number, StreamAnswer::Number(offset));
             }
         }
         lost
@@ -668,10 +711,10 @@ impl Stream {
         (self.first, self.end)
     }
 
-    /// Where its last chunk begins; if that is on the disk alone, its last offset, which is in there.
+    /// Where its last chunk begins; if that is not known, its last offset, which is in there.
     #[must_use]
     pub fn last_chunk(&self) -> u64 {
-        self.recent.back().map_or_else(|| self.end.saturating_sub(1), |chunk| chunk.first())
+        self.last_chunk.unwrap_or_else(|| self.end.saturating_sub(1))
     }
 
     #[must_use]

@@ -214,6 +214,7 @@ impl World {
                 let since = there.into_iter().find(|chunk| chunk.time() >= time && chunk.first() >= from);
                 Found::Since { consumer, time, offset: since.map_or(to, |chunk| chunk.first()).min(to) }
             }
+            Wanted::Start { .. } => unreachable!("nobody asks here"),
         };
         assert_eq!(self.stream.found(found), 0, "nothing is lost");
     }

@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import re
+import signal
 import ssl
 import subprocess
 import sys
@@ -45,6 +46,13 @@ class Broker:
     def _ready(self):
         assert self.node.process.poll() is None, self.node.log.read_text()
         return re.search(r"^ready .*\n", self.node.log.read_text(), re.MULTILINE)
+
+    def restarted(self) -> "Broker":
+        self.node.end(signal.SIGTERM)
+        self.node.log.write_text("")
+        self.node.amqp = self.node.http = self.node.metrics = 0
+        self.node.start(None)
+        return Broker(self.node)
 
     def amqp(self) -> pika.BlockingConnection:
         return connect(self.node.amqp)

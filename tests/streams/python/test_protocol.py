@@ -6,7 +6,7 @@ import time
 
 import pytest
 import wire
-from brokers import CERTIFICATE, KEY, started, trust
+from brokers import CERTIFICATE, KEY, eventually, started, trust
 from wire import code_of, plain, sasl, texts
 
 OK, NO_STREAM, NO_MECHANISM, BAD_LOGIN, NO_VHOST, NOT_ALLOWED, OTHER_MECHANISM, OTHER_USER = 1, 2, 7, 8, 12, 16, 20, 21
@@ -120,6 +120,20 @@ def test_a_client_logs_in_again_with_its_new_password_and_keeps_its_publisher(br
         client.publish(range(3))
 
 
+@pytest.mark.parametrize("right", ["write", "read"])
+def test_a_client_that_logs_in_again_loses_what_it_may_not_have_any_more(broker, name, right):
+    broker.add_user(name)
+    with broker.client(login=plain(name)) as client:
+        client.create(name)
+        client.declare_publisher(name)
+        client.subscribe(name)
+        broker.ctl("set_permissions", name, ".*", *("^$" if right == it else ".*" for it in ("write", "read")))
+        client.ask(wire.AUTHENTICATE, plain(name))
+        assert client.read() == (wire.METADATA_UPDATE, struct.pack(">H", 6) + texts(name))
+        eventually(lambda: broker.get(f"queues/%2F/{name}")["consumers"], 0)
+        assert broker.get(f"stream/publishers/%2F/{name}") == []
+
+
 def test_a_certificate_is_a_login(broker, name):
     # The certificate of the broker does for a client as well.
     broker.add_user("localhost", configure=f"^{name}$")
@@ -149,6 +163,35 @@ def test_beginnings_are_resolved_to_the_first_offset_of_a_chunk(broker, dated, n
         assert code_of(resolved, name, wire.FIRST) == NO_STREAM
         client.create(name)
         assert [resolved(name, begin) for begin in (wire.FIRST, wire.LAST, wire.NEXT, wire.at(5))] == [0] * 4
+
+
+def test_chunks_that_are_on_the_disk_alone_are_found_as_well():
+    with started() as broker:
+        with broker.client() as client:
+            client.create("s")
+            client.declare_publisher("s")
+            times = []
+            for first in range(0, 50, 10):
+                time.sleep(0.005)
+                times.append(int(time.time() * 1000))
+                client.publish(range(first, first + 10))
+        with broker.restarted().client() as client:
+            begins = [*map(wire.since, times), wire.at(15), wire.at(49), wire.LAST]
+            resolved = [int.from_bytes(client.ask(wire.RESOLVE, texts("s") + begin)[2:]) for begin in begins]
+            assert resolved == [0, 10, 20, 30, 40, 10, 40, 40]
+            assert texts("committed_chunk_id") + struct.pack(">q", 40) in client.ask(wire.STATISTICS, texts("s"))
+
+
+def test_a_subscription_beyond_the_end_begins_with_what_comes_next(broker, name):
+    with broker.client() as client, broker.client() as reader:
+        client.create(name)
+        client.declare_publisher(name)
+        client.publish(range(3))
+        reader.subscribe(name, wire.at(1000), credit=0)
+        client.publish(range(3, 5))
+        assert [it["offset_lag"] for it in broker.get("stream/consumers") if it["queue"]["name"] == name] == [2]
+        reader.send(wire.CREDIT, struct.pack(">BH", 1, 1))
+        assert reader.delivered().offsets == [3, 4]
 
 
 def test_a_subscription_begins_with_the_first_chunk_that_is_not_older_than_its_timestamp(broker, dated):
