@@ -1,5 +1,6 @@
 """Clients of nodes that live keep their connections when the node that leads is gone, and lose nothing by it."""
 
+import contextlib
 import signal
 import socket
 import threading
@@ -8,7 +9,8 @@ import time
 import pika
 import pytest
 
-from nodes import Cluster, Node, get
+from nodes import Cluster, Node, free_ports, get
+from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
 
 
@@ -275,3 +277,75 @@ def test_auto_delete_queues_end_with_consumers_of_the_node_that_led():
             assert time.monotonic() < until
             stays.connection.sleep(0.2)
         assert sorted(queue["name"] for queue in left) == ["shared", "unused"]
+
+
+class Gate:
+    """A port that leads to another one while it is open."""
+
+    def __init__(self, target: int):
+        self.listener, self.target = socket.create_server(("127.0.0.1", *free_ports(1))), target
+        self.port, self.is_open, self.sockets = self.listener.getsockname()[1], True, []
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self) -> None:
+        while True:
+            one, _ = self.listener.accept()
+            try:
+                if not self.is_open:
+                    raise ConnectionRefusedError
+                other = socket.create_connection(("127.0.0.1", self.target))
+            except OSError:
+                one.close()
+                continue
+            self.sockets += [one, other]
+            for pair in ((one, other), (other, one)):
+                threading.Thread(target=self._pass_on, args=pair, daemon=True).start()
+
+    @staticmethod
+    def _pass_on(source: socket.socket, sink: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while piece := source.recv(65536):
+                sink.sendall(piece)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        self.is_open = False
+        for each in self.sockets:
+            with contextlib.suppress(OSError):
+                each.shutdown(socket.SHUT_RDWR)
+
+
+def leads_or_is_asked_to(node: Node) -> bool:
+    return "already the leader" in ctl(node, "transfer_leadership", "orders", f"rabbit@{node.name}", "--all-queues").stderr
+
+
+def test_a_client_that_comes_before_its_node_knows_that_the_same_node_leads_anew_publishes_once():
+    """b hears nobody while a is started again and comes to lead. It reaches a all the time."""
+    with Cluster(begins=False) as cluster:
+        a, b, c = cluster.nodes.values()
+        gate = Gate(b.port)
+        cluster.peers = cluster.peers.replace(f":{b.port}", f":{gate.port}")
+        for name in "abc":
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        assert cluster.leader() is a
+        with connect(b.amqp) as connection:
+            connection.channel().queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum"})
+        gate.close()
+        a.end()
+        cluster.start("a")
+        eventually(lambda: leads_or_is_asked_to(a), True, seconds=60)
+        told = cluster.says("b").count("another node leads")
+        threading.Timer(1, setattr, (gate, "is_open", True)).start()
+        with connect(b.amqp) as connection:
+            channel, count, end = connection.channel(), 0, None
+            while end is None or time.monotonic() < end:
+                for _ in range(500):
+                    channel.basic_publish("", "orders", b"order", PERSISTENT)
+                count += 500
+                if end is None and cluster.says("b").count("another node leads") > told:
+                    end = time.monotonic() + 1
+            channel.confirm_delivery()
+            channel.basic_publish("", "orders", b"last", PERSISTENT)
+            assert channel.queue_declare("orders", passive=True).method.message_count == count + 1

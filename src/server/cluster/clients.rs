@@ -61,7 +61,9 @@ enum Era {
     /// Nobody, or nobody knows yet.
     #[default]
     Between,
-    Of(u16),
+    /// This process of that node. The next one of the same node is another era: a client that came to it before it is moved there
+    /// would publish again what this very leader has taken, and knows no origins of.
+    Of { node: u16, process: u64 },
 }
 
 /// See the module's documentation.
@@ -117,7 +119,7 @@ impl Clients {
                 (Some(_), Some((_, reply))) if reply.from.process == process => true,
                 (Some(leader), Some((stream, reply))) => {
                     let moved = tokio::select! {
-                        moved = cluster.clients.move_to(leader.0, stream, process != 0) => moved.is_ok(),
+                        moved = cluster.clients.move_to((leader.0, reply.from.process), stream, process != 0) => moved.is_ok(),
                         _ = standing.wait_for(|(_, now)| *now != Some(leader)) => false,
                     };
                     process = if moved { reply.from.process } else { process };
@@ -138,7 +140,12 @@ impl Clients {
     }
 
     /// Has all clients go on with a node that begins to lead, and tells it what they have.
-    async fn move_to(&self, node: u16, mut stream: Tunnel<TcpStream>, continues: bool) -> io::Result<()> {
+    async fn move_to(
+        &self,
+        (node, process): (u16, u64),
+        mut stream: Tunnel<TcpStream>,
+        continues: bool,
+    ) -> io::Result<()> {
         self.era.send_replace(Era::Between);
         let until = Instant::now() + PARTING;
         while self.state.lock().linked > 0 && tokio::time::timeout_at(until, self.parted.notified()).await.is_ok() {}
@@ -157,7 +164,7 @@ impl Clients {
         }
         (state.term, state.known) = (term, known);
         drop(state);
-        self.era.send_replace(Era::Of(node));
+        self.era.send_replace(Era::Of { node, process });
         Ok(())
     }
 
@@ -539,7 +546,7 @@ impl Client {
                 self.finding = None;
                 self.patience = Some(Instant::now() + PATIENCE);
             }
-            Era::Of(node) => {
+            Era::Of { node, process } => {
                 // Not of the era before, if nobody has seen its end.
                 if self.link.is_some() {
                     self.part();
@@ -550,7 +557,9 @@ impl Client {
                 self.finding = Some(Box::pin(async move {
                     for attempt in 0.. {
                         let way = (Purpose::Amqp, Some(guest.clone()));
-                        if let Ok((tunnel, _)) = links::open(&cluster, node, attempt, way).await {
+                        if let Ok((tunnel, reply)) = links::open(&cluster, node, attempt, way).await
+                            && reply.from.process == process
+                        {
                             return Stream::of_client(tunnel);
                         }
                         tokio::time::sleep(RETRY).await;
