@@ -392,6 +392,8 @@ pub(crate) async fn take(call: Call) -> Result<Answer, Failure> {
     let refused = |exception: crate::model::exception::Exception| match exception.code {
         crate::model::exception::ReplyCode::AccessRefused => Failure::not_authorised(exception.reply_text()),
         crate::model::exception::ReplyCode::NotFound => Failure::missing("queue_not_found"),
+        // Of a stream; RabbitMQ leaves the name of the code out here.
+        crate::model::exception::ReplyCode::NotImplemented => Failure::bad_request(format!("540 {}", exception.text)),
         _ => Failure::bad_request(super::exchanges::with_code(&exception)),
     };
     let mut operation = begin(&call, &vhost)?;

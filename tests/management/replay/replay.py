@@ -295,7 +295,7 @@ def options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-k", dest="pattern", default="", help="only what this regular expression is found in")
     parser.add_argument("--prefix", default="", help="goes before the names of vhosts, users and global parameters")
-    parser.add_argument("--needs", default="", help="what else the broker has: quorum,stream,mqtt,shovel")
+    parser.add_argument("--needs", default="quorum,stream", help="what the broker has of quorum,stream,mqtt,shovel")
     parser.add_argument(
         "--target",
         choices=("warren", "rabbitmq"),

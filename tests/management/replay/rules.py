@@ -130,6 +130,7 @@ ALLOWED_EXTRA_PLACES = [
     (r"get/.*channel.*", r"\$.*", r"global_prefetch_count", "RabbitMQ 3's, for basic.qos with global set"),
     (r"get/consumers.*", r"\$\[.*\]", r"messages_unacknowledged", "RabbitMQ tells it of channels alone"),
     (r"get/.*", r".*\.consumer_details\[.*\]", r"messages_unacknowledged", "likewise"),
+    (r"get/queue\.stream", r"\$", r"(first|committed|last_chunk)_offset|offset_lag", "for the management page"),
     (r"get/queues-detailed", r"\$\[.*\]", r"owner_pid_details", "as of one queue"),
     (r"get/queues\.totals", r"\$\[.*\]", r"internal|internal_owner", "as in any other list"),
 ]
@@ -161,6 +162,7 @@ LEFT_OUT = [
     ("warren", r".*", r".*\.consumer_timeout", "there is none unless it is configured: 0"),
     ("warren", r"get/exchange.*", r".*user_who_performed_action", "who made an exchange is not kept"),
     ("warren", r"get/exchanges", r"\$\[//amq\.rabbitmq\.event\]", "of the plugin for events"),
+    ("warren", r"get/queue\.stream", r"\$\.first_timestamp", "not told; it is 0 in the recordings of streams with messages"),
     ("warren", r"get/extensions", r"\$\[dispatcher\.js\]", "scripts of a user interface that is not there"),
     ("warren", r"get/global-parameters", r"\$\[internal_cluster_id\]", "there is no cluster to name"),
     ("warren", r"get/nodes?", r".*\.auth_mechanisms\[RABBIT-CR-DEMO[^\]]*\]", NO_RUNTIME),
