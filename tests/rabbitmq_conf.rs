@@ -13,6 +13,8 @@ use warren::config::{
     TlsVerify, TlsVersion, convert,
 };
 
+#[path = "rabbitmq/cluster.rs"]
+mod cluster;
 #[path = "rabbitmq/tokens.rs"]
 mod tokens;
 #[path = "rabbitmq/variables.rs"]
@@ -476,51 +478,6 @@ fn what_has_no_effect_is_named_once() {
     ];
     assert_eq!(notes(text), expected);
     assert_eq!(config(text).defaults.password.expose(), "\"quoted\"");
-}
-
-#[test]
-fn nodes_that_know_a_cookie_are_a_cluster() {
-    let text = "cluster_formation.classic_config.nodes.1 = rabbit@one\ncluster_formation.classic_config.nodes.2 = rabbit@two\n\
-                cluster_formation.peer_discovery_backend = classic_config\n";
-    let environment = [("RABBITMQ_ERLANG_COOKIE", "crumbs"), ("RABBITMQ_NODENAME", "rabbit@two")];
-    let loaded = load_with(text, &environment).expect("it is a cluster");
-    assert_eq!(loaded.warnings, Vec::<String>::new());
-    let cluster = loaded.config.cluster;
-    let peers: Vec<_> = cluster.peers.iter().map(|(name, address)| format!("{name}={address}")).collect();
-    assert_eq!(peers, ["one=one:25672", "two=two:25672"]);
-    assert_eq!(cluster.listen, ["0.0.0.0:25672".parse().expect("an address")]);
-    assert_eq!(cluster.secret.expect("the cookie").expose(), "crumbs");
-}
-
-#[test]
-fn nodes_are_found_by_a_name() {
-    let text = "cluster_formation.peer_discovery_backend = dns\ncluster_formation.dns.hostname = nodes.example\n\
-                cluster_formation.target_cluster_size_hint = 5\n";
-    let loaded = load_with(text, &[("RABBITMQ_ERLANG_COOKIE", "crumbs")]).expect("it is a cluster");
-    assert_eq!(loaded.warnings, Vec::<String>::new());
-    assert_eq!((&*loaded.config.cluster.dns, loaded.config.cluster.size), ("nodes.example", 5));
-}
-
-#[test]
-fn pods_find_each_other_by_their_names() {
-    let backend = "cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s\n";
-    let peers = |more: &str, node: &str| {
-        let environment = [("RABBITMQ_ERLANG_COOKIE", "crumbs"), ("RABBITMQ_NODENAME", node)];
-        let loaded = load_with(&format!("{backend}{more}"), &environment).expect("it is a cluster");
-        assert_eq!(loaded.warnings.len(), usize::from(!more.contains("size_hint")), "{:?}", loaded.warnings);
-        loaded.config.cluster.peers.into_values().collect::<Vec<_>>().join(" ").replace(":25672", "")
-    };
-    let three = "cluster_formation.target_cluster_size_hint = 3\n";
-    assert_eq!(peers(three, "rabbit@a-b-1.nodes.shop"), "a-b-0.nodes.shop a-b-1.nodes.shop a-b-2.nodes.shop");
-    assert_eq!(peers(three, "rabbit@a-4"), "a-0 a-1 a-2 a-4");
-    assert_eq!(peers("", "rabbit@a-0.nodes"), "a-0.nodes");
-    assert_eq!(peers("cluster_formation.k8s.ordinal_start = 1\n", "rabbit@a-3.nodes"), "a-1.nodes a-3.nodes");
-    for (node, missing) in [("rabbit@a", "that of a StatefulSet's"), ("rabbit@a-1", "RABBITMQ_ERLANG_COOKIE")] {
-        let loaded = load_with(backend, &[("RABBITMQ_NODENAME", node)]).expect("it is alone");
-        assert!(loaded.warnings.iter().any(|warning| warning.contains(missing)), "{:?}", loaded.warnings);
-        let several = load_with(&format!("{backend}{three}"), &[("RABBITMQ_NODENAME", node)]);
-        assert!(several.is_err_and(|errors| format!("{errors:?}").contains(missing)));
-    }
 }
 
 /// Every key of RabbitMQ 4.3 and its plugins, with `*` for free parts, and some that older versions had.
