@@ -1,16 +1,19 @@
 """Clients of nodes that live keep their connections when the node that leads is gone, and lose nothing by it."""
 
+import base64
 import contextlib
+import http.client
 import signal
 import socket
 import threading
 import time
+import urllib.request
 
 import pika
 import pytest
 
 from nodes import Cluster, Node, free_ports, get
-from test_operation import ctl, eventually
+from test_operation import eventually
 from traffic import PERSISTENT, connect
 
 
@@ -317,7 +320,18 @@ class Gate:
 
 
 def leads_or_is_asked_to(node: Node) -> bool:
-    return "already the leader" in ctl(node, "transfer_leadership", "orders", f"rabbit@{node.name}", "--all-queues").stderr
+    """Of two nodes, the one that hands over begins anew, and either may win."""
+    login = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}"}
+    lead = urllib.request.Request(f"http://{node.host}:{node.http}/api/nodes/rabbit@{node.name}/lead", b"", login)
+    try:
+        with urllib.request.urlopen(lead, timeout=10) as answer:
+            if answer.status == 204:
+                return True
+        # Until it is over, the one that leads is about to go.
+        time.sleep(1)
+    except (OSError, http.client.HTTPException):
+        pass
+    return False
 
 
 def test_a_client_that_comes_before_its_node_knows_that_the_same_node_leads_anew_publishes_once():

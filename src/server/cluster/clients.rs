@@ -34,7 +34,7 @@ use super::super::clock::Clock;
 use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::stream::Stream;
-use super::hello::{Guest, Purpose};
+use super::hello::{Guest, HelloError, Purpose};
 use super::large::{Budget, Room};
 use super::readers::Readers;
 use super::{Cluster, links};
@@ -72,6 +72,8 @@ pub(super) struct Clients {
     era: watch::Sender<Era>,
     state: Mutex<State>,
     parted: Notify,
+    /// A client was turned away by the node of the era: that may be another process by now, and lead again.
+    doubted: Notify,
     is_ending: watch::Sender<bool>,
     /// What is kept for all of them.
     kept: KeptPool,
@@ -95,6 +97,7 @@ impl Clients {
             era: watch::Sender::default(),
             state: Mutex::default(),
             parted: Notify::new(),
+            doubted: Notify::new(),
             is_ending: watch::Sender::default(),
             kept: KeptPool::default(),
         }
@@ -131,8 +134,11 @@ impl Clients {
                 return;
             }
             if is_done {
-                // It lives as long as this task.
-                let _ = standing.changed().await;
+                tokio::select! {
+                    // It lives as long as this task.
+                    _ = standing.changed() => {}
+                    () = cluster.clients.doubted.notified() => {}
+                }
             } else {
                 tokio::time::sleep(RETRY).await;
             }
@@ -278,6 +284,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         resumes: false,
         has_replica: true,
         advertised: None,
+        leader: None,
     };
     let client = Box::new(Client {
         clock,
@@ -553,14 +560,16 @@ impl Client {
                 }
                 let id = ConnectionId(self.guest.connection);
                 self.is_known = self.cluster.clients.state.lock().known.contains(&id);
-                let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
+                let (cluster, guest) =
+                    (Arc::clone(&self.cluster), Guest { leader: Some(process), ..self.guest.clone() });
                 self.finding = Some(Box::pin(async move {
                     for attempt in 0.. {
                         let way = (Purpose::Amqp, Some(guest.clone()));
-                        if let Ok((tunnel, reply)) = links::open(&cluster, node, attempt, way).await
-                            && reply.from.process == process
-                        {
-                            return Stream::of_client(tunnel);
+                        match links::open(&cluster, node, attempt, way).await {
+                            Ok((tunnel, reply)) if reply.from.process == process => return Stream::of_client(tunnel),
+                            // A node of an earlier release lets it in all the same.
+                            Ok(_) | Err(HelloError::Refused(_)) => cluster.clients.doubted.notify_one(),
+                            Err(_) => {}
                         }
                         tokio::time::sleep(RETRY).await;
                     }

@@ -183,6 +183,7 @@ impl Entrance {
             resumes: false,
             has_replica: true,
             advertised,
+            leader: None,
         };
         // Whether it may stay is for the node that leads to say.
         place.log_in();

@@ -92,6 +92,9 @@ pub(in crate::server) struct Guest {
     /// Of a client of the stream protocol: the address that it is told of its node.
     #[serde(default)]
     pub(in crate::server) advertised: Option<Address>,
+    /// The process that its node has moved its clients to, if it matters: no other one is to let it in.
+    #[serde(default)]
+    pub(in crate::server) leader: Option<u64>,
 }
 
 /// What the node says that connects.

@@ -404,6 +404,9 @@ impl Cluster {
         greeting.check_version()?;
         let Introduction { name, process, cluster, is_empty, .. } = &greeting.from;
         let node = number_of(name);
+        if greeting.guest.as_ref().and_then(|guest| guest.leader).is_some_and(|leader| leader != self.process) {
+            return Err("this is another process than the one that the client is meant for".to_owned());
+        }
         let is_about_clients = !matches!(greeting.purpose, Purpose::Frames | Purpose::Order);
         if *process == self.process && is_about_clients {
             return if greeting.purpose == Purpose::Claims { Ok(()) } else { self.judge_client() };
