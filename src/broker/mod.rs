@@ -742,7 +742,7 @@ impl journal::Shards for Broker {
 fn tell(reports: &[Report]) {
     for report in reports {
         match report.severity {
-            Severity::Notice => tracing::warn!("{}", report.text),
+            Severity::Notice | Severity::Replaced => tracing::warn!("{}", report.text),
             Severity::Loss => tracing::error!("{}", report.text),
         }
     }

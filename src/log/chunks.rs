@@ -6,7 +6,7 @@ use super::adopt::Summaries;
 use super::entry::{Head, LogId};
 use super::flush::lost_report;
 use super::index::Extent;
-use super::segment::{self, CHUNK_BYTES, CHUNK_ENTRIES, ChunkPlace, ChunkSummary};
+use super::segment::{self, CHUNK_BYTES, CHUNK_ENTRIES, ChunkPlace, ChunkSummary, Damage};
 use super::state::Shared;
 use super::stream::Files;
 use super::{Chunk, LogError, RecoveredLog, Report};
@@ -101,20 +101,23 @@ fn describe(
         chunks.push(Chunk { first, last, members: sparse(members), cost, length, deadline, class });
         return Ok(());
     }
-    let (headers, damage) = segment::headers(&*shared.disk, extent.segment, log, &extent.place)?;
-    let mut classes: BTreeMap<u8, Vec<Head>> = BTreeMap::new();
-    let mut found = BTreeSet::new();
-    for head in headers.into_iter().filter(|head| alive.contains(head.index)) {
-        found.insert(head.index);
-        classes.entry(head.class).or_default().push(head);
-    }
+    let unreadable = |_| (Vec::new(), Some(Damage { offset: 0, lost: usize::from(count) }));
+    let read = segment::headers(&*shared.disk, extent.segment, log, &extent.place);
+    let (mut headers, damage) = read.or_else(|error| shared.note_unreadable(extent.segment, error).map(unreadable))?;
+    headers.retain(|head| alive.contains(head.index));
     if let Some(damage) = damage {
-        reports.extend(shared.note_damage(log, extent, damage));
+        let mut told = Vec::from_iter(shared.note_damage(log, extent, damage));
+        let mut lost = members;
+        lost.retain(|index| headers.binary_search_by_key(index, |head| head.index).is_err());
+        headers.extend(shared.replace(log, &lost, &mut told)?.iter().map(|entry| entry.head));
+        headers.sort_by_key(|head| head.index);
+        lost.retain(|index| headers.binary_search_by_key(index, |head| head.index).is_err());
         let mut state = shared.state.lock();
-        for index in members.into_iter().filter(|index| !found.contains(index)) {
-            state.index.lose(log, index);
-        }
+        lost.into_iter().for_each(|index| state.index.lose(log, index));
+        reports.append(&mut told);
     }
+    let mut classes: BTreeMap<u8, Vec<Head>> = BTreeMap::new();
+    headers.into_iter().for_each(|head| classes.entry(head.class).or_default().push(head));
     for (class, heads) in classes {
         chunks.push(chunk(class, &heads, length_of(heads.len())));
     }

@@ -60,7 +60,7 @@ pub struct Read {
 }
 
 impl Read {
-    fn add(&mut self, mut more: Self) {
+    pub(super) fn add(&mut self, mut more: Self) {
         self.entries.append(&mut more.entries);
         self.reports.append(&mut more.reports);
     }
@@ -91,7 +91,8 @@ impl Log {
     ///
     /// # Errors
     ///
-    /// When the disk refuses. Damage is no error but a report, and good entries beside it are returned.
+    /// When the disk refuses. Damage is no error but a report, and good entries beside it are returned; those of
+    /// other nodes in its place, where there are any.
     pub fn read(&self, log: LogId, first: u64, last: u64) -> Result<Read, LogError> {
         let (mut read, mut first, mut attempts) = (Read::default(), first, 0);
         while first <= last {
@@ -105,7 +106,7 @@ impl Log {
                 first = file.last + 1;
                 continue;
             }
-            let more = match self.shared.read(log, (first, last), &extents) {
+            let mut more = match self.shared.read(log, (first, last), &extents) {
                 Err(LogError::Io { error, path, action }) if error.kind() == io::ErrorKind::NotFound => {
                     // The segment was merged with others, or given to a stream, since the lock was released.
                     drop(self.shared.renaming.lock());
@@ -119,6 +120,10 @@ impl Log {
                 }
                 more => more?,
             };
+            let end = extents.last().map_or(0, |extent| extent.place.last);
+            if !self.shared.complete(log, Range { first, last: last.min(end) }, &mut more)? {
+                continue;
+            }
             self.shared.check(&more.reports)?;
             read.add(more);
             if last <= through {
@@ -172,6 +177,7 @@ impl Log {
             Shared::prepare,
             Shared::trim,
             Shared::remove_filed,
+            Shared::rewrite,
             Shared::file,
             Shared::merge,
         ];
@@ -253,37 +259,44 @@ pub(super) type Step = Result<Option<Maintained>, CommitError>;
 
 /// Reading, and the steps of maintenance.
 impl Shared {
-    fn read(&self, log: LogId, (first, last): (u64, u64), extents: &[Extent]) -> Result<Read, LogError> {
-        let mut read = Read::default();
-        let mut rest = extents;
+    pub(super) fn read(&self, log: LogId, range: (u64, u64), extents: &[Extent]) -> Result<Read, LogError> {
+        let (mut read, mut rest) = (Read::default(), extents);
         while let Some(head) = rest.first() {
             let (together, behind) = rest.split_at(adjacent(rest));
-            let start = head.place.offset;
-            let end = together.last().map_or(start, |extent| extent.place.offset + u64::from(extent.place.length));
-            let (number, part) = (head.segment, head.place.part);
-            let file = self.open_segment(number, part)?;
-            let failed = |error| LogError::Io { path: segment::part_path(number, part), action: "read", error };
-            let bytes: Bytes = segment::read_up_to(&file, start, (end - start) as usize).map_err(failed)?.into();
-            let mut shared = Vec::new();
-            for extent in together {
-                let from = (extent.place.offset - start) as usize;
-                let chunk = bytes.slice(from.min(bytes.len())..(from + extent.place.length as usize).min(bytes.len()));
-                let damage =
-                    segment::chunk_records(&*self.disk, number, &chunk, log, &extent.place, &mut |header, range| {
-                        if (first..=last).contains(&header.head.index) {
-                            if header.kind == RecordKind::Reference {
-                                let reference = Reference::of(header, &chunk[range.clone()]);
-                                shared.extend(reference.map(|reference| (read.entries.len(), reference)));
-                            }
-                            let payload = chunk.slice(range.start + header.payload_start..range.end);
-                            read.entries.push(Stored { head: header.head, payload });
-                        }
-                    })?;
-                read.reports.extend(damage.and_then(|damage| self.note_damage(log, extent, damage)));
+            match self.read_adjacent(log, range, together) {
+                Ok(more) => read.add(more),
+                Err(error) => read.reports.push(self.note_unreadable(head.segment, error)?),
             }
-            self.put_payloads(log, number, &shared, &mut read)?;
             rest = behind;
         }
+        Ok(read)
+    }
+
+    fn read_adjacent(&self, log: LogId, (first, last): (u64, u64), extents: &[Extent]) -> Result<Read, LogError> {
+        let (mut read, mut shared) = (Read::default(), Vec::new());
+        let (Some(head), Some(end)) = (extents.first(), extents.last()) else { return Ok(read) };
+        let (start, end) = (head.place.offset, end.place.offset + u64::from(end.place.length));
+        let (number, part) = (head.segment, head.place.part);
+        let file = self.open_segment(number, part)?;
+        let failed = |error| LogError::Io { path: segment::part_path(number, part), action: "read", error };
+        let bytes: Bytes = segment::read_up_to(&file, start, (end - start) as usize).map_err(failed)?.into();
+        for extent in extents {
+            let from = (extent.place.offset - start) as usize;
+            let chunk = bytes.slice(from.min(bytes.len())..(from + extent.place.length as usize).min(bytes.len()));
+            let damage =
+                segment::chunk_records(&*self.disk, number, &chunk, log, &extent.place, &mut |header, range| {
+                    if (first..=last).contains(&header.head.index) {
+                        if header.kind == RecordKind::Reference {
+                            let reference = Reference::of(header, &chunk[range.clone()]);
+                            shared.extend(reference.map(|reference| (read.entries.len(), reference)));
+                        }
+                        let payload = chunk.slice(range.start + header.payload_start..range.end);
+                        read.entries.push(Stored { head: header.head, payload });
+                    }
+                })?;
+            read.reports.extend(damage.and_then(|damage| self.note_damage(log, extent, damage)));
+        }
+        self.put_payloads(log, number, &shared, &mut read)?;
         Ok(read)
     }
 
@@ -452,7 +465,7 @@ impl Shared {
     fn merge(&self, maintenance: &mut Maintenance) -> Step {
         let mut candidates = self.state.lock().index.candidates();
         if *self.copies.lock() != Copies::None {
-            // To take out what is damaged would be to lose it.
+            // Those are written anew one by one, while other nodes are there to be asked.
             candidates.retain(|candidate| !candidate.damaged);
         }
         let chosen = merge::choose(&candidates, self.options.segment_bytes);

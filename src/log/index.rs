@@ -569,8 +569,12 @@ impl Index {
     /// Segments that can be removed: nothing in them is live or says anything that no other does.
     pub(super) fn obsolete(&mut self) -> Vec<u64> {
         self.forget_dropped();
-        let gone = |(number, segment): &(&u64, &SegmentState)| segment.live_entries == 0 && self.says_nothing(**number);
-        self.segments.iter().filter(gone).map(|(number, _)| *number).collect()
+        self.segments.keys().copied().filter(|number| !self.is_needed(*number)).collect()
+    }
+
+    /// Whether there is such a segment, and it cannot be removed.
+    pub(super) fn is_needed(&self, number: u64) -> bool {
+        self.segments.get(&number).is_some_and(|segment| segment.live_entries > 0 || !self.says_nothing(number))
     }
 
     /// Segments with live entries of some logs.

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use super::abridged;
 use super::entry::{Header, LogId, RecordKind, put_record};
 use super::index::{Candidate, Extent, Survivors};
+use super::repair::{has_loss, rewritten};
 use super::segment::{self, ChunkPlace, Damage, Identity, Part, Reference, SHARED_MIN, SegmentWriter, Written};
 use super::state::Shared;
 use super::storage::File;
-use super::{CommitError, LogError, Report};
+use super::{CommitError, LogError, Report, Severity};
 use crate::model::hash::IdMap;
 
 /// Useless bytes in mergeable segments that make a merge worth it, at most.
@@ -54,7 +55,8 @@ pub(super) fn choose(candidates: &[Candidate], segment_bytes: u64) -> Vec<u64> {
     numbers
 }
 
-/// Merges segments into the segment `number`, and removes them. Damaged ones are kept apart.
+/// Merges segments into the segment `number`, and removes them. Damaged ones are kept apart, unless other nodes have made
+/// up for what is lost in them.
 pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<Report>, CommitError> {
     let (logs, identity) = {
         let state = shared.state.lock();
@@ -70,9 +72,9 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
     for log in &logs {
         copy.log(*log)?;
     }
-    let Copying { mut writer, reports, .. } = copy;
+    let Copying { mut writer, mut reports, replaced, .. } = copy;
     abridged::note_members(shared, writer.footers()?);
-    let damaged = {
+    let mut damaged = {
         let state = shared.state.lock();
         let is_damaged = |input: &u64| state.index.segments.get(input).is_some_and(|segment| segment.damaged);
         inputs.iter().copied().filter(is_damaged).collect::<Vec<u64>>()
@@ -84,6 +86,10 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
     let finished = writer.finish(checkpoints, None, &mut || shared.sync_current());
     let footer = finished.inspect_err(|_| shared.state.lock().index.unnoted.extend(unnoted))?;
     shared.state.lock().index.install(number, &footer, inputs, &[]);
+    if shared.has_replicas() && !has_loss(&reports) {
+        shared.repair.count(replaced);
+        reports.extend(damaged.drain(..).map(|number| rewritten(&segment::path(number), replaced)));
+    }
     for number in &damaged {
         keep_damaged(shared, *number)?;
     }
@@ -163,6 +169,8 @@ struct Copying<'a> {
     /// Payloads that live entries share in the old segments.
     payloads: IdMap<PayloadPlace, SharedPayload>,
     reports: Vec<Report>,
+    /// Entries that other nodes have given.
+    replaced: u64,
 }
 
 /// Where a payload is: the segment, which of its files, the offset in it.
@@ -175,6 +183,9 @@ struct SharedPayload {
     /// Where it is in the new segment, once it is there.
     reference: Option<Reference>,
 }
+
+/// All bytes of a chunk, its live entries that are good, and its damage.
+type ReadChunk = (Bytes, Vec<Found>, Option<Damage>);
 
 /// A live entry in a chunk.
 struct Found {
@@ -190,9 +201,16 @@ struct Found {
 
 impl<'a> Copying<'a> {
     fn new(shared: &'a Shared, inputs: &[u64], writer: SegmentWriter<'a>) -> Result<Self, LogError> {
-        let window = |input: &u64| shared.open_segment(*input, Part::Own).map(|file| Window::new(*input, file));
-        let windows = inputs.iter().map(window).collect::<Result<_, _>>()?;
-        Ok(Self { shared, windows, inputs: inputs.to_vec(), writer, payloads: IdMap::default(), reports: Vec::new() })
+        let mut windows = Vec::new();
+        for input in inputs {
+            match shared.open_segment(*input, Part::Own) {
+                Ok(file) => windows.push(Window::new(*input, file)),
+                // Each of its chunks is missed.
+                Err(error) => _ = shared.note_unreadable(*input, error)?,
+            }
+        }
+        let (inputs, payloads) = (inputs.to_vec(), IdMap::default());
+        Ok(Self { shared, windows, inputs, writer, payloads, reports: Vec::new(), replaced: 0 })
     }
 
     /// Counts the live entries of a log that share payloads with others: only what several have is worth a reference.
@@ -227,27 +245,44 @@ impl<'a> Copying<'a> {
     fn chunk(&mut self, log: LogId, segment: u64, place: ChunkPlace) -> Result<(), CommitError> {
         let Some(alive) = self.alive(log, &place) else { return Ok(()) };
         let (bytes, mut entries, damage) = self.read(log, segment, &place, &alive)?;
-        self.read_payloads(segment, &mut entries)?;
-        for found in &entries {
-            let index = found.header.head.index;
-            if !self.push(&bytes, found)?
-                && let Some(reference) = &found.reference
-            {
-                self.reports.push(self.shared.note_lost_payload(log, index, segment, reference));
-                self.shared.state.lock().index.lose(log, index);
-            }
+        if let Err(error) = self.read_payloads(segment, &mut entries) {
+            self.shared.note_unreadable(segment, error)?;
         }
         let is_found = |index: &u64| entries.binary_search_by_key(index, |found| found.header.head.index).is_ok();
-        let lost: Vec<u64> = alive.iter().filter(|index| !is_found(index)).collect();
-        if let Some(Damage { offset, .. }) =
-            damage.or_else(|| (!lost.is_empty()).then_some(Damage { offset: 0, lost: 0 }))
-        {
+        let mut lost: Vec<u64> = alive.iter().filter(|index| !is_found(index)).collect();
+        let mut reports = Vec::new();
+        if let Some(offset) = damage.map(|damage| damage.offset).or_else(|| lost.first().map(|_| 0)) {
             let damage = Damage { offset, lost: lost.len() };
-            self.reports.extend(self.shared.note_damage(log, &Extent { segment, place }, damage));
+            reports.extend(self.shared.note_damage(log, &Extent { segment, place }, damage));
+        }
+        for found in entries.extract_if(.., |found| self.lacks_payload(found)) {
+            let index = found.header.head.index;
+            reports.extend(found.reference.map(|it| self.shared.note_lost_payload(log, index, segment, &it)));
+            lost.insert(lost.partition_point(|other| *other < index), index);
+        }
+        let replacements = if lost.is_empty() { Vec::new() } else { self.shared.replace(log, &lost, &mut reports)? };
+        // What other nodes may give later is not given up.
+        self.shared.check(&reports)?;
+        if has_loss(&reports) {
             let mut state = self.shared.state.lock();
             lost.iter().for_each(|index| state.index.lose(log, *index));
         }
-        Ok(())
+        self.tell(reports);
+        self.replaced += replacements.len() as u64;
+        let mut replacements = replacements.iter().peekable();
+        for found in &entries {
+            while let Some(entry) = replacements.next_if(|entry| entry.head.index < found.header.head.index) {
+                self.writer.push_entry(entry)?;
+            }
+            self.push(&bytes, found)?;
+        }
+        replacements.try_for_each(|entry| self.writer.push_entry(entry))
+    }
+
+    /// Where other nodes make up for damage the first place is told: there may be thousands.
+    fn tell(&mut self, reports: Vec<Report>) {
+        let is_told = self.replaced > 0;
+        self.reports.extend(reports.into_iter().filter(|report| !is_told || report.severity != Severity::Replaced));
     }
 
     fn alive(&self, log: LogId, place: &ChunkPlace) -> Option<Survivors> {
@@ -255,14 +290,19 @@ impl<'a> Copying<'a> {
         alive.filter(|alive| !alive.is_empty())
     }
 
-    /// Reads a chunk: all of its bytes, and its live entries.
-    fn read(
+    /// Reads a chunk. One that cannot be read has no entries, where other nodes have them.
+    fn read(&mut self, log: LogId, segment: u64, place: &ChunkPlace, alive: &Survivors) -> Result<ReadChunk, LogError> {
+        let read = self.try_read(log, segment, place, alive);
+        read.or_else(|error| self.shared.note_unreadable(segment, error).map(|_| ReadChunk::default()))
+    }
+
+    fn try_read(
         &mut self,
         log: LogId,
         segment: u64,
         place: &ChunkPlace,
         alive: &Survivors,
-    ) -> Result<(Bytes, Vec<Found>, Option<Damage>), LogError> {
+    ) -> Result<ReadChunk, LogError> {
         let bytes = match (place.part, self.windows.iter_mut().find(|window| window.number == segment)) {
             (Part::Own, Some(window)) => window.read(place.offset, place.length as usize)?,
             (Part::Own, None) => Bytes::new(),
@@ -287,11 +327,15 @@ impl<'a> Copying<'a> {
         Ok((bytes, entries, damage))
     }
 
+    /// Whether an entry refers to a payload that is neither read nor in the new segment.
+    fn lacks_payload(&self, found: &Found) -> bool {
+        let is_there = |place| self.payloads.get(&place).is_some_and(|shared| shared.reference.is_some());
+        found.reference.is_some() && found.payload.is_none() && !found.place.is_some_and(is_there)
+    }
+
     /// Reads the payloads that are not in the new segment yet.
     fn read_payloads(&self, segment: u64, entries: &mut [Found]) -> Result<(), LogError> {
-        let is_there = |place| self.payloads.get(&place).is_some_and(|shared| shared.reference.is_some());
-        let missing = |found: &&mut Found| found.reference.is_some() && !found.place.is_some_and(is_there);
-        let mut missing: Vec<&mut Found> = entries.iter_mut().filter(missing).collect();
+        let mut missing: Vec<&mut Found> = entries.iter_mut().filter(|found| self.lacks_payload(found)).collect();
         if missing.is_empty() {
             return Ok(());
         }
@@ -302,29 +346,25 @@ impl<'a> Copying<'a> {
         Ok(())
     }
 
-    /// Adds an entry to the new segment. False when its payload is damaged.
-    fn push(&mut self, bytes: &Bytes, found: &Found) -> Result<bool, CommitError> {
+    /// Adds an entry to the new segment.
+    fn push(&mut self, bytes: &Bytes, found: &Found) -> Result<(), CommitError> {
         let Header { head, term, .. } = &found.header;
+        let payload = || found.payload.as_ref().expect("entries that lack their payloads are taken out");
         let shared = found.place.and_then(|place| self.payloads.get_mut(&place));
         if let Some(shared) = shared.filter(|shared| shared.sharers > 1) {
-            let reference = match (shared.reference, &found.payload) {
-                (Some(reference), _) => reference,
-                (None, Some(payload)) => *shared.reference.insert(self.writer.add_payload(payload, shared.sharers)?),
-                (None, None) => return Ok(false),
+            let reference = match shared.reference {
+                Some(reference) => reference,
+                None => *shared.reference.insert(self.writer.add_payload(payload(), shared.sharers)?),
             };
-            self.writer.push_reference(head, *term, &reference)?;
-            return Ok(true);
+            return self.writer.push_reference(head, *term, &reference);
         }
         if found.reference.is_none() {
-            self.writer.push(head, &bytes[found.range.clone()])?;
-            return Ok(true);
+            return self.writer.push(head, &bytes[found.range.clone()]);
         }
         // The last one that has it.
-        let Some(payload) = &found.payload else { return Ok(false) };
         let mut record = Vec::new();
-        put_record(&mut record, RecordKind::Entry, *term, head, payload);
-        self.writer.push(head, &record)?;
-        Ok(true)
+        put_record(&mut record, RecordKind::Entry, *term, head, payload());
+        self.writer.push(head, &record)
     }
 }
 

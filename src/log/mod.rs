@@ -10,7 +10,7 @@
 //! - What is live is known in memory: a compressed set of indexes per log. A WAL file that is full is *flushed*: its live
 //!   entries go to one segment, sorted by log, with a checkpoint of each log it touched; then the file is used again.
 //! - Recovery reads the segments' footers, replays the WAL and flushes it.
-//! - It touches the disk through `Storage` only, and decides nothing by time or chance.
+//! - It touches the disk through `Storage` only, other nodes through `Replicas`, and decides nothing by time or chance.
 
 mod abridged;
 mod adopt;
@@ -29,6 +29,7 @@ mod outcome;
 mod peers;
 mod proposal;
 mod recovery;
+mod repair;
 mod scrub;
 mod segment;
 mod state;
@@ -51,6 +52,7 @@ pub use group::{GroupState, Position, Promise, term_of};
 pub use outcome::{NextEntries, Outcome};
 pub use peers::PEERS;
 pub use proposal::Proposal;
+pub use repair::Replicas;
 pub use scrub::{Scrub, Scrubbed};
 pub use segment::STREAMS;
 pub use storage::{File, Storage};
@@ -166,6 +168,8 @@ pub struct Report {
 pub enum Severity {
     /// Nothing confirmed is lost.
     Notice,
+    /// Something is lost on the disk, and was had elsewhere: on other nodes, or in memory.
+    Replaced,
     /// Something is lost, or may be.
     Loss,
 }

@@ -17,6 +17,7 @@ use super::handles::Handles;
 use super::index::Index;
 use super::peers;
 use super::proposal::{Assembled, Assembly, Proposal, add_change, ranges};
+use super::repair::Repair;
 use super::segment;
 use super::state::{Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
@@ -68,6 +69,7 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
         renaming: Mutex::default(),
         has_again: AtomicBool::new(false),
         copies: Mutex::default(),
+        repair: Repair::default(),
     };
     let shared = Arc::new(shared);
     adopted.changed.extend(chunks::lose_missing(&shared, &mut reports)?);

@@ -1,11 +1,13 @@
 //! Reading all that lives in segments, a little at a time: damage is found while others still have what is lost here.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 
 use super::entry::LogId;
 use super::facade::Log;
+use super::segment::{self, Part};
 use super::stream::Cache;
-use super::{LogError, Range, Report};
+use super::{LogError, Range, Report, Severity};
 
 /// Bytes read at once, or a little more.
 const STEP: u64 = 1 << 20;
@@ -13,6 +15,8 @@ const STEP: u64 = 1 << 20;
 /// One round through the log, as far as it has come.
 #[derive(Debug, Default)]
 pub struct Scrub {
+    /// Segments whose footers are not read yet: nobody else does that before the next start.
+    segments: Vec<u64>,
     /// Logs that are not read yet, the next one last.
     logs: Vec<LogId>,
     /// The one that is being read, and from where on; 0 before it was looked whether all its files are there.
@@ -30,8 +34,9 @@ impl Log {
     /// Begins to read everything once.
     #[must_use]
     pub fn begin_scrub(&self) -> Scrub {
-        let logs = self.shared().state.lock().index.logs.keys().copied().collect();
-        Scrub { logs, current: None }
+        let index = &self.shared().state.lock().index;
+        let (segments, logs) = (index.segments.keys().copied().collect(), index.logs.keys().copied().collect());
+        Scrub { segments, logs, current: None }
     }
 
     /// Reads what comes next, from the disk and not from the system's cache of it, and checks it. None when all was read.
@@ -40,6 +45,9 @@ impl Log {
     ///
     /// As [`Self::read`]; the next call goes on behind that.
     pub fn scrub(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {
+        if let Some(number) = scrub.segments.pop() {
+            return self.scrub_footer(number).map(Some);
+        }
         let Some((log, first)) = scrub.current.take().or_else(|| Some((scrub.logs.pop()?, 0))) else {
             return Ok(None);
         };
@@ -81,5 +89,39 @@ impl Log {
             extents.iter().map(|extent| u64::from(extent.place.length) + u64::from(extent.place.referred)).sum();
         let read = self.read(log, head.place.first.max(first), end.place.last.min(last))?;
         Ok(Some(Scrubbed { bytes, reports: read.reports }))
+    }
+
+    /// A segment whose header or footer is damaged is written anew: memory still knows all that they said.
+    fn scrub_footer(&self, number: u64) -> Result<Scrubbed, LogError> {
+        let shared = self.shared();
+        shared.open_segment(number, Part::Own).iter().for_each(|file| file.release_cache());
+        let loaded = match segment::load(&*shared.disk, number) {
+            Ok(loaded) => loaded,
+            Err(error) => {
+                return match shared.note_unreadable(number, error) {
+                    // Whether something is lost is found when its entries are read.
+                    Ok(report) => {
+                        Ok(Scrubbed { bytes: 0, reports: vec![Report { severity: Severity::Replaced, ..report }] })
+                    }
+                    // It was merged meanwhile, or is missed by whoever reads its entries.
+                    Err(LogError::Io { error, .. }) if error.kind() == ErrorKind::NotFound => Ok(Scrubbed::default()),
+                    Err(error) => Err(error),
+                };
+            }
+        };
+        let is_described_badly = loaded.is_rebuilt || loaded.reports.iter().any(|it| it.severity == Severity::Notice);
+        // Or its second file is cut off, or missing.
+        let is_damaged = is_described_badly || loaded.footer.damaged && shared.has_replicas();
+        // While it is being renamed it has only one of its files.
+        let _renaming = shared.renaming.lock();
+        let mut state = shared.state.lock();
+        let segment = state.index.segments.get_mut(&number).filter(|_| is_damaged);
+        let reports = segment.map(|segment| {
+            segment.damaged = true;
+            let text =
+                format!("{}: its header or footer is damaged, or its end: it is written anew", segment::path(number));
+            Report { severity: Severity::Replaced, text }
+        });
+        Ok(Scrubbed { bytes: 0, reports: reports.into_iter().collect() })
     }
 }

@@ -11,6 +11,7 @@ use super::batch::Range;
 use super::entry::LogId;
 use super::handles::Handles;
 use super::index::{Extent, Index, SegmentState};
+use super::repair::Repair;
 use super::segment::{self, Damage, Load, Name, Part, Reading, Reference};
 use super::storage::{File, Storage};
 use super::wal::{self, BatchPlace, Fresh, WalFile};
@@ -36,6 +37,7 @@ pub(super) struct Shared {
     /// There is something in `State::again`.
     pub(super) has_again: AtomicBool,
     pub(super) copies: Mutex<Copies>,
+    pub(super) repair: Repair,
     /// See `peers`.
     pub(super) has_peers: Mutex<bool>,
 }

@@ -183,7 +183,11 @@ impl Log {
             (logs, segments)
         };
         for number in segments {
-            adopt::summarise(&mut summaries, &segment::load(&*shared.disk, number)?.footer);
+            match segment::load(&*shared.disk, number) {
+                Ok(loaded) => adopt::summarise(&mut summaries, &loaded.footer),
+                // Without summaries the chunks are read, or other nodes asked.
+                Err(error) => _ = shared.note_unreadable(number, error)?,
+            }
         }
         let mut recovered = chunks::recovered(shared, &logs, &summaries, &mut reports)?;
         shared.check(&reports)?;

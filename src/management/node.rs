@@ -76,6 +76,8 @@ pub struct ScrubFacts {
     pub damaged: u64,
     /// How often the node has given up its data, to get those of the others.
     pub repairs: u64,
+    /// Entries of other nodes that were written in the place of damaged ones, by this process.
+    pub repaired_entries: u64,
 }
 
 /// Where clients of the stream protocol reach a node, as its operator says.

@@ -613,7 +613,8 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
                 }
             }
             // Nobody passes on anything else.
-            (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Amqp | Purpose::Stream, _) => {}
+            (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Excerpts, _) => {}
+            (Purpose::Amqp | Purpose::Stream, None) => {}
         }
     })
 }

@@ -2,7 +2,7 @@
 //! what is lost here.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ pub(super) struct Scrubber {
     file: PathBuf,
     state: Mutex<State>,
     asked: Condvar,
+    log: OnceLock<Log>,
 }
 
 struct State {
@@ -45,7 +46,7 @@ impl Scrubber {
             Err(_) => ScrubFacts { since_ms: wall_clock().0, ..ScrubFacts::default() },
         };
         let state = State { facts: ScrubFacts { is_running: false, ..facts }, is_awaited: false };
-        Arc::new(Self { file, state: Mutex::new(state), asked: Condvar::new() })
+        Arc::new(Self { file, state: Mutex::new(state), asked: Condvar::new(), log: OnceLock::new() })
     }
 
     /// Starts the thread. It ends with the process; `lost` hears what other nodes have.
@@ -56,6 +57,7 @@ impl Scrubber {
         lost: impl Fn(&LogError) + Send + 'static,
     ) -> std::io::Result<()> {
         let (scrubber, interval, rate) = (Arc::clone(self), storage.scrub_interval, storage.scrub_rate);
+        self.log.get_or_init(|| log.clone());
         let work = move || loop {
             scrubber.store();
             scrubber.wait_for_round(interval);
@@ -65,7 +67,8 @@ impl Scrubber {
     }
 
     pub(super) fn facts(&self) -> ScrubFacts {
-        self.state.lock().facts.clone()
+        let repaired_entries = self.log.get().map_or(0, Log::repaired_entries);
+        ScrubFacts { repaired_entries, ..self.state.lock().facts.clone() }
     }
 
     /// Has a round begin now, or the one that is under way hurry.
@@ -102,8 +105,8 @@ impl Scrubber {
         while let Some(step) = log.scrub(&mut scrub).transpose() {
             match step {
                 Ok(read) => {
-                    let losses = read.reports.into_iter().filter(|report| report.severity == Severity::Loss);
-                    losses.for_each(|report| self.note_damage(report.text));
+                    let damage = read.reports.into_iter().filter(|report| report.severity != Severity::Notice);
+                    damage.for_each(|report| self.note_damage(report.text));
                     let mut state = self.state.lock();
                     state.facts.bytes += read.bytes;
                     let seconds = if state.is_awaited { 0.0 } else { read.bytes as f64 / rate as f64 };

@@ -1,8 +1,11 @@
 """The disks of nodes that follow: kept small, checked on request, and mended."""
 
+import contextlib
 import shutil
+import signal
 import subprocess
 import urllib.request
+from pathlib import Path
 
 from nodes import BINARY, Cluster, Node
 from test_cluster import patiently
@@ -10,10 +13,14 @@ from test_operation import ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
 
+def body(number: int) -> bytes:
+    return b"<%08d>" % number * 20_000
+
+
 def filled(cluster: Cluster) -> Node:
     """A following node with 40 MB in the queue `many`, and a little of `few` in each file of that."""
     for node in cluster.nodes.values():
-        node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB"}
+        node.environment["WARREN_STORAGE__WAL_FILE_SIZE"] = "1MiB"
         cluster.start(node.name)
     cluster.wait_for_voters(3)
     with connect(cluster.leader().amqp) as connection:
@@ -21,9 +28,9 @@ def filled(cluster: Cluster) -> Node:
         channel.confirm_delivery()
         for queue in ("few", "many"):
             channel.queue_declare(queue, durable=True)
-        for _ in range(200):
+        for number in range(200):
             channel.basic_publish("", "few", b"stays", PERSISTENT)
-            channel.basic_publish("", "many", bytes(200_000), PERSISTENT)
+            channel.basic_publish("", "many", body(number), PERSISTENT)
     follower = one_that(cluster, "follows")
     eventually(lambda: megabytes(follower) > 30, True)
     return follower
@@ -54,37 +61,115 @@ def test_a_few_old_messages_keep_no_disk_full():
         eventually(lambda: megabytes(follower) < 15, True)
 
 
+def file_with(node: Node, number: int) -> Path:
+    """The segment that has a message."""
+
+    def found() -> Path | None:
+        with contextlib.suppress(FileNotFoundError):
+            return next((path for path in node.data.glob("segments/*") if body(number)[:100] in path.read_bytes()), None)
+
+    eventually(lambda: found() is None, False)
+    return found()
+
+
+def spoil(path: Path, part: bytes) -> None:
+    with path.open("r+b") as file:
+        file.seek(file.read().index(part))
+        file.write(b"rot")
+
+
+def rot(node: Node, number: int) -> Path:
+    path = file_with(node, number)
+    spoil(path, body(number)[:100])
+    return path
+
+
+def restart_all(cluster: Cluster) -> None:
+    """Then nothing is in memory."""
+    for node in cluster.running():
+        node.end(signal.SIGTERM)
+    for name in cluster.nodes:
+        cluster.start(name)
+    cluster.wait_for_voters(3)
+
+
+def take_all(node: Node) -> None:
+    with patiently(node) as connection:
+        messages = connection.channel().consume("many", auto_ack=True, inactivity_timeout=20)
+        assert all(next(messages)[2] == body(number) for number in range(200))
+
+
 def test_a_running_node_is_verified_and_mended():
-    with Cluster(begins=False) as cluster:
+    with with_small_files() as cluster:
         follower = filled(cluster)
         for node in cluster.running():
             done = verify(node)
             assert (done.returncode, done.stdout[-5:]) == (0, ": ok\n"), done
-        segment = max((follower.data / "segments").iterdir(), key=lambda path: path.stat().st_size)
-        with segment.open("r+b") as file:
-            file.seek(segment.stat().st_size // 2)
-            file.write(b"rot")
+        segment = rot(follower, 50)
         done = verify(follower)
-        assert done.returncode == 1 and segment.name in done.stderr, done
-        eventually(lambda: metric(follower, "log_repairs_total"), "1")
-        assert metric(follower, "log_scrub_damage_total") != "0"
-        eventually(lambda: megabytes(follower) > 30, True)
-        cluster.wait_for_voters(3)
+        assert done.returncode == 1 and segment.name in done.stderr and "nothing is lost" in done.stderr, done
+        eventually(lambda: "repaired: written anew" in cluster.says(follower.name), True)
+        counted = [metric(follower, f"log_{name}_total") for name in ("scrub_damage", "repaired_entries", "repairs")]
+        assert counted == ["1", "1", "0"]
         assert verify(follower).returncode == 0
+        follower.end(signal.SIGTERM)
+        assert verify(follower).returncode == 0
+
+
+def test_nothing_is_lost_when_every_disk_has_rotten_somewhere_else():
+    with with_small_files() as cluster:
+        filled(cluster)
+        restart_all(cluster)
+        for place, node in enumerate(cluster.running(), 1):
+            rot(node, place * 40)
+            file_with(node, place * 40 + 20).unlink()
+        for node in cluster.running():
+            verify(node)
+        for node in cluster.running():
+            eventually(lambda: cluster.says(node.name).count("repaired: written anew"), 2)
+            assert verify(node).returncode == 0 and metric(node, "log_repairs_total") == "0"
+        take_all(cluster.leader())
+
+
+def test_a_leader_delivers_what_is_damaged_on_its_disk_from_the_one_other_node_that_is_there():
+    with with_small_files() as cluster:
+        filled(cluster)
+        restart_all(cluster)
+        leader = cluster.leader()
+        one_that(cluster, "follows").end()
+        for number in range(100, 150, 5):
+            rot(leader, number)
+        take_all(leader)
+        assert "other nodes have given" in cluster.says(leader.name) and cluster.leader() is leader
+        assert metric(leader, "log_repairs_total") == "0"
 
 
 def test_a_leader_that_lacks_a_file_does_not_count_on_an_empty_node():
     """If it gave up its data as well, no majority would be left."""
-    with Cluster(begins=False) as cluster:
+    with with_small_files() as cluster:
         follower, leader = filled(cluster), cluster.leader()
         follower.end()
         shutil.rmtree(follower.data)
-        max((leader.data / "segments").iterdir(), key=lambda path: path.stat().st_size).unlink()
+        for node in cluster.running():
+            file_with(node, 50).unlink()
         cluster.start(follower.name)
         eventually(lambda: cluster.says(leader.name).count("the log cannot be read for another node") > 2, True)
         assert cluster.leader() is leader
         with connect(leader.amqp) as connection:
             connection.channel().queue_declare("new", durable=True)
+
+
+def test_a_leader_that_lacks_a_file_fills_an_empty_node_with_what_the_third_has():
+    with with_small_files() as cluster:
+        follower, leader = filled(cluster), cluster.leader()
+        follower.end()
+        shutil.rmtree(follower.data)
+        file_with(leader, 50).unlink()
+        cluster.start(follower.name)
+        eventually(lambda: megabytes(follower) > 30, True)
+        cluster.wait_for_voters(3)
+        leader.end()
+        take_all(follower)
 
 
 def write_stream(node: Node) -> list:
@@ -112,6 +197,21 @@ def with_small_files() -> Cluster:
     for node in cluster.nodes.values():
         node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
     return cluster
+
+
+def test_a_file_of_a_stream_is_written_anew_from_the_others():
+    with with_small_files() as cluster:
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        write_stream(leader)
+        restart_all(cluster)
+        for node in cluster.running():
+            spoil(max(node.data.glob("streams/*/1-*"), key=lambda path: path.stat().st_size), b"x" * 100)
+            assert count_stream(node) == 60
+            eventually(lambda: verify(node).returncode, 0)
+            assert metric(node, "log_repaired_entries_total") != "0" and metric(node, "log_repairs_total") == "0"
 
 
 def test_a_broker_that_has_lost_a_message_alone_grows_to_three_and_back():

@@ -111,7 +111,7 @@ pub(super) fn keep_damaged(disk: &dyn Storage, number: u64) -> Result<(), LogErr
 pub(super) fn remove(disk: &dyn Storage, numbers: &[u64]) -> Result<(), LogError> {
     let failed = |path: String, action| move |error| LogError::Io { path, action, error };
     for number in numbers {
-        disk.remove(&path(*number)).map_err(failed(path(*number), "remove"))?;
+        unless_gone(disk.remove(&path(*number))).map_err(failed(path(*number), "remove"))?;
     }
     disk.sync_directory(DIRECTORY).map_err(failed(DIRECTORY.to_owned(), "sync"))?;
     let mut removed = false;
@@ -126,6 +126,11 @@ pub(super) fn remove(disk: &dyn Storage, numbers: &[u64]) -> Result<(), LogError
         disk.sync_directory(DIRECTORY).map_err(failed(DIRECTORY.to_owned(), "sync"))?;
     }
     Ok(())
+}
+
+/// That a file is not there is no reason to fail.
+pub(super) fn unless_gone(done: io::Result<()>) -> io::Result<()> {
+    done.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// What a segment says of itself.

@@ -11,7 +11,7 @@ use super::{
     CHUNK_BYTES, CHUNK_ENTRIES, CHUNK_HEAD, CHUNK_MAGIC, Checkpoint, ChunkPlace, ChunkSummary, Footer, Identity,
     LogFooter, Name, Part, Reference, TABLE_ENTRY, path, sync_both, temporary_path, wal_path,
 };
-use crate::log::entry::{HEADER_LENGTH, Head, LogId, RecordKind, control, put_record};
+use crate::log::entry::{HEADER_LENGTH, Head, LogId, RecordKind, Stored, control, put_record};
 use crate::log::storage::{File, Storage};
 use crate::log::{CommitError, LogError, io_failed};
 use crate::model::narrow::narrow;
@@ -170,6 +170,13 @@ impl<'a> SegmentWriter<'a> {
     /// Adds an entry, behind all that were added by (log, index). `record` are all its bytes, of kind Entry.
     pub(in crate::log) fn push(&mut self, head: &Head, record: &[u8]) -> Result<(), CommitError> {
         self.add(head, record, 0)
+    }
+
+    /// The same for an entry that was read, or that another node has given.
+    pub(in crate::log) fn push_entry(&mut self, Stored { head, payload }: &Stored) -> Result<(), CommitError> {
+        let mut record = Vec::new();
+        put_record(&mut record, RecordKind::Entry, 0, head, payload);
+        self.add(head, &record, 0)
     }
 
     /// The same for an entry that shares its payload with others.

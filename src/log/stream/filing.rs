@@ -5,11 +5,11 @@ use std::io::ErrorKind;
 use crate::log::facade::Step;
 use crate::log::index::{Extent, Index, LogState};
 use crate::log::segment::{
-    self, Identity, LogFooter, Name, Part, Reading, SegmentWriter, StreamFile, stream_directory,
+    self, Identity, LogFooter, Name, Part, Reading, SegmentWriter, StreamFile, stream_directory, unless_gone,
 };
 use crate::log::state::{Maintenance, Shared};
 use crate::log::storage::wants_descriptors;
-use crate::log::{CommitError, Copies, LogError, LogId, Maintained, io_failed, merge};
+use crate::log::{CommitError, LogError, LogId, Maintained, io_failed, merge};
 
 /// Files that one step removes: WAL files wait for their flush meanwhile.
 const REMOVED_MAX: usize = 8;
@@ -31,12 +31,12 @@ struct Plan {
 
 impl Index {
     /// Of the logs that may be streams and have so many bytes in segments, the one with the oldest.
-    fn longest_due(&self, bytes: u64, copies: Copies) -> Option<LogId> {
+    fn longest_due(&self, bytes: u64) -> Option<LogId> {
         let is_due = |state: &LogState| {
             state.runs.last().is_some_and(|run| state.files.is_some() || run.segment >= state.ask_from)
                 && state.runs.iter().map(|run| run.live_bytes()).sum::<u64>() >= bytes
-                // Without copies a merge sees to those; while they are away nothing is to be given up.
-                && (copies == Copies::There || !state.runs.iter().any(|run| self.segments[&run.segment].damaged))
+                // Those are written anew first.
+                && !state.runs.iter().any(|run| self.segments[&run.segment].damaged)
         };
         let due = self.logs.iter().filter(|(_, state)| is_due(state));
         due.filter_map(|(log, state)| Some((state.runs.first()?.segment, *log))).min().map(|(_, log)| log)
@@ -91,8 +91,7 @@ impl Shared {
     }
 
     fn file_oldest(&self, maintenance: &mut Maintenance) -> Step {
-        let copies = *self.copies.lock();
-        let Some(log) = self.state.lock().index.longest_due(self.options.stream_bytes, copies) else { return Ok(None) };
+        let Some(log) = self.state.lock().index.longest_due(self.options.stream_bytes) else { return Ok(None) };
         let is_stream = self.is_stream(log)?;
         let plan = self.state.lock().index.plan(log, self.options.stream_bytes / 2).filter(|_| is_stream);
         match plan {
@@ -116,7 +115,8 @@ impl Shared {
         let is_stream = match segment::headers(&*self.disk, segment, log, &place) {
             // That is for those to tell who need the entries.
             Err(LogError::Io { error, .. }) if error.kind() == ErrorKind::NotFound => false,
-            read => read?.0.iter().any(|head| head.of_stream),
+            Err(error) => self.note_unreadable(segment, error).map(|_| false)?,
+            Ok((heads, _)) => heads.iter().any(|head| head.of_stream),
         };
         let index = &mut self.state.lock().index;
         if let Some(known) = index.logs.get_mut(&log) {
@@ -131,7 +131,10 @@ impl Shared {
 
     fn rename(&self, plan: &Plan, parts: &[Part], maintenance: &mut Maintenance) -> Step {
         let (log, number) = (plan.log, plan.file.number);
-        let footer = segment::load(&*self.disk, number)?.footer;
+        let footer = match segment::load(&*self.disk, number) {
+            Ok(loaded) => loaded.footer,
+            Err(error) => return Ok(self.note_unreadable(number, error).map(|_| Some(Maintained::default()))?),
+        };
         if footer.damaged {
             // Memory still knows where everything is.
             return self.copy(plan, maintenance);
@@ -208,8 +211,4 @@ impl Shared {
 fn since(footers: &[LogFooter], plan: &Plan) -> u64 {
     let chunks = footers.iter().filter(|footer| footer.log == plan.log).flat_map(|footer| &footer.chunks);
     chunks.filter(|chunk| chunk.place.last >= plan.file.first).map(|chunk| chunk.deadline).min().unwrap_or(0)
-}
-
-fn unless_gone(done: std::io::Result<()>) -> std::io::Result<()> {
-    done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

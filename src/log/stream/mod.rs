@@ -16,6 +16,7 @@
 mod filing;
 mod listing;
 mod reading;
+mod repair;
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -75,6 +76,12 @@ impl Files {
         };
         let (mut each, together) = (self.from(0).map(chunk), self.list.len().div_ceil(CHUNKS_MAX));
         std::iter::from_fn(|| each.by_ref().take(together).reduce(join)).collect()
+    }
+
+    /// Whether the file is missing that would have the next live entry from an index on.
+    pub(super) fn lack(&self, first: u64) -> bool {
+        let before = self.from(first).next().map_or(self.filed.through, |file| file.after);
+        before >= first && before > self.filed.dead
     }
 
     /// Tells of files that should be there.

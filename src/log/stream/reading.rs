@@ -27,7 +27,14 @@ impl Shared {
         cache: Cache,
     ) -> Result<Read, LogError> {
         let range = Range { first: range.first.max(file.first), last: range.last.min(file.last) };
-        let read = self.read_chunks(log, Name::OfStream(log, file), range, bytes_max, cache);
+        let mut read = self.read_chunks(log, Name::OfStream(log, file), range, bytes_max, cache);
+        if !read.as_ref().is_ok_and(|read| read.reports.is_empty()) && self.has_replicas() {
+            read = self.read_replacing(log, file, range, bytes_max).map(|(read, _)| read);
+            let is_damaged = |read: &Read| !read.reports.is_empty();
+            if read.as_ref().map_or_else(|error| matches!(error, LogError::Damaged { .. }), is_damaged) {
+                self.repair.note_file(log, file);
+            }
+        }
         if self.state.lock().index.file_from(log, file.last) != Some(file) {
             return Ok(Read::default());
         }
@@ -53,7 +60,8 @@ impl Shared {
         Ok(loaded)
     }
 
-    fn read_chunks(
+    /// The same without a look at what became of the file, and without other nodes.
+    pub(in crate::log) fn read_chunks(
         &self,
         log: LogId,
         name: Name,

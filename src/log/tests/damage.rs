@@ -11,7 +11,7 @@ const LOGS: std::ops::Range<u64> = 7..10;
 const SETTLED: u64 = 4;
 
 /// Nothing is merged.
-const KEEPING: Options = Options { keeping: KEEP_SOME, segment_bytes: 4 << 20, ..OPTIONS };
+pub(super) const KEEPING: Options = Options { keeping: KEEP_SOME, segment_bytes: 4 << 20, ..OPTIONS };
 
 /// A disk on which everything is in segments, some with WAL files; entries up to [`SETTLED`] of each log are settled.
 fn written() -> (MemoryDisk, BTreeMap<(u64, u64), Vec<u8>>) {
@@ -22,7 +22,7 @@ fn written() -> (MemoryDisk, BTreeMap<(u64, u64), Vec<u8>>) {
 }
 
 /// The same with payloads of so many bytes, and some more.
-fn filled(options: Options, size: u64) -> (MemoryDisk, BTreeMap<(u64, u64), Vec<u8>>) {
+pub(super) fn filled(options: Options, size: u64) -> (MemoryDisk, BTreeMap<(u64, u64), Vec<u8>>) {
     let disk = MemoryDisk::new();
     let mut live = BTreeMap::new();
     let Opened { log, mut writer, .. } = Log::open(Arc::new(disk.clone()), options).expect("the log opens");

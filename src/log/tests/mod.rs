@@ -7,6 +7,7 @@ mod groups;
 mod long;
 mod model;
 mod property;
+mod repair;
 mod sharing;
 mod streams;
 

@@ -12,20 +12,21 @@ use crate::model::random::Random;
 const STEP: u64 = 7;
 /// An entry fills a block of the WAL.
 const SIZE: usize = 3700;
-const KEPT: Options = Options { keeping: KEEP_ALL, wal_file_bytes: 40 * 1024, stream_bytes: 80 * 1024, ..OPTIONS };
+pub(super) const KEPT: Options =
+    Options { keeping: KEEP_ALL, wal_file_bytes: 40 * 1024, stream_bytes: 80 * 1024, ..OPTIONS };
 
-fn open(disk: &MemoryDisk) -> Opened {
+pub(super) fn open(disk: &MemoryDisk) -> Opened {
     Log::open(Arc::new(disk.clone()), KEPT).unwrap()
 }
 
-fn entry(log: u64, index: u64) -> Batch {
+pub(super) fn entry(log: u64, index: u64) -> Batch {
     let mut batch = Batch::default();
     batch.append(&Head { of_stream: true, deadline: index, ..head(log, index) }, &[&payload(log, index, SIZE)], &[]);
     batch
 }
 
 /// So many streams, written in turns; the indexes of each.
-fn written(streams: u64, entries: u64) -> (MemoryDisk, Vec<u64>) {
+pub(super) fn written(streams: u64, entries: u64) -> (MemoryDisk, Vec<u64>) {
     let disk = MemoryDisk::new();
     let Opened { log, mut writer, .. } = open(&disk);
     let all: Vec<u64> = (1..=entries).map(|entry| entry * STEP).collect();
@@ -35,7 +36,7 @@ fn written(streams: u64, entries: u64) -> (MemoryDisk, Vec<u64>) {
 }
 
 /// Reads as readers of a stream do: the indexes, and how many losses were told.
-fn read(log: &Log, id: u64, mut from: u64) -> (Vec<u64>, usize) {
+pub(super) fn read(log: &Log, id: u64, mut from: u64) -> (Vec<u64>, usize) {
     let (mut indexes, mut lost) = (Vec::new(), 0);
     loop {
         let read = log.read_from(LogId(id), from, 1).unwrap();
@@ -47,11 +48,11 @@ fn read(log: &Log, id: u64, mut from: u64) -> (Vec<u64>, usize) {
     }
 }
 
-fn files(disk: &MemoryDisk) -> Vec<String> {
+pub(super) fn files(disk: &MemoryDisk) -> Vec<String> {
     disk.paths().into_iter().filter(|path| path.starts_with("streams/")).collect()
 }
 
-fn damage_found(disk: &MemoryDisk) -> Vec<String> {
+pub(super) fn damage_found(disk: &MemoryDisk) -> Vec<String> {
     let verified = verify(&(Arc::new(disk.clone()) as Arc<dyn Storage>)).unwrap();
     losses(&verified.reports).into_iter().map(str::to_owned).collect()
 }

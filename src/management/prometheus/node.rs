@@ -395,6 +395,8 @@ pub(super) fn scrub_of(facts: &NodeFacts, text: &mut Text) {
     text.single("log_scrub_damage_total", Counter, "Places of damage that were found by that", facts.scrub.damaged);
     let help = "Times that the node has given up its data, to get those of the others";
     text.single("log_repairs_total", Counter, help, facts.scrub.repairs);
+    let help = "Entries of other nodes that were written in the place of damaged ones";
+    text.single("log_repaired_entries_total", Counter, help, facts.scrub.repaired_entries);
 }
 
 /// Of all queues together, those that are gone included.

@@ -275,7 +275,7 @@ fn member_count(group: &GroupState) -> usize {
 pub(super) fn tell_all(reports: &[Report]) {
     for report in reports {
         match report.severity {
-            Severity::Notice => tracing::warn!("{}", report.text),
+            Severity::Notice | Severity::Replaced => tracing::warn!("{}", report.text),
             Severity::Loss => tracing::error!("{}", report.text),
         }
     }

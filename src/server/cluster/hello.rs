@@ -21,9 +21,11 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 4;
+const NEWEST: u32 = 5;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
+/// From this one on nodes give each other entries that are damaged.
+pub(super) const EXCERPTS: u32 = 5;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -45,6 +47,8 @@ pub(in crate::server) enum Purpose {
     Stream,
     /// What operators want of the node that is connected to.
     Order,
+    /// Entries that are damaged on the node that connects.
+    Excerpts,
 }
 
 /// A node as it introduces itself.
@@ -303,6 +307,6 @@ mod tests {
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (5, 6)"));
+        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (6, 7)"));
     }
 }

@@ -24,7 +24,7 @@ use crate::raft::{Frame, Past};
 use super::super::stream::Stream;
 use super::detector::LEADS;
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
-use super::{Cluster, number_of, orders};
+use super::{Cluster, excerpts, number_of, orders};
 
 /// Frames that wait for a connection. What is more is lost, and sent again later.
 const WAITING_MAX: usize = 256;
@@ -61,6 +61,8 @@ struct Link {
     addresses: Vec<String>,
     /// That the last connection went to.
     process: u64,
+    /// The newest that both speak; 0 until it has said that.
+    version: u32,
     frames: mpsc::Sender<Vec<Bytes>>,
 }
 
@@ -77,7 +79,7 @@ impl Links {
             return None;
         }
         let (frames, waiting) = mpsc::channel(WAITING_MAX);
-        let link = Link { name: name.to_owned(), addresses: vec![address.to_owned()], process: 0, frames };
+        let link = Link { name: name.to_owned(), addresses: vec![address.to_owned()], process: 0, version: 0, frames };
         links.insert(number_of(name), link);
         Some(waiting)
     }
@@ -89,6 +91,17 @@ impl Links {
 
     pub(super) fn nodes(&self) -> Vec<u16> {
         self.0.lock().keys().copied().collect()
+    }
+
+    fn note_version(&self, node: u16, version: u32) {
+        if let Some(link) = self.0.lock().get_mut(&node) {
+            link.version = version;
+        }
+    }
+
+    /// Those that speak a version.
+    pub(super) fn speaking(&self, version: u32) -> Vec<u16> {
+        self.0.lock().iter().filter(|(_, link)| link.version >= version).map(|(node, _)| *node).collect()
     }
 
     pub(super) fn name_of(&self, node: u16) -> Option<String> {
@@ -302,8 +315,9 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
         return;
     }
     match greeting.purpose {
-        Purpose::Frames => listen(cluster, &greeting.from, stream).await,
+        Purpose::Frames => listen(cluster, &greeting, stream).await,
         Purpose::Claims => cluster.take_claims(number_of(&greeting.from.name), stream).await,
+        Purpose::Excerpts => excerpts::give(cluster, stream).await,
         purpose => {
             let _entered = cluster.others.enter();
             let Ok(stream) = stream.moved() else { return };
@@ -329,9 +343,10 @@ async fn call_back(Introduction { name, address, .. }: &Introduction) -> Result<
 }
 
 /// Reads what another node sends.
-async fn listen(cluster: &Arc<Cluster>, other: &Introduction, stream: Stream) {
-    let node = number_of(&other.name);
+async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
+    let (other, node) = (&greeting.from, number_of(&greeting.from.name));
     cluster.meet(&other.name, &other.address);
+    cluster.links.note_version(node, greeting.version());
     if let Some(seconds) = other.clock_ahead(cluster.now_ms()) {
         tracing::warn!(
             node = other.name,

@@ -15,6 +15,7 @@ mod data;
 mod detector;
 mod discovery;
 mod doors;
+mod excerpts;
 mod hello;
 mod joining;
 mod keys;
@@ -74,6 +75,8 @@ use upkeep::Upkeep;
 const BEAT: Duration = Duration::from_millis(100);
 /// Beats between two reports of a node.
 const REPORT_BEATS: u64 = 10;
+/// Beats between two attempts to write a damaged file anew.
+const REPAIR_BEATS: u64 = 100;
 /// How often the node that leads looks at how all are.
 const OVERSIGHT: Duration = Duration::from_millis(200);
 /// Between two attempts to have another one lead.
@@ -308,6 +311,7 @@ impl Cluster {
             }
             self.meet(name, address);
         }
+        self.log.set_replicas(Box::new(excerpts::Others::new(self)));
         let itself = self.itself.clone();
         let lost = move |error: &LogError| itself.upgrade().iter().for_each(|cluster| cluster.replace_lost(error));
         if !(self.is_damaged && self.log.is_broken(ALL)) {
@@ -407,7 +411,7 @@ impl Cluster {
         if greeting.guest.as_ref().and_then(|guest| guest.leader).is_some_and(|leader| leader != self.process) {
             return Err("this is another process than the one that the client is meant for".to_owned());
         }
-        let is_about_clients = !matches!(greeting.purpose, Purpose::Frames | Purpose::Order);
+        let is_about_clients = !matches!(greeting.purpose, Purpose::Frames | Purpose::Order | Purpose::Excerpts);
         if *process == self.process && is_about_clients {
             return if greeting.purpose == Purpose::Claims { Ok(()) } else { self.judge_client() };
         }
@@ -590,6 +594,9 @@ impl Cluster {
             }
             if count.is_multiple_of(REPORT_BEATS) {
                 self.report();
+            }
+            if count.is_multiple_of(REPAIR_BEATS) {
+                self.log.resume_repair();
             }
             self.journal.tell(Letter::Beat);
         }

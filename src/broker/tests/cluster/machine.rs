@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::guest::Guest;
 use super::house::House;
-use super::network::Peer;
+use super::network::{Neighbours, Peer};
 use super::tally::Seen;
 use super::{BEAT_MS, World, node, place, watch};
 use crate::broker::{Journal, Letter};
@@ -56,6 +56,9 @@ pub(super) struct Drive {
 pub(super) struct Process {
     pub(super) life: u64,
     pub(super) log: Log,
+    /// The same, as long as others can ask for it.
+    lent: Arc<Log>,
+    neighbours: Neighbours,
     pub(super) journal: Arc<Journal>,
     errands: Arc<Mutex<Vec<Errand>>>,
     pub(super) standing: (Standing, Option<Node>),
@@ -147,6 +150,11 @@ impl World {
         self.detect(at);
         let process = self.process(at);
         process.log.set_copies(self.copies(at));
+        if self.machines[at].drive.is_rotten {
+            process.log.resume_repair();
+            let linked = self.others(at).filter(|(other, _)| self.are_linked(at, *other));
+            *process.neighbours.0.lock() = linked.map(|(at, it)| (node(at).0, Arc::downgrade(&it.lent))).collect();
+        }
         let is_whole = |group: GroupState| !group.is_broken && Members::of_group(&group).iter().count() > 0;
         if process.is_damaged
             && !process.log.group(ALL).is_some_and(is_whole)
@@ -248,12 +256,16 @@ impl World {
         }
         let is_due = self.dice.one_in(24);
         let process = self.process_mut(at);
+        let repaired = process.log.repaired_entries();
         let worked = match &process.house {
             _ if !process.wants_care && !is_due => Ok(false),
             Some(house) => house.broker.maintain_log(),
             None => process.log.maintain().map(|done| done.worked),
         };
         process.wants_care = matches!(worked, Ok(true));
+        if process.log.repaired_entries() > repaired {
+            self.oracle.tally.note(Seen::Repaired);
+        }
         if self.survives(at, worked.map(drop))
             && let Some(house) = &self.process(at).house
         {
@@ -307,9 +319,13 @@ impl World {
         let journal = Arc::new(Journal::shared(replica, move |errand| list.lock().push(errand)));
         (0..self.machines.len()).filter(|other| *other != at).for_each(|other| journal.tell(Letter::Gone(node(other))));
         let numbers = ConnectionNumbers::of_node(node(at).0, Timestamp(life));
+        let neighbours = Neighbours::default();
+        log.set_replicas(Box::new(neighbours.clone()));
         self.network.reset(at);
         self.machines[at].process = Some(Process {
             life,
+            lent: Arc::new(log.clone()),
+            neighbours,
             log,
             journal,
             errands,

@@ -1,11 +1,16 @@
 //! Frames on their way between nodes, ways that are closed, and what a node makes of another one's silence.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::faults::Fault;
 use super::tally::Seen;
 use super::{World, node, place};
 use crate::broker::Letter;
+use crate::log::{Log, LogId, Replicas};
 use crate::raft::Frame;
 
 /// Beats of silence until a node is gone. Like all patience here it is shorter than a server's, so that short histories reach it.
@@ -24,6 +29,20 @@ struct Flying {
     /// Not before this beat.
     due: u64,
     bytes: Bytes,
+}
+
+/// The logs that a node could ask for what is damaged in its own, at its last beat.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Neighbours(pub(super) Arc<Mutex<BTreeMap<u16, Weak<Log>>>>);
+
+impl Replicas for Neighbours {
+    fn there(&self) -> Vec<u16> {
+        self.0.lock().keys().copied().collect()
+    }
+
+    fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
+        Some(self.0.lock().get(&node)?.upgrade()?.excerpt(log, first))
+    }
 }
 
 /// Nothing comes from one node to another.

@@ -22,6 +22,8 @@ pub(super) enum Seen {
     DiedWriting,
     NoSpace,
     GaveUpData,
+    /// A damaged file was written anew, with entries of other nodes.
+    Repaired,
     /// A disk was lost while nodes disagreed about who belongs to the cluster.
     LostDiskInDisagreement,
     FilledFromSegments,
@@ -54,7 +56,7 @@ impl Tally {
         let mut all = vec![Seen::KnownGone, Seen::ClientLostNode, Seen::ClientTurnedAway, Seen::DiedWriting];
         all.extend([Seen::NoSpace, Seen::GaveUpData, Seen::FilledFromSegments, Seen::ComparedLogs, Seen::Filed]);
         all.extend([Kind::Classic, Kind::Quorum].map(Seen::Redelivered));
-        all.extend([Seen::ReadReplica, Seen::ReplicaLacked, Seen::LostDiskInDisagreement]);
+        all.extend([Seen::ReadReplica, Seen::ReplicaLacked, Seen::LostDiskInDisagreement, Seen::Repaired]);
         all.extend(Fault::ALL.map(Seen::Fault));
         for kind in Kind::ALL {
             all.extend([Seen::Delivered(kind), Seen::WentOn(kind)]);

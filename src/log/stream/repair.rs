@@ -1,0 +1,100 @@
+//! A damaged file of a stream, where other nodes have the stream. Memory does not know its entries: so a whole chunk at a time is
+//! taken from a node on which that is not damaged.
+
+use crate::log::repair::{Excerpt, has_loss, note_replaced, rewritten};
+use crate::log::segment::{self, Identity, Name, Reading, SegmentWriter, StreamFile, stream_directory, unless_gone};
+use crate::log::state::{Maintenance, Shared};
+use crate::log::storage::is_shortage;
+use crate::log::{CommitError, LogError, LogId, Range, Read, Report, Severity, io_failed};
+
+use super::Cache;
+
+/// Bytes that are read at once for a file that is written anew.
+const STEP: u64 = 1 << 20;
+
+impl Shared {
+    /// Reads about so many bytes of a range of a file, chunk by chunk; also how many of the entries are from other nodes. It ends with the
+    /// report of a loss where nobody has a chunk.
+    pub(super) fn read_replacing(
+        &self,
+        log: LogId,
+        file: StreamFile,
+        Range { mut first, last }: Range,
+        bytes_max: u64,
+    ) -> Result<(Read, u64), LogError> {
+        let (mut all, mut bytes, mut replaced) = (Read::default(), 0, 0);
+        while first <= last && (bytes < bytes_max || all.entries.is_empty()) {
+            let mut read = match self.read_chunks(log, Name::OfStream(log, file), Range { first, last }, 1, Cache::Used)
+            {
+                Err(LogError::Io { path, action, error }) if !is_shortage(&error) => {
+                    let text = LogError::Io { path, action, error }.to_string();
+                    Read { entries: Vec::new(), reports: vec![Report { severity: Severity::Loss, text }] }
+                }
+                read => read?,
+            };
+            if has_loss(&read.reports) {
+                let will_do = |excerpt: &Excerpt| excerpt.is_whole && !excerpt.entries.is_empty();
+                let Some(Excerpt { mut entries, .. }) = self.ask((log, first), &read.reports, will_do)? else {
+                    all.reports.append(&mut read.reports);
+                    break;
+                };
+                entries.retain(|entry| entry.head.index <= last);
+                replaced += entries.len() as u64;
+                read.entries = entries;
+                note_replaced(&mut read.reports);
+            }
+            if all.reports.is_empty() {
+                all.reports = read.reports;
+            }
+            let Some(end) = read.entries.last() else { break };
+            first = end.head.index + 1;
+            bytes += read.entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
+            all.entries.append(&mut read.entries);
+        }
+        Ok((all, replaced))
+    }
+
+    /// Writes a file anew under its name. Whoever reads it meanwhile may take it for damaged, and then reads it again.
+    pub(in crate::log) fn rewrite_file(
+        &self,
+        log: LogId,
+        file: StreamFile,
+        maintenance: &mut Maintenance,
+    ) -> Result<Vec<Report>, CommitError> {
+        // The next live entry from an index on, if the file can have one.
+        let next = |first: u64| {
+            let index = &self.state.lock().index;
+            let first = first.max(index.files(log)?.filed.dead + 1);
+            (index.file_from(log, first) == Some(file)).then_some(first)
+        };
+        let Some(mut first) = next(file.first) else { return Ok(Vec::new()) };
+        let (name, identity) = (Name::OfStream(log, file), Identity { number: file.number, ..Identity::default() });
+        let (mut writer, mut replaced) = (SegmentWriter::new(&*self.disk, identity, Reading::Later)?, 0);
+        loop {
+            let (read, count) = self.read_replacing(log, file, Range { first, last: file.last }, STEP)?;
+            if next(first).is_none() {
+                return Ok(Vec::new());
+            }
+            self.check(&read.reports)?;
+            if has_loss(&read.reports) {
+                // The other nodes have left: the file stays as it is.
+                return Ok(read.reports);
+            }
+            read.entries.iter().try_for_each(|entry| writer.push_entry(entry))?;
+            replaced += count;
+            match read.entries.last() {
+                Some(end) if end.head.index < file.last => first = end.head.index + 1,
+                Some(_) | None => break,
+            }
+        }
+        writer.set_name(name);
+        writer.finish(Vec::new(), None, &mut || self.make_durable(maintenance))?;
+        *self.rebuilt.lock() = None;
+        // Nothing refers to it any more: if it stays, it goes with the other part.
+        let (path, directory) = (segment::wal_path(name), stream_directory(log));
+        let removed = unless_gone(self.disk.remove(&path)).and_then(|()| self.disk.sync_directory(&directory));
+        removed.map_err(|error| io_failed(&path, "remove", error))?;
+        self.repair.count(replaced);
+        Ok(vec![rewritten(&segment::path(name), replaced)])
+    }
+}

@@ -1,0 +1,328 @@
+//! Damage that other nodes make up for.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::damage::{KEEPING, filled};
+use super::streams::{self, damage_found, files};
+use super::*;
+use crate::log::memory::Operation;
+use crate::log::{Copies, LogError, Replicas, Report};
+use crate::model::random::Random;
+
+type Harm = fn(&MemoryDisk, &str, u64) -> bool;
+
+const HARMS: [Harm; 7] = [
+    |disk, path, length| disk.flip_bit(path, length / 2, 3),
+    |disk, path, _| disk.flip_bit(path, 9, 0),
+    |disk, path, length| disk.flip_bit(path, length - 50, 0),
+    |disk, path, length| disk.zero(path, length / 4..length / 2),
+    |disk, path, length| disk.zero(path, 0..length),
+    |disk, path, length| disk.truncate(path, length / 3),
+    |disk, path, _| disk.lose(path),
+];
+/// No WAL file becomes part of a segment: the same entries lie elsewhere.
+const COPIED: Options = Options { keeping: Keeping { share_min: 101, ..Keeping::USUAL }, ..KEEPING };
+
+#[derive(Clone, Debug, Default)]
+struct Others(Arc<Mutex<Vec<Log>>>);
+
+impl Replicas for Others {
+    fn there(&self) -> Vec<u16> {
+        (0..).take(self.0.lock().len()).collect()
+    }
+
+    fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
+        Some(self.0.lock()[usize::from(node)].excerpt(log, first))
+    }
+}
+
+fn among(log: &Log, others: &[&Log]) -> Others {
+    let others = Others(Arc::new(Mutex::new(others.iter().copied().cloned().collect())));
+    log.set_replicas(Box::new(others.clone()));
+    log.set_copies(Copies::Away);
+    others
+}
+
+fn opened(disk: &MemoryDisk, options: Options) -> Log {
+    Log::open(Arc::new(disk.clone()), options).unwrap().log
+}
+
+fn harm(disk: &MemoryDisk, path: &str, harm: Harm) {
+    assert!(harm(disk, path, disk.bytes(path).unwrap().len() as u64));
+}
+
+fn segments(disk: &MemoryDisk) -> Vec<String> {
+    disk.paths().into_iter().filter(|path| path.starts_with("segments/")).collect()
+}
+
+fn largest(disk: &MemoryDisk) -> String {
+    segments(disk).into_iter().max_by_key(|path| disk.bytes(path).unwrap().len()).unwrap()
+}
+
+fn scrubbed(log: &Log) -> Result<Vec<Report>, LogError> {
+    let (mut scrub, mut reports) = (log.begin_scrub(), Vec::new());
+    while let Some(mut read) = log.scrub(&mut scrub)? {
+        reports.append(&mut read.reports);
+    }
+    Ok(reports)
+}
+
+fn check(log: &Log, live: &BTreeMap<(u64, u64), Vec<u8>>) {
+    for id in live.keys().map(|(id, _)| *id).collect::<std::collections::BTreeSet<_>>() {
+        let read = log.read(LogId(id), 1, 100).unwrap();
+        let found = read.entries.iter().filter(|entry| live.contains_key(&(id, entry.head.index)));
+        let expected = live.range((id, 0)..(id + 1, 0)).map(|((_, index), bytes)| (head(id, *index), &bytes[..]));
+        assert!(found.map(|entry| (entry.head, &entry.payload[..])).eq(expected), "log {id}");
+        assert_eq!(losses(&read.reports), [""; 0]);
+    }
+}
+
+#[test]
+fn whatever_befalls_a_segment_all_is_read_and_it_is_written_anew() {
+    // From 512 bytes on payloads are shared.
+    for (options, size) in [(KEEPING, 100), (KEEPING, 600), (COPIED, 100), (COPIED, 600)] {
+        let (whole, live) = filled(options, size);
+        let other = opened(&filled(COPIED, size).0, COPIED);
+        let mut repaired = 0;
+        for (path, befalls) in segments(&whole).iter().flat_map(|path| HARMS.map(|harm| (path, harm))) {
+            let disk = whole.copy();
+            let log = opened(&disk, options);
+            among(&log, &[&other]);
+            harm(&disk, path, befalls);
+            check(&log, &live);
+            assert_eq!(losses(&scrubbed(&log).unwrap()), [""; 0]);
+            assert_eq!(losses(&maintain(&log).reports), [""; 0]);
+            assert_eq!(scrubbed(&log).unwrap(), [], "{path}");
+            repaired += log.repaired_entries();
+            disk.crash(&mut Random::new(size));
+            assert!(disk.paths().iter().all(|path| !path.starts_with("damaged/")));
+            let again = Log::open(Arc::new(disk.clone()), options).unwrap();
+            assert_eq!(losses(&again.reports), [""; 0], "{path}");
+            check(&again.log, &live);
+            assert_eq!(indexes(&again, 7), Vec::from_iter(5..=20), "nothing that was settled comes back");
+        }
+        assert!(repaired > 100);
+    }
+}
+
+#[test]
+fn two_nodes_that_have_lost_different_records_of_one_chunk_repair_each_other() {
+    let (disks, live): (Vec<_>, Vec<_>) = [0, 1].map(|_| filled(COPIED, 100)).into_iter().unzip();
+    let logs = [0, 1].map(|at| opened(&disks[at], COPIED));
+    for (at, index) in [(0, 12), (1, 13)] {
+        let wanted = payload(8, index, 64);
+        let place = |path: String| Some((disks[at].bytes(&path)?.windows(64).position(|it| it == wanted)?, path));
+        let (offset, path) = segments(&disks[at]).into_iter().find_map(place).unwrap();
+        disks[at].flip_bit(&path, offset as u64, 0);
+    }
+    let others = [0, 1].map(|at| among(&logs[at], &[&logs[1 - at]]));
+    logs.iter().for_each(|log| check(log, &live[0]));
+    for (log, disk) in logs.iter().zip(&disks) {
+        maintain(log);
+        assert_eq!((log.repaired_entries(), damage_found(disk)), (1, vec![]));
+    }
+    others.iter().for_each(|others| others.0.lock().clear());
+}
+
+#[test]
+fn what_nobody_gives_waits_and_is_repaired_when_others_are_back() {
+    let (disk, live) = filled(COPIED, 100);
+    let (other, log) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED));
+    let others = among(&log, &[]);
+    harm(&disk, &largest(&disk), HARMS[3]);
+    assert!(matches!(scrubbed(&log), Err(LogError::Damaged { are_there: false, .. })));
+    maintain(&log);
+    let before = disk.counts().reads;
+    maintain(&log);
+    assert_eq!(disk.counts().reads, before, "it is not tried again and again");
+    log.set_copies(Copies::There);
+    log.resume_repair();
+    assert!(matches!(log.maintain(), Err(CommitError::Failed(LogError::Damaged { are_there: true, .. }))));
+    others.0.lock().push(other);
+    maintain(&log);
+    assert_eq!(damage_found(&disk), [""; 0]);
+    check(&opened(&disk, COPIED), &live);
+}
+
+#[test]
+fn a_disk_that_refuses_to_read_is_made_up_for() {
+    let (disk, live) = filled(COPIED, 100);
+    let (other, log) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED));
+    among(&log, &[&other]);
+    disk.fail_next(Operation::Read, ErrorKind::Other, 0);
+    check(&log, &live);
+    disk.fail_next(Operation::Read, ErrorKind::Other, 0);
+    assert!(maintain(&log).reports.iter().any(|report| report.text.contains("repaired")) && log.repaired_entries() > 0);
+}
+
+/// Nodes 0 and 1, which answer as a function says.
+struct Scripted<F>(F);
+
+impl<F> std::fmt::Debug for Scripted<F> {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str("scripted")
+    }
+}
+
+impl<F: Fn(u16, LogId, u64) -> Option<Bytes> + Send + Sync> Replicas for Scripted<F> {
+    fn there(&self) -> Vec<u16> {
+        vec![0, 1]
+    }
+
+    fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
+        self.0(node, log, first)
+    }
+}
+
+fn scripted(log: &Log, answer: impl Fn(u16, LogId, u64) -> Option<Bytes> + Send + Sync + 'static) {
+    log.set_replicas(Box::new(Scripted(answer)));
+    log.set_copies(Copies::There);
+}
+
+#[test]
+fn a_node_gives_up_nothing_because_others_do_not_answer() {
+    let (disk, _) = filled(COPIED, 100);
+    let log = opened(&disk, COPIED);
+    scripted(&log, |_, _, _| None);
+    harm(&disk, &largest(&disk), HARMS[4]);
+    assert!(matches!(log.read(LogId(8), 1, 100), Err(LogError::Damaged { are_there: false, .. })));
+    assert!(maintain(&log).reports.iter().any(|report| report.text.contains("has to wait")));
+}
+
+#[test]
+fn a_node_that_does_not_answer_is_waited_for_once() {
+    let (disk, live) = filled(COPIED, 100);
+    let (other, log, waits) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED), Arc::new(Mutex::new(0)));
+    let counted = Arc::clone(&waits);
+    scripted(&log, move |node, log, first| {
+        *counted.lock() += u32::from(node == 0);
+        (node == 1).then(|| other.excerpt(log, first))
+    });
+    segments(&disk).iter().for_each(|path| harm(&disk, path, HARMS[4]));
+    check(&log, &live);
+    assert_eq!(*waits.lock(), 1);
+}
+
+#[test]
+fn entries_that_are_filed_while_their_reader_asks_for_others_are_not_taken_for_dead() {
+    let (disk, unfiled) = (MemoryDisk::new(), Options { stream_bytes: u64::MAX, ..streams::KEPT });
+    let Opened { log, mut writer, .. } = Log::open(Arc::new(disk.clone()), unfiled).unwrap();
+    (1..=80).for_each(|index| commit(&mut writer, &streams::entry(1, index)));
+    flush(&log, &mut writer);
+    disk.kill();
+    let (other, log) = (opened(&disk.copy(), unfiled), streams::open(&disk).log);
+    let meanwhile = Mutex::new(Some(log.clone()));
+    scripted(&log, move |_, log, first| {
+        let own = meanwhile.lock().take();
+        own.inspect(|own| _ = maintain(own));
+        Some(other.excerpt(log, first))
+    });
+    segments(&disk).iter().filter(|path| path.ends_with(".wal")).for_each(|path| harm(&disk, path, HARMS[3]));
+    assert_eq!(files(&disk), [""; 0]);
+    let read = log.read(LogId(1), 1, 80).unwrap();
+    assert!(!files(&disk).is_empty() && read.entries.iter().map(|entry| entry.head.index).eq(1..=80));
+}
+
+#[test]
+fn whoever_begins_to_lead_is_told_of_all_entries_of_a_segment_that_is_gone() {
+    let (disk, _) = filled(COPIED, 100);
+    let (other, log) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED));
+    among(&log, &[&other]);
+    let all = |log: &Log| {
+        let logs = log.recover(LogId::of_group(0)).unwrap().0;
+        logs.iter().map(|log| log.chunks.iter().flat_map(members).collect()).collect::<Vec<Vec<u64>>>()
+    };
+    disk.lose(&largest(&disk));
+    assert!(all(&log) == all(&other) && all(&log).contains(&Vec::from_iter(5..=20)));
+}
+
+#[test]
+fn answers_that_are_not_what_was_asked_for_count_for_nothing() {
+    let answers: [fn(&Log, LogId, u64) -> Bytes; 5] = [
+        |other, log, first| other.excerpt(LogId(7 + (log.0 + 1) % 3), first),
+        |other, log, first| other.excerpt(log, first + 1),
+        |other, log, first| other.excerpt(log, first).slice(..100),
+        |_, _, _| Bytes::new(),
+        |_, _, _| Bytes::from_static(&[1]),
+    ];
+    for answer in answers {
+        let (disk, _) = filled(COPIED, 100);
+        let (other, log) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED));
+        scripted(&log, move |_, log, first| Some(answer(&other, log, first)));
+        harm(&disk, &largest(&disk), HARMS[4]);
+        assert!(matches!(log.read(LogId(8), 1, 100), Err(LogError::Damaged { .. })));
+    }
+}
+
+#[test]
+fn whatever_befalls_a_file_of_a_stream_all_is_read_and_it_is_written_anew() {
+    // The other node has the stream in other files.
+    for (own, others) in [(1, 3), (3, 1)] {
+        let ((whole, all), other) = (streams::written(own, 80), streams::open(&streams::written(others, 80).0).log);
+        let paths = files(&whole).into_iter().filter(|path| path.starts_with("streams/1/"));
+        for (path, befalls) in paths.flat_map(|path| HARMS.map(|harm| (path.clone(), harm))) {
+            let disk = whole.copy();
+            let log = streams::open(&disk).log;
+            among(&log, &[&other]);
+            harm(&disk, &path, befalls);
+            assert_eq!(streams::read(&log, 1, 1), (all.clone(), 0), "{path}");
+            assert_eq!(losses(&maintain(&log).reports), [""; 0]);
+            disk.crash(&mut Random::new(own));
+            assert_eq!(damage_found(&disk), [""; 0], "{path}");
+            assert_eq!(streams::read(&streams::open(&disk).log, 1, 1), (all.clone(), 0), "{path}");
+        }
+    }
+}
+
+#[test]
+fn a_node_that_lacks_a_file_of_a_stream_does_not_say_that_nothing_was_there() {
+    let (disk, _) = streams::written(3, 80);
+    let (theirs, path) = (disk.copy(), files(&disk).remove(1));
+    theirs.lose(&path);
+    let (other, log) = (streams::open(&theirs).log, streams::open(&disk).log);
+    among(&log, &[&other]);
+    disk.lose(&path);
+    assert!(matches!(log.read(LogId(1), 1, 500), Err(LogError::Damaged { .. })));
+}
+
+#[test]
+fn the_power_may_fail_at_any_step_of_writing_a_file_of_a_stream_anew() {
+    use Operation::{Create, Remove, Rename, Sync, SyncDirectory, Write};
+    let (whole, all) = streams::written(1, 80);
+    let other = streams::open(&whole.copy()).log;
+    let path = files(&whole).into_iter().find(|path| path.ends_with(".wal")).unwrap();
+    let steps = [Create, Write, Sync, Rename, Remove, SyncDirectory].map(|it| (0..3).map(move |after| (it, after)));
+    for ((operation, after), seed) in steps.into_iter().flatten().flat_map(|step| (0..4).map(move |seed| (step, seed)))
+    {
+        let disk = whole.copy();
+        harm(&disk, &path, HARMS[0]);
+        for fails in [true, false] {
+            let log = streams::open(&disk).log;
+            among(&log, &[&other]);
+            maintain(&log);
+            assert_eq!(streams::read(&log, 1, 1), (all.clone(), 0), "{operation:?} {after}");
+            if fails {
+                disk.fail_next(operation, ErrorKind::Other, after);
+            }
+            while log.maintain().is_ok_and(|done| done.worked) {}
+            disk.crash(&mut Random::new(seed));
+        }
+        assert_eq!(damage_found(&disk), [""; 0], "{operation:?} {after}");
+    }
+}
+
+#[test]
+fn a_lone_node_writes_a_segment_anew_whose_footer_has_rotten() {
+    let (disk, live) = filled(COPIED, 100);
+    let log = opened(&disk, COPIED);
+    segments(&disk).iter().for_each(|path| harm(&disk, path, HARMS[2]));
+    assert_eq!(scrubbed(&log).unwrap().len(), segments(&disk).len());
+    assert_eq!(losses(&maintain(&log).reports), [""; 0]);
+    let again = Log::open(Arc::new(disk.clone()), COPIED).unwrap();
+    assert_eq!((losses(&again.reports), indexes(&again, 7)), (vec![], Vec::from_iter(5..=20)));
+    check(&again.log, &live);
+}

@@ -1,0 +1,141 @@
+//! Entries that are damaged on one node, from the logs of the others. Any node gives them, whether it leads or not.
+//!
+//! ```text
+//! question: the log u64, the first index u64
+//! answer:   its length u32, so many bytes
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream as Tunnel;
+
+use crate::log::{LogId, Replicas};
+
+use super::super::stream::Stream;
+use super::hello::{self, Purpose};
+use super::{Cluster, links};
+
+/// How long a node may take to begin with its answer. Whoever keeps the log in order waits for it.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Bytes of an answer for which it has a second more.
+const RATE_MIN: u32 = 4 << 20;
+/// A connection without a question is closed after that.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// The other nodes, as the log needs them.
+pub(super) struct Others {
+    cluster: Weak<Cluster>,
+    /// The connection to each that was used last: a file takes hundreds of questions.
+    open: Mutex<BTreeMap<u16, Tunnel<TcpStream>>>,
+}
+
+impl Others {
+    pub(super) fn new(cluster: &Arc<Cluster>) -> Self {
+        Self { cluster: Arc::downgrade(cluster), open: Mutex::default() }
+    }
+}
+
+impl fmt::Debug for Others {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the other nodes")
+    }
+}
+
+impl Replicas for Others {
+    fn there(&self) -> Vec<u16> {
+        let Some(cluster) = self.cluster.upgrade() else { return Vec::new() };
+        let mut nodes = cluster.links.speaking(hello::EXCERPTS);
+        nodes.retain(|node| cluster.detector.lock().has_data(*node));
+        // If these do not help, the log judges by that: it is not to be a beat old then.
+        cluster.log.set_copies(cluster.copies(&cluster.members()));
+        // The one that leads has the most to do, and has dropped first what is settled.
+        let leader = cluster.standing().borrow().1;
+        nodes.sort_by_key(|node| leader.is_some_and(|leader| leader.0 == *node));
+        nodes
+    }
+
+    fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
+        let (cluster, earlier) = (self.cluster.upgrade()?, self.open.lock().remove(&node));
+        let (answer, answered) = mpsc::sync_channel(1);
+        let runtime = cluster.runtime.clone();
+        runtime.spawn(async move {
+            let _ = answer.send(Box::pin(fetch(&cluster, (node, earlier), log, first)).await);
+        });
+        match answered.recv().ok()? {
+            Ok((stream, excerpt)) => {
+                self.open.lock().insert(node, stream);
+                Some(excerpt)
+            }
+            Err(error) => {
+                tracing::warn!(%error, "another node was asked for entries that are damaged here, and gave no answer");
+                None
+            }
+        }
+    }
+}
+
+/// Asks a node, by an earlier connection if that is still there.
+async fn fetch(
+    cluster: &Cluster,
+    (node, earlier): (u16, Option<Tunnel<TcpStream>>),
+    log: LogId,
+    first: u64,
+) -> io::Result<(Tunnel<TcpStream>, Bytes)> {
+    if let Some(mut stream) = earlier {
+        match ask(&mut stream, log, first).await {
+            Err(error) if error.kind() != io::ErrorKind::TimedOut => {}
+            asked => return Ok((stream, asked?)),
+        }
+    }
+    let (mut stream, reply) =
+        links::open(cluster, node, 0, (Purpose::Excerpts, None)).await.map_err(io::Error::other)?;
+    // Only in one cluster does an index mean one entry.
+    if reply.from.cluster == 0 || reply.from.cluster != cluster.members().id() {
+        return Err(io::Error::other("it does not have the data of this cluster"));
+    }
+    let excerpt = ask(&mut stream, log, first).await?;
+    Ok((stream, excerpt))
+}
+
+async fn ask(stream: &mut Tunnel<TcpStream>, log: LogId, first: u64) -> io::Result<Bytes> {
+    let asked = async {
+        stream.write_all(&[log.0.to_le_bytes(), first.to_le_bytes()].concat()).await?;
+        stream.flush().await?;
+        stream.read_u32_le().await
+    };
+    let length = timeout(PATIENCE, asked).await??;
+    let mut excerpt = Vec::new();
+    timeout(patience_for(length), stream.take(length.into()).read_to_end(&mut excerpt)).await??;
+    if excerpt.len() < length as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(excerpt.into()) }
+}
+
+fn patience_for(bytes: u32) -> Duration {
+    PATIENCE + Duration::from_secs((bytes / RATE_MIN).into())
+}
+
+/// Answers the questions of another node, one at a time.
+pub(super) async fn give(cluster: &Cluster, mut stream: Stream) {
+    while answer(cluster, &mut stream).await.is_ok() {}
+}
+
+async fn answer(cluster: &Cluster, stream: &mut Stream) -> io::Result<()> {
+    let asked = async { io::Result::Ok((LogId(stream.read_u64_le().await?), stream.read_u64_le().await?)) };
+    let ((log, first), own) = (timeout(IDLE, asked).await??, cluster.log.clone());
+    let excerpt = cluster.others.spawn_blocking(move || own.excerpt(log, first)).await?;
+    let length = u32::try_from(excerpt.len()).map_err(io::Error::other)?;
+    let written = async {
+        stream.write_u32_le(length).await?;
+        stream.write_all(&excerpt).await?;
+        tokio::io::AsyncWriteExt::flush(stream).await
+    };
+    timeout(patience_for(length), written).await?
+}
