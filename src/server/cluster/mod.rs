@@ -154,7 +154,7 @@ pub(super) struct Cluster {
     clients: Clients,
     reading: readers::Reading,
     /// What clients of all nodes have, until this node leads.
-    claims: Mutex<BTreeMap<u16, Claims>>,
+    claims: Mutex<BTreeMap<u16, Arc<Claims>>>,
     /// What was left of that when this node began to lead.
     taken: Mutex<BTreeMap<u16, Digest>>,
     claimed: Notify,
@@ -445,7 +445,7 @@ impl Cluster {
             Purpose::Frames => {}
             // It asks whether it could join.
             Purpose::Order if *is_empty => {}
-            Purpose::Claims | Purpose::Order => return Ok(()),
+            Purpose::Claims | Purpose::Order | Purpose::Excerpts => return Ok(()),
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
         if self.detector.lock().has_other(node, *process) {
@@ -471,15 +471,21 @@ impl Cluster {
             let mut text = Vec::new();
             (&mut stream).take(length).read_to_end(&mut text).await?;
             // Who is not understood gets an answer as well: without one, no client of that node would be let in again.
-            let claims: Claims = postcard::from_bytes(&text).unwrap_or_default();
-            let digest = claims.digest();
+            let claims: Arc<Claims> = Arc::new(postcard::from_bytes(&text).unwrap_or_default());
+            let (digest, these) = (claims.digest(), Arc::downgrade(&claims));
             if self.house.get().is_none() && !*self.has_begun.lock() {
                 self.claims.lock().insert(node, claims);
                 self.claimed.notify_one();
             }
             // Nobody is let in before that anyway.
             let mut begun = self.begun.subscribe();
-            let begun = begun.wait_for(Option::is_some).await.ok().and_then(|begun| begun.clone());
+            let begun = tokio::select! {
+                begun = begun.wait_for(Option::is_some) => begun.ok().and_then(|begun| begun.clone()),
+                _ = stream.read_u8() => {
+                    self.withdraw_claims(node, &these);
+                    None
+                }
+            };
             let Some(Begun { term, known }) = begun else { return Ok(()) };
             // A node that had no answer says it again: what is the same as before came in time.
             let in_time = self.taken.lock().get(&node).map(|heard| heard.shared_with(&digest)).unwrap_or_default();
@@ -491,6 +497,15 @@ impl Cluster {
         };
         // Whoever is not answered says it again.
         let _ = heard.await;
+    }
+
+    /// A node waits no longer for this one to lead. Should that come later, its clients have other things by then.
+    fn withdraw_claims(&self, node: u16, these: &Weak<Claims>) {
+        let is_to_lead = matches!(self.standing().borrow().0, Standing::Leads(_));
+        let mut claims = self.claims.lock();
+        if !is_to_lead && claims.get(&node).is_some_and(|claims| Arc::downgrade(claims).ptr_eq(these)) {
+            claims.remove(&node);
+        }
     }
 
     /// What clients of all nodes have that are there, this one among them; they have a moment to say it.
@@ -507,7 +522,7 @@ impl Cluster {
         for (node, claims) in std::mem::take(&mut *self.claims.lock()) {
             self.taken.lock().insert(node, claims.digest());
             all.continues |= claims.continues;
-            all.connections.extend(claims.connections);
+            all.connections.extend(Arc::unwrap_or_clone(claims).connections);
         }
         all
     }
