@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::Interest;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, Sleep};
 use crate::broker::{Eventually, Outbox, Pending, Session, Verdict};
 use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
+use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
 use crate::protocol::amqp091::Connection;
@@ -69,6 +71,8 @@ struct Driver<P> {
     /// What the session waits for: somebody else's answer.
     pending: Option<Eventually<Verdict>>,
     end_of_input: bool,
+    /// The socket has not taken all that it was given last, and may have a part of a frame.
+    is_within_frame: bool,
     place: Place,
     /// The broker is stopping: says so once what the client sent before is taken, at this time at the latest.
     farewell: Option<(Event, Instant)>,
@@ -253,6 +257,7 @@ async fn drive(
         armed: None,
         pending: None,
         end_of_input: false,
+        is_within_frame: false,
         place,
         farewell: None,
         shared,
@@ -285,6 +290,9 @@ impl<P: FrontEnd> Driver<P> {
             self.work(self.shared.clock.now());
             // The time after the work: the process may have stood still meanwhile.
             if !self.shared.has_lease() {
+                if let Some((event, _)) = self.farewell.take_if(|_| self.shared.is_deposed.load(Ordering::Acquire)) {
+                    return self.say_only(event);
+                }
                 // Another node may lead by now: what this one would say may be no longer true.
                 tokio::time::sleep(super::LEASE_PAUSE).await;
                 continue;
@@ -326,6 +334,16 @@ impl<P: FrontEnd> Driver<P> {
                 self.place.log_in();
             }
         }
+    }
+
+    /// Tells the client that its connection ends, and nothing of what waited for it: that may not be true any more.
+    fn say_only(&mut self, farewell: Event) -> io::Result<()> {
+        *self.protocol.output() = Output::default();
+        if self.is_within_frame {
+            return Err(io::Error::other("this node does not lead any more"));
+        }
+        self.protocol.handle(farewell, self.shared.clock.now(), &mut self.requests);
+        self.write()
     }
 
     /// Handles events and requests until there are none.
@@ -387,6 +405,7 @@ impl<P: FrontEnd> Driver<P> {
         let stream = &mut self.stream;
         let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
         let left = self.protocol.output().len();
+        self.is_within_frame = left > 0;
         self.protocol.note_written(before - left);
         self.record.traffic.add(TrafficNumber::Sent, (before - left) as u64);
         self.record.traffic.add(TrafficNumber::SentCount, 1);

@@ -133,6 +133,8 @@ const RETURNING: Duration = Duration::from_secs(15);
 const RESUMING: Duration = Duration::from_millis(500);
 /// How long a connection is silent while it is not known whether this node still leads, before it looks again.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
+/// How long a node that does not lead any more has for telling its clients.
+const SEEING_OFF: Duration = Duration::from_millis(200);
 /// Bytes of the disk's reserve that are worth keeping.
 const RESERVE_MIN: u64 = 16 * 1024;
 
@@ -165,12 +167,14 @@ struct Shared {
     care: log_threads::Care,
     /// Until then (milliseconds) no other node leads.
     lease: Arc<AtomicU64>,
+    /// That time does not come again.
+    is_deposed: AtomicBool,
 }
 
 impl Shared {
     /// Whether no other node can lead at this moment.
     fn has_lease(&self) -> bool {
-        self.clock.now().0 < self.lease.load(Ordering::Relaxed)
+        self.clock.now().0 < self.lease.load(Ordering::Relaxed) && !self.is_deposed.load(Ordering::Relaxed)
     }
 }
 
@@ -264,6 +268,7 @@ fn open(
         scrubber,
         care: log_threads::Care::default(),
         lease: cluster.map_or_else(|| Arc::new(AtomicU64::new(u64::MAX)), |(cluster, _)| Arc::clone(&cluster.lease)),
+        is_deposed: AtomicBool::new(false),
     }))
 }
 
@@ -405,7 +410,12 @@ async fn serve(
         _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
         _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
         () = process.stop.notified() => tracing::info!("stopping, as was asked for"),
-        ended = interrupted(cluster.as_deref(), &mut failure) => return ended.map_err(failed_log),
+        ended = interrupted(cluster.as_deref(), &mut failure) => {
+            if let (Ok(_), Some(cluster)) = (&ended, &cluster) {
+                see_off(&shared, cluster).await;
+            }
+            return ended.map_err(failed_log);
+        }
     }
     let patience = process.loaded.lock().config.shutdown.timeout;
     supervisor.stopping(patience);
@@ -526,8 +536,7 @@ fn name_cluster(broker: &Broker, config: &Config) {
     }
 }
 
-/// Returns when another node leads, or the log has failed. Nothing more is promised then, and nobody is told: what was promised is on
-/// the disk.
+/// Returns when another node leads, or the log has failed. Nothing more is promised then: what was promised is on the disk.
 async fn interrupted(cluster: Option<&Cluster>, failure: &mut mpsc::Receiver<LogError>) -> Result<Ended, LogError> {
     let deposed = async {
         match cluster {
@@ -540,6 +549,23 @@ async fn interrupted(cluster: Option<&Cluster>, failure: &mut mpsc::Receiver<Log
         () = deposed => Ok(Ended::Deposed),
         Some(error) = failure.recv() => Err(error),
     }
+}
+
+/// Tells this node's own clients why their connections end. Those of other nodes go on with the next one that leads.
+async fn see_off(shared: &Shared, cluster: &Cluster) {
+    shared.is_deposed.store(true, Ordering::Release);
+    let node = shared.broker.new_connection_id().node();
+    let mut own = shared.broker.registry.all();
+    own.retain(|connection| connection.id.node() == node);
+    own.iter().for_each(|connection| connection.take_leave("this node does not lead any more: connect again"));
+    let gone = async {
+        while own.iter().any(|connection| shared.broker.registry.get(connection.id).is_some()) {
+            tokio::time::sleep(LEASE_PAUSE).await;
+        }
+        cluster.end_clients().await;
+    };
+    // Who has not heard it by then loses the connection without a word.
+    let _ = tokio::time::timeout(SEEING_OFF, gone).await;
 }
 
 /// What other nodes need of this one while it leads.

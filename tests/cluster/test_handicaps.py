@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from pika.exceptions import AMQPConnectionError, ConnectionClosedByBroker
+from pika.exceptions import ConnectionClosedByBroker
 
 from nodes import Cluster, Node, fetch, get
 from test_commands import LED, QUORUM
@@ -45,12 +45,9 @@ def test_a_minority_declares_nothing_and_says_why(part):
             declared = pool.submit(channel.queue_declare, "by-client", durable=True)
             eventually(lambda: check(last, "is-in-service"), 503)
             put, checked = pool.submit(put_queue, last, "by-api"), pool.submit(ctl, last, *LED)
-        if part == "follows":
-            with pytest.raises(ConnectionClosedByBroker, match="320.*no node of the cluster leads"):
-                declared.result()
-        else:
-            # It begins anew, and its connections end with that.
-            assert isinstance(declared.exception(), AMQPConnectionError)
+        told = "no node of the cluster leads" if part == "follows" else "this node does not lead any more"
+        with pytest.raises(ConnectionClosedByBroker, match=f"320.*{told}"):
+            declared.result()
         why = "no node leads: clients wait until most of the voters are there, with their data; "
         why += f"voters: rabbit@a, rabbit@b, rabbit@c; there: rabbit@{last.name};"
         assert put.result()[0] == 503 and why in put.result()[1], put.result()
