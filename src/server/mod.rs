@@ -356,14 +356,13 @@ async fn serve(
     [http, between]: [&tokio::runtime::Handle; 2],
 ) -> Result<Ended, ServerError> {
     let config = &loaded.config;
-    let path = &config.node.data_dir;
-    let failed_log = |error| ServerError::Log { path: path.clone(), error };
+    let failed_log = |error| ServerError::Log { path: config.node.data_dir.clone(), error };
     raise_open_files();
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(ServerError::Signals)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(ServerError::Signals)?;
-    let (disk, clock) = (Arc::new(open_disk(path)?), Clock::start());
+    let (disk, clock) = (Arc::new(open_disk(&config.node.data_dir)?), Clock::start());
     let observer = Observer::new(clock, loaded, logging, &certificates, adjustments);
     let scrubber = Arc::clone(&observer.scrubber);
     let cluster = tokio::select! {
@@ -411,9 +410,7 @@ async fn serve(
         _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
         () = process.stop.notified() => tracing::info!("stopping, as was asked for"),
         ended = interrupted(cluster.as_deref(), &mut failure) => {
-            if let (Ok(_), Some(cluster)) = (&ended, &cluster) {
-                see_off(&shared, cluster).await;
-            }
+            see_off(&shared, cluster.as_deref().filter(|_| ended.is_ok())).await;
             return ended.map_err(failed_log);
         }
     }
@@ -552,7 +549,8 @@ async fn interrupted(cluster: Option<&Cluster>, failure: &mut mpsc::Receiver<Log
 }
 
 /// Tells this node's own clients why their connections end. Those of other nodes go on with the next one that leads.
-async fn see_off(shared: &Shared, cluster: &Cluster) {
+async fn see_off(shared: &Shared, cluster: Option<&Cluster>) {
+    let Some(cluster) = cluster else { return };
     shared.is_deposed.store(true, Ordering::Release);
     let node = shared.broker.new_connection_id().node();
     let mut own = shared.broker.registry.all();

@@ -319,14 +319,19 @@ class Gate:
                 each.shutdown(socket.SHUT_RDWR)
 
 
-def leads_or_is_asked_to(node: Node) -> bool:
-    """Of two nodes, the one that hands over begins anew, and either may win."""
+def ask_to_lead(node: Node) -> bool:
+    """Whether it does already."""
     login = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}"}
     lead = urllib.request.Request(f"http://{node.host}:{node.http}/api/nodes/rabbit@{node.name}/lead", b"", login)
+    with urllib.request.urlopen(lead, timeout=10) as answer:
+        return answer.status == 204
+
+
+def leads_or_is_asked_to(node: Node) -> bool:
+    """Of two nodes, the one that hands over begins anew, and either may win."""
     try:
-        with urllib.request.urlopen(lead, timeout=10) as answer:
-            if answer.status == 204:
-                return True
+        if ask_to_lead(node):
+            return True
         # Until it is over, the one that leads is about to go.
         time.sleep(1)
     except (OSError, http.client.HTTPException):
@@ -334,18 +339,24 @@ def leads_or_is_asked_to(node: Node) -> bool:
     return False
 
 
+def begin_with_gate(cluster: Cluster) -> Gate:
+    """Has a lead, with the queue `orders`. The others reach b through the gate."""
+    a, b, *_ = cluster.nodes.values()
+    gate = Gate(b.port)
+    cluster.peers = cluster.peers.replace(f":{b.port}", f":{gate.port}")
+    for name in cluster.nodes:
+        cluster.start(name)
+    cluster.wait_for_voters(len(cluster.nodes))
+    assert cluster.leader() is a
+    with connect(b.amqp) as connection:
+        connection.channel().queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum"})
+    return gate
+
+
 def test_a_client_that_comes_before_its_node_knows_that_the_same_node_leads_anew_publishes_once():
     """b hears nobody while a is started again and comes to lead. It reaches a all the time."""
     with Cluster(begins=False) as cluster:
-        a, b, c = cluster.nodes.values()
-        gate = Gate(b.port)
-        cluster.peers = cluster.peers.replace(f":{b.port}", f":{gate.port}")
-        for name in "abc":
-            cluster.start(name)
-        cluster.wait_for_voters(3)
-        assert cluster.leader() is a
-        with connect(b.amqp) as connection:
-            connection.channel().queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum"})
+        (a, b, _), gate = cluster.nodes.values(), begin_with_gate(cluster)
         gate.close()
         a.end()
         cluster.start("a")
@@ -363,3 +374,57 @@ def test_a_client_that_comes_before_its_node_knows_that_the_same_node_leads_anew
             channel.confirm_delivery()
             channel.basic_publish("", "orders", b"last", PERSISTENT)
             assert channel.queue_declare("orders", passive=True).method.message_count == count + 1
+
+
+def test_what_a_node_was_told_while_it_did_not_lead_does_not_count_when_it_does():
+    with Cluster("abcde", begins=False) as cluster:
+        (a, b, c, d, _), gate = cluster.nodes.values(), begin_with_gate(cluster)
+        # b takes the next process of a for the one that leads, and says that its clients have nothing.
+        gate.close()
+        c.freeze()
+        d.freeze()
+        # Until then b looks whether a has ended.
+        time.sleep(0.8)
+        a.end()
+        cluster.start("a")
+        with socket.create_connection((b.host, b.amqp)) as client:
+            client.sendall(b"AMQP\x00\x00\x09\x01")
+            time.sleep(2.5)
+        a.freeze()
+        gate.is_open = True
+        c.signal(signal.SIGCONT)
+        d.signal(signal.SIGCONT)
+        eventually(lambda: "this node leads" in "".join(map(cluster.says, "bcde")), True)
+        a.signal(signal.SIGCONT)
+        cluster.wait_for_voters(5)
+        eventually(lambda: leads_or_is_asked_to(c), True, seconds=60)
+        cluster.wait_for_voters(5)
+        with connect(b.amqp) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.basic_publish("", "orders", b"order", PERSISTENT)
+            held, told = channel.basic_get("orders")[0], len(cluster.says("a"))
+            ask_to_lead(a)
+            b.freeze()
+            eventually(lambda: "leads" in cluster.says("a")[told:], True)
+            time.sleep(0.2)
+            b.signal(signal.SIGCONT)
+            try:
+                channel.basic_ack(held.delivery_tag)
+                assert channel.queue_declare("orders", passive=True).method.message_count == 0
+            except pika.exceptions.ConnectionClosedByBroker:
+                # On a busy machine b stands still for too long.
+                assert 'nothing is heard of another node node="b"' in cluster.says("a")[told:]
+
+
+def test_a_new_leader_does_not_wait_for_the_claims_of_a_node_that_has_just_begun():
+    """That one does not learn who leads before the leader has begun."""
+    with Cluster() as cluster:
+        for _ in range(5):
+            cluster.wait_for_voters(3)
+            for node in cluster.running():
+                node.end()
+            for name in cluster.nodes:
+                cluster.start(name)
+        cluster.wait_for_voters(3)
+        assert not [name for name in cluster.nodes if "has not said in time" in cluster.says(name)]

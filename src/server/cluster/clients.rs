@@ -107,6 +107,11 @@ impl Clients {
         &self.numbers
     }
 
+    /// Whether none has spoken with a node that leads yet: then they have nothing to claim.
+    pub(super) fn are_fresh(&self) -> bool {
+        self.state.lock().term == 0
+    }
+
     /// Sees to it that clients speak with the node that leads, whichever that is, until it is this one. Then they end with this
     /// process, as those do that come later: the log does not say what they have published, so the next one would take it again.
     pub(super) async fn attend(cluster: Arc<Cluster>) {

@@ -10,7 +10,7 @@ const SILENCE_MS: u64 = 1_500;
 /// Whoever leads does so only as long as most others have heard it within this time: before they look for another leader.
 const LEASE_MS: u64 = 1_000;
 
-/// In the last byte of a beat, beside the node's past.
+/// In a beat, beside the node's past.
 pub(super) const LEADS: u8 = 0x80;
 
 /// What is known of another node.
@@ -29,6 +29,8 @@ struct Peer {
     /// Since it is there.
     past: Option<u8>,
     leads: bool,
+    /// No client of this process has spoken with a leader yet.
+    is_fresh: bool,
 }
 
 /// See the module's documentation.
@@ -102,6 +104,16 @@ impl Detector {
                 peer.followed_ms = peer.echoed_ms;
             }
         }
+    }
+
+    /// Notes whether a node says that none of its clients has spoken with a leader yet. Whether that is news.
+    pub(super) fn note_fresh(&mut self, node: u16, is_fresh: bool) -> bool {
+        self.peers.get_mut(&node).is_some_and(|peer| std::mem::replace(&mut peer.is_fresh, is_fresh) != is_fresh)
+    }
+
+    /// Who is there and may have clients that hold something. Those of a node that has led end with its process.
+    pub(super) fn claimants(&self) -> impl Iterator<Item = u16> {
+        self.peers.iter().filter(|(_, peer)| peer.is_there && !peer.leads && !peer.is_fresh).map(|(node, _)| *node)
     }
 
     /// What to tell a node of its own beats.
@@ -184,6 +196,18 @@ mod tests {
         assert_eq!(detector.connected(2, 11, 1_900), [Change::Gone(Node(2)), Change::Back(Node(2), 11)]);
         assert_eq!(detector.alive().collect::<Vec<_>>(), [2]);
         assert!(detector.is_replaced(2, 10) && !detector.is_replaced(2, 11) && !detector.is_replaced(3, 11));
+    }
+
+    #[test]
+    fn claims_are_awaited_of_nodes_that_have_neither_led_nor_just_begun() {
+        let mut detector = Detector::default();
+        (2..6).for_each(|node| _ = detector.connected(node, 9, 0));
+        detector.heard(2, (1, 0, LEADS), false, 0);
+        assert!(detector.note_fresh(3, true) && !detector.note_fresh(3, true) && !detector.note_fresh(4, false));
+        assert!(detector.claimants().eq([4, 5]));
+        detector.note_fresh(3, false);
+        detector.connected(2, 10, 0);
+        assert!(detector.claimants().eq(2..6));
     }
 
     #[test]

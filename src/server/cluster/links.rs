@@ -3,7 +3,7 @@
 //! ```text
 //! frame:  length u32, kind u8, so many bytes
 //! beat:   when it was sent u64, the latest one heard of the other u64; milliseconds of who sent it; its past u8, with the
-//!         highest bit if it leads; whom it follows u16
+//!         highest bit if it leads; whom it follows u16; from version 5 on, u8, 1 while none of its clients has spoken with a leader
 //! report: what the node says of itself, in JSON
 //! ```
 
@@ -49,6 +49,16 @@ const ENDINGS: usize = 50;
 const CALLING_BACK: Duration = Duration::from_secs(2);
 /// A node that takes nothing for so long is connected to anew.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What a node says of itself in its beats.
+#[derive(Clone, Copy)]
+pub(super) struct Beat {
+    pub(super) past: Past,
+    pub(super) leads: bool,
+    /// Whom it follows; 0 is nobody.
+    pub(super) leader: u16,
+    pub(super) is_fresh: bool,
+}
 
 /// The other nodes, and what goes out to them.
 #[derive(Clone, Default)]
@@ -139,10 +149,11 @@ impl Links {
         }
     }
 
-    pub(super) fn beat(&self, node: u16, (now_ms, echo_ms): (u64, u64), (past, leads, leader): (Past, bool, u16)) {
+    pub(super) fn beat(&self, node: u16, (now_ms, echo_ms): (u64, u64), Beat { past, leads, leader, is_fresh }: Beat) {
         let mut beat = [now_ms.to_le_bytes(), echo_ms.to_le_bytes()].concat();
         beat.push(past as u8 | if leads { LEADS } else { 0 });
         beat.extend_from_slice(&leader.to_le_bytes());
+        beat.push(u8::from(is_fresh));
         self.put(node, frame(BEAT, beat));
     }
 
@@ -368,6 +379,9 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                 let now = cluster.now_ms();
                 cluster.detector.lock().heard(node, (number(0), number(8), body[16]), follows, now);
                 cluster.renew_lease();
+                if cluster.detector.lock().note_fresh(node, body.get(19) == Some(&1)) {
+                    cluster.claimed.notify_one();
+                }
             }
             GROUPS => cluster.journal.tell(Letter::Frame(body)),
             REPORT => {

@@ -66,7 +66,7 @@ use hello::{Greeting, Introduction};
 pub(super) use hello::{Guest, Purpose};
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
-use links::Links;
+use links::{Beat, Links};
 pub(super) use observer::Observer;
 pub(super) use orders::target;
 use upkeep::Upkeep;
@@ -511,13 +511,19 @@ impl Cluster {
     /// What clients of all nodes have that are there, this one among them; they have a moment to say it.
     async fn gather_claims(&self) -> Claims {
         let until = tokio::time::Instant::now() + CLAIMING;
-        let is_missing = || {
-            let nodes: Vec<u16> = self.detector.lock().alive().chain([number_of(&self.own.0)]).collect();
+        let missing = || {
+            let nodes: Vec<u16> = self.detector.lock().claimants().chain([number_of(&self.own.0)]).collect();
             let claims = self.claims.lock();
-            nodes.into_iter().any(|node| !claims.contains_key(&node))
+            nodes.into_iter().find(|node| !claims.contains_key(node))
         };
-        while is_missing() && tokio::time::timeout_at(until, self.claimed.notified()).await.is_ok() {}
+        while missing().is_some() && tokio::time::timeout_at(until, self.claimed.notified()).await.is_ok() {}
         *self.has_begun.lock() = true;
+        if let Some(node) = missing().map(|node| self.name_of(Node(node))) {
+            tracing::warn!(
+                node,
+                "another node has not said in time what its clients hold: those who hold something are closed"
+            );
+        }
         let mut all = Claims::default();
         for (node, claims) in std::mem::take(&mut *self.claims.lock()) {
             self.taken.lock().insert(node, claims.digest());
@@ -671,9 +677,10 @@ impl Cluster {
     fn beat(&self) {
         let (now, past) = (self.now_ms(), Past::of(&self.log));
         let leader = self.standing().borrow().1.map_or(0, |leader| leader.0);
+        let beat = Beat { past, leads: self.house.get().is_some(), leader, is_fresh: self.clients.are_fresh() };
         for node in self.links.nodes() {
             let echo = self.detector.lock().echo(node);
-            self.links.beat(node, (now, echo), (past, self.house.get().is_some(), leader));
+            self.links.beat(node, (now, echo), beat);
         }
     }
 
