@@ -743,7 +743,7 @@ fn tell(reports: &[Report]) {
     for report in reports {
         match report.severity {
             Severity::Notice | Severity::Replaced => tracing::warn!("{}", report.text),
-            Severity::Loss => tracing::error!("{}", report.text),
+            Severity::Loss | Severity::Refused | Severity::LostEverywhere => tracing::error!("{}", report.text),
         }
     }
 }

@@ -6,10 +6,11 @@ use super::adopt::Summaries;
 use super::entry::{Head, LogId};
 use super::flush::lost_report;
 use super::index::Extent;
+use super::repair::has_loss;
 use super::segment::{self, CHUNK_BYTES, CHUNK_ENTRIES, ChunkPlace, ChunkSummary, Damage};
 use super::state::Shared;
 use super::stream::Files;
-use super::{Chunk, LogError, RecoveredLog, Report};
+use super::{Chunk, LogError, RecoveredLog, Report, Severity};
 
 /// Takes entries out of the index that should be in segments and are not. Returns the logs that lost some.
 pub(super) fn lose_missing(shared: &Shared, reports: &mut Vec<Report>) -> Result<BTreeSet<LogId>, LogError> {
@@ -101,19 +102,26 @@ fn describe(
         chunks.push(Chunk { first, last, members: sparse(members), cost, length, deadline, class });
         return Ok(());
     }
-    let unreadable = |_| (Vec::new(), Some(Damage { offset: 0, lost: usize::from(count) }));
-    let read = segment::headers(&*shared.disk, extent.segment, log, &extent.place);
-    let (mut headers, damage) = read.or_else(|error| shared.note_unreadable(extent.segment, error).map(unreadable))?;
+    let mut told = Vec::new();
+    let (mut headers, damage) =
+        segment::headers(&*shared.disk, extent.segment, log, &extent.place).or_else(|error| {
+            told.push(shared.note_unreadable(extent.segment, error)?);
+            Ok::<_, LogError>((Vec::new(), Some(Damage { offset: 0, lost: usize::from(count) })))
+        })?;
     headers.retain(|head| alive.contains(head.index));
     if let Some(damage) = damage {
-        let mut told = Vec::from_iter(shared.note_damage(log, extent, damage));
+        told.extend(shared.note_damage(log, extent, damage));
         let mut lost = members;
         lost.retain(|index| headers.binary_search_by_key(index, |head| head.index).is_err());
         headers.extend(shared.replace(log, &lost, &mut told)?.iter().map(|entry| entry.head));
         headers.sort_by_key(|head| head.index);
-        lost.retain(|index| headers.binary_search_by_key(index, |head| head.index).is_err());
-        let mut state = shared.state.lock();
-        lost.into_iter().for_each(|index| state.index.lose(log, index));
+        if shared.awaits_replicas() {
+            // Whoever comes to lead asks for them.
+            told.iter_mut().for_each(|report| report.severity = Severity::Notice);
+        } else if has_loss(&told) {
+            let mut state = shared.state.lock();
+            lost.into_iter().for_each(|index| state.index.lose(log, index));
+        }
         reports.append(&mut told);
     }
     let mut classes: BTreeMap<u8, Vec<Head>> = BTreeMap::new();

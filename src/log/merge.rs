@@ -65,7 +65,7 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
         (state.index.logs_of(inputs), identity)
     };
     let writer = SegmentWriter::new(&*shared.disk, identity, shared.reading())?;
-    let mut copy = Copying::new(shared, inputs, writer)?;
+    let mut copy = Copying::new(shared, inputs, writer);
     for log in &logs {
         copy.count_sharers(*log)?;
     }
@@ -107,7 +107,7 @@ pub(super) fn copy<'a>(
 ) -> Result<(SegmentWriter<'a>, Vec<Report>), CommitError> {
     let mut inputs: Vec<u64> = extents.iter().map(|extent| extent.segment).collect();
     inputs.dedup();
-    let mut copy = Copying::new(shared, &inputs, writer)?;
+    let mut copy = Copying::new(shared, &inputs, writer);
     extents.iter().try_for_each(|extent| copy.chunk(log, extent.segment, extent.place))?;
     Ok((copy.writer, copy.reports))
 }
@@ -200,17 +200,9 @@ struct Found {
 }
 
 impl<'a> Copying<'a> {
-    fn new(shared: &'a Shared, inputs: &[u64], writer: SegmentWriter<'a>) -> Result<Self, LogError> {
-        let mut windows = Vec::new();
-        for input in inputs {
-            match shared.open_segment(*input, Part::Own) {
-                Ok(file) => windows.push(Window::new(*input, file)),
-                // Each of its chunks is missed.
-                Err(error) => _ = shared.note_unreadable(*input, error)?,
-            }
-        }
+    fn new(shared: &'a Shared, inputs: &[u64], writer: SegmentWriter<'a>) -> Self {
         let (inputs, payloads) = (inputs.to_vec(), IdMap::default());
-        Ok(Self { shared, windows, inputs, writer, payloads, reports: Vec::new(), replaced: 0 })
+        Self { shared, windows: Vec::new(), inputs, writer, payloads, reports: Vec::new(), replaced: 0 }
     }
 
     /// Counts the live entries of a log that share payloads with others: only what several have is worth a reference.
@@ -219,7 +211,7 @@ impl<'a> Copying<'a> {
         for source in sources {
             for place in source.places.into_iter().filter(ChunkPlace::shares) {
                 let Some(alive) = self.alive(log, &place) else { continue };
-                let (_, entries, _) = self.read(log, source.segment, &place, &alive)?;
+                let (_, entries, _) = self.read(log, (source.segment, &place), &alive, &mut Vec::new())?;
                 for place in entries.into_iter().filter_map(|found| found.place) {
                     self.payloads.entry(place).or_default().sharers += 1;
                 }
@@ -244,13 +236,13 @@ impl<'a> Copying<'a> {
 
     fn chunk(&mut self, log: LogId, segment: u64, place: ChunkPlace) -> Result<(), CommitError> {
         let Some(alive) = self.alive(log, &place) else { return Ok(()) };
-        let (bytes, mut entries, damage) = self.read(log, segment, &place, &alive)?;
+        let mut reports = Vec::new();
+        let (bytes, mut entries, damage) = self.read(log, (segment, &place), &alive, &mut reports)?;
         if let Err(error) = self.read_payloads(segment, &mut entries) {
-            self.shared.note_unreadable(segment, error)?;
+            reports.push(self.shared.note_unreadable(segment, error)?);
         }
         let is_found = |index: &u64| entries.binary_search_by_key(index, |found| found.header.head.index).is_ok();
         let mut lost: Vec<u64> = alive.iter().filter(|index| !is_found(index)).collect();
-        let mut reports = Vec::new();
         if let Some(offset) = damage.map(|damage| damage.offset).or_else(|| lost.first().map(|_| 0)) {
             let damage = Damage { offset, lost: lost.len() };
             reports.extend(self.shared.note_damage(log, &Extent { segment, place }, damage));
@@ -291,9 +283,17 @@ impl<'a> Copying<'a> {
     }
 
     /// Reads a chunk. One that cannot be read has no entries, where other nodes have them.
-    fn read(&mut self, log: LogId, segment: u64, place: &ChunkPlace, alive: &Survivors) -> Result<ReadChunk, LogError> {
-        let read = self.try_read(log, segment, place, alive);
-        read.or_else(|error| self.shared.note_unreadable(segment, error).map(|_| ReadChunk::default()))
+    fn read(
+        &mut self,
+        log: LogId,
+        (segment, place): (u64, &ChunkPlace),
+        alive: &Survivors,
+        reports: &mut Vec<Report>,
+    ) -> Result<ReadChunk, LogError> {
+        self.try_read(log, segment, place, alive).or_else(|error| {
+            reports.push(self.shared.note_unreadable(segment, error)?);
+            Ok(ReadChunk::default())
+        })
     }
 
     fn try_read(
@@ -305,7 +305,12 @@ impl<'a> Copying<'a> {
     ) -> Result<ReadChunk, LogError> {
         let bytes = match (place.part, self.windows.iter_mut().find(|window| window.number == segment)) {
             (Part::Own, Some(window)) => window.read(place.offset, place.length as usize)?,
-            (Part::Own, None) => Bytes::new(),
+            (Part::Own, None) => {
+                let mut window = Window::new(segment, self.shared.open_segment(segment, Part::Own)?);
+                let bytes = window.read(place.offset, place.length as usize)?;
+                self.windows.push(window);
+                bytes
+            }
             (Part::Wal, _) => {
                 // Chunks of one log are apart there.
                 let file = self.shared.open_segment(segment, Part::Wal)?;

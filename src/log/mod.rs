@@ -110,8 +110,9 @@ pub enum LogError {
     /// A file was written by a later version.
     #[error("{path}: format version {found} is newer than {known}, the newest this broker knows")]
     Version { path: String, found: u32, known: u32 },
-    /// Something is lost that other nodes have: see [`Copies`].
-    #[error("{text}; other nodes have that")]
+    /// Something is lost that other nodes may have: see [`Copies`]. It is waited for, unless they are there and this node can get
+    /// nothing from them but everything.
+    #[error("{text}; {}", if *are_there { "other nodes have that" } else { "no other node has given that yet" })]
     Damaged { text: String, are_there: bool },
 }
 
@@ -150,7 +151,7 @@ impl From<LogError> for CommitError {
             // They come back.
             LogError::Damaged { text, are_there: false } => Self::NoSpace {
                 path: text,
-                error: io::Error::new(io::ErrorKind::NotConnected, "too few other nodes are there to get it from them"),
+                error: io::Error::new(io::ErrorKind::NotConnected, "no other node has given that yet"),
             },
             error => Self::Failed(error),
         }
@@ -172,6 +173,10 @@ pub enum Severity {
     Replaced,
     /// Something is lost, or may be.
     Loss,
+    /// The disk refuses to read something, and may do so only now. It is a loss until other nodes have given that.
+    Refused,
+    /// Something is lost, and all other nodes have said that they do not have it either: there is nothing to wait for.
+    LostEverywhere,
 }
 
 /// Live entries of a log that lie together in a segment, in ascending order: what their owner needs to know to page them

@@ -1,13 +1,14 @@
 //! Entries that are damaged here come from other nodes. Whoever reads gets them in the place of the damaged ones and notices nothing
 //! else; maintenance then writes the file anew. An entry is known by its log and its index: neither is used again once it is committed.
 //!
-//! What no other node has stays a loss, and [`Shared::check`] says what follows from that. One that does not answer is waited for.
+//! A node that may have an entry and does not answer is waited for. What all say they lack is lost as on a lone node: it lives no more,
+//! and its owner misses it. No node gives up its data for that, as none could fill it again. Only where nobody can be asked does [`Shared::check`] decide.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::io::ErrorKind;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,21 +16,24 @@ use parking_lot::Mutex;
 use super::batch::Range;
 use super::entry::{self, LogId, RecordKind, Stored, put_record};
 use super::facade::{Log, Read, Step};
-use super::segment::{self, Name, StreamFile};
+use super::segment::{self, StreamFile};
 use super::state::{Maintenance, Shared};
 use super::storage::is_shortage;
-use super::stream::Cache;
 use super::{CommitError, Copies, LogError, Maintained, Report, Severity, merge, tail};
 
 /// Damaged files of streams that are remembered. Others are found again.
 const FILES_MAX: usize = 1024;
 /// How often an excerpt is looked for that was moved meanwhile.
 const ATTEMPTS: usize = 3;
+/// Chunks or files without anything good that an excerpt passes over.
+const PASSED_MAX: usize = 1024;
 
 /// The other nodes that keep a log. Like a disk, they keep waiting whoever asks them.
 pub trait Replicas: fmt::Debug + Send + Sync {
     /// Those that can be asked now.
     fn there(&self) -> Vec<u16>;
+    /// Whether no other node has anything of the log than these.
+    fn are_all(&self, nodes: &[u16]) -> bool;
     /// What [`Log::excerpt`] says on one of them; none when it does not answer in time.
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes>;
 }
@@ -40,8 +44,8 @@ pub(super) struct Repair {
     replicas: OnceLock<Box<dyn Replicas>>,
     /// Of streams; the index knows which segments are damaged.
     files: Mutex<VecDeque<(LogId, StreamFile)>>,
-    /// A file could not be written anew: none is until [`Log::resume_repair`].
-    is_stuck: AtomicBool,
+    /// The numbers of files that could not be written anew: they wait for [`Log::resume_repair`].
+    postponed: Mutex<BTreeSet<u64>>,
     /// The node that has helped last is asked first: one whose disk hangs is not waited for with each chunk.
     helper: AtomicU16,
     /// Entries of other nodes that were written here.
@@ -63,10 +67,19 @@ impl Repair {
 
 /// The next entries of a log, as another node has them.
 pub(super) struct Excerpt {
-    /// Ascending.
+    /// Ascending: all good ones up to the last of them. None if the node has no more.
     pub(super) entries: Vec<Stored>,
     /// None that lives is left out before the last of them.
     pub(super) is_whole: bool,
+}
+
+/// What came of asking the other nodes.
+pub(super) enum Answer {
+    Given(Excerpt),
+    /// All have answered, with these, and none will do.
+    Lacking(Vec<Excerpt>),
+    /// Nobody can be asked.
+    None,
 }
 
 impl Excerpt {
@@ -105,10 +118,10 @@ impl Log {
         self.shared().repair.replicas.set(replicas).expect("a log is told of its replicas once");
     }
 
-    /// Has maintenance try again to write damaged files anew, if that has failed for want of other nodes or of space. To be called every
-    /// few seconds.
+    /// Has maintenance try again to write damaged files anew, if that has failed for want of other nodes or of space. To be called now
+    /// and then.
     pub fn resume_repair(&self) {
-        self.shared().repair.is_stuck.store(false, Ordering::Relaxed);
+        self.shared().repair.postponed.lock().clear();
     }
 
     /// Entries of other nodes that were written in the place of damaged ones since the log was opened.
@@ -118,44 +131,70 @@ impl Log {
     }
 
     /// For another node: the good ones among the committed entries of a log from `first` on, as far as one chunk goes. Nobody else is
-    /// asked for that, so nodes never wait for each other.
+    /// asked for that, so nodes never wait for each other. No bytes if it cannot be said yet what this node has.
     #[must_use]
     pub fn excerpt(&self, log: LogId, first: u64) -> Bytes {
-        let found = (0..ATTEMPTS).find_map(|_| {
+        let mut found = None;
+        for _ in 0..ATTEMPTS {
             drop(self.shared().renaming.lock());
-            self.shared().excerpt(log, first)
-        });
+            found = self.shared().excerpt(log, first);
+            // A file that is being written anew looks damaged.
+            if found.as_ref().is_some_and(|excerpt| excerpt.is_whole) {
+                break;
+            }
+        }
         let Some(Excerpt { entries, is_whole }) = found else { return Bytes::new() };
         Excerpt { entries, is_whole: is_whole && !self.is_broken(log.group()) }.bytes()
     }
 }
 
 impl Shared {
-    /// None when it is not where it was a moment ago, or cannot be read.
-    fn excerpt(&self, log: LogId, first: u64) -> Option<Excerpt> {
-        let (file, extents, last, through, has_gap) = {
-            let index = &self.state.lock().index;
-            let (file, last) = (index.file_from(log, first), index.reach(log, first, 1));
-            let has_gap = index.files(log).is_some_and(|files| files.lack(first));
-            (file, index.extents(log, first, last), last, index.logs.get(&log)?.through, has_gap)
-        };
-        let read = if let Some(file) = file {
-            let range = Range { first: first.max(file.first), last: file.last };
-            let read = self.read_chunks(log, Name::OfStream(log, file), range, 1, Cache::Used).ok()?;
-            read.reports.first().inspect(|_| self.repair.note_file(log, file));
-            read
-        } else if extents.is_empty() {
-            let first = first.max(through.saturating_add(1));
-            Read { entries: tail::unflushed_of(self, log, Range { first, last }).ok()??, reports: Vec::new() }
-        } else {
-            self.read(log, (first, last), &extents).ok()?
-        };
-        Some(Excerpt { is_whole: !has_gap && !has_loss(&read.reports), entries: read.entries })
+    /// None when it is not where it was a moment ago, is refused by the disk, or may be in a proposal that is not known to be committed.
+    fn excerpt(&self, log: LogId, mut first: u64) -> Option<Excerpt> {
+        let mut is_whole = true;
+        for _ in 0..PASSED_MAX {
+            let (file, extents, last, through) = {
+                let index = &self.state.lock().index;
+                let Some(known) = index.logs.get(&log).filter(|known| first < known.next_index) else {
+                    let may_come = index.group(log.group()).is_some_and(|group| group.known.commit < group.known.last);
+                    return (!may_come).then(|| Excerpt { entries: Vec::new(), is_whole: false });
+                };
+                is_whole &= !index.files(log).is_some_and(|files| files.lack(first));
+                let file = index.file_from(log, first);
+                let last = file.map_or_else(|| index.reach(log, first, 1), |file| file.last);
+                (file, index.extents(log, first, last), last, known.through)
+            };
+            let read = if let Some(file) = file {
+                let read = self.read_chunk(log, file, Range { first: first.max(file.first), last }).ok()?;
+                read.reports.first().inspect(|_| self.repair.note_file(log, file));
+                read
+            } else if extents.is_empty() {
+                let first = first.max(through.saturating_add(1));
+                let entries = tail::unflushed_of(self, log, Range { first, last }).ok()??;
+                return Some(Excerpt { entries, is_whole });
+            } else {
+                self.read(log, (first, last), &extents).ok()?
+            };
+            if is_refused(&read.reports) {
+                return None;
+            }
+            is_whole &= !has_loss(&read.reports);
+            if !read.entries.is_empty() {
+                return Some(Excerpt { entries: read.entries, is_whole });
+            }
+            first = last.checked_add(1)?;
+        }
+        None
     }
 
     /// Unless this node is the only one that has the log.
     fn replicas(&self) -> Option<&dyn Replicas> {
         self.repair.replicas.get().filter(|_| *self.copies.lock() != Copies::None).map(|replicas| &**replicas)
+    }
+
+    /// Whether other nodes keep the log, and it has not been told of them yet.
+    pub(super) fn awaits_replicas(&self) -> bool {
+        self.repair.replicas.get().is_none() && *self.has_peers.lock()
     }
 
     pub(super) fn has_replicas(&self) -> bool {
@@ -166,33 +205,38 @@ impl Shared {
     ///
     /// # Errors
     ///
-    /// When none will, and a node that may have one has not answered. `reports` say what it is needed for.
+    /// When none will, and a node that may have one is not there or has not answered. `reports` say what it is needed for.
     pub(super) fn ask(
         &self,
         (log, first): (LogId, u64),
         reports: &[Report],
         will_do: impl Fn(&Excerpt) -> bool,
-    ) -> Result<Option<Excerpt>, LogError> {
-        let Some(replicas) = self.replicas() else { return Ok(None) };
-        let (mut nodes, mut is_unanswered) = (replicas.there(), false);
+    ) -> Result<Answer, LogError> {
+        let Some(replicas) = self.replicas() else { return Ok(Answer::None) };
+        let (mut nodes, mut answers) = (replicas.there(), Vec::new());
         let helper = self.repair.helper.load(Ordering::Relaxed);
         nodes.sort_by_key(|node| *node != helper);
-        for node in nodes {
-            let answer = replicas.excerpt(node, log, first);
-            is_unanswered |= answer.is_none();
-            if let Some(excerpt) = answer.and_then(|bytes| Excerpt::read(&bytes, log, first)).filter(&will_do) {
-                self.repair.helper.store(node, Ordering::Relaxed);
-                return Ok(Some(excerpt));
+        for node in &nodes {
+            match replicas.excerpt(*node, log, first).and_then(|bytes| Excerpt::read(&bytes, log, first)) {
+                Some(excerpt) if will_do(&excerpt) => {
+                    self.repair.helper.store(*node, Ordering::Relaxed);
+                    return Ok(Answer::Given(excerpt));
+                }
+                excerpt => answers.extend(excerpt),
             }
         }
-        match self.check(reports) {
-            Err(LogError::Damaged { text, .. }) if is_unanswered => Err(LogError::Damaged { text, are_there: false }),
-            Ok(()) | Err(_) => Ok(None),
+        if nodes.is_empty() {
+            Ok(Answer::None)
+        } else if answers.len() == nodes.len() && replicas.are_all(&nodes) && !is_refused(reports) {
+            Ok(Answer::Lacking(answers))
+        } else {
+            let loss = reports.iter().find(|report| is_loss(report));
+            Err(LogError::Damaged { text: loss.map(|loss| loss.text.clone()).unwrap_or_default(), are_there: false })
         }
     }
 
-    /// Those of some damaged entries (ascending) that still live in segments, from other nodes; the reports of their damage are no
-    /// losses then. Nothing, unless all were got.
+    /// Those of some damaged entries (ascending) that still live in segments, from other nodes; the reports of their damage
+    /// say whether that are all. Nothing if nobody can be asked.
     ///
     /// # Errors
     ///
@@ -202,16 +246,20 @@ impl Shared {
             return Ok(Vec::new());
         }
         let lives = |index| self.state.lock().index.logs.get(&log).is_some_and(|known| known.live.contains(index));
-        let (mut got, mut rest) = (Vec::new(), damaged);
+        let (mut got, mut rest, mut are_all) = (Vec::new(), damaged, true);
         while let Some((&first, behind)) = rest.split_first() {
             let has_it = |excerpt: &Excerpt| excerpt.entries.first().is_some_and(|entry| entry.head.index == first);
-            let excerpt = if lives(first) { self.ask((log, first), reports, has_it)? } else { None };
-            let Some(Excerpt { entries, .. }) = excerpt else {
-                if lives(first) {
-                    return Ok(Vec::new());
+            let answer = if lives(first) { self.ask((log, first), reports, has_it)? } else { Answer::None };
+            let entries = match (answer, lives(first)) {
+                (Answer::Given(excerpt), _) => excerpt.entries,
+                (Answer::None, true) => return Ok(Vec::new()),
+                (Answer::None | Answer::Lacking(_), lives) => {
+                    if lives {
+                        self.state.lock().index.settle(log, Range { first, last: first });
+                    }
+                    (rest, are_all) = (behind, are_all && !lives);
+                    continue;
                 }
-                rest = behind;
-                continue;
             };
             for Stored { head, payload } in entries {
                 if let Some(behind) = rest.strip_prefix(&[head.index]) {
@@ -221,7 +269,7 @@ impl Shared {
                 }
             }
         }
-        note_replaced(reports);
+        note_asked(reports, are_all);
         Ok(got)
     }
 
@@ -259,50 +307,69 @@ impl Shared {
             });
         };
         segment.damaged = true;
-        Ok(Report { severity: Severity::Loss, text: error.to_string() })
+        Ok(unreadable(&error))
     }
 
     /// The step of maintenance that writes a damaged file anew.
     pub(super) fn rewrite(&self, maintenance: &mut Maintenance) -> Step {
-        if !self.has_replicas() || self.repair.is_stuck.load(Ordering::Relaxed) {
+        let (segment, file) = {
+            let postponed = self.repair.postponed.lock();
+            let is_due = |number: &u64| !postponed.contains(number);
+            let file = self.repair.files.lock().iter().find(|(_, file)| is_due(&file.number)).copied();
+            let segments = &self.state.lock().index.segments;
+            (segments.iter().filter(|(_, it)| it.damaged).map(|(number, _)| *number).find(is_due), file)
+        };
+        let Some(number) = segment.or_else(|| file.map(|(_, file)| file.number)) else { return Ok(None) };
+        if self.replicas().is_none_or(|replicas| replicas.there().is_empty()) {
             return Ok(None);
         }
-        let segment = self.state.lock().index.segments.iter().find(|(_, it)| it.damaged).map(|(number, _)| *number);
-        let file = self.repair.files.lock().front().copied();
-        let done = match (segment, file) {
-            (Some(damaged), _) => {
-                maintenance.next_segment += 1;
-                merge::merge(self, maintenance.next_segment - 1, &[damaged])
-            }
-            (None, Some((log, file))) => {
-                self.rewrite_file(log, file, maintenance).inspect(|_| _ = self.repair.files.lock().pop_front())
-            }
-            (None, None) => return Ok(None),
+        let done = if let Some(damaged @ (log, file)) = file.filter(|_| segment.is_none()) {
+            self.rewrite_file(log, file, maintenance).inspect(|_| self.repair.files.lock().retain(|it| *it != damaged))
+        } else {
+            maintenance.next_segment += 1;
+            merge::merge(self, maintenance.next_segment - 1, &[number])
         };
         match done {
             // Only those have to wait for other nodes who need the entries, and nobody for the space.
             Err(CommitError::NoSpace { path, error }) => {
-                self.repair.is_stuck.store(true, Ordering::Relaxed);
+                self.repair.postponed.lock().insert(number);
                 let text = format!("the repair of a damaged file has to wait: {path}: {error}");
-                Ok(Some(Maintained {
-                    reports: vec![Report { severity: Severity::Notice, text }],
-                    ..Maintained::default()
-                }))
+                let reports = vec![Report { severity: Severity::Notice, text }];
+                Ok(Some(Maintained { reports, ..Maintained::default() }))
             }
             done => Ok(Some(Maintained { reports: done?, ..Maintained::default() })),
         }
     }
 }
 
-pub(super) fn has_loss(reports: &[Report]) -> bool {
-    reports.iter().any(|report| report.severity == Severity::Loss)
+pub(super) fn is_loss(report: &Report) -> bool {
+    matches!(report.severity, Severity::Loss | Severity::Refused)
 }
 
-/// Other nodes have given what these tell of.
-pub(super) fn note_replaced(reports: &mut [Report]) {
-    for report in reports.iter_mut().filter(|report| report.severity == Severity::Loss) {
-        report.severity = Severity::Replaced;
-        report.text.push_str("; nothing is lost, other nodes have given what is needed of that");
+pub(super) fn has_loss(reports: &[Report]) -> bool {
+    reports.iter().any(is_loss)
+}
+
+fn is_refused(reports: &[Report]) -> bool {
+    reports.iter().any(|report| report.severity == Severity::Refused)
+}
+
+/// Tells of a file that cannot be read.
+pub(super) fn unreadable(error: &LogError) -> Report {
+    let is_gone = matches!(error, LogError::Io { error, .. } if error.kind() == ErrorKind::NotFound);
+    Report { severity: if is_gone { Severity::Loss } else { Severity::Refused }, text: error.to_string() }
+}
+
+/// Other nodes were asked for what these tell of, and have given all of it or what there is.
+pub(super) fn note_asked(reports: &mut [Report], is_whole: bool) {
+    let (severity, words) = if is_whole {
+        (Severity::Replaced, "; nothing is lost, other nodes have given what is needed of that")
+    } else {
+        (Severity::LostEverywhere, "; all other nodes lack something there as well: what none of them has is lost")
+    };
+    for report in reports.iter_mut().filter(|report| is_loss(report)) {
+        report.severity = severity;
+        report.text.push_str(words);
     }
 }
 

@@ -11,11 +11,11 @@ use super::batch::Range;
 use super::entry::LogId;
 use super::handles::Handles;
 use super::index::{Extent, Index, SegmentState};
-use super::repair::Repair;
+use super::repair::{Repair, is_loss};
 use super::segment::{self, Damage, Load, Name, Part, Reading, Reference};
 use super::storage::{File, Storage};
 use super::wal::{self, BatchPlace, Fresh, WalFile};
-use super::{CommitError, Copies, LogError, Options, Report, Severity, SyncMode};
+use super::{CommitError, Copies, LogError, Options, Report, SyncMode};
 use crate::model::hash::IdMap;
 
 /// Segments of this many bytes are left in the system's cache, for those who will read them soon.
@@ -163,7 +163,7 @@ impl Shared {
     /// What is lost here and nowhere else is an error.
     pub(super) fn check(&self, reports: &[Report]) -> Result<(), LogError> {
         let copies = *self.copies.lock();
-        match reports.iter().find(|report| report.severity == Severity::Loss) {
+        match reports.iter().find(|report| is_loss(report)) {
             Some(Report { text, .. }) if copies != Copies::None => {
                 Err(LogError::Damaged { text: text.clone(), are_there: copies == Copies::There })
             }

@@ -115,13 +115,13 @@ pub enum ServerError {
 }
 
 impl ServerError {
-    /// Whether something is damaged that other nodes have.
-    fn is_damage(&self) -> bool {
-        matches!(
-            self,
-            Self::Log { error: LogError::Damaged { .. }, .. }
-                | Self::Open { error: OpenError::Log(LogError::Damaged { .. }), .. }
-        )
+    /// If something is damaged that other nodes may have: whether this one is to get everything from them.
+    fn damage(&self) -> Option<bool> {
+        match self {
+            Self::Log { error: LogError::Damaged { are_there, .. }, .. }
+            | Self::Open { error: OpenError::Log(LogError::Damaged { are_there, .. }), .. } => Some(*are_there),
+            _ => None,
+        }
     }
 }
 
@@ -218,7 +218,11 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
         cluster::note_departure(data_dir, departure).map_err(failed)?;
     }
     match outcome {
-        Err(error) if error.is_damage() => {
+        Err(error) if error.damage() == Some(false) => {
+            tracing::error!("{error}: this node keeps what it has, and lets another one lead");
+            Ok(Ended::Deposed)
+        }
+        Err(error) if error.damage() == Some(true) => {
             tracing::error!("{error}: this node gets everything anew from the others");
             cluster::note_damage(data_dir).map_err(|error| ServerError::Note { path: data_dir.clone(), error })?;
             Ok(Ended::Deposed)

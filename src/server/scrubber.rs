@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use crate::config::Storage;
-use crate::log::{Log, LogError, Severity};
+use crate::log::{Log, LogError, Report, Severity};
 use crate::management::ScrubFacts;
 
 use super::clock::wall_clock;
@@ -106,7 +106,7 @@ impl Scrubber {
             match step {
                 Ok(read) => {
                     let damage = read.reports.into_iter().filter(|report| report.severity != Severity::Notice);
-                    damage.for_each(|report| self.note_damage(report.text));
+                    damage.for_each(|report| self.note_damage(report));
                     let mut state = self.state.lock();
                     state.facts.bytes += read.bytes;
                     let seconds = if state.is_awaited { 0.0 } else { read.bytes as f64 / rate as f64 };
@@ -114,7 +114,7 @@ impl Scrubber {
                     thread::sleep(PAUSE.max(Duration::from_secs_f64(seconds)));
                 }
                 Err(error) => {
-                    self.note_damage(error.to_string());
+                    self.note_damage(Report { severity: Severity::Loss, text: error.to_string() });
                     // The process may begin anew.
                     self.store();
                     lost(&error);
@@ -129,8 +129,12 @@ impl Scrubber {
         tracing::info!(mib, damaged, "everything on the disk was read and checked");
     }
 
-    fn note_damage(&self, text: String) {
-        tracing::error!("{text}");
+    fn note_damage(&self, Report { severity, text }: Report) {
+        if severity == Severity::Replaced {
+            tracing::warn!("{text}")
+        } else {
+            tracing::error!("{text}")
+        }
         let facts = &mut self.state.lock().facts;
         facts.damaged += 1;
         if facts.damage.len() < DAMAGE_MAX {

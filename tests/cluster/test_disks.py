@@ -7,7 +7,10 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from nodes import BINARY, Cluster, Node
+import pytest
+from pika import BasicProperties
+
+from nodes import BINARY, Cluster, Node, get
 from test_cluster import patiently
 from test_operation import ctl, eventually, one_that
 from traffic import PERSISTENT, connect
@@ -144,8 +147,38 @@ def test_a_leader_delivers_what_is_damaged_on_its_disk_from_the_one_other_node_t
         assert metric(leader, "log_repairs_total") == "0"
 
 
-def test_a_leader_that_lacks_a_file_does_not_count_on_an_empty_node():
-    """If it gave up its data as well, no majority would be left."""
+@pytest.mark.parametrize("arguments", [{"x-queue-type": "quorum"}, {"x-max-priority": 3}])
+@pytest.mark.parametrize("damaged", ["b", "abc"])
+def test_a_damaged_message_costs_no_node_its_data_and_no_other_message(arguments, damaged):
+    """A start reads messages whose priorities differ."""
+    with with_small_files() as cluster:
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        with connect(cluster.leader().amqp) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("q", durable=True, arguments=arguments)
+            for number in range(60):
+                channel.basic_publish("", "q", body(number)[:1000], BasicProperties(delivery_mode=2, priority=number % 3))
+        restart_all(cluster)
+        for node in cluster.running():
+            node.end(signal.SIGTERM)
+        for name in damaged:
+            rot(cluster.nodes[name], 31)
+        restart_all(cluster)
+        left = [body(number)[:1000] for number in range(60) if number != 31 or damaged == "b"]
+        with patiently(cluster.leader()) as connection:
+            messages = connection.channel().consume("q", auto_ack=True, inactivity_timeout=20)
+            assert sorted(next(messages)[2] for _ in left) == left
+        eventually(lambda: get(cluster.leader(), "queues/%2F/q")["messages"], 0)
+        for node in cluster.running():
+            eventually(lambda: verify(node).returncode, 0)
+            assert metric(node, "log_repairs_total") == "0"
+
+
+def test_an_empty_node_gets_what_is_left_when_both_others_lack_a_file():
+    """If one of them gave up its data as well, no majority would be left."""
     with with_small_files() as cluster:
         follower, leader = filled(cluster), cluster.leader()
         follower.end()
@@ -153,10 +186,10 @@ def test_a_leader_that_lacks_a_file_does_not_count_on_an_empty_node():
         for node in cluster.running():
             file_with(node, 50).unlink()
         cluster.start(follower.name)
-        eventually(lambda: cluster.says(leader.name).count("the log cannot be read for another node") > 2, True)
-        assert cluster.leader() is leader
-        with connect(leader.amqp) as connection:
-            connection.channel().queue_declare("new", durable=True)
+        eventually(lambda: megabytes(follower) > 30, True)
+        cluster.wait_for_voters(3)
+        assert "what none of them has is lost" in cluster.says(leader.name) and cluster.leader() is leader
+        assert [metric(node, "log_repairs_total") for node in cluster.running()] == ["0"] * 3
 
 
 def test_a_leader_that_lacks_a_file_fills_an_empty_node_with_what_the_third_has():

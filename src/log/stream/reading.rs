@@ -61,7 +61,7 @@ impl Shared {
     }
 
     /// The same without a look at what became of the file, and without other nodes.
-    pub(in crate::log) fn read_chunks(
+    pub(super) fn read_chunks(
         &self,
         log: LogId,
         name: Name,

@@ -1,11 +1,13 @@
 //! A damaged file of a stream, where other nodes have the stream. Memory does not know its entries: so a whole chunk at a time is
-//! taken from a node on which that is not damaged.
+//! taken from a node on which that is not damaged. Where there is none, all that is good on any node is put together.
 
-use crate::log::repair::{Excerpt, has_loss, note_replaced, rewritten};
+use std::collections::BTreeMap;
+
+use crate::log::repair::{Answer, Excerpt, has_loss, note_asked, rewritten, unreadable};
 use crate::log::segment::{self, Identity, Name, Reading, SegmentWriter, StreamFile, stream_directory, unless_gone};
 use crate::log::state::{Maintenance, Shared};
 use crate::log::storage::is_shortage;
-use crate::log::{CommitError, LogError, LogId, Range, Read, Report, Severity, io_failed};
+use crate::log::{CommitError, LogError, LogId, Range, Read, Report, Severity, Stored, io_failed};
 
 use super::Cache;
 
@@ -14,7 +16,7 @@ const STEP: u64 = 1 << 20;
 
 impl Shared {
     /// Reads about so many bytes of a range of a file, chunk by chunk; also how many of the entries are from other nodes. It ends with the
-    /// report of a loss where nobody has a chunk.
+    /// report of a loss where nobody can be asked.
     pub(super) fn read_replacing(
         &self,
         log: LogId,
@@ -24,34 +26,43 @@ impl Shared {
     ) -> Result<(Read, u64), LogError> {
         let (mut all, mut bytes, mut replaced) = (Read::default(), 0, 0);
         while first <= last && (bytes < bytes_max || all.entries.is_empty()) {
-            let mut read = match self.read_chunks(log, Name::OfStream(log, file), Range { first, last }, 1, Cache::Used)
-            {
-                Err(LogError::Io { path, action, error }) if !is_shortage(&error) => {
-                    let text = LogError::Io { path, action, error }.to_string();
-                    Read { entries: Vec::new(), reports: vec![Report { severity: Severity::Loss, text }] }
-                }
-                read => read?,
-            };
+            let mut read = self.read_chunk(log, file, Range { first, last })?;
             if has_loss(&read.reports) {
                 let will_do = |excerpt: &Excerpt| excerpt.is_whole && !excerpt.entries.is_empty();
-                let Some(Excerpt { mut entries, .. }) = self.ask((log, first), &read.reports, will_do)? else {
-                    all.reports.append(&mut read.reports);
-                    break;
+                let (others, is_whole) = match self.ask((log, first), &read.reports, will_do)? {
+                    Answer::Given(excerpt) => (vec![excerpt], true),
+                    Answer::Lacking(others) => (others, false),
+                    Answer::None => {
+                        all.reports.append(&mut read.reports);
+                        break;
+                    }
                 };
-                entries.retain(|entry| entry.head.index <= last);
-                replaced += entries.len() as u64;
-                read.entries = entries;
-                note_replaced(&mut read.reports);
+                let own: Vec<u64> = read.entries.iter().map(|entry| entry.head.index).collect();
+                read.entries = union(read.entries, others);
+                read.entries.retain(|entry| entry.head.index <= last);
+                replaced +=
+                    read.entries.iter().filter(|entry| own.binary_search(&entry.head.index).is_err()).count() as u64;
+                note_asked(&mut read.reports, is_whole);
             }
-            if all.reports.is_empty() {
-                all.reports = read.reports;
-            }
+            // One of each kind: there may be hundreds.
+            read.reports.retain(|report| all.reports.iter().all(|told| told.severity != report.severity));
+            all.reports.append(&mut read.reports);
             let Some(end) = read.entries.last() else { break };
             first = end.head.index + 1;
             bytes += read.entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
             all.entries.append(&mut read.entries);
         }
         Ok((all, replaced))
+    }
+
+    /// The next chunk of a file that has something good. One that cannot be read is damaged.
+    pub(in crate::log) fn read_chunk(&self, log: LogId, file: StreamFile, range: Range) -> Result<Read, LogError> {
+        match self.read_chunks(log, Name::OfStream(log, file), range, 1, Cache::Used) {
+            Err(LogError::Io { path, action, error }) if !is_shortage(&error) => {
+                Ok(Read { entries: Vec::new(), reports: vec![unreadable(&LogError::Io { path, action, error })] })
+            }
+            read => read,
+        }
     }
 
     /// Writes a file anew under its name. Whoever reads it meanwhile may take it for damaged, and then reads it again.
@@ -70,6 +81,7 @@ impl Shared {
         let Some(mut first) = next(file.first) else { return Ok(Vec::new()) };
         let (name, identity) = (Name::OfStream(log, file), Identity { number: file.number, ..Identity::default() });
         let (mut writer, mut replaced) = (SegmentWriter::new(&*self.disk, identity, Reading::Later)?, 0);
+        let mut reports = Vec::new();
         loop {
             let (read, count) = self.read_replacing(log, file, Range { first, last: file.last }, STEP)?;
             if next(first).is_none() {
@@ -82,6 +94,7 @@ impl Shared {
             }
             read.entries.iter().try_for_each(|entry| writer.push_entry(entry))?;
             replaced += count;
+            reports.extend(read.reports.into_iter().filter(|report| report.severity == Severity::LostEverywhere));
             match read.entries.last() {
                 Some(end) if end.head.index < file.last => first = end.head.index + 1,
                 Some(_) | None => break,
@@ -95,6 +108,15 @@ impl Shared {
         let removed = unless_gone(self.disk.remove(&path)).and_then(|()| self.disk.sync_directory(&directory));
         removed.map_err(|error| io_failed(&path, "remove", error))?;
         self.repair.count(replaced);
-        Ok(vec![rewritten(&segment::path(name), replaced)])
+        reports.push(rewritten(&segment::path(name), replaced));
+        Ok(reports)
     }
+}
+
+/// The entries that any node has, as far as each has said all that it has.
+fn union(own: Vec<Stored>, others: Vec<Excerpt>) -> Vec<Stored> {
+    let lists: Vec<Vec<Stored>> = others.into_iter().map(|excerpt| excerpt.entries).chain([own]).collect();
+    let last = lists.iter().filter_map(|list| Some(list.last()?.head.index)).min().unwrap_or(0);
+    let entries = lists.into_iter().flatten().filter(|entry| entry.head.index <= last);
+    entries.map(|entry| (entry.head.index, entry)).collect::<BTreeMap<_, _>>().into_values().collect()
 }

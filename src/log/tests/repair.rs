@@ -35,6 +35,10 @@ impl Replicas for Others {
         (0..).take(self.0.lock().len()).collect()
     }
 
+    fn are_all(&self, nodes: &[u16]) -> bool {
+        nodes.len() == 2
+    }
+
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
         Some(self.0.lock()[usize::from(node)].excerpt(log, first))
     }
@@ -61,6 +65,14 @@ fn segments(disk: &MemoryDisk) -> Vec<String> {
 
 fn largest(disk: &MemoryDisk) -> String {
     segments(disk).into_iter().max_by_key(|path| disk.bytes(path).unwrap().len()).unwrap()
+}
+
+/// Flips a bit of an entry.
+fn rot(disk: &MemoryDisk, log: u64, index: u64) {
+    let wanted = payload(log, index, 64);
+    let place = |path: String| Some((disk.bytes(&path)?.windows(64).position(|it| it == wanted)?, path));
+    let (offset, path) = disk.paths().into_iter().filter(|path| !path.starts_with("wal/")).find_map(place).unwrap();
+    disk.flip_bit(&path, offset as u64, 0);
 }
 
 fn scrubbed(log: &Log) -> Result<Vec<Report>, LogError> {
@@ -114,10 +126,7 @@ fn two_nodes_that_have_lost_different_records_of_one_chunk_repair_each_other() {
     let (disks, live): (Vec<_>, Vec<_>) = [0, 1].map(|_| filled(COPIED, 100)).into_iter().unzip();
     let logs = [0, 1].map(|at| opened(&disks[at], COPIED));
     for (at, index) in [(0, 12), (1, 13)] {
-        let wanted = payload(8, index, 64);
-        let place = |path: String| Some((disks[at].bytes(&path)?.windows(64).position(|it| it == wanted)?, path));
-        let (offset, path) = segments(&disks[at]).into_iter().find_map(place).unwrap();
-        disks[at].flip_bit(&path, offset as u64, 0);
+        rot(&disks[at], 8, index);
     }
     let others = [0, 1].map(|at| among(&logs[at], &[&logs[1 - at]]));
     logs.iter().for_each(|log| check(log, &live[0]));
@@ -126,6 +135,73 @@ fn two_nodes_that_have_lost_different_records_of_one_chunk_repair_each_other() {
         assert_eq!((log.repaired_entries(), damage_found(disk)), (1, vec![]));
     }
     others.iter().for_each(|others| others.0.lock().clear());
+}
+
+#[test]
+fn what_all_nodes_lack_is_lost_for_its_owner_and_nothing_else() {
+    let disks = [0, 1, 2].map(|_| filled(COPIED, 100).0);
+    let [log, second, third] = [0, 1, 2].map(|at| opened(&disks[at], COPIED));
+    disks.iter().for_each(|disk| rot(disk, 8, 11));
+    rot(&disks[0], 8, 18);
+    let others = among(&log, &[&second]);
+    log.set_copies(Copies::There);
+    assert!(matches!(log.read(LogId(8), 5, 20), Err(LogError::Damaged { are_there: false, .. })), "one may have it");
+    others.0.lock().push(third);
+    let read = log.read(LogId(8), 5, 20).unwrap();
+    assert!(read.entries.iter().map(|entry| entry.head.index).eq((5..=20).filter(|index| *index != 11)));
+    assert!(read.reports.iter().any(|report| report.severity == Severity::LostEverywhere));
+    maintain(&log);
+    assert_eq!((log.repaired_entries(), damage_found(&disks[0])), (1, vec![]));
+}
+
+#[test]
+fn nothing_is_lost_because_a_disk_refuses_to_read_it_for_a_moment() {
+    for refusing in 0..2 {
+        let disks = [0, 1, 2].map(|_| filled(COPIED, 100).0);
+        let [log, second, third] = [0, 1, 2].map(|at| opened(&disks[at], COPIED));
+        (0..3).filter(|at| *at != refusing).for_each(|at| rot(&disks[at], 8, 11));
+        among(&log, &[&second, &third]);
+        among(&second, &[]);
+        (0..3).for_each(|_| disks[refusing].fail_next(Operation::Read, ErrorKind::Other, 0));
+        let has_it = || log.read(LogId(8), 11, 11).map(|read| read.entries.len() == 1);
+        assert!((0..4).map(|_| has_it()).find_map(Result::ok).unwrap(), "{refusing}");
+    }
+}
+
+#[test]
+fn what_follows_an_entry_of_a_stream_that_all_lack_is_not_lost_with_it() {
+    // The others have the stream in segments, and the last entry of one chunk or another is damaged there.
+    let (whole, all) = streams::written(3, 80);
+    let unfiled = Options { stream_bytes: u64::MAX, ..streams::KEPT };
+    for place in 0..12 {
+        let theirs = MemoryDisk::new();
+        let Opened { log: other, mut writer, .. } = Log::open(Arc::new(theirs.clone()), unfiled).unwrap();
+        for index in &all[..30] {
+            commit(&mut writer, &streams::entry(1, *index));
+            flush(&other, &mut writer);
+        }
+        rot(&theirs, 1, all[place]);
+        let disk = whole.copy();
+        let log = streams::open(&disk).log;
+        among(&log, &[&other, &other]);
+        disk.lose(files(&disk).iter().find(|path| path.starts_with("streams/1/7-")).unwrap());
+        assert!(streams::read(&log, 1, 1).0.len() >= all.len() - 1, "{place}");
+    }
+}
+
+#[test]
+fn a_stream_is_put_together_from_nodes_that_are_all_damaged_in_one_chunk() {
+    let (whole, all) = streams::written(3, 80);
+    for (places, lost) in [([0, 1, 2], 0), ([1, 1, 1], 1)] {
+        let disks = places.map(|_| whole.copy());
+        let [log, second, third] = [0, 1, 2].map(|at| streams::open(&disks[at]).log);
+        disks.iter().zip(places).for_each(|(disk, place)| rot(disk, 1, all[place]));
+        among(&log, &[&second, &third]);
+        assert_eq!(streams::read(&log, 1, 1).0.len(), all.len() - lost);
+        maintain(&log);
+        assert_eq!(damage_found(&disks[0]), [""; 0]);
+        assert_eq!(streams::read(&streams::open(&disks[0]).log, 1, 1).0.len(), all.len() - lost);
+    }
 }
 
 #[test]
@@ -140,8 +216,7 @@ fn what_nobody_gives_waits_and_is_repaired_when_others_are_back() {
     maintain(&log);
     assert_eq!(disk.counts().reads, before, "it is not tried again and again");
     log.set_copies(Copies::There);
-    log.resume_repair();
-    assert!(matches!(log.maintain(), Err(CommitError::Failed(LogError::Damaged { are_there: true, .. }))));
+    assert!(matches!(scrubbed(&log), Err(LogError::Damaged { are_there: true, .. })), "they cannot be asked");
     others.0.lock().push(other);
     maintain(&log);
     assert_eq!(damage_found(&disk), [""; 0]);
@@ -171,6 +246,10 @@ impl<F> std::fmt::Debug for Scripted<F> {
 impl<F: Fn(u16, LogId, u64) -> Option<Bytes> + Send + Sync> Replicas for Scripted<F> {
     fn there(&self) -> Vec<u16> {
         vec![0, 1]
+    }
+
+    fn are_all(&self, _: &[u16]) -> bool {
+        false
     }
 
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use crate::disk::Disk;
 use crate::log::storage::is_shortage;
-use crate::log::{self, Batch, CommitError, GroupState, Log, LogError, Opened, Promise, Report, Severity, Writer};
+use crate::log::{
+    self, Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Report, Severity, Writer,
+};
 use crate::raft::{ALL, Members, Node, check_peers};
 
 use super::super::Waiting;
@@ -67,6 +69,10 @@ pub(super) fn open_log(
         go_on_alone(data_dir, &log, &mut writer, founder)?;
     }
     let is_shared = log.has_peers() || log.group(ALL).is_some_and(|group| is_shared(&group));
+    if is_shared {
+        // Until it is known who is there, nothing that is damaged is given up.
+        log.set_copies(Copies::Away);
+    }
     if is_shared && data_dir.join(DAMAGED).exists() {
         log.give_up(ALL);
     }
@@ -276,7 +282,7 @@ pub(super) fn tell_all(reports: &[Report]) {
     for report in reports {
         match report.severity {
             Severity::Notice | Severity::Replaced => tracing::warn!("{}", report.text),
-            Severity::Loss => tracing::error!("{}", report.text),
+            Severity::Loss | Severity::Refused | Severity::LostEverywhere => tracing::error!("{}", report.text),
         }
     }
 }

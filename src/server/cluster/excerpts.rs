@@ -22,7 +22,7 @@ use crate::log::{LogId, Replicas};
 
 use super::super::stream::Stream;
 use super::hello::{self, Purpose};
-use super::{Cluster, links};
+use super::{Cluster, links, number_of};
 
 /// How long a node may take to begin with its answer. Whoever keeps the log in order waits for it.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -61,6 +61,14 @@ impl Replicas for Others {
         let leader = cluster.standing().borrow().1;
         nodes.sort_by_key(|node| leader.is_some_and(|leader| leader.0 == *node));
         nodes
+    }
+
+    fn are_all(&self, nodes: &[u16]) -> bool {
+        let Some(cluster) = self.cluster.upgrade() else { return false };
+        let (own, members) = (number_of(&cluster.own.0), cluster.members());
+        let counts = |node: &u16| *node != own && !cluster.detector.lock().has_nothing(*node);
+        members.id() != 0
+            && members.iter().map(|(member, _)| member.node.0).filter(counts).all(|it| nodes.contains(&it))
     }
 
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {

@@ -76,7 +76,7 @@ const BEAT: Duration = Duration::from_millis(100);
 /// Beats between two reports of a node.
 const REPORT_BEATS: u64 = 10;
 /// Beats between two attempts to write a damaged file anew.
-const REPAIR_BEATS: u64 = 100;
+const REPAIR_BEATS: u64 = 300;
 /// How often the node that leads looks at how all are.
 const OVERSIGHT: Duration = Duration::from_millis(200);
 /// Between two attempts to have another one lead.

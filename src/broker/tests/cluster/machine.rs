@@ -153,7 +153,9 @@ impl World {
         if self.machines[at].drive.is_rotten {
             process.log.resume_repair();
             let linked = self.others(at).filter(|(other, _)| self.are_linked(at, *other));
-            *process.neighbours.0.lock() = linked.map(|(at, it)| (node(at).0, Arc::downgrade(&it.lent))).collect();
+            let linked = linked.map(|(at, it)| (node(at).0, Some(Arc::downgrade(&it.lent))));
+            let members = self.machines[at].drive.members.iter().filter(|(member, _)| member.node != node(at));
+            *process.neighbours.0.lock() = members.map(|(member, _)| (member.node.0, None)).chain(linked).collect();
         }
         let is_whole = |group: GroupState| !group.is_broken && Members::of_group(&group).iter().count() > 0;
         if process.is_damaged
@@ -203,9 +205,9 @@ impl World {
     pub(super) fn fail(&mut self, at: usize, error: &LogError) {
         watch(0, &(at, error));
         let machine = &mut self.machines[at];
-        if let LogError::Damaged { .. } = error {
+        if let LogError::Damaged { are_there, .. } = error {
             assert!(machine.drive.is_rotten, "a good disk is called damaged: {error}");
-            machine.drive.is_known_damaged = true;
+            machine.drive.is_known_damaged |= are_there;
             return self.end(at, End::Kill);
         }
         assert!(machine.is_doomed, "{error}");

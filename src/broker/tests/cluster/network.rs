@@ -31,17 +31,21 @@ struct Flying {
     bytes: Bytes,
 }
 
-/// The logs that a node could ask for what is damaged in its own, at its last beat.
+/// The other members at a node's last beat, with the logs that it could ask for what is damaged in its own.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Neighbours(pub(super) Arc<Mutex<BTreeMap<u16, Weak<Log>>>>);
+pub(super) struct Neighbours(pub(super) Arc<Mutex<BTreeMap<u16, Option<Weak<Log>>>>>);
 
 impl Replicas for Neighbours {
     fn there(&self) -> Vec<u16> {
-        self.0.lock().keys().copied().collect()
+        self.0.lock().iter().filter(|(_, log)| log.is_some()).map(|(node, _)| *node).collect()
+    }
+
+    fn are_all(&self, nodes: &[u16]) -> bool {
+        self.0.lock().keys().all(|node| nodes.contains(node))
     }
 
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
-        Some(self.0.lock().get(&node)?.upgrade()?.excerpt(log, first))
+        Some(self.0.lock().get(&node)?.as_ref()?.upgrade()?.excerpt(log, first))
     }
 }
 
