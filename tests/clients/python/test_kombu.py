@@ -321,6 +321,8 @@ def test_publish_retry_policy(url, name):
     with Connection(url) as connection:
         producer = connection.Producer()
         producer.publish(0, exchange=queue.exchange, routing_key="key", declare=[queue])
+        # What two connections publish has no order.
+        wait_until(lambda: queue(connection.default_channel).queue_declare(passive=True).message_count == 1, "the first")
         # The connection breaks below the library.
         connection.connection.transport.sock.shutdown(socket.SHUT_RDWR)
         errors = []

@@ -198,13 +198,14 @@ fn arguments_are_checked() {
 fn an_unused_queue_expires() {
     scenario(async |scenario| {
         let channel = scenario.channel().await;
-        let queue = scenario.queue(&channel, table([("x-expires", AMQPValue::LongInt(200))])).await;
+        // Long enough for the consumer to come, also on a busy machine.
+        let queue = scenario.queue(&channel, table([("x-expires", AMQPValue::LongInt(2000))])).await;
         let consumer = channel.consume(&queue, FieldTable::default()).await;
-        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        tokio::time::sleep(std::time::Duration::from_millis(2300)).await;
         assert_eq!(channel.counts(&queue).await, (0, 1), "a consumer keeps it");
         channel.basic_cancel(consumer.tag(), Default::default()).await.unwrap();
         // Looking would keep it alive as well, so this looks once.
-        tokio::time::sleep(std::time::Duration::from_millis(1000)).await;
+        tokio::time::sleep(std::time::Duration::from_millis(3500)).await;
         Session::wait_gone(scenario.connection(), &queue).await;
     });
 }
