@@ -21,7 +21,7 @@ use super::state::{Maintenance, Shared};
 use super::storage::is_shortage;
 use super::{CommitError, Copies, LogError, Maintained, Report, Severity, merge, tail};
 
-/// Damaged files of streams that are remembered. Others are found again.
+/// Damaged files of streams that are remembered, and losses that wait to be told. Other files are found again.
 const FILES_MAX: usize = 1024;
 /// How often an excerpt is looked for that was moved meanwhile.
 const ATTEMPTS: usize = 3;
@@ -48,6 +48,8 @@ pub(super) struct Repair {
     postponed: Mutex<BTreeSet<u64>>,
     /// The node that has helped last is asked first: one whose disk hangs is not waited for with each chunk.
     helper: AtomicU16,
+    /// Losses that were met on behalf of another node: maintenance tells them.
+    untold: Mutex<Vec<Report>>,
     /// Entries of other nodes that were written here.
     entries: AtomicU64,
 }
@@ -55,6 +57,12 @@ pub(super) struct Repair {
 impl Repair {
     pub(super) fn count(&self, entries: u64) {
         self.entries.fetch_add(entries, Ordering::Relaxed);
+    }
+
+    pub(super) fn tell_losses(&self, reports: &[Report]) {
+        let mut untold = self.untold.lock();
+        let room = FILES_MAX.saturating_sub(untold.len());
+        untold.extend(reports.iter().filter(|report| report.severity == Severity::LostEverywhere).take(room).cloned());
     }
 
     pub(super) fn note_file(&self, log: LogId, file: StreamFile) {
@@ -312,6 +320,10 @@ impl Shared {
 
     /// The step of maintenance that writes a damaged file anew.
     pub(super) fn rewrite(&self, maintenance: &mut Maintenance) -> Step {
+        let reports = std::mem::take(&mut *self.repair.untold.lock());
+        if !reports.is_empty() {
+            return Ok(Some(Maintained { reports, ..Maintained::default() }));
+        }
         let (segment, file) = {
             let postponed = self.repair.postponed.lock();
             let is_due = |number: &u64| !postponed.contains(number);

@@ -108,6 +108,7 @@ impl Log {
                 }
                 None => self.read(log, first, last)?,
             };
+            self.shared().repair.tell_losses(&read.reports);
             let state = self.shared().state.lock();
             let is_live = |index| {
                 state.index.logs.get(&log).is_some_and(|known| {

@@ -326,7 +326,8 @@ def test_what_is_damaged_on_one_disk_comes_from_the_others():
                 pass
         # The last acknowledgements before the change may have been lost, and nothing else.
         assert set(found) == set(range(2000))
-        assert "this node gets everything anew from the others" in cluster.says(leader.name)
+        said = cluster.says(leader.name)
+        assert "other nodes have given what is needed" in said and "gets everything anew" not in said
         cluster.wait_for_voters(3)
 
 
@@ -356,7 +357,7 @@ def test_what_nobody_reads_is_checked_nevertheless():
             old = file.read(1)
             file.seek(place)
             file.write(bytes([old[0] ^ 1]))
-        while "this node gets everything anew from the others" not in cluster.says(follower.name):
+        while "repaired: written anew" not in cluster.says(follower.name):
             assert time.monotonic() < end, cluster.says(follower.name)
             time.sleep(0.1)
         cluster.wait_for_voters(3)

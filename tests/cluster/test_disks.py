@@ -188,7 +188,8 @@ def test_an_empty_node_gets_what_is_left_when_both_others_lack_a_file():
         cluster.start(follower.name)
         eventually(lambda: megabytes(follower) > 30, True)
         cluster.wait_for_voters(3)
-        assert "what none of them has is lost" in cluster.says(leader.name) and cluster.leader() is leader
+        eventually(lambda: "what none of them has is lost" in cluster.says(leader.name), True)
+        assert cluster.leader() is leader
         assert [metric(node, "log_repairs_total") for node in cluster.running()] == ["0"] * 3
 
 

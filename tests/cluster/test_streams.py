@@ -1,7 +1,6 @@
 """A stream that is written and read through all nodes, while the node that leads is killed, frozen or stopped."""
 
 import concurrent.futures
-import contextlib
 import os
 import pathlib
 import random
@@ -296,9 +295,8 @@ def test_a_reader_gets_nothing_that_is_damaged_in_its_replica(written):
         file.write(b"rot")
     reader = client_of(node)
     reader.subscribe(credit=10)
-    with contextlib.suppress(ConnectionError):
-        assert reader.offsets(1000) == list(range(1000))
-    eventually(lambda: "gets everything anew" in cluster.says(node.name), True)
+    assert reader.offsets(1000) == list(range(1000))
+    eventually(lambda: "repaired: written anew" in cluster.says(node.name), True)
 
 
 def test_an_operator_has_a_group_go_on_without_a_member_that_does_not_answer(served):
