@@ -595,7 +595,8 @@ impl Cluster {
             }
             self.beat();
             self.renew_lease();
-            self.log.set_copies(self.copies(&members.borrow()));
+            // As the log has them: the journal names no members before its first turn.
+            self.log.set_copies(self.copies(&self.members()));
             if self.log.group(ALL).is_none() && self.is_first(count) {
                 tracing::info!("all nodes are there, and none has anything: the cluster begins");
                 let founder = (Node(number_of(&self.own.0)), &*label(&self.own.0, &self.own.1));
