@@ -14,6 +14,7 @@ mod call;
 mod conditions;
 mod cors;
 mod definitions;
+mod dispatch;
 mod endpoints;
 mod fields;
 mod filter;
@@ -42,6 +43,7 @@ use crate::model::ids::Timestamp;
 
 pub use cors::Browsers;
 pub use definitions::{Report, check_text, import_text};
+pub use dispatch::{Scope, serve};
 pub use identity::RequestOrigin;
 pub use logins::{Form, Logins, TokenLogin};
 pub use node::{
@@ -49,7 +51,6 @@ pub use node::{
     ScrubFacts, ServiceState, Target, TargetNode,
 };
 pub use passwords::PasswordRules;
-pub use routes::{Scope, serve};
 pub use sampler::Sampler;
 
 use history::History;

@@ -35,8 +35,8 @@ use axum::http::header::{ACCEPT, CONTENT_ENCODING, HeaderMap};
 
 use super::answer::{Answer, Content, Failure};
 use super::call::Call;
+use super::dispatch::accepts_gzip;
 use super::node::{ClusterNode, NodeReport};
-use super::routes::accepts_gzip;
 
 use body::{Coding, Lines};
 use plan::Writer;

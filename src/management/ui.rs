@@ -13,7 +13,7 @@ use flate2::read::GzDecoder;
 
 use super::answer::{Answer, Content, Failure};
 use super::call::{Call, Query};
-use super::routes::accepts_gzip;
+use super::dispatch::accepts_gzip;
 
 /// Scripts and styles are files of this broker, nothing in the page is run or applied as it stands there, and no other site
 /// is asked for anything or may show the page in a frame of its own.

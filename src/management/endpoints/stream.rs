@@ -16,9 +16,9 @@ use crate::broker::events::{Notice, RecentReader, Since};
 use super::super::Management;
 use super::super::answer::{Answer, Content, Failure};
 use super::super::call::Call;
+use super::super::dispatch::ask;
 use super::super::fields::table_to_json;
 use super::super::identity::{Identity, not_administrator};
-use super::super::routes::ask;
 use super::super::streams::Place;
 
 const TOPICS_MAX: usize = 8;

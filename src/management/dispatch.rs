@@ -1,0 +1,330 @@
+//! The way of a request to its endpoint, and of the answer back: what is checked before, in which order, and how long it may take.
+
+use std::io::Write as _;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::extract::Request;
+use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
+use axum::http::{Method, Response, StatusCode};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde_json::Value;
+
+use crate::broker::events::acting_for;
+
+use super::Management;
+use super::answer::{Answer, Content, Failure};
+use super::call::{Call, Query};
+use super::cors::{Asked, content_type};
+use super::identity::{Guard, Identity, RequestOrigin};
+use super::node::Target;
+use super::routes::{PORTAL_LOGIN, Route, allow, find};
+
+/// Whose answer is a stream of others.
+const STREAM: &str = "/api/events/stream";
+/// How long a request may take, in milliseconds.
+const PATIENCE_MS: u64 = 30_000;
+/// How long a request's body may take to arrive, in milliseconds.
+const BODY_PATIENCE_MS: u64 = 60_000;
+/// Bytes of a request's body where no login is asked for.
+const STRANGERS_BODY_MAX: usize = 64 * 1024;
+/// An import of many definitions, which is not to be left half done.
+const IMPORT_PATIENCE_MS: u64 = 600_000;
+/// Answers of at least this many bytes are compressed for those who ask for it.
+const COMPRESSED_MIN: usize = 1024;
+
+impl Route {
+    /// Milliseconds that a request may take.
+    fn patience_ms(&self) -> u64 {
+        let imports = ["/api/definitions", "/api/definitions/{vhost}", "/api/all-configuration"];
+        if imports.contains(&self.path) { IMPORT_PATIENCE_MS } else { PATIENCE_MS }
+    }
+}
+
+/// What a connection may ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Everything,
+    /// Health checks and metrics: there are too many connections for more.
+    Essentials,
+    /// Metrics alone.
+    Metrics,
+}
+
+impl Scope {
+    /// What a connection above the limit may ask for.
+    #[must_use]
+    pub fn above_the_limit(self) -> Self {
+        match self {
+            Self::Everything | Self::Essentials => Self::Essentials,
+            Self::Metrics => Self::Metrics,
+        }
+    }
+
+    fn has(self, route: &Route) -> bool {
+        self != Self::Metrics || is_metrics(route)
+    }
+
+    fn is_too_busy_for(self, route: &Route) -> bool {
+        let is_check = route.path.starts_with("/api/health/") || route.path.starts_with("/api/healthchecks/");
+        self == Self::Essentials && !is_check && !is_metrics(route)
+    }
+}
+
+/// Whether the node counts that is asked, or that the parameter `node` names.
+fn is_about_a_node(route: &Route) -> bool {
+    route.path.starts_with("/api/warren/") || route.path.starts_with("/api/health/")
+}
+
+fn is_metrics(route: &Route) -> bool {
+    route.path == "/metrics" || route.path.starts_with("/metrics/")
+}
+
+/// Answers a request.
+pub async fn serve(
+    management: Arc<Management>,
+    target: Target,
+    request: Request,
+    origin: RequestOrigin,
+    scope: Scope,
+) -> Response<Body> {
+    let path = request.uri().path().to_owned();
+    let accepts_gzip = accepts_gzip(request.headers());
+    let is_head = request.method() == Method::HEAD;
+    let asked = Asked::of(request.headers(), request.method() == Method::OPTIONS);
+    let found = find(&path).filter(|(route, _)| scope.has(route));
+    let Some((route, names)) = found else {
+        return Failure::not_found().into_answer().into_response("HEAD, GET, OPTIONS");
+    };
+    let answer = if scope.is_too_busy_for(route) {
+        Err(Failure::unavailable(
+            "too many HTTP connections: limits.http_connections, limits.http_connections_per_source",
+        ))
+    } else {
+        dispatch((&management, target), route, names, request, origin).await
+    };
+    let mut answer = answer.unwrap_or_else(Failure::into_answer);
+    if is_head {
+        // As the answer to GET would be, without its body.
+        let kind = match &answer.content {
+            Content::Json(_) | Content::JsonText(_) => Some("application/json"),
+            Content::Text(kind, _) | Content::Stream(kind, _) => Some(*kind),
+            Content::None => None,
+        };
+        answer.content = kind.map_or(Content::None, |kind| Content::Text(kind, String::new()));
+    }
+    if accepts_gzip {
+        answer = compress(answer);
+    }
+    let methods = allow(route);
+    let mut response = answer.into_response(&methods);
+    management.settings.browsers.add(&asked, &methods, response.headers_mut());
+    response
+}
+
+async fn dispatch(
+    (management, target): (&Arc<Management>, Target),
+    route: &'static Route,
+    names: Vec<String>,
+    request: Request,
+    origin: RequestOrigin,
+) -> Result<Answer, Failure> {
+    let method = request.method().clone();
+    if method == Method::OPTIONS {
+        return Ok(Answer::status(StatusCode::OK));
+    }
+    let wanted = if method == Method::HEAD { "GET" } else { method.as_str() };
+    let endpoint = route.endpoints.iter().find(|endpoint| endpoint.method == wanted);
+    let endpoint = endpoint.ok_or_else(Failure::method_not_allowed)?;
+    let (parts, body) = request.into_parts();
+    let changes = !matches!(method, Method::GET | Method::HEAD) && route.path != PORTAL_LOGIN;
+    if changes && management.settings.browsers.forbid(&method, &parts.headers) {
+        return Err(Failure::forbidden(
+            "this request comes from a web page of another site; management.cors_allow_origins says which pages may",
+        ));
+    }
+    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    let target = match query.get("node").filter(|_| is_about_a_node(route)) {
+        Some(name) if *name == management.settings.node_name => management.target(),
+        Some(name) => management.node.other(name).ok_or_else(Failure::not_found)?,
+        None => target,
+    };
+    let topology = management.broker.topology();
+    let identity = match endpoint.guard {
+        Guard::Nobody => Identity::Anonymous,
+        Guard::Management
+        | Guard::Vhost(_)
+        | Guard::VisibleVhost(_)
+        | Guard::Monitoring
+        | Guard::Policymaker(_)
+        | Guard::Administrator
+        | Guard::Oneself(_) => management.identify(&parts.headers, origin, &topology).await?,
+    };
+    endpoint.guard.check(&identity, &names, &topology)?;
+    if !is_acceptable(&parts.headers, route) {
+        return Err(Failure::not_acceptable());
+    }
+    if !is_understood(&method, route, content_type(&parts.headers).as_deref()) {
+        return Err(Failure::unsupported_media_type());
+    }
+    // Of strangers no more than a name and a password.
+    let is_stranger = endpoint.guard == Guard::Nobody;
+    let max = if is_stranger { STRANGERS_BODY_MAX } else { management.settings.body_max };
+    let body = tokio::select! {
+        body = read_body(body, max.min(management.settings.body_max)) => body?,
+        () = management.node.pause(BODY_PATIENCE_MS) => return Err(Failure::timed_out()),
+    };
+    let peer = match origin {
+        RequestOrigin::Network(peer) => Some(peer),
+        RequestOrigin::LocalSocket => None,
+    };
+    let call = Call {
+        management: Arc::clone(management),
+        target,
+        identity,
+        peer,
+        names,
+        query,
+        headers: parts.headers,
+        body,
+        topology,
+    };
+    let user = call.identity.acting_user();
+    let patience = management.node.pause(route.patience_ms());
+    tokio::select! {
+        answer = acting_for(Some(user), (endpoint.handler)(call)) => answer,
+        () = patience => Err(Failure::unavailable(unfinished(management, route.patience_ms()))),
+    }
+}
+
+/// Whether answers of an address can be followed: not those without an end, and not whole exports.
+fn can_be_followed(route: &Route) -> bool {
+    route.path.starts_with("/api/")
+        && ![STREAM, "/api/warren/events"].contains(&route.path)
+        && route.patience_ms() == PATIENCE_MS
+}
+
+/// The JSON that an address answers to `GET` now, for somebody who has logged in; else the status and the reason.
+pub(super) async fn ask(
+    management: &Arc<Management>,
+    identity: &Identity,
+    peer: Option<IpAddr>,
+    address: &str,
+) -> Result<String, (u16, String)> {
+    let (path, query) = address.split_once('?').unwrap_or((address, ""));
+    let refused = |failure: Failure| (failure.status(), failure.explanation());
+    let found = find(&format!("/api/{path}")).filter(|(route, _)| can_be_followed(route));
+    let (route, names) = found.ok_or_else(|| refused(Failure::not_found()))?;
+    let endpoint = route.endpoints.iter().find(|endpoint| endpoint.method == "GET");
+    let endpoint = endpoint.ok_or_else(|| refused(Failure::not_found()))?;
+    let topology = management.broker.topology();
+    endpoint.guard.check(identity, &names, &topology).map_err(refused)?;
+    let call = Call {
+        management: Arc::clone(management),
+        target: management.target(),
+        identity: identity.clone(),
+        peer,
+        names,
+        query: Query::parse(query),
+        headers: HeaderMap::new(),
+        body: Bytes::new(),
+        topology,
+    };
+    let answer = tokio::select! {
+        answer = (endpoint.handler)(call) => answer.map_err(refused)?,
+        () = management.node.pause(PATIENCE_MS) => return Err((503, unfinished(management, PATIENCE_MS))),
+    };
+    match answer.content {
+        Content::Json(value) if answer.status.is_success() => Ok(value.to_string()),
+        Content::JsonText(text) if answer.status.is_success() => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Content::Json(value) => Err((answer.status.as_u16(), value["reason"].as_str().unwrap_or_default().to_owned())),
+        Content::None | Content::JsonText(_) | Content::Text(..) | Content::Stream(..) => {
+            Err((answer.status.as_u16(), "the answer is no JSON".to_owned()))
+        }
+    }
+}
+
+/// Why a request was not finished: what is durable waits for the disk.
+fn unfinished(management: &Management, patience_ms: u64) -> String {
+    let facts = management.node.facts();
+    let cause = if facts.disk_alarm { "the disk is full" } else { "the disk or a queue does not answer" };
+    format!("not finished after {} s: {cause}. What was asked for may still take effect", patience_ms / 1000)
+}
+
+async fn read_body(body: Body, max: usize) -> Result<Bytes, Failure> {
+    to_bytes(body, max).await.map_err(|_| Failure::bad_request("Exceeded HTTP request body size limit"))
+}
+
+/// Whether the caller takes JSON, or whatever comes. Pages and metrics are for everybody.
+fn is_acceptable(headers: &HeaderMap, route: &Route) -> bool {
+    if !route.path.starts_with("/api/") || route.path.ends_with(".html") || route.path == STREAM {
+        return true;
+    }
+    let Some(accept) = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()) else { return true };
+    let kinds = accept.split(',').map(|kind| kind.split(';').next().unwrap_or_default().trim());
+    let mut kinds = kinds.filter(|kind| !kind.is_empty()).peekable();
+    kinds.peek().is_none() || kinds.any(|kind| matches!(kind, "*/*" | "application/*" | "application/json"))
+}
+
+/// Whether the body is of a type that is taken: any, but where RabbitMQ is particular.
+fn is_understood(method: &Method, route: &Route, kind: Option<&str>) -> bool {
+    let taken: &[&str] = match route.path {
+        "/api/definitions" | "/api/definitions/{vhost}" | "/api/all-configuration" => {
+            &["application/json", "multipart/form-data"]
+        }
+        _ => return true,
+    };
+    *method != Method::POST || kind.is_some_and(|kind| taken.contains(&kind))
+}
+
+pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(ACCEPT_ENCODING).and_then(|accepted| accepted.to_str().ok()).unwrap_or_default();
+    accepted.split(',').any(|coding| {
+        let mut parts = coding.split(';').map(str::trim);
+        parts.next() == Some("gzip") && parts.next() != Some("q=0")
+    })
+}
+
+fn compress(answer: Answer) -> Answer {
+    let text = match &answer.content {
+        Content::Json(value) => json_text(value),
+        Content::JsonText(text) => text.clone(),
+        Content::None | Content::Text(..) | Content::Stream(..) => return answer,
+    };
+    if text.len() < COMPRESSED_MIN {
+        return answer;
+    }
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    match encoder.write_all(&text).and_then(|()| encoder.finish()) {
+        Ok(compressed) => Answer { content: Content::JsonText(compressed), ..answer }.header(CONTENT_ENCODING, "gzip"),
+        Err(_) => answer,
+    }
+}
+
+fn json_text(value: &Value) -> Vec<u8> {
+    serde_json::to_vec(value).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bodies_are_refused_where_rabbitmq_refuses_them() {
+        let understood = |method: Method, path: &str, kind| is_understood(&method, find(path).unwrap().0, kind);
+        let (json, form, multipart) =
+            (Some("application/json"), Some("application/x-www-form-urlencoded"), Some("multipart/form-data"));
+        for path in ["/api/definitions", "/api/definitions/%2F", "/api/all-configuration"] {
+            assert!(understood(Method::POST, path, json) && understood(Method::POST, path, multipart));
+            assert!(!understood(Method::POST, path, form) && !understood(Method::POST, path, None));
+            assert!(understood(Method::GET, path, None));
+        }
+        assert!(understood(Method::POST, "/api/login", form) && understood(Method::POST, "/api/login", json));
+        // What curl sends unless it is told otherwise.
+        assert!(understood(Method::PUT, "/api/queues/%2F/q", form));
+        assert!(understood(Method::POST, "/api/exchanges/%2F/x/publish", form));
+        assert!(understood(Method::PUT, "/api/users/a", None));
+    }
+}
