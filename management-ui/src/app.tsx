@@ -2,6 +2,7 @@
 
 import { signal } from '@preact/signals';
 import { useEffect, useLayoutEffect } from 'preact/hooks';
+import { noLeader } from './lib/api';
 import { useAttention } from './lib/attention';
 import { clock, span } from './lib/format';
 import { connection, heardAt, isPaused, retryNow, useLive } from './lib/live';
@@ -18,6 +19,7 @@ import { DeadLettersPage } from './pages/dead-letters';
 import { DefinitionsPage } from './pages/definitions';
 import { ExchangePage } from './pages/exchange';
 import { ExchangesPage } from './pages/exchanges';
+import { LeaderlessPage } from './pages/leaderless';
 import { LogsPage } from './pages/logs';
 import { NodePage } from './pages/node';
 import { NowPage } from './pages/now';
@@ -57,6 +59,7 @@ function Signed() {
       <Side />
       <main id="main" tabIndex={-1} class={connection.value.state === 'lost' ? 'lost' : ''}>
         <LostBanner />
+        <LeaderlessBanner />
         <Box key={`${page}/${names.join('/')}`} class="page">
           <Current />
         </Box>
@@ -71,11 +74,15 @@ function Signed() {
 
 /** Pages about what is in virtual hosts alone. */
 const IN_VHOSTS = new Set(['queues', 'dead-letters', 'exchanges', 'topology', 'clients', 'policies']);
+/** Pages that need nothing but definitions, or the node that is asked. */
+const WITHOUT_LEADER = new Set(['policies', 'access', 'definitions', 'settings', 'api']);
 
 function Current() {
   const { page, names } = place.value;
   const [first, second] = names;
-  if (useSeesNothing() && IN_VHOSTS.has(page)) return <NoVhost />;
+  const seesNothing = useSeesNothing();
+  if (noLeader.value !== null && !WITHOUT_LEADER.has(page)) return <LeaderlessPage why={noLeader.value} />;
+  if (seesNothing && IN_VHOSTS.has(page)) return <NoVhost />;
   switch (page) {
     case 'now':
       return <NowPage />;
@@ -297,15 +304,20 @@ function LostBanner() {
         {heardAt.value > 0 ? `What you see is from ${clock(heardAt.value)}. ` : ''}
         Trying again every {span(Math.max(1000, state.retryAt - Date.now()))}.
       </span>
-      {nodes.length > 1 && (
-        <span>
-          A cluster answers as long as most of its nodes run: start those that are away, or try the page of another
-          node.
-        </span>
-      )}
+      {nodes.length > 1 && <span>The other nodes of the cluster have this page, too.</span>}
       <button type="button" onClick={retryNow}>
         Try now
       </button>
+    </div>
+  );
+}
+
+function LeaderlessBanner() {
+  if (noLeader.value === null || connection.value.state === 'lost') return null;
+  return (
+    <div class="banner" role="alert">
+      <strong>No messages go in or out here, and nothing can be changed.</strong>
+      <span>What you see is what one node knows by itself, and may be out of date.</span>
     </div>
   );
 }

@@ -155,9 +155,21 @@ test('the page goes on when another node leads, and says so when most are away',
   // One answer may tell of the nodes before the page has all that it asked for again.
   await page.getByText('The broker does not answer.').waitFor({ state: 'detached' });
   await cluster.kill(other);
-  await page.getByText('A cluster answers as long as most of its nodes run').waitFor();
+  const heading = (on) => on.getByRole('heading', { name: 'No node leads' });
+  await heading(page).waitFor();
+  // Whoever is called only now can sign in.
+  const late = await visit(browser, cluster.url(follower), { isRefused: true });
+  await heading(late.page).waitFor();
+  await rowOf(late.page, other).getByText('Away').waitFor();
+  await late.page.getByRole('row', { name: 'jobs / quorum 0' }).waitFor();
+  assert.deepEqual(await seriousFindings(late.page), []);
+  assert.deepEqual(await tooWide(late.page), []);
+  await late.to('access');
+  await late.page.getByText('No messages go in or out').waitFor();
+  await late.page.getByRole('row', { name: /^guest / }).waitFor();
+  await late.close();
   await cluster.startAgain(other);
-  await page.getByText('The broker does not answer.').waitFor({ state: 'detached' });
+  await heading(page).waitFor({ state: 'detached' });
   await cluster.startAgain(leader);
   await page.getByText('All 3 nodes are there').waitFor();
   await visited.close();

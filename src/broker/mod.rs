@@ -34,6 +34,7 @@ mod orphans;
 mod outbox;
 pub mod policy;
 mod reading;
+mod recall;
 mod recovery;
 mod registry;
 mod replies;
@@ -68,6 +69,7 @@ pub use authority::{
 pub use chunks::read_from as read_chunks;
 pub use metadata::{Existed, Kept, Outcome, Refusal, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox};
+pub use recall::Recalled;
 pub use registry::{Registered, Registry};
 pub use session::{Pending, Session, Verdict};
 pub use stirred::Stirred;

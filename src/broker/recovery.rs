@@ -75,6 +75,7 @@ impl OpenError {
 }
 
 /// Where the definitions stand in the log.
+#[derive(Default)]
 pub(super) struct DefinitionsLog {
     next_index: u64,
     /// Changes the newest snapshot does not have.
@@ -190,6 +191,20 @@ impl Broker {
             broker.share_definitions(&mut log, &snapshot);
         }
         Ok(broker)
+    }
+
+    /// A broker with these definitions and no messages, on a disk that has nothing.
+    pub(super) fn with_definitions(
+        settings: BrokerSettings,
+        (disk, options): (Arc<dyn Storage>, log::Options),
+        metadata: Metadata,
+        now: Timestamp,
+    ) -> Result<Arc<Self>, OpenError> {
+        let log::Opened { log, writer, logs, .. } = Log::open(Arc::clone(&disk), options)?;
+        let definitions = DefinitionsLog { next_index: 1, ..DefinitionsLog::default() };
+        let (journal, claims) = (Arc::new(Journal::new(writer)), Claims::default());
+        let found = Found { metadata, definitions, is_complete: true, log, logs, journal, claims, known: None };
+        Self::begin(settings, disk, found, now)
     }
 
     fn begin(
@@ -412,7 +427,7 @@ fn queues_of(topology: &Topology) -> Vec<Arc<Queue>> {
     topology.vhosts.values().flat_map(|vhost| vhost.queues.values()).cloned().collect()
 }
 
-fn replay(metadata: &mut Metadata, changes: Vec<Change>) {
+pub(super) fn replay(metadata: &mut Metadata, changes: Vec<Change>) {
     for change in changes {
         if let Err(error) = metadata.replay(change) {
             tell(&[Report { severity: Severity::Loss, text: format!("definitions: {error}") }]);
@@ -457,15 +472,7 @@ fn read_shared_changes(
 ) -> Result<(Metadata, DefinitionsLog, bool), OpenError> {
     let mut metadata = Metadata::shared(settings);
     let next_index = recovered.map_or(1, |log| log.next_index);
-    let mut definitions = DefinitionsLog {
-        next_index,
-        since_snapshot: 0,
-        snapshot_changes: 0,
-        dead_through: 0,
-        has_snapshot: false,
-        is_due: false,
-        is_shared: true,
-    };
+    let mut definitions = DefinitionsLog { next_index, is_shared: true, ..DefinitionsLog::default() };
     let live = recovered.into_iter().flat_map(|log| &log.chunks).map(|chunk| chunk.first).min();
     let (mut expected, mut is_complete) = (live.unwrap_or(next_index), true);
     let first = log.read(METADATA, expected, expected)?.entries.pop();

@@ -1,7 +1,7 @@
 //! The transport: HTTP/1.1 with JSON over a Unix socket, TCP or TLS, one request at a time on one connection, which is opened
 //! when it is needed and kept. Every call blocks until its answer is there or the time is over.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io::Write;
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use tokio::runtime::Runtime;
 use crate::printable;
 
 use super::error::CtlError;
+use super::leaderless;
 use super::target::{Target, TargetPlace, tls};
 
 /// The longest answer that is kept in memory; longer ones only pass through [`Client::stream`].
@@ -42,6 +43,8 @@ pub(crate) struct Client {
     verb: String,
     connection: RefCell<Option<SendRequest<Full<Bytes>>>>,
     authorities: Vec<CertificateDer<'static>>,
+    /// It was told that no node leads.
+    has_warned: Cell<bool>,
 }
 
 /// An answer.
@@ -129,7 +132,15 @@ impl Client {
                 .map_err(|error| CtlError::file(file, std::io::Error::other(error.to_string())))?,
         };
         let connection = RefCell::new(None);
-        Ok(Self { runtime, target, timeout, verb: verb.to_owned(), connection, authorities })
+        Ok(Self {
+            runtime,
+            target,
+            timeout,
+            verb: verb.to_owned(),
+            connection,
+            authorities,
+            has_warned: Cell::new(false),
+        })
     }
 
     /// The same, for another user.
@@ -197,11 +208,29 @@ impl Client {
     ) -> Result<Reply, CtlError> {
         self.in_time(async {
             let answer = self.exchange(method, path, body, headers).await?;
+            if let Some(refusal) = self.refusal_without_leader(method, &answer) {
+                return Ok(refusal);
+            }
             let status = answer.status().as_u16();
             let limited = http_body_util::Limited::new(answer.into_body(), LONGEST_ANSWER);
             let body = limited.collect().await.map_err(|error| self.bad_answer(&*error))?.to_bytes();
             Ok(Reply { status, body })
         })
+    }
+
+    /// What takes the place of something that a node has read while none leads, unless the verb only shows it; then that is told, once.
+    fn refusal_without_leader(&self, method: &Method, answer: &Response<Incoming>) -> Option<Reply> {
+        let why = answer.headers().get(leaderless::HEADER)?.to_str().ok()?;
+        if method != Method::GET || !answer.status().is_success() {
+            return None;
+        }
+        if !leaderless::only_shows(&self.verb) {
+            return Some(Reply { status: 503, body: serde_json::json!({"reason": why}).to_string().into() });
+        }
+        if !self.has_warned.replace(true) {
+            eprintln!("Warning: this is what one node knows by itself, and may be out of date: {why}");
+        }
+        None
     }
 
     /// GET whose answer is passed on as it comes; `Ok(false)` when `until` was over before it ended. The status must be 200.
@@ -215,6 +244,9 @@ impl Client {
         take: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<bool, CtlError> {
         let answer = self.in_time(self.exchange(&Method::GET, path, None, &[]))?;
+        if let Some(refusal) = self.refusal_without_leader(&Method::GET, &answer) {
+            return refusal.success().map(|_| true);
+        }
         let status = answer.status().as_u16();
         let mut body = answer.into_body();
         if status >= 300 {
@@ -276,12 +308,12 @@ impl Client {
                 }
                 // The broker had closed it meanwhile. What has not been sent, and what changes nothing, is sent again.
                 Err(error) if error.is_canceled() || method == Method::GET => {}
-                Err(error) => return Err(self.unreachable(&error)),
+                Err(error) => return Err(self.unanswered(method, &error)),
             }
         }
         let mut connection = self.connect().await?;
         let request = self.prepare(method, path, body, headers)?;
-        let answer = connection.send_request(request).await.map_err(|error| self.unreachable(&error))?;
+        let answer = connection.send_request(request).await.map_err(|error| self.unanswered(method, &error))?;
         self.connection.replace(Some(connection));
         Ok(answer)
     }
@@ -345,6 +377,16 @@ impl Client {
     fn unreachable(&self, error: &dyn std::error::Error) -> CtlError {
         let cause = chain(error);
         CtlError::Unreachable { target: self.target.name(), cause, advice: self.target.advice() }
+    }
+
+    /// A request was sent, and its connection has ended.
+    fn unanswered(&self, method: &Method, error: &hyper::Error) -> CtlError {
+        if method == Method::GET || !error.is_incomplete_message() {
+            return self.unreachable(error);
+        }
+        let advice = "What was asked for may have been done or not: look before you repeat it. The broker has stopped, or its \
+                      node leads no more.";
+        CtlError::Unreachable { target: self.target.name(), cause: chain(error), advice: advice.to_owned() }
     }
 
     fn bad_answer(&self, error: &dyn std::error::Error) -> CtlError {

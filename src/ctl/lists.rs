@@ -148,7 +148,7 @@ fn list(call: &Call<'_>, path: &str) -> Result<Vec<Value>, CtlError> {
 }
 
 fn is_wanted(call: &Call<'_>, queue: &Value) -> bool {
-    let is_down = queue["state"] == "down";
+    let is_down = queue["state"] == "down" || queue["state"] == "minority";
     let options = call.arguments;
     (!options.has("offline") || is_down) && (!options.has("online") || !is_down)
 }
@@ -156,6 +156,8 @@ fn is_wanted(call: &Call<'_>, queue: &Value) -> bool {
 fn queue_cell(queue: &Value, column: &str) -> Cell {
     match column {
         "arguments" => Cell::Arguments(queue[column].clone()),
+        // What is not known is not 0, and nobody leads.
+        _ if queue["state"] == "minority" && queue[column].is_null() => Cell::Value(Value::Null),
         "effective_policy_definition" => policy_definition(&queue[column]),
         "leader" => Cell::Value(if queue[column].is_null() { queue["node"].clone() } else { queue[column].clone() }),
         "members" if queue[column].is_null() => Cell::Value(json!([queue["node"]])),

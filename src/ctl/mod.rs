@@ -24,6 +24,7 @@ mod format;
 mod health;
 mod help;
 mod inspect;
+mod leaderless;
 mod limits;
 mod lists;
 mod node;

@@ -75,7 +75,7 @@ fn list_unresponsive_queues(call: &Call<'_>) -> Done {
     call.banner(&format!("Listing unresponsive queues for vhost {vhost} ..."));
     let queues = call.client.find(&path(&["queues", vhost]))?.unwrap_or_default();
     let mut rows = Rows::new(&columns);
-    let down = |state: &serde_json::Value| ["down", "crashed", "stopped"].iter().any(|word| state == word);
+    let down = |state: &serde_json::Value| ["down", "crashed", "stopped", "minority"].iter().any(|word| state == word);
     for queue in queues.as_array().into_iter().flatten().filter(|queue| down(&queue["state"])) {
         rows.push_fields(queue);
     }

@@ -263,7 +263,14 @@ fn full_report(call: &Call<'_>) -> Done {
         ("Virtual hosts", "/api/vhosts"),
     ] {
         call.raw_line(&format!("{title}\n"));
-        let list = call.client.get(path)?;
+        let list = match call.client.get(path) {
+            // What a node knows while none leads is wanted most then.
+            Err(CtlError::Refused { status: 503, reason }) => {
+                call.raw_line(&format!("Not known: {reason}"));
+                Value::Null
+            }
+            list => list?,
+        };
         for item in list.as_array().into_iter().flatten() {
             call.raw_line(&item.to_string());
         }

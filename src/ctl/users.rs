@@ -87,7 +87,9 @@ fn authenticate_user(call: &Call<'_>) -> Done {
             reply.is_success() || (reply.status == 401 && reply.json()["error"] == "not_authorised")
         }
         401 => false,
-        _ => reply.success().is_ok(),
+        // Nobody has looked at the password.
+        500.. => reply.success().map(|_| true)?,
+        _ => reply.is_success(),
     };
     if !accepted {
         let text = format!("Error: failed to authenticate user \"{user}\"\nuser '{user}' - invalid credentials");

@@ -175,6 +175,11 @@ impl Group {
         !self.known.is_broken && self.tail.range(next..).any(|placed| placed.place.file <= file)
     }
 
+    /// What the proposals will do that are not committed yet, in their order.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &LogChange> {
+        self.tail.iter().flat_map(|placed| &placed.changes)
+    }
+
     /// The entries of proposals in a file, or in one before it.
     pub(super) fn entries_in(&self, file: u64) -> impl Iterator<Item = (LogId, Range)> {
         let inside = self.tail.iter().take_while(move |placed| placed.place.file <= file);

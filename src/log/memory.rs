@@ -1,5 +1,5 @@
 //! A disk in memory that does to the log what disks do: it loses, tears and reorders what was not synced, fills up, fails,
-//! and rots. For tests, benchmarks and fuzzing; what it does by chance follows from a seed.
+//! and rots. For tests, benchmarks and fuzzing, and for a broker that is only looked at; what it does by chance follows from a seed.
 //!
 //! Every file has two images: what processes see, and what is on the medium. A write changes the first and waits in a list;
 //! a sync carries the list over to the second. Names are kept in the same way. [`MemoryDisk::crash`] leaves of the waiting

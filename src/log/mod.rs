@@ -41,6 +41,7 @@ mod tests;
 mod verify;
 mod wal;
 mod writer;
+mod written;
 
 use std::io;
 use std::time::Duration;

@@ -193,7 +193,7 @@ impl Log {
         let mut recovered = chunks::recovered(shared, &logs, &summaries, &mut reports)?;
         shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
-        unflushed(shared, group, &|_, _| true, &mut |header, payload| {
+        unflushed(shared, (group, Proposals::Committed), &|_, _| true, &mut |header, payload| {
             let Head { log, index, .. } = header.head;
             let length = HEADER_LENGTH + payload.len();
             entries.entry(log).or_default().entry(index).or_insert((header.head, length));
@@ -316,7 +316,7 @@ pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<
     let (group, first) = (log.group(), range.first);
     let mut entries = BTreeMap::new();
     let overlaps = |other: LogId, entries: Range| other == log && entries.first <= range.last && entries.last >= first;
-    let is_there = unflushed(shared, group, &overlaps, &mut |header, payload| {
+    let is_there = unflushed(shared, (group, Proposals::Committed), &overlaps, &mut |header, payload| {
         let head = header.head;
         if head.log == log && (first..=range.last).contains(&head.index) {
             entries.entry(head.index).or_insert_with(|| Stored { head, payload: payload.clone() });
@@ -326,10 +326,28 @@ pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<
     Ok(is_there.then(|| entries.into_values().collect()))
 }
 
-/// Reads entries of a group that are committed and in the WAL; others may come with them. False when some were flushed meanwhile.
+/// Entries of a log whose proposals are not committed, by their indexes; committed ones may be among them.
+pub(super) fn uncommitted_of(shared: &Shared, log: LogId) -> Result<BTreeMap<u64, Stored>, LogError> {
+    let mut entries = BTreeMap::new();
+    unflushed(shared, (log.group(), Proposals::Uncommitted), &|other, _| other == log, &mut |header, payload| {
+        if header.head.log == log {
+            entries.insert(header.head.index, Stored { head: header.head, payload: payload.clone() });
+        }
+    })?;
+    Ok(entries)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proposals {
+    /// With the entries that came without any.
+    Committed,
+    Uncommitted,
+}
+
+/// Reads entries of a group that are in the WAL; others may come with them. False when some were flushed meanwhile.
 fn unflushed(
     shared: &Shared,
-    group: LogId,
+    (group, which): (LogId, Proposals),
     is_wanted: &dyn Fn(LogId, Range) -> bool,
     take: &mut dyn FnMut(&Header, &Bytes),
 ) -> Result<bool, LogError> {
@@ -337,9 +355,11 @@ fn unflushed(
     {
         let state = shared.state.lock();
         let Some(group) = state.index.group(group) else { return Ok(true) };
-        let proposed = group.tail.iter().take_while(|placed| placed.position.index <= group.known.commit);
+        let are_committed = which == Proposals::Committed;
+        let proposed =
+            group.tail.iter().filter(|placed| (placed.position.index <= group.known.commit) == are_committed);
         let proposed = proposed.filter(|placed| placed.entries.iter().any(|(log, range)| is_wanted(*log, *range)));
-        let staged = group.staged.iter().filter(|(_, log, range)| is_wanted(*log, *range));
+        let staged = group.staged.iter().filter(|(_, log, range)| are_committed && is_wanted(*log, *range));
         let staged = staged.map(|(place, ..)| (*place, None));
         for (place, position) in staged.chain(proposed.map(|placed| (placed.place, Some(placed.position)))) {
             let Some(file) = state.wal_file(place.file) else { return Ok(false) };

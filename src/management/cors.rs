@@ -24,7 +24,7 @@ pub struct Browsers {
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const ANY: &str = "*";
 /// What pages may read of an answer besides its body: where a new binding is, and what a download is called.
-const EXPOSED: &str = "location, content-disposition";
+const EXPOSED: &str = "location, content-disposition, x-warren-no-leader";
 
 /// The headers that a request asks for, whatever its answer is going to be.
 pub(super) struct Asked {

@@ -105,7 +105,10 @@ pub async fn serve(
     } else {
         dispatch((&management, target), route, names, request, origin).await
     };
-    let mut answer = answer.unwrap_or_else(Failure::into_answer);
+    let mut answer = match &management.leaderless {
+        None => answer.unwrap_or_else(Failure::into_answer),
+        Some(leaderless) => leaderless.mark(answer),
+    };
     if is_head {
         // As the answer to GET would be, without its body.
         let kind = match &answer.content {
@@ -138,6 +141,7 @@ async fn dispatch(
     let wanted = if method == Method::HEAD { "GET" } else { method.as_str() };
     let endpoint = route.endpoints.iter().find(|endpoint| endpoint.method == wanted);
     let endpoint = endpoint.ok_or_else(Failure::method_not_allowed)?;
+    management.leaderless.iter().try_for_each(|leaderless| leaderless.check(route, endpoint, origin))?;
     let (parts, body) = request.into_parts();
     let changes = !matches!(method, Method::GET | Method::HEAD) && route.path != PORTAL_LOGIN;
     if changes && management.settings.browsers.forbid(&method, &parts.headers) {
@@ -145,23 +149,18 @@ async fn dispatch(
             "this request comes from a web page of another site; management.cors_allow_origins says which pages may",
         ));
     }
-    let query = Query::parse(parts.uri.query().unwrap_or_default());
+    // Of parameters that are there twice the first counts. Without a leader nobody has any statistics.
+    let forced = if management.leaderless.is_some() { "disable_stats=true&" } else { "" };
+    let query = Query::parse(&[forced, parts.uri.query().unwrap_or_default()].concat());
     let target = match query.get("node").filter(|_| is_about_a_node(route)) {
         Some(name) if *name == management.settings.node_name => management.target(),
         Some(name) => management.node.other(name).ok_or_else(Failure::not_found)?,
         None => target,
     };
     let topology = management.broker.topology();
-    let identity = match endpoint.guard {
-        Guard::Nobody => Identity::Anonymous,
-        Guard::Management
-        | Guard::Vhost(_)
-        | Guard::VisibleVhost(_)
-        | Guard::Monitoring
-        | Guard::Policymaker(_)
-        | Guard::Administrator
-        | Guard::Oneself(_) => management.identify(&parts.headers, origin, &topology).await?,
-    };
+    let is_stranger = endpoint.guard == Guard::Nobody;
+    let identity =
+        if is_stranger { Identity::Anonymous } else { management.identify(&parts.headers, origin, &topology).await? };
     endpoint.guard.check(&identity, &names, &topology)?;
     if !is_acceptable(&parts.headers, route) {
         return Err(Failure::not_acceptable());
@@ -170,7 +169,6 @@ async fn dispatch(
         return Err(Failure::unsupported_media_type());
     }
     // Of strangers no more than a name and a password.
-    let is_stranger = endpoint.guard == Guard::Nobody;
     let max = if is_stranger { STRANGERS_BODY_MAX } else { management.settings.body_max };
     let body = tokio::select! {
         body = read_body(body, max.min(management.settings.body_max)) => body?,

@@ -20,6 +20,7 @@ mod fields;
 mod filter;
 pub mod history;
 mod identity;
+mod leaderless;
 mod listing;
 mod logins;
 mod memory;
@@ -45,6 +46,7 @@ pub use cors::Browsers;
 pub use definitions::{Report, check_text, import_text};
 pub use dispatch::{Scope, serve};
 pub use identity::RequestOrigin;
+pub use leaderless::Leaderless;
 pub use logins::{Form, Logins, TokenLogin};
 pub use node::{
     AdvertisedAddress, Certificate, ClusterNode, Listener, Node, NodeFacts, NodeReport, Order, Part, Reloaded,
@@ -92,6 +94,8 @@ pub struct Management {
     pub streams: streams::Streams,
     /// Jobs that send dead letters back.
     pub redrives: redrives::Redrives,
+    /// While no node leads: then the broker is one to look at.
+    pub leaderless: Option<Leaderless>,
 }
 
 /// Metrics, on the API's port.

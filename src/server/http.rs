@@ -20,7 +20,7 @@ use crate::config::Listening;
 use crate::management::{Management, RequestOrigin, Scope, Target, serve};
 
 use super::ServerError;
-use super::admission::{Accepting, Admission, Descriptors, Place, Places};
+use super::admission::{Accepting, Admission, Descriptors, Places};
 use super::patience::Impatient;
 use super::ports::Ports;
 use super::tls::{Acceptor, Tls};
@@ -81,18 +81,26 @@ async fn accept(
                 let Some(place) = site.admission.enter(&stream, Some(address)) else { continue };
                 site.admission.let_leave(&stream).await;
                 let management = Arc::clone(&management);
-                let (scope, acceptor) = (site.scope, acceptor.clone());
+                let (scope, acceptor, is_above) = (site.scope, acceptor.clone(), place.is_overflow());
                 tokio::spawn(async move {
                     let conversation = async {
                         match acceptor {
                             None => {
-                                converse(management, None, scope, stream, RequestOrigin::Network(address), &place).await
+                                converse(management, None, scope, stream, RequestOrigin::Network(address), is_above)
+                                    .await
                             }
                             // What fails, the acceptor tells of.
                             Some(acceptor) => {
                                 if let Ok(stream) = acceptor.accept(stream).await {
-                                    converse(management, None, scope, stream, RequestOrigin::Network(address), &place)
-                                        .await;
+                                    converse(
+                                        management,
+                                        None,
+                                        scope,
+                                        stream,
+                                        RequestOrigin::Network(address),
+                                        is_above,
+                                    )
+                                    .await;
                                 }
                             }
                         }
@@ -150,7 +158,7 @@ async fn accept_local(management: Arc<Management>, listener: UnixListener, mut s
                 let management = Arc::clone(&management);
                 tokio::spawn(async move {
                     tokio::select! {
-                        () = converse(management, None, Scope::Everything, stream, RequestOrigin::LocalSocket, &place) => {}
+                        () = converse(management, None, Scope::Everything, stream, RequestOrigin::LocalSocket, place.is_overflow()) => {}
                         () = place.is_taken() => {}
                     }
                 });
@@ -160,18 +168,20 @@ async fn accept_local(management: Arc<Management>, listener: UnixListener, mut s
     }
 }
 
-/// Answers the requests of one connection, for the node that the client has asked if that is another one.
+/// Answers the requests of one connection, for the node that the client has asked if that is another one. `is_above`: it is one above
+/// the limit.
 pub(super) async fn converse(
     management: Arc<Management>,
     target: Option<Target>,
     scope: Scope,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     origin: RequestOrigin,
-    place: &Place,
+    is_above: bool,
 ) {
-    let is_above = place.is_overflow();
     let scope = if is_above { scope.above_the_limit() } else { scope };
     let target = target.unwrap_or_else(|| management.target());
+    // For the next request a node may lead, and know of other users.
+    let is_kept = !is_above && management.leaderless.is_none();
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let (management, target) = (Arc::clone(&management), target.clone());
         async move {
@@ -184,7 +194,7 @@ pub(super) async fn converse(
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(if is_above { HEAD_TIMEOUT_ABOVE } else { HEAD_TIMEOUT })
-        .keep_alive(!is_above)
+        .keep_alive(is_kept)
         .serve_connection(TokioIo::new(Impatient::new(stream, WRITE_TIMEOUT)), service);
     if let Err(error) = connection.await {
         tracing::debug!(%error, "an HTTP connection ended");

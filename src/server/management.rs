@@ -7,6 +7,7 @@ use std::time::Duration;
 use fancy_regex::Regex;
 use tokio::sync::watch;
 
+use crate::broker::Broker;
 use crate::config::{Config, LogonType, reason};
 use crate::log::CommitError;
 use crate::management::attention::Attention;
@@ -15,7 +16,7 @@ use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
-    Browsers, Logins, Management, ManagementSettings, PasswordRules, Sampler, Scope, TokenLogin, check_text,
+    Browsers, Logins, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin, check_text,
     import_text,
 };
 
@@ -34,8 +35,12 @@ const HISTORY: &str = "history";
 
 /// What the API is made of.
 pub(super) async fn open(shared: &Shared, config: &Config, process: &Arc<Process>) -> Arc<Management> {
-    Arc::new(Management {
-        broker: Arc::clone(&shared.broker),
+    Arc::new(make(Arc::clone(&shared.broker), config, Arc::clone(process) as _, open_history(config).await))
+}
+
+pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, history: History) -> Management {
+    Management {
+        broker,
         settings: ManagementSettings {
             product: config.compatibility.product.clone(),
             version: config.compatibility.version.clone(),
@@ -53,13 +58,14 @@ pub(super) async fn open(shared: &Shared, config: &Config, process: &Arc<Process
             },
             logins: logins(config),
         },
-        node: Arc::clone(process) as _,
-        history: Arc::new(open_history(config).await),
+        node,
+        history: Arc::new(history),
         scrapes: Scrapes::default(),
         attention: Attention::default(),
         streams: Streams::default(),
         redrives: Redrives::default(),
-    })
+        leaderless: None,
+    }
 }
 
 /// How people may log in to the page.

@@ -636,7 +636,8 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
                 if let Some(place) = http.enter(stream.socket(), source) {
                     let (management, target) = (Arc::clone(&management), cluster::target(&cluster, node));
                     tokio::spawn(async move {
-                        http::converse(management, target, Scope::Everything, stream, origin, &place).await;
+                        http::converse(management, target, Scope::Everything, stream, origin, place.is_overflow())
+                            .await;
                     });
                 }
             }

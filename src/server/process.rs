@@ -214,33 +214,19 @@ impl Node for Process {
     }
 
     fn salt(&self) -> [u8; 4] {
-        let mut salt = [0; 4];
-        // Without it, the salt is no secret and hashes of equal passwords are equal: worse, and not wrong.
-        if let Err(error) = getrandom::fill(&mut salt) {
-            tracing::error!(%error, "no random numbers from the system: a password is hashed without salt");
-        }
-        salt
+        salt()
     }
 
     fn pause(&self, ms: u64) -> Eventually<()> {
-        Box::pin(tokio::time::sleep(std::time::Duration::from_millis(ms)))
+        pause(ms)
     }
 
     fn fetch(&self, address: &str, form: Option<Form>) -> Eventually<Result<(u16, Vec<u8>), String>> {
-        let (http, address) = (Arc::clone(&self.http), address.parse::<Uri>());
-        Box::pin(async move {
-            let address = address.map_err(|error| error.to_string())?;
-            let form = form.map(|form| {
-                let pairs: Vec<(&str, &str)> = form.iter().map(|(name, value)| (&**name, &**value)).collect();
-                http_client::form(&pairs)
-            });
-            let answer = http.ask(&address, form).await.map_err(|error| error.to_string())?;
-            Ok((answer.0.as_u16(), answer.1.to_vec()))
-        })
+        fetch(&self.http, address, form)
     }
 
-    fn work(&self, work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
-        Box::pin(async { spawn_blocking(work).await.map_err(|error| error.to_string()) })
+    fn work(&self, task: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
+        work(task)
     }
 
     fn begin_anew(&self, management: Arc<Management>) -> Eventually<Result<(), String>> {
@@ -252,6 +238,44 @@ impl Node for Process {
             super::management::import(&management, &config).await.map_err(|error| error.to_string())
         })
     }
+}
+
+/// As [`Node::salt`].
+pub(super) fn salt() -> [u8; 4] {
+    let mut salt = [0; 4];
+    // Without it, the salt is no secret and hashes of equal passwords are equal: worse, and not wrong.
+    if let Err(error) = getrandom::fill(&mut salt) {
+        tracing::error!(%error, "no random numbers from the system: a password is hashed without salt");
+    }
+    salt
+}
+
+/// As [`Node::pause`].
+pub(super) fn pause(ms: u64) -> Eventually<()> {
+    Box::pin(tokio::time::sleep(std::time::Duration::from_millis(ms)))
+}
+
+/// As [`Node::fetch`].
+pub(super) fn fetch(
+    http: &Arc<HttpClient>,
+    address: &str,
+    form: Option<Form>,
+) -> Eventually<Result<(u16, Vec<u8>), String>> {
+    let (http, address) = (Arc::clone(http), address.parse::<Uri>());
+    Box::pin(async move {
+        let address = address.map_err(|error| error.to_string())?;
+        let form = form.map(|form| {
+            let pairs: Vec<(&str, &str)> = form.iter().map(|(name, value)| (&**name, &**value)).collect();
+            http_client::form(&pairs)
+        });
+        let answer = http.ask(&address, form).await.map_err(|error| error.to_string())?;
+        Ok((answer.0.as_u16(), answer.1.to_vec()))
+    })
+}
+
+/// As [`Node::work`].
+pub(super) fn work(work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
+    Box::pin(async { spawn_blocking(work).await.map_err(|error| error.to_string()) })
 }
 
 /// Carries out what is about the log that people read.

@@ -40,5 +40,5 @@ def test_requests_do_not_wait_for_a_leader_that_is_frozen():
             connection.getresponse().read()
         leader.freeze()
         time.sleep(1)
-        assert list(pool.map(lambda node: get(node, "whoami")["name"], others)) == ["guest"] * 2
+        assert list(pool.map(lambda node: get(node, "connections"), others)) == [[]] * 2
         assert [connection.sock.recv(1) for connection in kept] == [b""] * 2

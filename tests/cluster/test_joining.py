@@ -31,7 +31,7 @@ def refuses(node: Node, *words: str) -> str:
 
 
 def wait_until_it_serves(node: Node) -> None:
-    eventually(lambda: ctl(node, "list_vhosts").returncode, 0)
+    eventually(lambda: ctl(node, "check_virtual_hosts").returncode, 0)
 
 
 def join(node: Node, other: Node) -> str:

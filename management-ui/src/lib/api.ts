@@ -1,9 +1,13 @@
 // Requests to the management API. Addresses are relative to the page, so that a proxy may serve it below any path.
 
+import { signal } from '@preact/signals';
 import { groupBy } from './group';
 import { parseExactly } from './json';
 import { renewed } from './oauth';
 import { type Session, session, signOut } from './session';
+
+/** Why no node of the cluster leads, as the last answer said; null while one does. */
+export const noLeader = signal<string | null>(null);
 
 /** A request that was not carried out: what was tried, what the broker said, and what to do. */
 export class ApiError extends Error {
@@ -31,6 +35,8 @@ export class ApiError extends Error {
     }
     if (this.status === 404)
       return 'Check how the name is written, and the virtual host. What was there may also have been deleted meanwhile.';
+    if (this.status === 503 && noLeader.peek() !== null)
+      return 'That needs most of the nodes: start those that are away.';
     if (this.status === 503) return 'The broker is busy or at a limit. Try again in a moment.';
     return 'Change what the broker objects to, and try again.';
   }
@@ -114,6 +120,7 @@ export async function send(method: string, path: string, body?: unknown, options
     if (options.signal?.aborted) throw error;
     throw new ApiError(0, tried, 'no answer');
   }
+  noLeader.value = answer.headers.get('x-warren-no-leader');
   if (answer.ok) return answer;
   const text = await answer.text().catch(() => '');
   const refusal = parsed(text);
@@ -124,9 +131,7 @@ export async function send(method: string, path: string, body?: unknown, options
     if (goesOn && !options.isRepeated) return send(method, path, body, { ...options, isRepeated: true });
     if (who === session.value) signOut(hasToken(who) ? TOKEN_REFUSED : PASSWORD_REFUSED);
   }
-  // Of a cluster most of whose nodes are away: nobody has answered.
-  const status = /^no node leads/i.test(said) ? 0 : answer.status;
-  throw new ApiError(status, tried, said, refusal);
+  throw new ApiError(answer.status, tried, said, refusal);
 }
 
 export async function get<T>(path: string, options?: Options): Promise<T> {

@@ -56,6 +56,33 @@ fn a_proposal_holds_from_its_commit() {
 }
 
 #[test]
+fn what_is_written_is_told_with_what_is_not_committed_and_without_what_is_cut_off() {
+    let written = |log: &Log| {
+        let entries = log.read_written(GROUP).unwrap();
+        let entries: Vec<_> = entries.iter().map(|entry| (entry.head.index, entry.payload[0])).collect();
+        (entries, log.count_written(GROUP)[&GROUP])
+    };
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    propose(&mut writer, position(1, 1), 1, 1..3);
+    flush(&log, &mut writer);
+    propose(&mut writer, position(1, 2), 1, 3..6);
+    assert_eq!(written(&log), (vec![(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)], 5));
+
+    let (mut batch, mut settled) = (Batch::default(), Batch::default());
+    settled.settle(GROUP, &[Range { first: 1, last: 1 }]);
+    batch.cut(GROUP, 2);
+    batch.propose(GROUP, &proposal(position(2, 2), 1, 3..4));
+    batch.propose(GROUP, &Proposal::new(GROUP, position(2, 3), 1, &[&settled]));
+    commit(&mut writer, &batch);
+    assert_eq!(written(&log), (vec![(1, 1), (2, 1), (3, 2)], 2));
+    drop(writer);
+    disk.kill();
+    let log = open(&disk).log;
+    assert_eq!((live(&log), written(&log)), (vec![1, 2], (vec![(1, 1), (2, 1), (3, 2)], 2)));
+}
+
+#[test]
 fn a_group_of_one_has_committed_what_is_written() {
     let disk = MemoryDisk::new();
     let Opened { log, mut writer, .. } = open(&disk);

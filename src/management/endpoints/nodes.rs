@@ -54,7 +54,7 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
     check_name(&call)?;
     let mut map = render(&call)?;
     if call.query.is_true("memory") {
-        map.insert("memory".into(), Memory::of(&call.management).json());
+        map.insert("memory".into(), memory_of(&call)?.json());
     }
     if call.query.is_true("binary") {
         map.insert("binary".into(), binary(&call.management.broker));
@@ -80,7 +80,9 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
         put_part(&mut map, own);
     }
-    put_counters(call, &mut map);
+    if management.leaderless.is_none() {
+        put_counters(call, &mut map);
+    }
     let rates = Rates::new(&management.history, &call.query, management.now())?;
     let names: Vec<&str> = NODE.iter().map(|(name, _)| *name).collect();
     rates.put(&mut map, Subject::Node, NODE, &node_row(&facts, &management.broker.registry), &names);
@@ -269,7 +271,9 @@ fn memory_of(call: &Call) -> Result<Memory, Failure> {
         return Ok(Memory::of_another(&report.facts));
     }
     check_name(call)?;
-    Ok(Memory::of(&call.management))
+    // Without a broker it knows no more of itself than it tells others.
+    let follows = call.management.leaderless.is_some();
+    Ok(if follows { Memory::of_another(&call.management.node.facts()) } else { Memory::of(&call.management) })
 }
 
 /// The sockets that are listened on.

@@ -43,14 +43,16 @@ pub(crate) async fn overview(call: Call) -> Result<Answer, Failure> {
     put("enable_queue_totals", call.query.is_true("enable_queue_totals").into());
     put("require_definition_json_extension", false.into());
     put("node", (*call.target.name).into());
-    put("object_totals", object_totals(&call, without_stats));
+    if call.management.leaderless.as_ref().is_none_or(|leaderless| leaderless.recalled.is_some()) {
+        put("object_totals", object_totals(&call, without_stats));
+    }
     if !without_stats {
         put_stats(&call, &mut map)?;
         map.insert("statistics_db_event_queue".into(), 0.into());
-        if call.identity.may_monitor() {
-            map.insert("listeners".into(), nodes::listeners(&call));
-            map.insert("contexts".into(), nodes::contexts(&call, Some(&call.target.name)));
-        }
+    }
+    if call.identity.may_monitor() && (!without_stats || call.management.leaderless.is_some()) {
+        map.insert("listeners".into(), nodes::listeners(&call));
+        map.insert("contexts".into(), nodes::contexts(&call, Some(&call.target.name)));
     }
     Ok(listing::one(Value::Object(map), &call.query))
 }

@@ -18,6 +18,7 @@ use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, boolean, map_of};
 use super::super::fields::{json_to_table, properties_to_json, table_to_json};
 use super::super::history::Subject;
+use super::super::leaderless::Leaderless;
 use super::super::listing::{self, Listing};
 use super::super::node::ClusterNode;
 use super::super::operation::Got;
@@ -148,7 +149,9 @@ fn render(
     }
     let without_stats = call.query.is_true("disable_stats");
     let with_totals = without_stats && call.query.is_true("enable_queue_totals");
-    if !without_stats {
+    if let Some(leaderless) = &call.management.leaderless {
+        put_minority(&mut map, leaderless, queue);
+    } else if !without_stats {
         put_stats(&mut map, rates, queue);
         match &queue.options.quorum {
             Some(options) => {
@@ -172,6 +175,14 @@ fn render(
         put_details(&mut map, queue, call.management.now().0);
     }
     map
+}
+
+/// Nobody has the queue; this node's disk has so many of its messages.
+fn put_minority(map: &mut Map<String, Value>, leaderless: &Leaderless, queue: &Queue) {
+    map.insert("state".into(), "minority".into());
+    map.get_mut("leader").into_iter().for_each(|leader| *leader = Value::Null);
+    let messages = leaderless.recalled.as_ref().and_then(|recalled| recalled.messages(queue));
+    map.extend(messages.map(|messages| ("messages".to_owned(), messages.into())));
 }
 
 /// What policies say; `none` stands for one that is not there.

@@ -75,6 +75,11 @@ pub(crate) async fn start_app(call: Call) -> Result<Answer, Failure> {
 /// Removes vhosts with all that is in them, users and parameters, and begins as a new broker does. `force`: even while it runs.
 /// A node that has others leaves them, and they keep everything.
 pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
+    if call.management.leaderless.is_some() {
+        // The node knows whether it is outside, and needs nobody's word.
+        call.target.node.order(Order::Reset).await.map_err(Failure::unavailable)?;
+        return Ok(Answer::status(StatusCode::ACCEPTED));
+    }
     if !call.target.node.service().stopped && !call.query.is_true("force") {
         return Err(Failure::precondition_failed("the broker runs: stop it with stop_app first"));
     }

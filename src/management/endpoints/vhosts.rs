@@ -48,7 +48,8 @@ fn render(call: &Call, rates: &Rates<'_>, name: &VhostName, vhost: &VhostTopolog
     map.insert("protected_from_deletion".into(), (vhost.metadata.protection == Protection::FromDeletion).into());
     map.insert("metadata".into(), described);
     map.insert("tracing".into(), vhost.tracing.into());
-    map.insert("cluster_state".into(), json!({(call.management.settings.node_name.as_str()): "running"}));
+    let state = if call.management.leaderless.is_some() { "stopped" } else { "running" };
+    map.insert("cluster_state".into(), json!({(call.management.settings.node_name.as_str()): state}));
     if !call.query.is_true("disable_stats") {
         let row = vhost_row(sums);
         let subject = Subject::Vhost(name.as_str());

@@ -3,16 +3,17 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_rustls::client::TlsStream as Tunnel;
 
 use crate::config::Listening;
-use crate::management::{Order, ServiceState};
 use crate::model::statistics::Protocol;
 use crate::raft::Node;
 
@@ -25,14 +26,12 @@ use super::super::tls::{Certificates, Tls};
 use super::super::{ServerError, advertising, http, listener, settings};
 use super::hello::{Guest, Purpose};
 use super::large::Budget;
-use super::{Cluster, clients, links, observer, passage};
+use super::{Cluster, clients, leaderless, links, observer, passage};
 
 /// How long a request waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Before a node is tried again that does not let anybody in yet.
 const RETRY: Duration = Duration::from_millis(50);
-/// Bytes that are looked at of a request that no node answers.
-const REQUEST_MAX: usize = 4096;
 /// For the handshake of HTTPS.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
@@ -187,7 +186,7 @@ impl Entrance {
         };
         // Whether it may stay is for the node that leads to say.
         place.log_in();
-        pass_on(&cluster, purpose, Some(guest), opened.stream).await;
+        pass_on(&cluster, (purpose, Some(guest)), opened.stream, place.is_overflow()).await;
     }
 
     async fn open(&self, socket: TcpStream, peer: SocketAddr, place: &Place) -> Option<Opened> {
@@ -200,7 +199,7 @@ impl Entrance {
         let stream = match tls {
             None => Stream::Plain(socket),
             Some(tls) => {
-                let accepted = tokio::time::timeout(HANDSHAKE, TlsStream::accept(socket, tls.https())).await;
+                let accepted = timeout(HANDSHAKE, TlsStream::accept(socket, tls.https())).await;
                 Stream::Tls(
                     accepted.ok()?.inspect_err(|error| tracing::info!(%peer, %error, "TLS handshake failed")).ok()?,
                 )
@@ -224,7 +223,7 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
                 while guests.try_join_next().is_some() {}
                 if guests.len() < http::LOCAL_CONNECTIONS {
                     let cluster = Arc::clone(&cluster);
-                    guests.spawn(async move { pass_on(&cluster, Purpose::Local, None, stream).await });
+                    guests.spawn(async move { pass_on(&cluster, (Purpose::Local, None), stream, false).await });
                 }
             }
             Err(error) => accepting.failed(&error).await,
@@ -234,14 +233,17 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
     listener
 }
 
+/// `is_above`: the connection is one above the limit.
 async fn pass_on(
     cluster: &Arc<Cluster>,
-    purpose: Purpose,
-    guest: Option<Guest>,
-    mut client: impl AsyncRead + AsyncWrite + Unpin,
+    (purpose, guest): (Purpose, Option<Guest>),
+    mut client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    is_above: bool,
 ) {
-    let found = tokio::time::timeout(PATIENCE, find(cluster, purpose, guest));
-    if let Ok((leader, mut tunnel)) = found.await {
+    let peer = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
+    let is_hopeless = purpose != Purpose::Stream && cluster.is_minority.load(Ordering::Relaxed);
+    let found = if is_hopeless { None } else { timeout(PATIENCE, find(cluster, purpose, guest)).await.ok() };
+    if let Some((leader, mut tunnel)) = found {
         let passing = async {
             match purpose {
                 Purpose::Stream => passage::pass_on(cluster, client, tunnel).await,
@@ -254,33 +256,7 @@ async fn pass_on(
             () = replaced(cluster, leader) => {}
         }
     } else if purpose != Purpose::Stream {
-        answer_alone(cluster, purpose, client).await;
-    }
-}
-
-/// Answers a request while no node leads. Who may use the Unix socket may stop the node, and reset one that is outside;
-/// nothing else can be done without a broker.
-async fn answer_alone(cluster: &Cluster, purpose: Purpose, mut client: impl AsyncRead + AsyncWrite + Unpin) {
-    let mut request = vec![0; REQUEST_MAX];
-    let _ = tokio::time::timeout(RETRY, client.read(&mut request)).await;
-    let asks = |start: &str| purpose == Purpose::Local && request.starts_with(start.as_bytes());
-    let stops = asks("POST /api/warren/stop ");
-    let stopped = Order::SetService(ServiceState { stopped: true, ..cluster.observer.service() });
-    let stops_app = asks("POST /api/warren/app/stopped ") && cluster.is_outside();
-    let answer = if stops || stops_app && cluster.observer.obey(stopped).await.is_ok() {
-        "HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n".to_owned()
-    } else if asks("DELETE /api/warren/definitions") && cluster.is_outside() && cluster.reset().is_ok() {
-        "HTTP/1.1 202 Accepted\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_owned()
-    } else {
-        let head = "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nconnection: close";
-        let body =
-            serde_json::json!({"error": "service_unavailable", "reason": cluster.why_nobody_leads()}).to_string();
-        format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
-    };
-    let _ = client.write_all(answer.as_bytes()).await;
-    let _ = client.shutdown().await;
-    if stops {
-        cluster.observer.stop.notify_one();
+        leaderless::answer(cluster, (peer, is_above), client).await;
     }
 }
 

@@ -25,8 +25,8 @@ const ALONE_BEATS: u64 = 20;
 const REMOVAL: Duration = Duration::from_secs(5);
 /// How long a node is given that is to be joined, and has just started or joined itself.
 const BEGINNING: Duration = Duration::from_secs(5);
-/// Until the process begins anew: whoever has asked for that gets an answer before.
-const ANSWERING: Duration = Duration::from_millis(500);
+/// Until the process ends or begins anew: whoever has asked for that gets an answer before.
+pub(super) const ANSWERING: Duration = Duration::from_millis(500);
 
 /// Whom a node asks first, by name and with their addresses.
 pub(super) struct Acquaintances {

@@ -20,6 +20,7 @@ mod hello;
 mod joining;
 mod keys;
 mod large;
+mod leaderless;
 mod links;
 mod membership;
 mod observer;
@@ -83,6 +84,8 @@ const OVERSIGHT: Duration = Duration::from_millis(200);
 const RELIEF: Duration = Duration::from_secs(5);
 /// Beats without a node that leads after which that is told.
 const LEADERLESS_BEATS: u64 = 50;
+/// Beats without a node that leads, and without most voters, after which requests wait for none.
+const MINORITY_BEATS: u64 = 30;
 /// The longest wait of a node that follows for something to write.
 const REST: Duration = Duration::from_secs(1);
 /// How long a full disk is left alone.
@@ -161,6 +164,9 @@ pub(super) struct Cluster {
     /// There as soon as this node leads.
     house: OnceLock<House>,
     observer: Observer,
+    api: leaderless::Api,
+    /// For a while none has led, and too few voters are there for one to come: requests do not wait for it.
+    is_minority: AtomicBool,
     /// What the others have said of themselves, and how many entries they lacked then.
     reports: Mutex<BTreeMap<u16, (NodeReport, u64)>>,
     data_dir: PathBuf,
@@ -253,6 +259,8 @@ impl Cluster {
                 claimed: Notify::new(),
                 house: OnceLock::new(),
                 observer,
+                api: leaderless::Api::default(),
+                is_minority: AtomicBool::new(false),
                 reports: Mutex::default(),
                 data_dir: config.node.data_dir.clone(),
                 lease: Arc::default(),
@@ -603,9 +611,7 @@ impl Cluster {
                 self.journal.tell(Letter::Found(Members::founding(self.process, &[founder])));
             }
             leaderless = if self.standing().borrow().1.is_some() { 0 } else { leaderless + 1 };
-            if leaderless == LEADERLESS_BEATS {
-                tracing::warn!("{}", self.why_nobody_leads());
-            }
+            self.note_leaderless(leaderless);
             if members.has_changed().unwrap_or(false) {
                 let before = std::mem::replace(&mut told, members.borrow_and_update().clone());
                 membership::tell_changes(&before, &told, self.acquaintances.names_nobody);
@@ -622,6 +628,26 @@ impl Cluster {
             }
             self.journal.tell(Letter::Beat);
         }
+    }
+
+    /// No node has led for so many beats.
+    fn note_leaderless(&self, beats: u64) {
+        if beats == 0 {
+            self.api.forget(self.now_ms());
+        } else if beats == LEADERLESS_BEATS {
+            tracing::warn!("{}", self.why_nobody_leads());
+        }
+        let is_minority = beats >= MINORITY_BEATS && {
+            let (members, alive) = (self.members(), self.detector.lock().alive().collect::<Vec<_>>());
+            let is_there = |node: u16| node == number_of(&self.own.0) || alive.contains(&node);
+            let (there, all) = (members.voters().filter(|it| is_there(it.node.0)).count(), members.voters().count());
+            all > 0 && there <= all / 2
+        };
+        self.is_minority.store(is_minority, Ordering::Relaxed);
+    }
+
+    fn is_to_lead(&self) -> bool {
+        matches!(self.standing().borrow().0, Standing::Leads(_)) && !self.is_forming(&self.journal.members().borrow())
     }
 
     /// For the log, and for whoever asks this node anything meanwhile.
@@ -837,10 +863,6 @@ impl Cluster {
         super::announce(&ready);
         super::notify::Supervisor::from_environment().ready(&ready);
         let mut told = None;
-        let is_to_lead = || {
-            matches!(self.standing().borrow().0, Standing::Leads(_))
-                && !self.is_forming(&self.journal.members().borrow())
-        };
         // What is damaged is removed soon, and would only be found again.
         let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
             Ok(Upkeep::default())
@@ -848,7 +870,7 @@ impl Cluster {
             Upkeep::start(self.log.clone())
         };
         let mut upkeep = upkeep.map_err(ServerError::Thread)?;
-        while !is_to_lead() && !upkeep.has_failed() {
+        while !self.is_to_lead() && !upkeep.has_failed() {
             // One that was only unfinished may have got the rest since, and count.
             if self.is_damaged && !data::is_whole(&self.log) && self.detector.lock().has_leader() {
                 drop(upkeep);

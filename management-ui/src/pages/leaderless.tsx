@@ -1,0 +1,70 @@
+// What a node can show while none leads: who is there, and what its own disk has.
+
+import { count } from '../lib/format';
+import { useLive } from '../lib/live';
+import { may } from '../lib/session';
+import type { NodeState, Overview, Queue } from '../lib/types';
+import { Box, Empty, Name, Part } from '../ui/parts';
+import { type Column, Table } from '../ui/table';
+import { NodeList } from './cluster';
+
+const COLUMNS: Column<Queue>[] = [
+  { id: 'name', title: 'Queue', sort: 'name', cell: (queue) => <Name text={queue.name} /> },
+  { id: 'vhost', title: 'Virtual host', width: 180, sort: 'vhost', cell: (queue) => <Name text={queue.vhost} /> },
+  { id: 'type', title: 'Type', width: 100, sort: 'type', onPhone: true, cell: (queue) => queue.type },
+  {
+    id: 'messages',
+    title: 'Messages',
+    width: 120,
+    sort: 'messages',
+    isNumber: true,
+    onPhone: true,
+    cell: (queue) => count(queue.messages),
+  },
+];
+
+export function LeaderlessPage({ why }: { why: string }) {
+  const nodes = useLive<NodeState[]>(may.monitor.value ? 'nodes' : null);
+  const node = useLive<Overview>('overview?columns=node').data?.node;
+  return (
+    <>
+      <header class="page-head">
+        <div>
+          <h1>No node leads</h1>
+          <p class="muted">{`${node ?? 'This node'} says: ${why}.`}</p>
+        </div>
+      </header>
+      <div class="stack">
+        <Box title="What to do">
+          <div class="stack">
+            <p>
+              Start the nodes that are away, or mend the network between them. As soon as most are there, one of them
+              leads and clients go on. Nothing that was confirmed is lost by waiting. If this node is only cut off, the
+              others are at work: see their pages.
+            </p>
+            <p>
+              Only if the others are lost for good: run <code>warren ctl force_boot</code> on the machine of the node
+              that has most of the log, and start that node again. It goes on alone with what it has.
+            </p>
+          </div>
+        </Box>
+        {may.monitor.value && (
+          <Box title="Nodes" note="as this one sees them" flush>
+            <Part live={nodes}>{(nodes) => <NodeList nodes={nodes} current={node} more />}</Part>
+          </Box>
+        )}
+        <Box title="On the disk of this node" note="others may have more" flush>
+          <Table
+            name="leaderless"
+            caption="Queues on the disk of this node"
+            noun="queue"
+            path="queues?columns=name,vhost,type,messages"
+            rowKey={(queue) => `${queue.vhost}/${queue.name}`}
+            columns={COLUMNS}
+            empty={() => <Empty title="There are no queues" />}
+          />
+        </Box>
+      </div>
+    </>
+  );
+}

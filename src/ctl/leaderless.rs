@@ -1,0 +1,30 @@
+//! Answers of a node while none leads. They may be out of date: good for whoever wants to look, and no ground for a verb to
+//! decide on, or to wait no longer.
+
+/// Each such answer has it, with why none leads.
+pub(super) const HEADER: &str = "x-warren-no-leader";
+
+/// Besides those that list something.
+const SHOWING: &[&str] = &[
+    "certificates",
+    "check_certificate_expiration",
+    "check_local_alarms",
+    "cluster_status",
+    "environment",
+    "export_definitions",
+    "listeners",
+    "log_location",
+    "log_tail",
+    "memory_breakdown",
+    "report",
+    "server_version",
+    "status",
+    "warren definitions diff",
+    "warren definitions export",
+    "warren log verify",
+];
+
+/// Whether a verb makes do with what one node has read.
+pub(super) fn only_shows(verb: &str) -> bool {
+    verb.starts_with("list_") || SHOWING.contains(&verb)
+}

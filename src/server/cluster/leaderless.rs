@@ -1,0 +1,225 @@
+//! The management API of this node while none leads: made when somebody asks, of what the log has, and kept as long as that stays.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+
+use crate::broker::{Broker, Eventually};
+use crate::log::GroupState;
+use crate::management::history::History;
+use crate::management::{
+    Certificate, ClusterNode, Form, Leaderless, Listener, Management, Node, NodeFacts, Order, Part, RequestOrigin,
+    Scope, ServiceState, Target, TargetNode,
+};
+use crate::model::ids::Timestamp;
+use crate::raft::ALL;
+
+use super::super::http_client::HttpClient;
+use super::super::{ServerError, authentication, http, management, process, settings};
+use super::joining::ANSWERING;
+use super::{Cluster, data};
+
+/// Milliseconds for which it is kept without being used, when a node leads. That one may not let anybody in yet.
+const KEPT_MS: u64 = 10_000;
+/// Milliseconds after which it is made again if it has no definitions: what was in the way may have passed.
+const RETRY_MS: u64 = 3_000;
+
+/// See the module's documentation.
+#[derive(Default)]
+pub(super) struct Api(Mutex<Option<Made>>);
+
+struct Made {
+    /// How far the log was: see [`position`].
+    position: Option<(u64, Option<u64>)>,
+    management: Arc<Management>,
+    made_ms: u64,
+    used_ms: u64,
+}
+
+impl Made {
+    fn is_good(&self, position: Option<(u64, Option<u64>)>, now_ms: u64) -> bool {
+        let has_definitions = self.management.leaderless.as_ref().is_some_and(|it| it.recalled.is_some());
+        self.position == position && (has_definitions || now_ms < self.made_ms + RETRY_MS)
+    }
+}
+
+impl Api {
+    /// A node leads: the memory is given back, unless somebody has just asked.
+    pub(super) fn forget(&self, now_ms: u64) {
+        if let Ok(mut made) = self.0.try_lock() {
+            made.take_if(|made| made.used_ms + KEPT_MS < now_ms);
+        }
+    }
+
+    async fn management(&self, cluster: &Arc<Cluster>) -> Result<Arc<Management>, String> {
+        // One at a time: strangers can ask, and making it costs as much as the definitions are long.
+        let mut made = self.0.lock().await;
+        let (position, now_ms) = (cluster.log.group(ALL).as_ref().map(position), cluster.now_ms());
+        if let Some(made) = made.as_mut().filter(|made| made.is_good(position, now_ms)) {
+            made.used_ms = now_ms;
+            return Ok(Arc::clone(&made.management));
+        }
+        let maker = Arc::clone(cluster);
+        let management = spawn_blocking(move || make(&maker).map_err(|error| error.to_string())).await;
+        let (management, now_ms) = (management.map_err(|error| error.to_string())??, cluster.now_ms());
+        *made = Some(Made { position, management: Arc::clone(&management), made_ms: now_ms, used_ms: now_ms });
+        Ok(management)
+    }
+}
+
+/// Two logs that end alike are alike.
+fn position(group: &GroupState) -> (u64, Option<u64>) {
+    (group.last, group.term_of(group.last))
+}
+
+fn make(cluster: &Arc<Cluster>) -> Result<Arc<Management>, ServerError> {
+    let (config, clock) = (cluster.observer.loaded().config, cluster.clock);
+    let mut settings = settings::broker(&config).map_err(ServerError::Random)?;
+    settings.connections = cluster.connection_numbers();
+    let log = data::is_whole(&cluster.log).then_some(&cluster.log);
+    let (broker, recalled) = Broker::recall(settings, log, clock.now());
+    broker.set_clock(move || clock.now());
+    let http = authentication::start(&broker, &config, clock).map_err(ServerError::from).and_then(|()| {
+        HttpClient::new(config.oauth2.cacertfile.as_deref(), config.oauth2.timeout).map_err(ServerError::Authorities)
+    });
+    // A file of theirs is gone: nobody can log in then, and the node can still be stopped.
+    let http = http.inspect_err(|error| tracing::error!(%error, "nobody can log in while no node leads")).ok();
+    let recalled = recalled.filter(|_| http.is_some());
+    let node = Waiting { cluster: Arc::clone(cluster), http: http.map(Arc::new) };
+    let asked = Arc::clone(cluster);
+    let leaderless = Some(Leaderless { why: Box::new(move || asked.why_nobody_leads()), recalled });
+    Ok(Arc::new(Management { leaderless, ..management::make(broker, &config, Arc::new(node), History::new(0)) }))
+}
+
+/// Answers one request, of a client at that address or on the Unix socket, which may be one above the limit.
+pub(super) async fn answer(
+    cluster: &Arc<Cluster>,
+    (peer, is_above): (Option<IpAddr>, bool),
+    client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) {
+    let origin = peer.map_or(RequestOrigin::LocalSocket, RequestOrigin::Network);
+    match cluster.api.management(cluster).await {
+        Ok(management) => http::converse(management, None, Scope::Everything, client, origin, is_above).await,
+        Err(error) => tracing::error!(%error, "a request cannot be answered while no node leads"),
+    }
+}
+
+/// This node, as the API asks about it.
+struct Waiting {
+    cluster: Arc<Cluster>,
+    http: Option<Arc<HttpClient>>,
+}
+
+impl Waiting {
+    fn refuse<T: Send + 'static>(&self) -> Eventually<Result<T, String>> {
+        Box::pin(std::future::ready(Err(self.cluster.why_nobody_leads())))
+    }
+}
+
+impl TargetNode for Waiting {
+    fn facts(&self) -> NodeFacts {
+        self.cluster.own_report().facts
+    }
+
+    fn listeners(&self) -> Vec<Listener> {
+        self.cluster.observer.sockets.open()
+    }
+
+    fn certificates(&self) -> Vec<Certificate> {
+        process::shown(self.cluster.observer.certificates(), Some(&self.cluster))
+    }
+
+    fn service(&self) -> ServiceState {
+        self.cluster.observer.service()
+    }
+
+    fn order(&self, order: Order) -> Eventually<Result<Value, String>> {
+        let cluster = Arc::clone(&self.cluster);
+        Box::pin(async move {
+            match order {
+                // From then on its broker has the sockets, and the observer would change nothing.
+                _ if cluster.is_to_lead() => Err("this node has just begun to lead: ask again".to_owned()),
+                Order::Reset if cluster.is_outside() => cluster.reset(),
+                Order::Reset => Err(cluster.why_nobody_leads()),
+                // Its clients wait for a node to lead, which alone could close them.
+                Order::SetService(state) if state.is_closed() && !cluster.is_outside() => {
+                    Err(cluster.why_nobody_leads())
+                }
+                Order::Stop => {
+                    tokio::spawn(async move {
+                        tokio::time::sleep(ANSWERING).await;
+                        cluster.observer.stop.notify_one();
+                    });
+                    Ok(Value::Null)
+                }
+                order => cluster.observer.obey(order).await,
+            }
+        })
+    }
+}
+
+impl Node for Waiting {
+    fn now(&self) -> Timestamp {
+        self.cluster.clock.now()
+    }
+
+    fn await_lease(&self) -> Eventually<()> {
+        // Each answer says that it may be out of date.
+        Box::pin(async {})
+    }
+
+    fn cluster(&self) -> Vec<ClusterNode> {
+        let mut nodes = self.cluster.nodes();
+        // Whoever is still taken to lead has not answered.
+        nodes.iter_mut().filter(|node| node.part == Part::Leads).for_each(|node| node.part = Part::Votes);
+        nodes
+    }
+
+    fn other(&self, _: &str) -> Option<Target> {
+        None
+    }
+
+    fn forget(&self, _: &str) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+
+    fn release(&self, _: &str) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+
+    fn can_join(&self, _: &str) -> Eventually<Result<bool, String>> {
+        self.refuse()
+    }
+
+    fn join(&self, _: &str, _: ServiceState) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+
+    fn transfer(&self, _: &str) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+
+    fn salt(&self) -> [u8; 4] {
+        process::salt()
+    }
+
+    fn pause(&self, ms: u64) -> Eventually<()> {
+        process::pause(ms)
+    }
+
+    fn fetch(&self, address: &str, form: Option<Form>) -> Eventually<Result<(u16, Vec<u8>), String>> {
+        self.http.as_ref().map_or_else(|| self.refuse(), |http| process::fetch(http, address, form))
+    }
+
+    fn work(&self, work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
+        process::work(work)
+    }
+
+    fn begin_anew(&self, _: Arc<Management>) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+}
