@@ -385,8 +385,9 @@ pub(super) fn note_asked(reports: &mut [Report], is_whole: bool) {
     }
 }
 
-/// What the operator is told when a damaged file is gone.
+/// What the operator is told when a damaged file is gone. Whether nothing was lost is told where the damage was met, which may have
+/// been long before.
 pub(super) fn rewritten(path: &str, entries: u64) -> Report {
-    let text = format!("{path}: repaired: written anew, with {entries} entries from other nodes");
+    let text = format!("{path}: written anew, with {entries} entries from other nodes");
     Report { severity: Severity::Notice, text }
 }

@@ -357,7 +357,7 @@ def test_what_nobody_reads_is_checked_nevertheless():
             old = file.read(1)
             file.seek(place)
             file.write(bytes([old[0] ^ 1]))
-        while "repaired: written anew" not in cluster.says(follower.name):
+        while ": written anew, with" not in cluster.says(follower.name):
             assert time.monotonic() < end, cluster.says(follower.name)
             time.sleep(0.1)
         cluster.wait_for_voters(3)

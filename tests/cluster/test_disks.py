@@ -111,7 +111,7 @@ def test_a_running_node_is_verified_and_mended():
         segment = rot(follower, 50)
         done = verify(follower)
         assert done.returncode == 1 and segment.name in done.stderr and "nothing is lost" in done.stderr, done
-        eventually(lambda: "repaired: written anew" in cluster.says(follower.name), True)
+        eventually(lambda: ": written anew, with" in cluster.says(follower.name), True)
         counted = [metric(follower, f"log_{name}_total") for name in ("scrub_damage", "repaired_entries", "repairs")]
         assert counted == ["1", "1", "0"]
         assert verify(follower).returncode == 0
@@ -129,7 +129,7 @@ def test_nothing_is_lost_when_every_disk_has_rotten_somewhere_else():
         for node in cluster.running():
             verify(node)
         for node in cluster.running():
-            eventually(lambda: cluster.says(node.name).count("repaired: written anew"), 2)
+            eventually(lambda: cluster.says(node.name).count(": written anew, with"), 2)
             assert verify(node).returncode == 0 and metric(node, "log_repairs_total") == "0"
         take_all(cluster.leader())
 

@@ -296,7 +296,7 @@ def test_a_reader_gets_nothing_that_is_damaged_in_its_replica(written):
     reader = client_of(node)
     reader.subscribe(credit=10)
     assert reader.offsets(1000) == list(range(1000))
-    eventually(lambda: "repaired: written anew" in cluster.says(node.name), True)
+    eventually(lambda: ": written anew, with" in cluster.says(node.name), True)
 
 
 def test_an_operator_has_a_group_go_on_without_a_member_that_does_not_answer(served):

@@ -231,7 +231,10 @@ fn a_disk_that_refuses_to_read_is_made_up_for() {
     disk.fail_next(Operation::Read, ErrorKind::Other, 0);
     check(&log, &live);
     disk.fail_next(Operation::Read, ErrorKind::Other, 0);
-    assert!(maintain(&log).reports.iter().any(|report| report.text.contains("repaired")) && log.repaired_entries() > 0);
+    assert!(
+        maintain(&log).reports.iter().any(|report| report.text.contains("written anew, with"))
+            && log.repaired_entries() > 0
+    );
 }
 
 /// Nodes 0 and 1, which answer as a function says.
