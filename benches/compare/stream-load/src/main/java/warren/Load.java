@@ -9,8 +9,8 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
 /**
- * Writes a stream and reads it, with the client's defaults, and prints how many messages per second that were: <code>
- * Load HOST PORT SIZE MESSAGES</code>.
+ * Writes a stream and reads it, with the client's defaults, and prints how many messages per second that were, and who was busy
+ * while it read: <code>Load HOST PORT SIZE MESSAGES BROKER_PID</code>.
  */
 public final class Load {
   private static final String STREAM = "compare";
@@ -20,8 +20,10 @@ public final class Load {
   private final Environment environment;
   private final byte[] body;
   private final long messages;
+  private final ProcessHandle broker;
 
-  private Load(Environment environment, int size, long messages) {
+  private Load(Environment environment, int size, long messages, ProcessHandle broker) {
+    this.broker = broker;
     this.environment = environment;
     this.body = new byte[size];
     this.messages = messages;
@@ -36,7 +38,8 @@ public final class Load {
             .port(broker.port())
             .addressResolver(address -> broker)
             .build()) {
-      var load = new Load(environment, Integer.parseInt(arguments[2]), Long.parseLong(arguments[3]));
+      var process = ProcessHandle.of(Long.parseLong(arguments[4])).orElseThrow();
+      var load = new Load(environment, Integer.parseInt(arguments[2]), Long.parseLong(arguments[3]), process);
       // Code that the virtual machine has not seen much of is slow, and compiling it takes a processor
       // for seconds. So by time: once is too short where the broker is fast.
       long warm = System.nanoTime() + TimeUnit.SECONDS.toNanos(WARM_UP_SECONDS);
@@ -51,7 +54,7 @@ public final class Load {
   private String run() throws InterruptedException {
     environment.streamCreator().stream(STREAM).create();
     try {
-      return String.format(Locale.ROOT, "{\"write\": %.0f, \"read\": %.0f}", write(), read());
+      return String.format(Locale.ROOT, "{\"write\": %.0f, %s}", write(), read());
     } finally {
       environment.deleteStream(STREAM);
     }
@@ -74,7 +77,10 @@ public final class Load {
     }
   }
 
-  private double read() throws InterruptedException {
+  /** Fields of the result: the rate, and the percent of a processor that the broker and this program have taken. */
+  private String read() throws InterruptedException {
+    long brokerBefore = nanosOf(broker);
+    long ownBefore = nanosOf(ProcessHandle.current());
     var meter = new Meter();
     try (var consumer =
         environment
@@ -83,8 +89,19 @@ public final class Load {
             .offset(OffsetSpecification.first())
             .messageHandler((context, message) -> meter.count())
             .build()) {
-      return meter.rate();
+      double rate = meter.rate();
+      double percent = rate / messages / 1e7;
+      return String.format(
+          Locale.ROOT,
+          "\"read\": %.0f, \"broker\": %.0f, \"client\": %.0f",
+          rate,
+          (nanosOf(broker) - brokerBefore) * percent,
+          (nanosOf(ProcessHandle.current()) - ownBefore) * percent);
     }
+  }
+
+  private static long nanosOf(ProcessHandle process) {
+    return process.info().totalCpuDuration().orElseThrow().toNanos();
   }
 
   /** Counts up to the number of messages. */
