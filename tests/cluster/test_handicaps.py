@@ -91,6 +91,8 @@ def test_a_follower_that_does_not_keep_up_holds_up_nobody_and_fills_no_memory(ru
         assert statistics.median(waits) < 0.5
         assert max(memory) - memory[0] < 128, "half of all that was published"
         slow.signal(signal.SIGCONT)
+        # Of a node that is away, what it lacks is as of its last word.
+        eventually(lambda: check(leader, "node-is-quorum-critical"), 200, seconds=60)
         eventually(lambda: facts(cluster, "entries_behind")[slow.name], 0, seconds=60)
         # It has all that counts: with the other follower gone, it is needed.
         next(node for node in cluster.running() if node not in (slow, cluster.leader())).end()

@@ -560,6 +560,11 @@ impl Cluster {
             Change::Back(node, process) => {
                 tracing::info!(node = self.name_of(node), "another node is there");
                 self.journal.tell(Letter::Back(node, process));
+                // What it lacked when it last told is not what it lacks now, and checks would count on it until it tells again.
+                let position = self.position();
+                if let Some((report, behind)) = self.reports.lock().get_mut(&node.0) {
+                    *behind = position.saturating_sub(report.position);
+                }
             }
         }
     }
@@ -670,7 +675,7 @@ impl Cluster {
         } else {
             membership::who_is_needed(&self.members())
         };
-        let last = self.log.group(ALL).map_or(0, |group| group.last);
+        let last = self.position();
         format!("{why}; there: {}; this node has the log up to entry {last}{refusals}", there.join(", "))
     }
 
@@ -784,8 +789,13 @@ impl Cluster {
         self.reports.lock().get(&leader.0)?.0.cluster.clone()
     }
 
+    /// The last entry of the common log that this node has.
+    fn position(&self) -> u64 {
+        self.log.group(ALL).map_or(0, |group| group.last)
+    }
+
     fn own_report(&self) -> NodeReport {
-        let position = self.log.group(ALL).map_or(0, |group| group.last);
+        let position = self.position();
         let cluster = self.house.get().map(|house| (house.names)());
         NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, ..self.observer.report(self) }
     }
@@ -796,8 +806,7 @@ impl Cluster {
     }
 
     fn note_report(&self, node: u16, report: NodeReport) {
-        let position = self.log.group(ALL).map_or(0, |group| group.last);
-        let behind = position.saturating_sub(report.position);
+        let behind = self.position().saturating_sub(report.position);
         let alarms = |report: &NodeReport| (report.facts.memory_alarm, report.facts.disk_alarm);
         let (memory, disk) = alarms(&report);
         let before = self.reports.lock().insert(node, (report, behind));
