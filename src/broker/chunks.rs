@@ -254,7 +254,7 @@ pub fn read_from(log: &Log, stream: QueueId, offset: u64, bytes_max: u64) -> Res
         match self::read(entry, &mut scratch) {
             Ok(chunk) => chunks.push(Arc::new(chunk)),
             Err(error) => {
-                tracing::error!(stream = stream.0, index = entry.head.index, %error, "a part of a stream is unreadable");
+                tracing::error!(log_id = stream.0, index = entry.head.index, %error, "a part of a stream is unreadable");
             }
         }
     }

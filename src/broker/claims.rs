@@ -113,7 +113,7 @@ fn read(
             match (stored::read(entry, &mut scratch), wanted.get(&entry.head.index)) {
                 (Ok(loaded), Some(holder)) => held.push((*holder, loaded)),
                 (Err(error), _) => {
-                    tracing::error!(queue = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
+                    tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
                 }
                 (Ok(_), None) => {}
             }

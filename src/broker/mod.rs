@@ -500,7 +500,7 @@ impl Broker {
             self.loads.taken(mem::take(&mut output.loaded));
         }
         for (queue, count) in output.lost.drain(..) {
-            tracing::error!(queue = queue.0, count, "messages are lost: their records are damaged");
+            self.tell_loss(queue, count);
         }
         for (outbox, mut events) in output.events.drain(..) {
             outbox.push(&mut events);
@@ -509,6 +509,13 @@ impl Broker {
             }
         }
         false
+    }
+
+    fn tell_loss(&self, id: QueueId, count: u64) {
+        let topology = self.topology();
+        let found = topology.vhosts.values().flat_map(|vhost| vhost.queues.values()).find(|queue| queue.id == id);
+        let (vhost, queue) = found.map(|queue| (queue.vhost.as_str(), queue.name.as_str())).unzip();
+        tracing::error!(vhost, queue, log_id = id.0, count, "messages are lost: their records are damaged");
     }
 
     /// Removes the definitions of queues that are gone, then what the log has of them.
@@ -664,7 +671,7 @@ impl Broker {
             match stored::read(entry, &mut scratch) {
                 Ok(loaded) => entries.push(loaded),
                 Err(error) => {
-                    tracing::error!(queue = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
+                    tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
                 }
             }
         }

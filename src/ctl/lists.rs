@@ -46,7 +46,7 @@ pub(crate) const VERBS: &[Verb] = &[
 ];
 
 /// Columns of `list_queues`.
-const QUEUE_COLUMNS: [&str; 41] = [
+const QUEUE_COLUMNS: [&str; 42] = [
     "arguments",
     "auto_delete",
     "consumer_capacity",
@@ -61,6 +61,7 @@ const QUEUE_COLUMNS: [&str; 41] = [
     "exclusive_consumer_tag",
     "head_message_timestamp",
     "leader",
+    "log_id",
     "members",
     "memory",
     "message_bytes",

@@ -145,6 +145,7 @@ def test_a_leader_delivers_what_is_damaged_on_its_disk_from_the_one_other_node_t
         take_all(leader)
         assert "other nodes have given" in cluster.says(leader.name) and cluster.leader() is leader
         assert metric(leader, "log_repairs_total") == "0"
+        assert f"of log {get(leader, 'queues/%2F/many')['log_id']} cannot be read" in cluster.says(leader.name)
 
 
 @pytest.mark.parametrize("arguments", [{"x-queue-type": "quorum"}, {"x-max-priority": 3}])

@@ -379,6 +379,7 @@ def test_damaged_messages_of_a_segment(stored, harm):
     for victim in victims:
         wait_until(lambda: damage.lines_about(log(), files[victim]), "a line about the damage")  # noqa: B023
         assert_tells(log(), files[victim], "damaged")
+    wait_until(lambda: f'vhost="/" queue="{QUEUE}"' in log(), "a line that names the queue")
 
 
 @pytest.mark.parametrize("harm", [damage.flip_bit, damage.zero_page])

@@ -133,6 +133,10 @@ fn render(
     put("state", "running".into());
     put("type", queue.queue_type().name().into());
     put("vhost", queue.vhost.as_str().into());
+    if detail == Detail::Full {
+        // Lines about damage know the queue by this number alone.
+        put("log_id", queue.id.0.into());
+    }
     if let Some(options) = &queue.options.quorum {
         let limit = options.delivery_limit.map_or_else(|| "unlimited".into(), Value::from);
         map.insert("delivery_limit".to_owned(), limit);

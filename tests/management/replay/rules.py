@@ -132,6 +132,7 @@ ALLOWED_EXTRA_PLACES = [
     (r"get/.*", r".*\.consumer_details\[.*\]", r"messages_unacknowledged", "likewise"),
     (r"get/queue\.stream", r"\$", r"(first|committed|last_chunk)_offset|offset_lag", "for the management page"),
     (r"get/queues-detailed", r"\$\[.*\]", r"owner_pid_details", "as of one queue"),
+    (r".*", r"\$(\[.*\])?", r"log_id", "the number by which lines about damage name a queue"),
     (r"get/queues\.totals", r"\$\[.*\]", r"internal|internal_owner", "as in any other list"),
 ]
 
