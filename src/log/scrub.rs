@@ -99,8 +99,10 @@ impl Log {
             Ok(loaded) => loaded,
             Err(error) => {
                 return match shared.note_unreadable(number, error) {
-                    // Nobody is asked before its entries are read.
-                    Ok(report) => Ok(Scrubbed { bytes: 0, reports: vec![report] }),
+                    // Whether something is lost is found when its entries are read.
+                    Ok(report) => {
+                        Ok(Scrubbed { bytes: 0, reports: vec![Report { severity: Severity::Replaced, ..report }] })
+                    }
                     // It was merged meanwhile, or is missed by whoever reads its entries.
                     Err(LogError::Io { error, .. }) if error.kind() == ErrorKind::NotFound => Ok(Scrubbed::default()),
                     Err(error) => Err(error),
