@@ -13,7 +13,7 @@ KEYS = set(
     "operator_policy policy publishers reductions reductions_details single_active_consumer_tag state type vhost".split()
 )
 # Those that only one queue and the detailed list have.
-DETAILS = {"consumer_details", "deliveries", "garbage_collection", "incoming", "operator_policy", "policy"}
+DETAILS = {"consumer_details", "deliveries", "garbage_collection", "incoming", "log_id", "operator_policy", "policy"}
 
 
 class Quorum(Case):
@@ -43,7 +43,7 @@ class Quorum(Case):
             self.publish("amq.default", "q", payload, **properties)
         self.assertEqual(self.take_one("reject_requeue_true")["payload"], "urgent")
         queue = self.shows(messages_ready=3, messages_ready_returned=1)
-        self.assertEqual(set(queue), KEYS)
+        self.assertEqual(set(queue), KEYS | {"log_id"}, "RabbitMQ's, and the number of its log")
         wanted = {
             "type": "quorum", "state": "running", "leader": self.node, "members": [self.node], "online": [self.node],
             "messages": 3, "messages_persistent": 3, "messages_by_priority": {"4": 2}, "messages_active_priorities": 1,
