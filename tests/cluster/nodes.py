@@ -16,11 +16,8 @@ import urllib.request
 BINARY = pathlib.Path(os.environ.get("WARREN_BIN", pathlib.Path(__file__).parents[2] / "target/release/warren")).resolve()
 
 
-# Of pytest's processes that run files side by side, this is one; each has ports of its own.
-WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 # Below those that the system gives to connections: a node that is started again is to find its ports free.
-PORTS = iter(range((10_000 + os.getpid() % 500 * 20) // WORKERS * WORKERS + WORKER, 32_000, WORKERS))
+PORTS = iter(range(10_000 + os.getpid() % 1_000 * 20, 32_000))
 
 
 def fetch(name: str) -> str:
