@@ -171,10 +171,10 @@ def test_a_node_with_another_secret_is_refused():
         other.end()
         other.start(cluster.peers, secret="guess")
         end = time.monotonic() + 10
-        while "its cluster.secret is not that of this node" not in cluster.says(other.name):
-            assert time.monotonic() < end, cluster.says(other.name)
-            time.sleep(0.1)
-        assert "its cluster.secret is not that of this node" in cluster.says(leader.name)
+        for node in (other, leader):
+            while "its cluster.secret is not that of this node" not in cluster.says(node.name):
+                assert time.monotonic() < end, cluster.says(node.name)
+                time.sleep(0.1)
         assert get(leader, "overview")["node"] == f"rabbit@{leader.name}"
 
 
