@@ -9,7 +9,7 @@ use clap::Parser;
 use warren::cli::{self, Command, CommandLine, Settings};
 use warren::ctl::Tool;
 use warren::logging::Logging;
-use warren::server::Ended;
+use warren::server::{Ended, Signals};
 
 #[global_allocator]
 static ALLOCATOR: warren_allocator::Allocator = warren_allocator::Allocator;
@@ -64,6 +64,14 @@ fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
     if !errors.is_empty() {
         return cli::refuse(&errors);
     }
+    // Before the log has its thread.
+    let signals = match Signals::take() {
+        Ok(signals) => signals,
+        Err(error) => {
+            eprintln!("signals cannot be received: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
     let logging = match Logging::start(&loaded.config.log) {
         Ok(logging) => Arc::new(logging),
         Err(error) => {
@@ -78,13 +86,16 @@ fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
         tracing::warn!("{warning}");
     }
     let outcome = warren::server::run(&loaded, &logging, &mut adjustments);
-    if let Err(error) = &outcome {
-        tracing::error!("{error}");
+    let is_to_stop = signals.end();
+    match &outcome {
+        Ok(Ended::Deposed) if is_to_stop => tracing::info!("stopped instead of beginning anew"),
+        Ok(_) => {}
+        Err(error) => tracing::error!("{error}"),
     }
     logging.finish();
     match outcome {
-        Ok(Ended::Stopped) => ExitCode::SUCCESS,
-        Ok(Ended::Deposed) => begin_anew(&serde_json::json!(adjustments).to_string()),
+        Ok(Ended::Deposed) if !is_to_stop => begin_anew(&serde_json::json!(adjustments).to_string()),
+        Ok(Ended::Deposed | Ended::Stopped) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
 }

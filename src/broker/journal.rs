@@ -286,6 +286,11 @@ impl Journal {
         self.pending.lock().is_due()
     }
 
+    /// Whether something was not committed at the end of the last `write`.
+    pub(super) fn awaits_others(&self) -> bool {
+        self.pending.lock().proposed > 0
+    }
+
     /// Makes every wait short from here on.
     pub(super) fn stop(&self) {
         self.pending.lock().stopping = true;

@@ -572,6 +572,12 @@ impl Broker {
         self.journal.is_due()
     }
 
+    /// Whether something is written here that most nodes do not have yet.
+    #[must_use]
+    pub fn log_awaits_others(&self) -> bool {
+        self.journal.awaits_others()
+    }
+
     /// Writes what was submitted to the log, and lets go what waited for it. Whether there was anything.
     ///
     /// When the disk or the log is full it is tried again by the next call; nothing has gone out until it succeeds.

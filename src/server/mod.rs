@@ -30,6 +30,7 @@ mod ripening;
 mod scrubber;
 mod settings;
 mod shards;
+mod signals;
 mod stream;
 mod tls;
 mod token_keys;
@@ -46,7 +47,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -73,6 +73,8 @@ use listening::Sockets;
 use ports::Ports;
 use process::Process;
 use scrubber::Scrubber;
+use signals::Reason;
+pub use signals::Signals;
 
 use opening::Opening;
 use tls::{Certificates, Tls, TlsError};
@@ -102,8 +104,6 @@ pub enum ServerError {
     Note { path: PathBuf, error: std::io::Error },
     #[error("a thread cannot be started: {0}")]
     Thread(std::io::Error),
-    #[error("signals cannot be received: {0}")]
-    Signals(std::io::Error),
     #[error("no random numbers from the system: {0}")]
     Random(getrandom::Error),
     #[error(transparent)]
@@ -125,6 +125,8 @@ impl ServerError {
     }
 }
 
+/// Until the process ends or begins anew: whoever has asked for that gets an answer before.
+const ANSWERING: Duration = Duration::from_millis(500);
 /// How long the rest may take when clients have used up the time they had.
 const LAST_MOMENT: Duration = Duration::from_secs(1);
 /// How long clients of other nodes have to go on here after another one led.
@@ -212,23 +214,24 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     runtime.shutdown_timeout(Duration::from_millis(100));
     adjustments.clone_from(&adjusted.lock());
     let data_dir = &loaded.config.node.data_dir;
-    if let (Ok(_), Some(departure)) = (&outcome, &adjustments.departure) {
-        let failed =
-            |error| ServerError::Cluster(format!("{}: its data cannot be given up: {error}", data_dir.display()));
-        cluster::note_departure(data_dir, departure).map_err(failed)?;
-    }
-    match outcome {
+    let ended = match outcome {
         Err(error) if error.damage() == Some(false) => {
             tracing::error!("{error}: this node keeps what it has, and lets another one lead");
-            Ok(Ended::Deposed)
+            Ended::Deposed
         }
         Err(error) if error.damage() == Some(true) => {
             tracing::error!("{error}: this node gets everything anew from the others");
             cluster::note_damage(data_dir).map_err(|error| ServerError::Note { path: data_dir.clone(), error })?;
-            Ok(Ended::Deposed)
+            Ended::Deposed
         }
-        outcome => outcome,
+        outcome => outcome?,
+    };
+    if let Some(departure) = &adjustments.departure {
+        let failed =
+            |error| ServerError::Cluster(format!("{}: its data cannot be given up: {error}", data_dir.display()));
+        cluster::note_departure(data_dir, departure).map_err(failed)?;
     }
+    Ok(ended)
 }
 
 /// Opens the broker and makes what all connections share.
@@ -281,7 +284,7 @@ fn open_disk(path: &Path) -> Result<Disk, ServerError> {
     let mut waiting = Waiting::default();
     loop {
         match Disk::open(path) {
-            Err(DiskError::Io { error, .. }) if is_shortage(&error) => waiting.pause(&error),
+            Err(DiskError::Io { error, .. }) if is_shortage(&error) && waiting.pause(&error) => {}
             opened => {
                 let disk = opened?;
                 log::missing_wal(&disk).iter().for_each(|report| tracing::error!("{}", report.text));
@@ -328,8 +331,8 @@ fn open_broker(
                 has_spent_reserve = true;
                 if disk.release_reserve() {
                     tracing::warn!(%error, "the disk is full: its reserve is used to open the log");
-                } else {
-                    waiting.pause(&error);
+                } else if !waiting.pause(&error) {
+                    return Err(ServerError::Open { path: config.node.data_dir.clone(), error });
                 }
             }
             Err(error) => return Err(ServerError::Open { path: config.node.data_dir.clone(), error }),
@@ -344,12 +347,14 @@ struct Waiting {
 }
 
 impl Waiting {
-    /// Nothing else runs yet: the thread may sleep.
-    fn pause(&mut self, error: &dyn std::fmt::Display) {
+    /// Nothing else runs yet: the thread may sleep. Whether to try again: not when the broker is to stop.
+    #[must_use]
+    fn pause(&mut self, error: &dyn std::fmt::Display) -> bool {
         if !std::mem::replace(&mut self.told, true) {
             tracing::error!(%error, "the broker cannot start yet: it waits for space");
         }
         std::thread::sleep(Duration::from_millis(500));
+        !signals::is_to_stop()
     }
 }
 
@@ -364,20 +369,17 @@ async fn serve(
     raise_open_files();
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(ServerError::Signals)?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(ServerError::Signals)?;
     let (disk, clock) = (Arc::new(open_disk(&config.node.data_dir)?), Clock::start());
     let observer = Observer::new(clock, loaded, logging, &certificates, adjustments);
     let scrubber = Arc::clone(&observer.scrubber);
     let cluster = tokio::select! {
         biased;
         joined = Cluster::join(config, &disk, settings::log(config), observer, between) => joined?,
-        _ = terminate.recv() => return Ok(Ended::Stopped),
-        _ = interrupt.recv() => return Ok(Ended::Stopped),
+        _ = signals::stopping() => return Ok(Ended::Stopped),
     };
     tls::watch(&certificates);
     let (claims, ports) = match &cluster {
-        Some(cluster) => match follow(cluster, config, [&mut terminate, &mut interrupt]).await? {
+        Some(cluster) => match follow(cluster, config).await? {
             Followed::Ends(ended) => return Ok(ended),
             Followed::Leads(left) => left,
         },
@@ -395,6 +397,8 @@ async fn serve(
         begun = begin(&shared, cluster.as_ref(), loaded, logging, &certificates) => begun?,
         // It waits for commits, which never come then.
         ended = interrupted(cluster.as_deref(), &mut failure) => return ended.map_err(failed_log),
+        // Nor while the disks are full. No client has been let in, and so none is promised anything.
+        () = signals::overdue(config.shutdown.timeout) => return Ok(Ended::Stopped),
     };
     definitions::look_after(&shared.broker, loaded);
     listen(&shared, loaded, certificates.amqp.as_ref(), &stopped, &ports)?;
@@ -410,9 +414,7 @@ async fn serve(
     supervisor.ready(&ready);
     tokio::select! {
         biased;
-        _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
-        _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
-        () = process.stop.notified() => tracing::info!("stopping, as was asked for"),
+        _ = signals::stopping() => {}
         ended = interrupted(cluster.as_deref(), &mut failure) => {
             see_off(&shared, cluster.as_deref().filter(|_| ended.is_ok())).await;
             return ended.map_err(failed_log);
@@ -470,7 +472,7 @@ async fn begin(
     alarms::start(shared, &config.memory, &config.storage, &config.node.data_dir);
     let process =
         Process::new(shared, loaded, logging, certificates.clone(), cluster).map_err(ServerError::Authorities)?;
-    reload::watch(shared, &process)?;
+    reload::watch(shared, &process);
     let management = management::open(shared, config, &process).await;
     management::import(&management, config).await?;
     Ok((process, management))
@@ -483,26 +485,23 @@ enum Followed {
     Leads((Claims, Ports)),
 }
 
-async fn follow(
-    cluster: &Arc<Cluster>,
-    config: &Config,
-    [terminate, interrupt]: [&mut Signal; 2],
-) -> Result<Followed, ServerError> {
-    let mut hangup = signal(SignalKind::hangup()).map_err(ServerError::Signals)?;
+async fn follow(cluster: &Arc<Cluster>, config: &Config) -> Result<Followed, ServerError> {
     let hangups = async {
-        while hangup.recv().await.is_some() {
+        loop {
+            signals::hangup().await;
             if let Err(error) = tokio::task::block_in_place(|| cluster.observer().reload()) {
                 tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is");
             }
         }
-        std::future::pending().await
+    };
+    let stopping = async {
+        if signals::stopping().await == Reason::Order {
+            tokio::time::sleep(ANSWERING).await;
+        }
     };
     tokio::select! {
-        // When all nodes are stopped at once, who is to stop does not begin anew.
         biased;
-        _ = terminate.recv() => cluster.end(config).await.map(Followed::Ends),
-        _ = interrupt.recv() => cluster.end(config).await.map(Followed::Ends),
-        () = cluster.observer().stop.notified() => cluster.end(config).await.map(Followed::Ends),
+        () = stopping => cluster.end(config).await.map(Followed::Ends),
         () = cluster.deposed() => Ok(Followed::Ends(Ended::Deposed)),
         left = cluster.follow(config) => left.map(Followed::Leads),
         ended = hangups => ended,

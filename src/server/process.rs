@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use hyper::Uri;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
-use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use crate::broker::Eventually;
@@ -22,6 +21,7 @@ use super::cluster::{self, Cluster};
 use super::http_client::{self, CertificatesError, HttpClient};
 use super::listening::Sockets;
 use super::scrubber::Scrubber;
+use super::signals::{self, Reason};
 use super::tls::Certificates;
 use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, reload};
 
@@ -31,7 +31,7 @@ const DEAF: &str = "this node does not listen for others: start both with cluste
 /// See the module's documentation.
 pub(super) struct Process {
     shared: Arc<Shared>,
-    /// As it is in force.
+    /// As it is in force, but for the limits that operators have set.
     pub(super) loaded: Mutex<Loaded>,
     pub(super) adjustments: Arc<Mutex<Adjustments>>,
     /// As it was at the start.
@@ -43,8 +43,6 @@ pub(super) struct Process {
     started: Timestamp,
     admissions: Mutex<Vec<Arc<Admission>>>,
     pub(super) logging: Arc<Logging>,
-    /// Somebody wants the broker to stop.
-    pub(super) stop: Notify,
     /// For providers of logins. Of its own: whoever keeps it busy holds up nothing else.
     http: Arc<HttpClient>,
 }
@@ -61,7 +59,7 @@ impl Process {
         let http = Arc::new(HttpClient::new(oauth2.cacertfile.as_deref(), oauth2.timeout)?);
         Ok(Arc::new_cyclic(|itself| Self {
             shared: Arc::clone(shared),
-            loaded: Mutex::new(loaded.clone()),
+            loaded: Mutex::new(cluster.map_or_else(|| loaded.clone(), |cluster| cluster.observer().as_read())),
             config: Arc::new(loaded.config.clone()),
             adjustments: cluster.map(|cluster| Arc::clone(&cluster.observer().adjustments)).unwrap_or_default(),
             cluster: cluster.cloned(),
@@ -69,7 +67,6 @@ impl Process {
             tls,
             admissions: Mutex::new(vec![Arc::clone(&shared.admission)]),
             logging: Arc::clone(logging),
-            stop: Notify::new(),
             itself: Weak::clone(itself),
             http,
         }))
@@ -149,7 +146,7 @@ impl TargetNode for Process {
                 Order::SetService(state) => process.shared.listening.set(state).await.map(|()| Value::Null),
                 Order::Scrub => Ok(json!(process.shared.scrubber.ask())),
                 Order::Stop => {
-                    process.stop.notify_one();
+                    signals::stop(Reason::Order);
                     Ok(Value::Null)
                 }
                 Order::Reset => Err("this node leads".to_owned()),

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use crate::config::{Config, Loaded, machine_memory};
@@ -11,7 +10,7 @@ use crate::logging::Logging;
 use crate::management::Reloaded;
 
 use super::process::Process;
-use super::{ServerError, Shared, alarms, settings};
+use super::{ServerError, Shared, alarms, settings, signals};
 
 /// Takes one key's value over.
 type Take = fn(&mut Config, &Config);
@@ -128,11 +127,11 @@ pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloa
 }
 
 /// Reloads on SIGHUP, for as long as the broker runs.
-pub(super) fn watch(shared: &Arc<Shared>, process: &Arc<Process>) -> Result<(), ServerError> {
-    let mut hangup = signal(SignalKind::hangup()).map_err(ServerError::Signals)?;
+pub(super) fn watch(shared: &Arc<Shared>, process: &Arc<Process>) {
     let (shared, process) = (Arc::clone(shared), Arc::clone(process));
     tokio::spawn(async move {
-        while hangup.recv().await.is_some() {
+        loop {
+            signals::hangup().await;
             let (shared, process, process_tls) = (Arc::clone(&shared), Arc::clone(&process), process.tls.clone());
             match spawn_blocking(move || reload(&shared, &process)).await {
                 Ok(Err(error)) => tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is"),
@@ -143,7 +142,6 @@ pub(super) fn watch(shared: &Arc<Shared>, process: &Arc<Process>) -> Result<(), 
             process_tls.read_again();
         }
     });
-    Ok(())
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use super::alarms::Cause;
 const WAIT: Duration = Duration::from_secs(1);
 /// How long a write that found no room is left alone.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a broker that stops waits for room. What is not written then was promised to nobody.
+/// How long a broker that stops waits for room, here or on other nodes. What is not written then was promised to nobody.
 const GIVE_UP: Duration = Duration::from_secs(10);
 /// How long the other thread is given to make room in the WAL.
 const ROOM: Duration = Duration::from_millis(1);
@@ -57,7 +57,8 @@ pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogE
             }
         }
         let written = shared.broker.write_log();
-        is_missing = written.is_err();
+        let awaits_others = stopping.is_some() && shared.broker.log_awaits_others();
+        is_missing = written.is_err() || awaits_others;
         match written {
             Ok(wrote) => {
                 if wrote {
@@ -78,6 +79,10 @@ pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogE
                 }
                 if !wrote && stopping.is_some() {
                     return shared.broker.end_log();
+                }
+                if awaits_others {
+                    // No wait for the log lasts any more.
+                    tokio::time::sleep(ROOM).await;
                 }
             }
             Err(CommitError::Failed(error)) => return Err(error),

@@ -73,7 +73,10 @@ class Node:
 
     def end(self, number: int = signals.SIGKILL) -> None:
         self.signal(number)
-        self.process.wait(30)
+        try:
+            self.process.wait(30)
+        except subprocess.TimeoutExpired:
+            raise AssertionError(f"{self.name} does not end on signal {number}: {self.log.read_text()[-2000:]}") from None
         self.process = None
 
 

@@ -194,6 +194,22 @@ def test_limits_stay_when_the_disk_alarm_makes_another_node_lead(cluster):
     eventually(lambda: facts(cluster, "disk_free_alarm"), dict.fromkeys(cluster.nodes, False))
 
 
+def test_limits_stay_when_a_configuration_is_read_again_that_has_not_changed():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "5GiB").returncode == 0
+        for reloads in (1, 2):
+            node.signal(signal.SIGHUP)
+            eventually(lambda: cluster.says(node.name).count("read again: nothing has changed"), reloads)
+            assert facts(cluster, "mem_limit")[node.name] == 5 << 30
+            if reloads == 1:
+                with connect(node.amqp) as connection:
+                    connection.channel().queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+                assert ctl(node, "transfer_leadership", "q", f"rabbit@{node.name}", "--all-queues").returncode == 0
+                eventually(cluster.leader, node)
+
+
 def test_the_alarm_of_the_node_that_leads_is_its_own(cluster, follower):
     leader = cluster.leader()
     assert ctl(leader, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0

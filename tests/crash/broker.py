@@ -83,15 +83,15 @@ class Broker:
                 lines.put(line)
         lines.put("")
 
-    def stop(self) -> None:
-        """Sends SIGTERM; the exit code must be 0."""
+    def stop(self, expected: int = 0) -> None:
+        """Sends SIGTERM, and checks the exit code."""
         self._process.send_signal(signal.SIGTERM)
         try:
             code = self._process.wait(STOP_SECONDS)
         except subprocess.TimeoutExpired:
             self.kill()
             raise AssertionError(f"the broker ignored SIGTERM for {STOP_SECONDS} s\n{self.log_end()}") from None
-        assert code == 0, f"exit code {code} after SIGTERM\n{self.log_end()}"
+        assert code == expected, f"exit code {code} after SIGTERM\n{self.log_end()}"
 
     def kill(self) -> None:
         """Sends SIGKILL."""

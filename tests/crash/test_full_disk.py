@@ -226,7 +226,8 @@ def take(broker, numbers):
     connection.close()
 
 
-def test_a_new_broker_on_a_disk_without_a_byte_waits_for_some(tmp_path, small_disk):
+@pytest.mark.parametrize("then", ["space", "SIGTERM"])
+def test_a_new_broker_on_a_disk_without_a_byte_waits_for_some(tmp_path, small_disk, then):
     first, filler = small_disk
     first.stop()
     fill(filler)
@@ -237,7 +238,11 @@ def test_a_new_broker_on_a_disk_without_a_byte_waits_for_some(tmp_path, small_di
         lines = broker.launch()
         wait_until(lambda: "it waits for space" in broker.log(), "a line about the wait")
         assert broker.is_running() and lines.empty()
-        filler.unlink()
-        assert lines.get(timeout=30).startswith("ready ")
+        if then == "space":
+            filler.unlink()
+            assert lines.get(timeout=30).startswith("ready ")
+        else:
+            broker.stop(expected=1)
+            assert "No space left" in broker.log().splitlines()[-1]
     finally:
         broker.close()

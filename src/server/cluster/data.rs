@@ -14,7 +14,6 @@ use crate::raft::{ALL, Members, Node, check_peers};
 
 use super::super::Waiting;
 use super::super::adjustments::Departure;
-use super::RETRY;
 
 /// The file that says that something is lost here which other nodes have. Not the log's directory of damaged files: what a broker
 /// has lost while it was alone, nobody has.
@@ -46,11 +45,8 @@ pub(super) fn open_log(
     let mut waiting = Waiting::default();
     let Opened { log, mut writer, reports, logs } = loop {
         match Log::open(Arc::clone(disk) as _, options) {
-            Err(LogError::Io { error, .. }) if is_shortage(&error) => {
-                if !disk.release_reserve() {
-                    waiting.pause(&error);
-                }
-            }
+            Err(LogError::Io { error, .. })
+                if is_shortage(&error) && (disk.release_reserve() || waiting.pause(&error)) => {}
             opened => break opened?,
         }
     };
@@ -245,26 +241,25 @@ fn found_on(log: &Log, writer: &mut Writer, members: &Members) -> Result<(), Log
     }
 }
 
-/// Writes a batch, however long there is no space.
+/// Writes a batch, however long there is no space, unless the node is to stop.
 fn commit(log: &Log, writer: &mut Writer, batch: &Batch) -> Result<(), LogError> {
     persist(log, || writer.commit(&[batch]).map(drop))
 }
 
 fn persist(log: &Log, mut attempt: impl FnMut() -> Result<(), CommitError>) -> Result<(), LogError> {
+    let mut waiting = Waiting::default();
     loop {
-        match attempt() {
+        let hindrance = match attempt() {
             Ok(()) => return Ok(()),
-            Err(CommitError::Failed(error)) => return Err(error),
-            // Nothing else runs yet: the thread may sleep.
-            Err(CommitError::NoSpace { path, error }) => {
-                tracing::error!(path, %error, "no space to found a cluster");
-                std::thread::sleep(RETRY);
+            Err(CommitError::Full) => log.maintain().err(),
+            Err(error) => Some(error),
+        };
+        match hindrance {
+            Some(CommitError::Failed(error)) => return Err(error),
+            Some(CommitError::NoSpace { path, error }) if !waiting.pause(&error) => {
+                return Err(LogError::Io { path, action: "write", error });
             }
-            Err(CommitError::Full) => {
-                if let Err(CommitError::Failed(error)) = log.maintain() {
-                    return Err(error);
-                }
-            }
+            Some(CommitError::NoSpace { .. } | CommitError::Full) | None => {}
         }
     }
 }

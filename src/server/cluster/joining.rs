@@ -13,6 +13,7 @@ use crate::log::LogError;
 use crate::management::{Part, ServiceState};
 use crate::raft::{ALL, Members, Node, Past};
 
+use super::super::ANSWERING;
 use super::super::adjustments::Departure;
 use super::hello::{Greeting, Introduction, Purpose};
 use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name};
@@ -25,8 +26,6 @@ const ALONE_BEATS: u64 = 20;
 const REMOVAL: Duration = Duration::from_secs(5);
 /// How long a node is given that is to be joined, and has just started or joined itself.
 const BEGINNING: Duration = Duration::from_secs(5);
-/// Until the process ends or begins anew: whoever has asked for that gets an answer before.
-pub(super) const ANSWERING: Duration = Duration::from_millis(500);
 
 /// Whom a node asks first, by name and with their addresses.
 pub(super) struct Acquaintances {

@@ -20,8 +20,7 @@ use crate::raft::ALL;
 
 use super::super::http_client::HttpClient;
 use super::super::{ServerError, authentication, http, management, process, settings};
-use super::joining::ANSWERING;
-use super::{Cluster, data};
+use super::{Cluster, data, orders};
 
 /// Milliseconds for which it is kept without being used, when a node leads. That one may not let anybody in yet.
 const KEPT_MS: u64 = 10_000;
@@ -141,20 +140,12 @@ impl TargetNode for Waiting {
         let cluster = Arc::clone(&self.cluster);
         Box::pin(async move {
             match order {
-                // From then on its broker has the sockets, and the observer would change nothing.
-                _ if cluster.is_to_lead() => Err("this node has just begun to lead: ask again".to_owned()),
+                order if orders::is_too_late(&cluster, &order) => Err(orders::TOO_LATE.to_owned()),
                 Order::Reset if cluster.is_outside() => cluster.reset(),
                 Order::Reset => Err(cluster.why_nobody_leads()),
                 // Its clients wait for a node to lead, which alone could close them.
                 Order::SetService(state) if state.is_closed() && !cluster.is_outside() => {
                     Err(cluster.why_nobody_leads())
-                }
-                Order::Stop => {
-                    tokio::spawn(async move {
-                        tokio::time::sleep(ANSWERING).await;
-                        cluster.observer.stop.notify_one();
-                    });
-                    Ok(Value::Null)
                 }
                 order => cluster.observer.obey(order).await,
             }

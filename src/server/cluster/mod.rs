@@ -871,7 +871,7 @@ impl Cluster {
         let ready = self.observer.sockets.ready();
         super::announce(&ready);
         super::notify::Supervisor::from_environment().ready(&ready);
-        let mut told = None;
+        let (mut told, mut is_full) = (None, false);
         // What is damaged is removed soon, and would only be found again.
         let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
             Ok(Upkeep::default())
@@ -887,12 +887,17 @@ impl Cluster {
                 return std::future::pending().await;
             }
             self.journal.wait(if self.is_damaged { BEAT } else { REST }).await;
+            // That is no wait while frames keep coming, and whoever runs this looks at signals as well.
+            tokio::task::yield_now().await;
             match self.journal.follow() {
+                Ok(_) if std::mem::take(&mut is_full) => tracing::info!("what other nodes send is written again"),
                 Ok(_) => {}
                 Err(CommitError::Failed(error)) => return Err(failed(config, error)),
                 Err(CommitError::Full) => tokio::time::sleep(Duration::from_millis(1)).await,
                 Err(CommitError::NoSpace { path, error }) => {
-                    tracing::error!(path, %error, "no space for what other nodes send");
+                    if !std::mem::replace(&mut is_full, true) {
+                        tracing::error!(path, %error, "no space for what other nodes send");
+                    }
                     tokio::time::sleep(RETRY).await;
                 }
             }

@@ -10,7 +10,6 @@ use hyper::{Method, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
 
 use crate::config::Loaded;
 use crate::logging::Logging;
@@ -22,6 +21,7 @@ use super::super::admission::Place;
 use super::super::clock::Clock;
 use super::super::listening::Sockets;
 use super::super::scrubber::Scrubber;
+use super::super::signals::{self, Reason};
 use super::super::stream::Stream;
 use super::super::tls::Certificates;
 use super::super::{Adjustments, advertising, process, reload, settings};
@@ -34,6 +34,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(in crate::server) struct Observer {
     clock: Clock,
     started_ms: u64,
+    /// Without the limits that operators have set: a reload would take those for changes of the files.
     loaded: Mutex<Loaded>,
     /// Also while the node leads.
     pub(in crate::server) adjustments: Arc<Mutex<Adjustments>>,
@@ -44,8 +45,6 @@ pub(in crate::server) struct Observer {
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
     pub(super) sockets: Sockets,
-    /// Somebody wants the process to stop.
-    pub(in crate::server) stop: Notify,
 }
 
 impl Observer {
@@ -56,12 +55,10 @@ impl Observer {
         certificates: &Certificates,
         adjustments: &Arc<Mutex<Adjustments>>,
     ) -> Self {
-        let mut adjusted = loaded.clone();
-        adjustments.lock().limit(&mut adjusted);
         Self {
             clock,
             started_ms: clock.now().0,
-            loaded: Mutex::new(adjusted),
+            loaded: Mutex::new(loaded.clone()),
             adjustments: Arc::clone(adjustments),
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
@@ -69,12 +66,18 @@ impl Observer {
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
             sockets: Sockets::new(adjustments.lock().service),
-            stop: Notify::new(),
         }
     }
 
     /// The configuration as it is in force.
     pub(in crate::server) fn loaded(&self) -> Loaded {
+        let mut loaded = self.as_read();
+        self.adjustments.lock().limit(&mut loaded);
+        loaded
+    }
+
+    /// The configuration as its sources have it.
+    pub(in crate::server) fn as_read(&self) -> Loaded {
         self.loaded.lock().clone()
     }
 
@@ -94,14 +97,11 @@ impl Observer {
         self.adjustments.lock().note(&order);
         match order {
             Order::Reload => tokio::task::block_in_place(|| self.reload()).map(|reloaded| json!(reloaded)),
-            Order::SetMemoryLimit(_) | Order::SetDiskLimit(_) => {
-                self.adjustments.lock().limit(&mut self.loaded.lock());
-                Ok(Value::Null)
-            }
+            Order::SetMemoryLimit(_) | Order::SetDiskLimit(_) => Ok(Value::Null),
             Order::SetService(state) => self.sockets.set(state).await.map(|()| Value::Null),
             Order::Scrub => Ok(json!(self.scrubber.ask())),
             Order::Stop => {
-                self.stop.notify_one();
+                signals::stop(Reason::Order);
                 Ok(Value::Null)
             }
             Order::Reset => unreachable!("that is for the node as a part of its cluster"),
@@ -126,7 +126,7 @@ impl Observer {
         let listeners = self.sockets.open();
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            facts: process::seen(&self.loaded.lock(), &self.logging, &self.scrubber, uptime_ms),
+            facts: process::seen(&self.loaded(), &self.logging, &self.scrubber, uptime_ms),
             advertised: advertising::own(&self.streams, &listeners),
             listeners,
             certificates: process::shown(&self.certificates, Some(cluster)),

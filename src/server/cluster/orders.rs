@@ -87,11 +87,19 @@ impl TargetNode for Follower {
     }
 }
 
+pub(super) const TOO_LATE: &str = "this node has just begun to lead: ask again";
+
+/// Once a node is to lead its broker has the sockets and the limits, and the observer would change nothing.
+pub(super) fn is_too_late(cluster: &Cluster, order: &Order) -> bool {
+    cluster.is_to_lead() && *order != Order::Stop
+}
+
 /// Does what the node that leads has been asked for.
 pub(super) async fn obey(cluster: Arc<Cluster>, mut stream: Stream) {
     if let Ok(Ok(order)) = tokio::time::timeout(PATIENCE, hello::hear_of::<Order>(&mut stream, ORDER_MAX)).await {
         tracing::info!(?order, "an operator wants this of the node");
         let answer = match order {
+            order if is_too_late(&cluster, &order) => Err(TOO_LATE.to_owned()),
             Order::Reset => cluster.reset(),
             order => cluster.observer.obey(order).await,
         };

@@ -1,0 +1,83 @@
+"""A node that is told to stop does, and one that is told to read its configuration lives on: also while it changes its part."""
+
+import signal
+import subprocess
+import time
+
+import pika
+import pytest
+from pika.exceptions import ConnectionClosedByBroker
+
+import network
+from nodes import Cluster, Node, fetch
+from test_operation import eventually
+from traffic import PERSISTENT, connect
+
+
+def depose(cluster: Cluster) -> Node:
+    """Returns the node that led, while it waits for a client to hear that it does not any more."""
+    cluster.wait_for_voters(3)
+    leader = cluster.leader()
+    _deaf, listener = connect(leader.amqp), connect(leader.amqp)
+    for node in cluster.running():
+        if node is not leader:
+            node.freeze()
+    with pytest.raises(ConnectionClosedByBroker, match="does not lead any more"):
+        listener.sleep(20)
+    return leader
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_node_that_is_about_to_begin_anew_stops(number):
+    with Cluster() as cluster:
+        node = depose(cluster)
+        node.signal(number)
+        assert node.process.wait(10) == 0
+
+
+def test_no_moment_of_beginning_anew_is_one_to_die_of_a_hangup():
+    with Cluster() as cluster:
+        node = depose(cluster)
+        starts, end = cluster.says(node.name).count("\nready "), time.monotonic() + 20
+        while cluster.says(node.name).count("\nready ") == starts:
+            node.signal(signal.SIGHUP)
+            assert node.process.poll() is None and time.monotonic() < end
+            time.sleep(0.001)
+        with pytest.raises(subprocess.TimeoutExpired):
+            node.process.wait(0.3)
+
+
+def test_all_nodes_stop_one_after_the_other():
+    """Each hands the lead to the next one, and the last one loses it while it takes it."""
+    with Cluster() as cluster:
+        for _ in range(8):
+            cluster.wait_for_voters(3)
+            for node in cluster.running():
+                process = node.process
+                node.end(signal.SIGTERM)
+                assert process.returncode == 0, cluster.says(node.name)[-2000:]
+            for name in cluster.nodes:
+                cluster.start(name)
+
+
+@pytest.mark.skipif(bool(reason := network.why_not()), reason=str(reason))
+def test_a_leader_stops_whose_followers_are_there_and_cannot_write(monkeypatch):
+    fetch("network")
+    monkeypatch.setenv("WARREN_STORAGE__WAL_FILE_SIZE", "1MiB")
+    monkeypatch.setenv("WARREN_SHUTDOWN__TIMEOUT", "1s")
+    with network.remote_cluster("abc") as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        followers = [node for node in cluster.running() if node is not leader]
+        channel = pika.BlockingConnection(pika.ConnectionParameters(leader.host, leader.amqp)).channel()
+        channel.queue_declare("q", durable=True)
+        with network.full(followers[0]), network.full(followers[1]):
+            # Sooner than the alarm of the disks, and more than the files take that are there already.
+            channel.basic_publish("", "q", bytes(12 << 20), PERSISTENT)
+            eventually(lambda: all("no space" in cluster.says(node.name) for node in followers), True)
+            declare = [leader.binary, "ctl", "--data-dir", leader.data, "--timeout", "1", "add_vhost", "late"]
+            assert subprocess.run(declare, capture_output=True, timeout=30).returncode != 0
+            leader.signal(signal.SIGTERM)
+            assert leader.process.wait(40) == 0
+        assert "what is missing was not confirmed" in cluster.says(leader.name)
+        assert [cluster.says(node.name).count("no space for what other nodes send") for node in followers] == [1, 1]
