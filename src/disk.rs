@@ -62,8 +62,13 @@ impl Disk {
         options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
         let mut lock = options.open(&lock_path).map_err(failed_lock)?;
         held(lock.try_lock(), &lock, path)?;
-        // The process number helps an operator, and nothing depends on it: a full disk is not a reason to stop here.
-        let _ = lock.set_len(0).and_then(|()| lock.rewind()).and_then(|()| writeln!(lock, "{}", std::process::id()));
+        // The process number only helps operators and their tool: a full disk is not a reason to stop here.
+        // It is never empty on the way: a process that begins anew has the same number, and `warren ctl` looks at it then.
+        let owner = format!("{}\n", std::process::id());
+        let _ = lock
+            .rewind()
+            .and_then(|()| lock.write_all(owner.as_bytes()))
+            .and_then(|()| lock.set_len(owner.len() as u64));
         let (lock, directories) = (Arc::new(lock), Mutex::default());
         Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories })
     }

@@ -18,7 +18,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 use crate::printable;
@@ -344,7 +344,7 @@ impl Client {
     async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, CtlError> {
         match &self.target.place {
             TargetPlace::Unix(path) => {
-                let socket = UnixStream::connect(path).await.map_err(|error| self.unreachable(&error))?;
+                let socket = super::socket::connect(path).await.map_err(|error| self.unreachable(&error))?;
                 self.shake(TokioIo::new(socket)).await
             }
             TargetPlace::Tcp { host, port } => self.shake(TokioIo::new(self.tcp(host, *port).await?)).await,

@@ -40,6 +40,7 @@ mod refused;
 mod report;
 mod secrets;
 mod settings;
+mod socket;
 mod status;
 mod streams;
 mod target;

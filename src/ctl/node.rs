@@ -394,7 +394,9 @@ fn await_cluster(call: &Call<'_>, otherwise: &str, is_done: impl Fn(&Value, usiz
     loop {
         // It may not have been able to say its name before.
         let name = call.client.get("/api/overview?columns=node").unwrap_or_default()["node"].clone();
-        match call.client.request(&Method::GET, "/api/nodes", None) {
+        let asked = call.client.request(&Method::GET, "/api/nodes", None);
+        let otherwise = if asked.is_ok() { otherwise } else { "has taken the order, and does not answer any more" };
+        match asked {
             // Its users are others now.
             Ok(reply) if reply.status == 401 => {
                 call.banner("The node has other users now: this login is not among them");

@@ -202,13 +202,17 @@ pub(super) fn lead(call: &Call<'_>, node: &str) -> Done {
     }
     reply.success()?;
     let began = Instant::now();
-    while !call.client.get(&path(&["nodes", node])).is_ok_and(|found| found["cluster_part"] == "leader") {
+    loop {
+        let outcome = match call.client.get(&path(&["nodes", node])) {
+            Ok(found) if found["cluster_part"] == "leader" => return Ok(()),
+            Ok(_) => format!("{node} has not taken over: see cluster_status"),
+            Err(_) => format!("it is not known whether {node} has taken over: ask that node for cluster_status"),
+        };
         if began.elapsed() > HAND_OVER {
-            return Err(CtlError::failed(code::UNAVAILABLE, format!("{node} has not taken over: see cluster_status")));
+            return Err(CtlError::failed(code::UNAVAILABLE, outcome));
         }
         call.client.pause(Duration::from_millis(100));
     }
-    Ok(())
 }
 
 fn grow(call: &Call<'_>) -> Done {

@@ -10,7 +10,7 @@ from pika.exceptions import ConnectionClosedByBroker
 
 import network
 from nodes import Cluster, Node, fetch
-from test_operation import eventually
+from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
 
 
@@ -32,6 +32,19 @@ def test_a_node_that_is_about_to_begin_anew_stops(number):
     with Cluster() as cluster:
         node = depose(cluster)
         node.signal(number)
+        assert node.process.wait(10) == 0
+
+
+def test_ctl_does_not_take_a_node_that_begins_anew_for_gone():
+    """Nobody listens on its socket for a moment."""
+    with Cluster() as cluster:
+        node = depose(cluster)
+        asked = []
+        for _ in range(40):
+            asked.append(subprocess.Popen([node.binary, "ctl", "--data-dir", node.data, "ping"], stderr=subprocess.PIPE))
+            time.sleep(0.01)
+        assert not [said for each in asked if b"Connection refused" in (said := each.communicate(timeout=60)[1])]
+        assert ctl(node, "stop").returncode == 0
         assert node.process.wait(10) == 0
 
 

@@ -1,0 +1,39 @@
+//! The Unix socket of a data directory. Nobody listens on it while its broker starts, stops or begins anew: that broker is not
+//! gone, and whoever is told so would start a second one or take it for stopped.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use tokio::net::UnixStream;
+
+/// Beside the socket, with the number of the process that has had the directory last.
+const LOCK: &str = "lock";
+/// The longest wait. The number may be that of another process by now.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Connects, and waits for that as long as the broker's process is there.
+pub(super) async fn connect(path: &Path) -> std::io::Result<UnixStream> {
+    let began = Instant::now();
+    loop {
+        match UnixStream::connect(path).await {
+            // The file is made anew when the broker listens again.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound)
+                    && began.elapsed() < PATIENCE
+                    && has_process(path) =>
+            {
+                tokio::time::sleep(PAUSE).await;
+            }
+            connected => return connected,
+        }
+    }
+}
+
+/// Trying the lock would tell for sure, and might keep a broker from starting.
+fn has_process(socket: &Path) -> bool {
+    let owner = std::fs::read_to_string(socket.with_file_name(LOCK)).ok().and_then(|text| text.trim().parse().ok());
+    let status = |owner: u32| std::fs::read_to_string(format!("/proc/{owner}/status")).ok();
+    owner.filter(|owner| *owner != std::process::id()).and_then(status).is_some_and(|it| !it.contains("State:\tZ"))
+}
