@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::io::Write;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -45,6 +45,8 @@ pub(crate) struct Client {
     authorities: Vec<CertificateDer<'static>>,
     /// It was told that no node leads.
     has_warned: Cell<bool>,
+    /// Since then nobody has listened on the Unix socket.
+    absent_since: Cell<Option<Instant>>,
 }
 
 /// An answer.
@@ -140,6 +142,7 @@ impl Client {
             connection,
             authorities,
             has_warned: Cell::new(false),
+            absent_since: Cell::new(None),
         })
     }
 
@@ -344,7 +347,8 @@ impl Client {
     async fn connect(&self) -> Result<SendRequest<Full<Bytes>>, CtlError> {
         match &self.target.place {
             TargetPlace::Unix(path) => {
-                let socket = super::socket::connect(path).await.map_err(|error| self.unreachable(&error))?;
+                let socket =
+                    super::socket::connect(path, &self.absent_since).await.map_err(|error| self.unreachable(&error))?;
                 self.shake(TokioIo::new(socket)).await
             }
             TargetPlace::Tcp { host, port } => self.shake(TokioIo::new(self.tcp(host, *port).await?)).await,

@@ -1,6 +1,7 @@
 //! The Unix socket of a data directory. Nobody listens on it while its broker starts, stops or begins anew: that broker is not
 //! gone, and whoever is told so would start a second one or take it for stopped.
 
+use std::cell::Cell;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,9 +14,11 @@ const LOCK: &str = "lock";
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Connects, and waits for that as long as the broker's process is there.
-pub(super) async fn connect(path: &Path) -> std::io::Result<UnixStream> {
-    let began = Instant::now();
+/// Connects, and waits for that as long as the broker's process is there. `absent_since` is kept between calls: a verb makes
+/// several requests, and waits for one absence only once.
+pub(super) async fn connect(path: &Path, absent_since: &Cell<Option<Instant>>) -> std::io::Result<UnixStream> {
+    let began = absent_since.get().unwrap_or_else(Instant::now);
+    absent_since.set(Some(began));
     loop {
         match UnixStream::connect(path).await {
             // The file is made anew when the broker listens again.
@@ -26,7 +29,7 @@ pub(super) async fn connect(path: &Path) -> std::io::Result<UnixStream> {
             {
                 tokio::time::sleep(PAUSE).await;
             }
-            connected => return connected,
+            connected => return connected.inspect(|_| absent_since.set(None)),
         }
     }
 }

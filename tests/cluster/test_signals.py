@@ -1,6 +1,8 @@
 """A node that is told to stop does, and one that is told to read its configuration lives on: also while it changes its part."""
 
+import os
 import signal
+import socket
 import subprocess
 import time
 
@@ -46,6 +48,18 @@ def test_ctl_does_not_take_a_node_that_begins_anew_for_gone():
         assert not [said for each in asked if b"Connection refused" in (said := each.communicate(timeout=60)[1])]
         assert ctl(node, "stop").returncode == 0
         assert node.process.wait(10) == 0
+
+
+def test_ctl_waits_once_for_a_process_that_only_has_the_number_of_the_broker(tmp_path_factory):
+    """As after a restart of the machine. The verb makes two requests."""
+    node = Node(tmp_path_factory.mktemp("left"), "a", 0)
+    node.data.mkdir()
+    (node.data / "lock").write_text(f"{os.getpid()}\n")
+    with socket.socket(socket.AF_UNIX) as left:
+        left.bind(str(node.data / "warren.sock"))
+    began = time.monotonic()
+    assert "Is it running?" in ctl(node, "ping").stderr
+    assert time.monotonic() - began < 19
 
 
 def test_no_moment_of_beginning_anew_is_one_to_die_of_a_hangup():

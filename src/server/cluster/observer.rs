@@ -97,6 +97,7 @@ impl Observer {
         self.adjustments.lock().note(&order);
         match order {
             Order::Reload => tokio::task::block_in_place(|| self.reload()).map(|reloaded| json!(reloaded)),
+            // Noted above, and read from there with each report.
             Order::SetMemoryLimit(_) | Order::SetDiskLimit(_) => Ok(Value::Null),
             Order::SetService(state) => self.sockets.set(state).await.map(|()| Value::Null),
             Order::Scrub => Ok(json!(self.scrubber.ask())),
