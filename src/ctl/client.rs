@@ -47,6 +47,8 @@ pub(crate) struct Client {
     has_warned: Cell<bool>,
     /// Since then nobody has listened on the Unix socket.
     absent_since: Cell<Option<Instant>>,
+    /// The broker's, if it was reached by its Unix socket and can be seen from here.
+    pub(super) process: Cell<Option<u32>>,
 }
 
 /// An answer.
@@ -143,6 +145,7 @@ impl Client {
             authorities,
             has_warned: Cell::new(false),
             absent_since: Cell::new(None),
+            process: Cell::new(None),
         })
     }
 
@@ -349,6 +352,7 @@ impl Client {
             TargetPlace::Unix(path) => {
                 let socket =
                     super::socket::connect(path, &self.absent_since).await.map_err(|error| self.unreachable(&error))?;
+                self.process.set(super::socket::process_of(&socket));
                 self.shake(TokioIo::new(socket)).await
             }
             TargetPlace::Tcp { host, port } => self.shake(TokioIo::new(self.tcp(host, *port).await?)).await,

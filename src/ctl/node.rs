@@ -306,13 +306,15 @@ fn shutdown(call: &Call<'_>) -> Done {
     Ok(())
 }
 
-/// Asks the broker to stop and waits until nobody answers any more.
+/// Asks the broker to stop and waits until its process has ended: it may go on writing for long after it has ceased to answer. From another
+/// machine or container that cannot be seen, and the end of its answers has to do.
 fn stop_and_wait(call: &Call<'_>) -> Done {
     let reply = call.client.post("/api/warren/stop", &json!({}))?;
     not_rabbitmq(call, reply.status)?;
     reply.success()?;
     let began = Instant::now();
-    while !matches!(alive(call), Err(CtlError::Unreachable { .. })) {
+    let (process, answers) = (call.client.process.get(), || !matches!(alive(call), Err(CtlError::Unreachable { .. })));
+    while process.map_or_else(answers, super::socket::is_running) {
         if !call.client.timeout.is_zero() && began.elapsed() >= call.client.timeout {
             return Err(timed_out(call, call.client.timeout));
         }

@@ -37,6 +37,16 @@ pub(super) async fn connect(path: &Path, absent_since: &Cell<Option<Instant>>) -
 /// Trying the lock would tell for sure, and might keep a broker from starting.
 fn has_process(socket: &Path) -> bool {
     let owner = std::fs::read_to_string(socket.with_file_name(LOCK)).ok().and_then(|text| text.trim().parse().ok());
-    let status = |owner: u32| std::fs::read_to_string(format!("/proc/{owner}/status")).ok();
-    owner.filter(|owner| *owner != std::process::id()).and_then(status).is_some_and(|it| !it.contains("State:\tZ"))
+    owner.filter(|owner| *owner != std::process::id()).is_some_and(is_running)
+}
+
+/// The process that listens at the other end, if it can be seen from here.
+pub(super) fn process_of(socket: &UnixStream) -> Option<u32> {
+    u32::try_from(socket.peer_cred().ok()?.pid()?).ok().filter(|process| is_running(*process))
+}
+
+/// Whether a process may still have files open: its first thread may end before the others.
+pub(super) fn is_running(process: u32) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"));
+    status.is_ok_and(|status| !(status.contains("State:\tZ") && status.contains("Threads:\t1\n")))
 }

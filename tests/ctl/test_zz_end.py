@@ -1,6 +1,27 @@
 """The last module: every verb has been run, and the broker stops when it is told to."""
 
-from support import RUN, TIMEOUT, CtlTest, broker
+import subprocess
+import sys
+import tempfile
+
+from support import RUN, TIMEOUT, CtlTest, broker, program
+
+# Takes the order to stop, ceases to listen, and is busy until its input ends.
+SLOW_TO_END = """
+import socket, sys
+with socket.socket(socket.AF_UNIX) as listener:
+    listener.bind(sys.argv[1])
+    listener.listen()
+    print(flush=True)
+    request = b""
+    while b"/api/warren/stop" not in request:
+        with listener.accept()[0] as client:
+            request = client.recv(65536)
+            client.sendall(b"HTTP/1.1 200 OK\\r\\nconnection: close\\r\\ncontent-length: 2\\r\\n\\r\\n{}")
+            while client.recv(65536):
+                pass
+sys.stdin.read()
+"""
 
 
 class End(CtlTest):
@@ -8,6 +29,15 @@ class End(CtlTest):
         verbs = set(self.works("autocomplete").out.split())
         # Those of the next test.
         self.assertEqual(verbs - RUN - {"stop", "shutdown"}, set())
+
+    def test_a_broker_that_has_ceased_to_answer_has_not_stopped(self):
+        with tempfile.TemporaryDirectory() as folder:
+            command = [sys.executable, "-c", SLOW_TO_END, f"{folder}/warren.sock"]
+            with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as slow:
+                slow.stdout.readline()
+                result = program("ctl", "--data-dir", folder, "--timeout", "2", "stop")
+                slow.kill()
+        self.assertEqual(result.code, 75, result)
 
     def test_b_the_broker_stops(self):
         if not self.is_warren():
