@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::log::{Batch, Head, Log, LogError, LogId, Stored};
 use crate::model::ids::{QueueId, Timestamp};
-use crate::model::message::{Body, Envelope, INLINE_BODY_MAX, Message, Properties, PropertiesError};
+use crate::model::message::{Body, Envelope, Message, Properties, PropertiesError};
 use crate::model::narrow::narrow;
 use crate::model::stream::FilterValues;
 use crate::queue::stream::{Chunk, Content, Found, Packed, Sought, Wanted};
@@ -33,10 +33,9 @@ const PREFIX_LENGTH: usize = 16;
 const MESSAGE_PREFIX_LENGTH: usize = 12;
 /// Bytes that are read at once for readers that are behind.
 pub(super) const READ_BYTES: u64 = 1 << 20;
-/// Larger bodies keep the buffer they were read in.
-const SHARED_BODY_MIN: usize = 64 * 1024;
-
-/// Bytes of entries that do: readers are done with all that was read together at about the same time.
+/// What was read is made chunks of until they take so many times the bytes that were asked for: small messages take much more in memory.
+const GROWTH_MAX: u64 = 4;
+/// Bytes of entries that keep the buffer they were read in: readers are done with all that was read together at about the same time.
 const SHARED_ENTRIES_MIN: usize = 32 * 1024;
 
 /// Why an entry is no chunk.
@@ -163,12 +162,7 @@ fn read_messages(
             (body, rest) = rest.split_at_checked(length).ok_or(ChunkError::Short)?;
         }
         let properties = Properties::parse(part.properties)?;
-        let mut message = if body.len() > INLINE_BODY_MAX && body.len() >= SHARED_BODY_MIN {
-            let body: Bytes = stored.payload.slice_ref(body);
-            Message::with_slices(scratch, part.envelope, &properties, vec![body])
-        } else {
-            Message::new(scratch, part.envelope, &properties, body)
-        };
+        let mut message = Message::out_of(&stored.payload, scratch, part.envelope, &properties, body);
         message.set_arrived(Timestamp(stored.head.time));
         messages.push(message);
     }
@@ -250,9 +244,16 @@ pub fn read_from(log: &Log, stream: QueueId, offset: u64, bytes_max: u64) -> Res
     let read = log.read_from(LogId(stream.0), offset + 1, bytes_max)?;
     super::tell(&read.reports);
     let (mut chunks, mut scratch) = (Vec::with_capacity(read.entries.len()), Vec::new());
+    let mut memory = 0;
     for entry in &read.entries {
+        if memory > bytes_max.saturating_mul(GROWTH_MAX) {
+            break;
+        }
         match self::read(entry, &mut scratch) {
-            Ok(chunk) => chunks.push(Arc::new(chunk)),
+            Ok(chunk) => {
+                memory += chunk.memory();
+                chunks.push(Arc::new(chunk));
+            }
             Err(error) => {
                 tracing::error!(log_id = stream.0, index = entry.head.index, %error, "a part of a stream is unreadable");
             }
@@ -327,8 +328,7 @@ mod tests {
 
     #[test]
     fn entries_come_back_as_they_were() {
-        let mut values = FilterValues { has_unfiltered: true, ..FilterValues::default() };
-        values.add(b"a");
+        let values = FilterValues::from_iter([&b"a"[..], b""]);
         let pieces = vec![Bytes::from_static(b"\0\0\0\x01a"), Bytes::from_static(b"\0\0\0\x01b")];
         let packed = Packed { pieces, count: 2, messages: 2, values };
         let mut batch = Batch::default();

@@ -14,6 +14,8 @@ use super::answer::Failure;
 
 /// Messages that a shard shows at once.
 const AT_ONCE: usize = 256;
+/// Likewise of a stream, whose chunks are read whole for that.
+const OF_STREAM_AT_ONCE: usize = 8192;
 /// Bytes that are read from the disk at once, about.
 const READ_AT_ONCE: u64 = 4 << 20;
 
@@ -149,7 +151,11 @@ pub(crate) async fn read_stream(
     let chunks = read_log(management, move |broker| broker.read_chunks(id, from)).await?;
     let Some(last) = chunks.last() else { return Ok(None) };
     let messages = chunks.iter().flat_map(|chunk| chunk.messages_from(stream.name.as_str(), from));
-    Ok(Some((messages.map(|(offset, message)| (offset, message.clone())).collect(), last.end())))
+    let mut messages: Vec<_> =
+        messages.take(OF_STREAM_AT_ONCE + 1).map(|(offset, message)| (offset, message.into_owned())).collect();
+    let next = messages.get(OF_STREAM_AT_ONCE).map_or(last.end(), |(offset, _)| *offset);
+    messages.truncate(OF_STREAM_AT_ONCE);
+    Ok(Some((messages, next)))
 }
 
 /// Where messages begin that a stream has had since a time, as far as the log can read it: before `to`.

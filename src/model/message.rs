@@ -14,6 +14,8 @@ use super::table::{FieldTable, TableError};
 
 /// Bodies up to this many bytes are kept in the message's own allocation; larger ones stay as slices.
 pub const INLINE_BODY_MAX: usize = 4096;
+/// Bodies of so many bytes keep the buffer they were read in.
+const SHARED_BODY_MIN: usize = 64 * 1024;
 
 /// Bytes of memory that a message takes besides its contents: its slot in a queue or its event on the way, the counts
 /// and the rounding of its allocation, its places among what is unacknowledged.
@@ -80,6 +82,21 @@ impl Message {
             return Self::with_slices(scratch, envelope, properties, vec![Bytes::copy_from_slice(body)]);
         }
         Self::assemble(scratch, envelope, properties, body, None)
+    }
+
+    /// The same with a body that lies in `buffer`, beside others. A large one is not copied, and keeps all of that in memory.
+    #[must_use]
+    pub fn out_of(
+        buffer: &Bytes,
+        scratch: &mut Vec<u8>,
+        envelope: Envelope<'_>,
+        properties: &Properties<'_>,
+        body: &[u8],
+    ) -> Self {
+        if body.len() >= SHARED_BODY_MIN {
+            return Self::with_slices(scratch, envelope, properties, vec![buffer.slice_ref(body)]);
+        }
+        Self::new(scratch, envelope, properties, body)
     }
 
     /// Builds a message around a body that lies in several buffers, none of which is copied.

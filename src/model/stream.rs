@@ -10,6 +10,13 @@ use super::ids::{ConsumerId, QueueId, Timestamp};
 use super::names::{ExchangeName, QueueName, RoutingKey};
 use super::table::FieldTable;
 
+/// Bytes of memory that the entries of one publish take besides their own: the handle, its count, the rounding of the allocation.
+pub const PIECE_OVERHEAD: usize = 64;
+/// Likewise a chunk, or its delivery: what is said of it, and its place among others.
+pub const CHUNK_OVERHEAD: usize = 320;
+/// Up to so many hashes are put among others one by one.
+const INSERTED_MAX: usize = 8;
+
 /// Where in a stream somebody begins to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
@@ -36,6 +43,14 @@ pub struct Entries {
     pub values: FilterValues,
 }
 
+impl Entries {
+    /// Bytes of memory that they take on their way and in their stream.
+    #[must_use]
+    pub fn cost(&self) -> usize {
+        PIECE_OVERHEAD + self.bytes.len() + size_of_val(&self.values.hashes[..])
+    }
+}
+
 /// What readers can ask for among some messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FilterValues {
@@ -46,30 +61,46 @@ pub struct FilterValues {
 }
 
 impl FilterValues {
-    /// Notes the value of one more message.
-    pub fn add(&mut self, value: &[u8]) {
-        if value.is_empty() {
-            self.has_unfiltered = true;
-        } else {
-            self.insert(hash(value));
-        }
-    }
-
-    fn insert(&mut self, hash: u64) {
-        if let Err(place) = self.hashes.binary_search(&hash) {
-            self.hashes.insert(place, hash);
-        }
-    }
-
+    /// Takes in those of more messages.
     pub fn join(&mut self, others: &Self) {
-        others.hashes.iter().for_each(|hash| self.insert(*hash));
         self.has_unfiltered |= others.has_unfiltered;
+        if others.hashes.len() > INSERTED_MAX {
+            self.hashes.extend_from_slice(&others.hashes);
+            // This sort merges what is in order already.
+            self.hashes.sort();
+            return self.hashes.dedup();
+        }
+        for hash in &others.hashes {
+            if let Err(place) = self.hashes.binary_search(hash) {
+                self.hashes.insert(place, *hash);
+            }
+        }
     }
 
-    /// Whether some message may have the value.
+    /// Whether both may have one of the same values; to have none is one.
     #[must_use]
-    pub fn has(&self, value: &[u8]) -> bool {
-        self.hashes.binary_search(&hash(value)).is_ok()
+    pub fn meets(&self, others: &Self) -> bool {
+        let (few, many) = if self.hashes.len() < others.hashes.len() { (self, others) } else { (others, self) };
+        self.has_unfiltered && others.has_unfiltered
+            || few.hashes.iter().any(|hash| many.hashes.binary_search(hash).is_ok())
+    }
+}
+
+/// Of messages with these values; an empty one is none.
+impl<'a> FromIterator<&'a [u8]> for FilterValues {
+    fn from_iter<T: IntoIterator<Item = &'a [u8]>>(values: T) -> Self {
+        let mut all = Self::default();
+        for value in values {
+            if value.is_empty() {
+                all.has_unfiltered = true;
+            } else {
+                all.hashes.push(hash(value));
+            }
+        }
+        all.hashes.sort_unstable();
+        all.hashes.dedup();
+        all.hashes.shrink_to_fit();
+        all
     }
 }
 
@@ -351,6 +382,12 @@ pub struct ChunkDelivery {
 }
 
 impl ChunkDelivery {
+    /// Bytes of credit that it takes until it is written.
+    #[must_use]
+    pub fn cost(&self) -> usize {
+        CHUNK_OVERHEAD + size_of_val(&self.pieces[..]) + self.length()
+    }
+
     /// Bytes of the entries.
     #[must_use]
     pub fn length(&self) -> usize {

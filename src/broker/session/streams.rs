@@ -21,6 +21,8 @@ use super::{Session, SessionChannel};
 const SUPER_STREAM: &str = "x-super-stream";
 /// A binding's place among those of a super stream.
 const PARTITION_ORDER: &str = "x-stream-partition-order";
+/// Bytes of memory that an order takes on its way, besides what it carries.
+const ORDER_COST: usize = 192;
 
 /// The answer, if it is known now.
 type Outcome = Result<Option<StreamAnswer>, StreamRefusal>;
@@ -37,7 +39,10 @@ impl Session {
 
     pub(super) fn order_of_stream(&mut self, stream: QueueId, order: Box<StreamOrder>) {
         let cost = match &*order {
-            StreamOrder::Append(append) => append.entries.bytes.len() + append.ids.len() * 8,
+            StreamOrder::Append(append) => ORDER_COST + append.entries.cost() + size_of_val(&append.ids[..]),
+            // Nobody waits for an answer to these, so nothing else keeps them from piling up.
+            StreamOrder::StoreOffset { reference, .. } => ORDER_COST + reference.len(),
+            StreamOrder::Credit { .. } => ORDER_COST,
             _ => 0,
         };
         self.gathered += cost;

@@ -22,6 +22,7 @@ mod output;
 mod paging;
 mod publishers;
 mod queues;
+mod replays;
 mod streams;
 mod tickets;
 mod turn;
@@ -113,6 +114,7 @@ pub(super) struct Shard {
     touched_streams: Vec<QueueId>,
     /// Those that may have something in memory that the log can read.
     pageable_streams: BTreeSet<QueueId>,
+    replays: replays::Replays,
     /// Bytes that came for streams in this turn.
     arriving: usize,
     links: IdMap<ConnectionId, Link>,
@@ -181,6 +183,7 @@ impl Shard {
             streams: IdMap::default(),
             touched_streams: Vec::new(),
             pageable_streams: BTreeSet::new(),
+            replays: replays::Replays::default(),
             arriving: 0,
             links: IdMap::default(),
             publishing: Publishing::default(),

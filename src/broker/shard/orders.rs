@@ -47,7 +47,7 @@ impl Shard {
         };
         match &order {
             StreamOrder::Append(append) => {
-                self.arriving += append.entries.bytes.len();
+                self.arriving += append.entries.cost();
                 self.output.logged += u64::from(append.entries.messages);
                 self.work += append.ids.len() / ENTRIES_AS_ONE;
             }
@@ -66,7 +66,7 @@ impl Shard {
             | StreamOrder::Ask { .. } => {}
         }
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);
-        owned.machine.order((connection, queue), order, now, &mut gate, &mut self.effects);
+        self.work += owned.machine.order((connection, queue), order, now, &mut gate, &mut self.effects);
         self.touch_stream(queue);
         self.after(queue, now, topology);
         self.tell_told(queue);

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::log::{LogId, Range};
 use crate::model::entity::Queue;
 use crate::model::ids::{ChannelRef, MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::request::{Answer, Event};
+use crate::model::statistics::QueueNumber;
 use crate::model::stream::{StreamAnswer, StreamEvent, StreamRefusal};
 use crate::queue::stream::{DELIVERIES_MAX, Found, Stream};
 use crate::queue::{Command, Publish, PublishOrigin, Reply};
@@ -21,6 +23,7 @@ use super::super::origins;
 use super::super::topology::Topology;
 use super::ledger::Put;
 use super::queues::note_consumer;
+use super::replays::Replays;
 use super::{Removed, Shard, note_held, numbers, watch};
 
 pub(super) struct OwnedStream {
@@ -40,6 +43,13 @@ pub(super) struct OwnedStream {
 }
 
 impl OwnedStream {
+    /// Brings the shard's sums up to date.
+    fn note_memory(&mut self, total: &mut u64, replays: &mut Replays) {
+        let held = self.machine.memory();
+        note_held(total, mem::replace(&mut self.held, held), held);
+        replays.note_bytes(self.definition.id, self.machine.loaded_memory());
+    }
+
     /// The turns up to this one are on the disk.
     fn forget_written(&mut self, durable: u64) {
         while self.written.front().is_some_and(|(_, turn)| *turn <= durable) {
@@ -145,6 +155,7 @@ impl Shard {
         let Some(owned) = self.streams.remove(&queue) else { return };
         self.forget_refused(queue);
         self.pageable_streams.remove(&queue);
+        self.replays.note_bytes(queue, 0);
         if let Some(at) = owned.alarm {
             self.alarms.remove(&(at, queue));
         }
@@ -164,6 +175,7 @@ impl Shard {
             return;
         };
         let count = owned.machine.found(found);
+        self.replays.note_read(queue, owned.machine.loaded_memory());
         if count > 0 {
             self.output.lost.push((queue, count));
         }
@@ -239,9 +251,7 @@ impl Shard {
                 behind.push(queue);
             }
             self.output.loads.extend(owned.machine.take_wanted().map(|wanted| LoadRequest::Stream { queue, wanted }));
-            let held = owned.machine.memory();
-            note_held(&mut self.held, owned.held, held);
-            owned.held = held;
+            owned.note_memory(&mut self.held, &mut self.replays);
             let next = owned.machine.next_deadline().into_iter().chain(gate.retry(now)).min();
             if let Some(next) = next.filter(|next| owned.alarm.is_none_or(|alarm| *next < alarm)) {
                 if let Some(alarm) = owned.alarm.replace(next) {
@@ -260,14 +270,16 @@ impl Shard {
 
     /// Has streams give memory back that the log can fill again, as long as there is too much.
     pub(super) fn page_out_streams(&mut self, budget: u64) {
-        while self.held > budget
-            && let Some(queue) = self.pageable_streams.pop_first()
-        {
-            let Some(owned) = self.streams.get_mut(&queue) else { continue };
+        let ceiling = self.common.memory_ceiling.load(Ordering::Relaxed);
+        while let Some(queue) = self.replays.excess(ceiling).or_else(|| self.pageable_beyond(budget)) {
+            let owned = self.streams.get_mut(&queue).expect("a stream that goes is taken off both lists");
             owned.machine.page_out();
-            let held = owned.machine.memory();
-            note_held(&mut self.held, owned.held, held);
-            owned.held = held;
+            owned.note_memory(&mut self.held, &mut self.replays);
+            owned.definition.statistics.numbers.set(QueueNumber::Memory, owned.held);
         }
+    }
+
+    fn pageable_beyond(&mut self, budget: u64) -> Option<QueueId> {
+        if self.held > budget { self.pageable_streams.pop_first() } else { None }
     }
 }

@@ -231,16 +231,16 @@ impl Connection {
             if input.is_empty() || self.waits() || requests.len() >= self.requests_max {
                 return input;
             }
+            // What fills memory or disk waits until there is room. Everything else goes on, so that there will be.
+            if self.is_alarmed && self.partial.iter().chain(input).skip(4).take(2).eq(&key::PUBLISH.to_be_bytes()) {
+                self.is_held = true;
+                return input;
+            }
             if self.partial.is_empty()
                 && let Some((length, rest)) = input.split_first_chunk::<4>()
                 && let Some((frame, behind)) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)
                 && u32::from_be_bytes(*length) <= self.frame_max
             {
-                // What fills memory or disk waits until there is room. Everything else goes on, so that there will be.
-                if self.is_alarmed && frame.starts_with(&key::PUBLISH.to_be_bytes()) {
-                    self.is_held = true;
-                    return input;
-                }
                 input = behind;
                 self.take_frame(frame, now, requests);
                 continue;

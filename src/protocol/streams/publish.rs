@@ -51,14 +51,15 @@ pub(super) fn read(mut fields: Fields<'_>, version: u16) -> Option<Published> {
 }
 
 #[derive(Default)]
-struct Part {
+struct Part<'a> {
     ids: Vec<u64>,
     bytes: Vec<u8>,
     messages: u32,
-    values: FilterValues,
+    /// Of each message; none where the publisher gives none.
+    values: Vec<&'a [u8]>,
 }
 
-impl Part {
+impl<'a> Part<'a> {
     /// Takes an entry; false if it is no proper batch.
     fn entry(&mut self, fields: &mut Fields<'_>) -> Option<bool> {
         let start = fields.0;
@@ -81,12 +82,11 @@ impl Part {
             self.messages += u32::from(count);
         }
         self.bytes.extend_from_slice(&start[..start.len() - fields.0.len()]);
-        self.values.has_unfiltered = true;
         Some(true)
     }
 
     /// Takes a message with its filter value.
-    fn with_value(&mut self, fields: &mut Fields<'_>) -> Option<bool> {
+    fn with_value(&mut self, fields: &mut Fields<'a>) -> Option<bool> {
         let value = fields.optional_string()?.unwrap_or_default();
         let length = fields.long()?;
         let message = fields.take(length as usize)?;
@@ -96,7 +96,7 @@ impl Part {
         self.bytes.extend_from_slice(&length.to_be_bytes());
         self.bytes.extend_from_slice(message);
         self.messages += 1;
-        self.values.add(value.as_bytes());
+        self.values.push(value.as_bytes());
         Some(true)
     }
 
@@ -105,7 +105,12 @@ impl Part {
             self.ids.shrink_to_fit();
         }
         let count = u16::try_from(self.ids.len()).expect("a part has fewer");
-        (self.ids, Entries { bytes: self.bytes.into(), count, messages: self.messages, values: self.values })
+        // It has room for the whole frame, which may have been filter values for the most part, and it stays in the stream.
+        self.bytes.shrink_to_fit();
+        let has_none = self.values.is_empty();
+        let mut values = FilterValues::from_iter(self.values);
+        values.has_unfiltered |= has_none;
+        (self.ids, Entries { bytes: self.bytes.into(), count, messages: self.messages, values })
     }
 }
 
@@ -131,7 +136,15 @@ mod tests {
         let published = read(Fields(frame), 2).unwrap();
         let (_, entries) = &published.parts[0];
         assert_eq!(&entries.bytes[..], b"\0\0\0\x02hi\0\0\0\x01x");
-        assert!(entries.values.has(b"eu") && !entries.values.has(b"us") && entries.values.has_unfiltered);
+        let has = |value: &[u8]| entries.values.meets(&FilterValues::from_iter([value]));
+        assert!(has(b"eu") && !has(b"us") && has(b""));
+    }
+
+    #[test]
+    fn entries_keep_no_room_for_their_values() {
+        let frame = [&[0; 12][..], &[0x7f, 0xff], &[b'v'; 0x7fff], b"\0\0\0\x02hi"].concat();
+        let (_, entries) = read(Fields(&frame), 2).unwrap().parts.remove(0);
+        assert_eq!(entries.bytes.try_into_mut().unwrap().capacity(), 6);
     }
 
     #[test]

@@ -225,16 +225,20 @@ fn commands_are_carried_out_one_after_the_other() {
 
 #[test]
 fn an_alarm_holds_up_publishes_and_what_comes_behind_them() {
-    let mut client = Client::open();
-    client.says(DECLARE_PUBLISHER);
-    client.answered(StreamAnswer::Joined(QueueId(5)));
-    client.hears(Event::Blocked { reason: "low on disk".into() });
-    assert_eq!(client.says("0000000700090001090001"), "0000000780090001000409", "others are answered");
-    client.says(PUBLISH);
-    assert!(client.requests.is_empty() && !client.connection.wants_input());
-    client.hears(Event::Unblocked);
-    client.goes_on();
-    assert!(matches!(client.requests.pop(), Some(Request::OrderOfStream { stream: QueueId(5), .. })));
+    // Whole, and in two reads that part anywhere.
+    for cut in (0..PUBLISH.len()).step_by(2) {
+        let mut client = Client::open();
+        client.says(DECLARE_PUBLISHER);
+        client.answered(StreamAnswer::Joined(QueueId(5)));
+        client.hears(Event::Blocked { reason: "low on disk".into() });
+        assert_eq!(client.says("0000000700090001090001"), "0000000780090001000409", "others are answered");
+        client.says(&PUBLISH[..cut]);
+        client.says(&PUBLISH[cut..]);
+        assert!(client.requests.is_empty() && !client.connection.wants_input(), "{cut}");
+        client.hears(Event::Unblocked);
+        client.goes_on();
+        assert!(matches!(client.requests.pop(), Some(Request::OrderOfStream { stream: QueueId(5), .. })));
+    }
 }
 
 #[test]

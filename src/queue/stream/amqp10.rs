@@ -1,6 +1,8 @@
 //! Messages of AMQP 0-9-1 in the form that clients of the stream protocol read and write, which is that of AMQP 1.0; and back.
 //! What they write is any bytes: what is no message of that form is a body without properties.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use crate::model::message::{Body, Envelope, Message, Properties};
@@ -194,11 +196,11 @@ fn put(value: &FieldValue, out: &mut Vec<u8>) {
     }
 }
 
-/// A message that a client of the stream protocol wrote, as AMQP 0-9-1 consumers of a stream get it.
-pub(super) fn decode(bytes: &[u8], stream: &str, scratch: &mut Vec<u8>) -> Message {
+/// A message that a client of the stream protocol wrote, as AMQP 0-9-1 consumers of a stream get it. `bytes` lie in `piece`.
+pub(super) fn decode(piece: &Bytes, bytes: &[u8], stream: &str, scratch: &mut Vec<u8>) -> Message {
     let envelope = Envelope { exchange: b"", routing_key: stream.as_bytes() };
     let Some(parts) = Parts::read(bytes) else {
-        return Message::new(scratch, envelope, &Properties::default(), bytes);
+        return Message::out_of(piece, scratch, envelope, &Properties::default(), bytes);
     };
     let mut headers = Vec::new();
     parts.headers.encode(&mut headers);
@@ -231,7 +233,10 @@ pub(super) fn decode(bytes: &[u8], stream: &str, scratch: &mut Vec<u8>) -> Messa
     let mut raw = Vec::new();
     properties.encode(&mut raw);
     let properties = Properties::parse(&raw).expect("what was encoded can be read");
-    Message::new(scratch, envelope, &properties, &parts.body)
+    match parts.body {
+        Cow::Borrowed(body) => Message::out_of(piece, scratch, envelope, &properties, body),
+        Cow::Owned(body) => Message::new(scratch, envelope, &properties, &body),
+    }
 }
 
 /// A value as a short string, if it can be one.
@@ -245,27 +250,28 @@ fn short_text(value: &FieldValue) -> Option<Vec<u8>> {
 
 /// What a message consists of.
 #[derive(Default)]
-struct Parts {
+struct Parts<'a> {
     header: Vec<FieldValue>,
     properties: Vec<FieldValue>,
     headers: FieldTable,
     kind: Option<Vec<u8>>,
-    body: Vec<u8>,
+    body: Cow<'a, [u8]>,
     /// The body is a whole section that is not data.
     has_other_body: bool,
 }
 
-impl Parts {
+impl<'a> Parts<'a> {
     /// None for bytes that are no message.
-    fn read(bytes: &[u8]) -> Option<Self> {
+    fn read(bytes: &'a [u8]) -> Option<Self> {
         let mut parts = Self::default();
-        let mut reader = Reader { rest: bytes, values: VALUES_MAX };
+        // Those of an array may take no bytes at all.
+        let mut reader = Reader { rest: bytes, values: VALUES_MAX.min(bytes.len()) };
         let mut has_body = false;
         while !reader.rest.is_empty() {
             let start = reader.rest;
             let code = reader.section()?;
             if code == DATA {
-                parts.body.extend_from_slice(reader.binary()?);
+                parts.add_to_body(reader.binary()?);
                 has_body = true;
                 continue;
             }
@@ -277,13 +283,21 @@ impl Parts {
                 (APPLICATION_PROPERTIES, FieldValue::Table(table)) => parts.headers.0.extend(table.0),
                 (DELIVERY_ANNOTATIONS | FOOTER, _) => {}
                 (SEQUENCE | VALUE, _) => {
-                    parts.body.extend_from_slice(&start[..start.len() - reader.rest.len()]);
+                    parts.add_to_body(&start[..start.len() - reader.rest.len()]);
                     (has_body, parts.has_other_body) = (true, true);
                 }
                 _ => return None,
             }
         }
         has_body.then_some(parts)
+    }
+
+    fn add_to_body(&mut self, bytes: &'a [u8]) {
+        if self.body.is_empty() {
+            self.body = Cow::Borrowed(bytes);
+        } else {
+            self.body.to_mut().extend_from_slice(bytes);
+        }
     }
 
     fn annotate(&mut self, table: FieldTable) {
@@ -444,6 +458,11 @@ mod tests {
 
     use super::*;
 
+    fn decode(bytes: &[u8], stream: &str, scratch: &mut Vec<u8>) -> Message {
+        let piece = Bytes::copy_from_slice(bytes);
+        super::decode(&piece, &piece, stream, scratch)
+    }
+
     fn body_of(message: &Message) -> Vec<u8> {
         match message.body() {
             Body::Inline(bytes) => bytes.to_vec(),
@@ -507,10 +526,21 @@ mod tests {
     }
 
     #[test]
+    fn readers_share_a_large_body() {
+        let piece = Bytes::from([&b"\0\x53\x75\xb0\0\x02\0\0"[..], &[7; 0x2_0000]].concat());
+        let message = super::decode(&piece, &piece, "s", &mut Vec::new());
+        assert!(matches!(message.body(), Body::Slices([body]) if body.as_ptr() == piece[8..].as_ptr()));
+        assert_eq!(body_of(&decode(b"\0\x53\x75\xa0\x01a\0\x53\x75\xa0\x01b", "s", &mut Vec::new())), b"ab");
+    }
+
+    #[test]
     fn many_values_in_few_bytes_are_a_body() {
         let mut bytes = vec![0, 0x53, 0x77, 0xf0, 0, 0, 0, 5, 0xff, 0xff, 0xff, 0xff, 0x40];
         let message = decode(&bytes, "s", &mut Vec::new());
         assert_eq!(body_of(&message), bytes);
+        // Fewer than a message may have, in a header.
+        bytes = b"\0\x53\x74\xc1\x0e\x02\xa1\x01a\xf0\0\0\0\x05\0\0\x3f\xf0\x44\0\x53\x75\xa0\0".to_vec();
+        assert_eq!(body_of(&decode(&bytes, "s", &mut Vec::new())), bytes);
         // One in the other.
         bytes = [0, 0x53, 0x77].into_iter().chain(std::iter::repeat_n(0, 10_000)).collect();
         assert_eq!(body_of(&decode(&bytes, "s", &mut Vec::new())), bytes);

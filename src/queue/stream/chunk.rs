@@ -1,20 +1,22 @@
 //! Messages that came to a stream together: they are written, read and kept in memory as one. They stay in the form in which they
-//! came; readers of the other kind get them in theirs, which is made when the first of them comes.
+//! came. Clients of the stream protocol take whole chunks, so their form is made when the first of them comes, and kept; for clients of AMQP
+//! each message is made when it is delivered, as all of a chunk may take a hundred times its bytes.
 
+use std::borrow::Cow;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 
 use super::amqp10;
+use super::entries::{Cursor, Marks};
 use crate::model::ids::Timestamp;
 use crate::model::message::Message;
 use crate::model::narrow::narrow;
-use crate::model::stream::{ChunkDelivery, Entries, FilterValues};
+use crate::model::stream::{CHUNK_OVERHEAD, ChunkDelivery, Entries, FilterValues, PIECE_OVERHEAD};
 
-/// The first byte of an entry that is a batch has this bit; of others it is the highest of a length.
-const BATCH: u8 = 0x80;
-/// Bytes before the messages of a batch: kind, messages u16, length when unpacked u32, length u32.
-const BATCH_FRONT: usize = 11;
+/// To pass so many entries, or so many bytes, is about as much work as a delivery.
+const ENTRIES_AS_ONE: u64 = 16;
+pub(super) const BYTES_AS_ONE: usize = 4096;
 
 /// Messages in one form.
 #[derive(Clone, Debug)]
@@ -51,14 +53,10 @@ impl Packed {
     pub fn length(&self) -> u64 {
         self.pieces.iter().map(|piece| piece.len() as u64).sum()
     }
-}
 
-/// The same messages in the other form.
-#[derive(Clone, Debug)]
-struct Unpacked {
-    /// Each with its place in the chunk: of packed batches there are none.
-    messages: Vec<(u32, Message)>,
-    memory: u64,
+    fn memory(&self) -> u64 {
+        self.length() + (self.pieces.len() * PIECE_OVERHEAD + size_of_val(&self.values.hashes[..])) as u64
+    }
 }
 
 /// See the module's documentation.
@@ -72,7 +70,7 @@ pub struct Chunk {
     /// Bytes of bodies, or of entries.
     bytes: u64,
     memory: u64,
-    unpacked: OnceLock<Unpacked>,
+    marks: OnceLock<Marks>,
     packed: OnceLock<Packed>,
     /// Of the entries: each reader gets it.
     checksum: OnceLock<u32>,
@@ -88,11 +86,11 @@ impl Chunk {
                 messages.iter().map(|message| message.body_length() as u64).sum(),
                 messages.iter().map(|message| message.cost() as u64).sum(),
             ),
-            Content::Packed(packed) => (packed.messages, packed.length(), packed.length()),
+            Content::Packed(packed) => (packed.messages, packed.length(), packed.memory() + Marks::memory_max(packed)),
         };
         assert!(count > 0, "a chunk has messages");
-        let (unpacked, packed, checksum) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
-        Self { first, time, content, count, bytes, memory, unpacked, packed, checksum }
+        let (marks, packed, checksum) = (OnceLock::new(), OnceLock::new(), OnceLock::new());
+        Self { first, time, content, count, bytes, memory: memory + CHUNK_OVERHEAD as u64, marks, packed, checksum }
     }
 
     /// The offset of its first message.
@@ -130,30 +128,43 @@ impl Chunk {
         &self.content
     }
 
-    /// Bytes of memory that it takes, in both forms if there are both.
+    /// Bytes of memory that it takes. Only its first delivery to a client of the stream protocol may make that more.
     #[must_use]
     pub fn memory(&self) -> u64 {
-        let unpacked = self.unpacked.get().map_or(0, |unpacked| unpacked.memory);
-        self.memory + unpacked + self.packed.get().map_or(0, Packed::length)
+        self.memory + self.packed.get().map_or(0, Packed::memory)
     }
 
-    /// The messages from an offset on, which is not behind its end, each with its offset.
-    pub fn messages_from(&self, stream: &str, offset: u64) -> impl Iterator<Item = (u64, &Message)> {
-        let skipped = usize::try_from(offset.saturating_sub(self.first)).unwrap_or(usize::MAX);
-        let (own, unpacked) = match &self.content {
-            Content::Messages(messages) => (messages.get(skipped..).unwrap_or_default(), &[][..]),
-            Content::Packed(packed) => {
-                let unpacked = &self.unpacked.get_or_init(|| unpack(packed, stream, self.time)).messages;
-                let start = unpacked.partition_point(|(place, _)| self.first + u64::from(*place) < offset);
-                (&[][..], &unpacked[start..])
+    /// How much work it is to go through it, in deliveries.
+    pub(super) fn effort(&self) -> usize {
+        let entries = match &self.content {
+            Content::Messages(_) => self.count.into(),
+            Content::Packed(packed) => u64::from(packed.count),
+        };
+        narrow(1 + entries / ENTRIES_AS_ONE + self.memory / BYTES_AS_ONE as u64, "it is in memory")
+    }
+
+    /// The messages from an offset on, each with its offset. Of batches that are compressed there are none.
+    pub fn messages_from<'a>(&'a self, stream: &'a str, offset: u64) -> impl Iterator<Item = (u64, Cow<'a, Message>)> {
+        let place = u32::try_from(offset.saturating_sub(self.first)).unwrap_or(u32::MAX);
+        let (own, pieces, mut cursor) = match &self.content {
+            Content::Messages(messages) => (messages.get(place as usize..).unwrap_or_default(), &[][..], Cursor::START),
+            Content::Packed(Packed { pieces, .. }) if place == 0 => (&[][..], &pieces[..], Cursor::START),
+            Content::Packed(Packed { pieces, .. }) => {
+                (&[][..], &pieces[..], self.marks.get_or_init(|| Marks::of(pieces)).before(place))
             }
         };
-        let unpacked = unpacked.iter().map(|(place, message)| (self.first + u64::from(*place), message));
-        (offset.max(self.first)..).zip(own).chain(unpacked)
+        let mut scratch = Vec::new();
+        let entries = std::iter::from_fn(move || cursor.next_message(pieces)).filter(move |found| found.place >= place);
+        let decoded = entries.map(move |found| {
+            let mut message = amqp10::decode(found.piece, found.bytes, stream, &mut scratch);
+            message.set_arrived(self.time);
+            (self.first + u64::from(found.place), Cow::Owned(message))
+        });
+        (offset.max(self.first)..).zip(own.iter().map(Cow::Borrowed)).chain(decoded)
     }
 
     /// Its entries, as clients of the stream protocol read them.
-    pub(super) fn packed(&self) -> &Packed {
+    fn packed(&self) -> &Packed {
         match &self.content {
             Content::Packed(packed) => packed,
             Content::Messages(messages) => self.packed.get_or_init(|| pack(messages)),
@@ -189,71 +200,10 @@ fn pack(messages: &[Message]) -> Packed {
         let length: u32 = narrow(bytes.len() - start - 4, "a message is far below 4 GiB");
         bytes[start..start + 4].copy_from_slice(&length.to_be_bytes());
     }
+    bytes.shrink_to_fit();
     let count = narrow(messages.len(), "a chunk has no more");
     let messages = narrow(messages.len(), "a chunk has no more");
     Packed { pieces: vec![bytes.into()], count, messages, values: FilterValues::default() }
-}
-
-fn unpack(packed: &Packed, stream: &str, time: Timestamp) -> Unpacked {
-    let (mut messages, mut scratch, mut place) = (Vec::new(), Vec::new(), 0);
-    let mut decode = |bytes| {
-        let mut message = amqp10::decode(bytes, stream, &mut scratch);
-        message.set_arrived(time);
-        message
-    };
-    for piece in &packed.pieces {
-        let mut rest = &piece[..];
-        while let Some((entry, behind)) = Entry::read(rest) {
-            rest = behind;
-            match entry {
-                Entry::Message(bytes) => {
-                    messages.push((place, decode(bytes)));
-                    place += 1;
-                }
-                Entry::Batch { count, packing: 0, mut bytes, .. } => {
-                    for at in 0..u32::from(count) {
-                        let Some((Entry::Message(message), behind)) = Entry::read(bytes) else { break };
-                        messages.push((place + at, decode(message)));
-                        bytes = behind;
-                    }
-                    place += u32::from(count);
-                }
-                // As with RabbitMQ, only clients of the stream protocol read what they have packed.
-                Entry::Batch { count, .. } => place += u32::from(count),
-            }
-        }
-    }
-    let memory = messages.iter().map(|(_, message)| message.cost() as u64).sum();
-    Unpacked { messages, memory }
-}
-
-/// An entry as a client of the stream protocol wrote it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Entry<'a> {
-    Message(&'a [u8]),
-    /// Messages with their lengths, packed somehow; 0 is not at all.
-    Batch {
-        packing: u8,
-        count: u16,
-        unpacked_length: u32,
-        bytes: &'a [u8],
-    },
-}
-
-impl<'a> Entry<'a> {
-    /// The first entry, and what follows it.
-    pub(super) fn read(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let first = *bytes.first()?;
-        if first & BATCH == 0 {
-            let (length, rest) = bytes.split_first_chunk::<4>()?;
-            let (message, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-            return Some((Self::Message(message), rest));
-        }
-        let ([_, c0, c1, u0, u1, u2, u3, l0, l1, l2, l3], rest) = bytes.split_first_chunk::<BATCH_FRONT>()?;
-        let (bytes, rest) = rest.split_at_checked(u32::from_be_bytes([*l0, *l1, *l2, *l3]) as usize)?;
-        let (count, unpacked_length) = (u16::from_be_bytes([*c0, *c1]), u32::from_be_bytes([*u0, *u1, *u2, *u3]));
-        Some((Self::Batch { packing: first >> 4 & 7, count, unpacked_length, bytes }, rest))
-    }
 }
 
 #[cfg(test)]
@@ -271,7 +221,7 @@ mod tests {
             Body::Inline(bytes) => bytes.to_vec(),
             Body::Slices(slices) => slices.concat(),
         };
-        chunk.messages_from("s", from).map(|(offset, message)| (offset, body(message))).collect()
+        chunk.messages_from("s", from).map(|(offset, message)| (offset, body(&message))).collect()
     }
 
     #[test]
@@ -290,17 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_no_entry() {
-        for bytes in [&b""[..], b"\0\0\0", b"\0\0\0\x02a", b"\x80\0\x01\0\0\0\x05\0\0\0\x05\0\0"] {
-            assert_eq!(Entry::read(bytes), None);
-        }
-    }
-
-    #[test]
-    fn memory_counts_both_forms() {
-        let chunk = packed(b"\0\0\0\x01a", 1, 1);
-        assert_eq!(chunk.memory(), 5);
-        let _ = chunk.messages_from("s", 0).count();
-        assert!(chunk.memory() > 100);
+    fn memory_is_what_it_was_when_clients_of_amqp_have_read() {
+        let chunk = packed(b"\0\0\0\x01a\0\0\0\x01b", 2, 2);
+        let before = chunk.memory();
+        assert_eq!((chunk.messages_from("s", 0).count(), chunk.messages_from("s", 11).count()), (2, 1));
+        assert_eq!(chunk.memory(), before);
+        assert!(before >= (size_of::<Chunk>() + 10) as u64, "what is said of it counts");
     }
 }

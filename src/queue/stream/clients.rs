@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use super::chunk::Entry;
+use super::entries::Entry;
 use super::reader::{Pace, Place, Reader};
 use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted, groups};
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
@@ -13,11 +13,14 @@ use crate::model::stream::{
 };
 use crate::queue::Effect;
 
-/// Bytes of entries that become one chunk, unless one publish alone has more.
+/// Bytes that the entries of one chunk cost, unless one publish alone has more.
 const CHUNK_BYTES: u64 = 1 << 20;
+/// Work that is done for a reader at once when it can take more; the end of the turn does the rest.
+const AT_ONCE_MAX: usize = 1024;
 
 impl Stream {
-    /// Carries out what a connection wants; what it is told is there to be taken.
+    /// Carries out what a connection wants; what it is told is there to be taken. How much work it was to serve a reader, in
+    /// deliveries.
     pub fn order(
         &mut self,
         (connection, stream): (ConnectionId, QueueId),
@@ -25,7 +28,8 @@ impl Stream {
         now: Timestamp,
         gate: &mut impl Gate,
         effects: &mut Vec<Effect>,
-    ) {
+    ) -> usize {
+        let mut served = None;
         match order {
             StreamOrder::Append(append) => self.append(connection, append),
             StreamOrder::DeclarePublisher { number, publisher, reference } => {
@@ -35,24 +39,24 @@ impl Stream {
             StreamOrder::DeletePublisher { publisher } => _ = self.publishers.remove(&(connection, publisher)),
             StreamOrder::Subscribe { number, request } => {
                 self.answer(connection, number, StreamAnswer::Joined(stream));
-                self.read(*request, now, gate, effects);
+                served = Some(self.read(*request, now));
             }
             StreamOrder::Unsubscribe { consumer } => self.cancel(consumer, now),
             StreamOrder::Credit { consumer, credit } => {
-                let Some(place) = self.readers.iter().position(|reader| reader.id == consumer) else { return };
+                let Some(place) = self.readers.place_of(consumer) else { return 0 };
                 if let Pace::Chunks { credit: left, .. } = &mut self.readers[place].pace {
                     *left += i64::from(credit);
                 }
-                self.serve(place, gate, effects);
+                served = Some(place);
             }
             StreamOrder::Acknowledged { consumer, from } => {
-                let Some(place) = self.readers.iter().position(|reader| reader.id == consumer) else { return };
-                let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return };
+                let Some(place) = self.readers.place_of(consumer) else { return 0 };
+                let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return 0 };
                 if let Some(from) = from {
                     self.readers[place].place = self.place_of_client(from, consumer, now);
                 }
                 groups::arrange(&mut self.readers, &group, now, &mut self.told);
-                self.serve(place, gate, effects);
+                served = Some(place);
             }
             StreamOrder::Progress { consumer, progress } => self.note_progress(consumer, &progress, gate),
             StreamOrder::StoreOffset { reference, offset } => {
@@ -66,6 +70,7 @@ impl Stream {
                 }
             },
         }
+        served.map_or(0, |place| self.serve(place, AT_ONCE_MAX, gate, effects))
     }
 
     pub(super) fn answer(&mut self, connection: ConnectionId, number: u32, answer: StreamAnswer) {
@@ -79,15 +84,19 @@ impl Stream {
             None => Some(entries),
         };
         if let Some(entries) = entries.filter(|entries| entries.messages > 0) {
-            self.arrived_memory += entries.bytes.len() as u64;
+            let cost = entries.cost() as u64;
+            self.arrived_memory += cost;
             self.arrived_count += u64::from(entries.messages);
             self.tally.published += u64::from(entries.messages);
             let left = match self.arrived.back_mut() {
-                Some(Content::Packed(packed)) if packed.length() < CHUNK_BYTES => packed.join(entries).err(),
+                Some((Content::Packed(packed), memory)) if *memory < CHUNK_BYTES => {
+                    packed.join(entries).inspect(|()| *memory += cost).err()
+                }
                 _ => Some(entries),
             };
             if let Some(Entries { bytes, count, messages, values }) = left {
-                self.arrived.push_back(Content::Packed(Packed { pieces: vec![bytes], count, messages, values }));
+                let packed = Packed { pieces: vec![bytes], count, messages, values };
+                self.arrived.push_back((Content::Packed(packed), cost));
             }
         }
         self.told.push((connection, StreamEvent::Confirmed { publisher, ids }));
@@ -122,14 +131,15 @@ impl Stream {
         Some(new)
     }
 
-    fn read(&mut self, request: ReadRequest, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
+    /// The place of the new reader among all.
+    fn read(&mut self, request: ReadRequest, now: Timestamp) -> usize {
         let place = self.place_of_client(request.from, request.consumer, now);
         let group = request.group.as_ref().map(|group| Arc::clone(&group.name));
         self.readers.push(Reader::of_protocol(request, place));
         if let Some(group) = group {
             groups::arrange(&mut self.readers, &group, now, &mut self.told);
         }
-        self.serve(self.readers.len() - 1, gate, effects);
+        self.readers.len() - 1
     }
 
     /// The answer, or what the log has to be asked for it.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::chunk::{Chunk, Content};
 use crate::model::message::Message;
+use crate::model::stream::FilterValues;
 use crate::model::table::{FieldTable, FieldValue};
 
 /// The header with a message's value.
@@ -12,9 +13,10 @@ const VALUE: &str = "x-stream-filter-value";
 /// See the module's documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Filter {
+    /// Ascending; none is empty.
     values: Vec<Bytes>,
-    /// Messages without a value are wanted, too.
-    unfiltered: bool,
+    /// The same as chunks know them, and whether messages without a value are wanted, too.
+    hashed: FilterValues,
 }
 
 impl Filter {
@@ -34,27 +36,31 @@ impl Filter {
         if values.is_empty() {
             return None;
         }
-        let unfiltered = match_unfiltered || values.iter().any(Bytes::is_empty);
+        let mut hashed: FilterValues = values.iter().map(|value| &value[..]).collect();
+        hashed.has_unfiltered |= match_unfiltered;
         values.retain(|value| !value.is_empty());
-        Some(Self { values, unfiltered })
+        values.sort_unstable();
+        Some(Self { values, hashed })
     }
 
     /// What [`Self::new`] makes it of again.
     pub(super) fn parts(&self) -> (Vec<Vec<u8>>, bool) {
         // Without any value it would be no filter.
         let nothing = self.values.is_empty().then(Vec::new);
-        (self.values.iter().map(|value| value.to_vec()).chain(nothing).collect(), self.unfiltered)
+        (self.values.iter().map(|value| value.to_vec()).chain(nothing).collect(), self.hashed.has_unfiltered)
     }
 
     /// Whether some message of a chunk may be wanted.
     pub(super) fn may_want(&self, chunk: &Chunk) -> bool {
         match chunk.content() {
             Content::Messages(messages) => messages.iter().any(|message| self.wants(message)),
-            Content::Packed(packed) => {
-                self.unfiltered && packed.values.has_unfiltered
-                    || self.values.iter().any(|value| packed.values.has(value))
-            }
+            Content::Packed(packed) => self.hashed.meets(&packed.values),
         }
+    }
+
+    /// The same for a reader that looks at each message anyway: as far as it can be told without that.
+    pub(super) fn may_want_messages(&self, chunk: &Chunk) -> bool {
+        matches!(chunk.content(), Content::Messages(_)) || self.may_want(chunk)
     }
 
     /// Whether a message is wanted, of a chunk in which some are.
@@ -65,8 +71,8 @@ impl Filter {
 
     fn wants(&self, message: &Message) -> bool {
         match value_of(message) {
-            Some(value) if !value.is_empty() => self.values.contains(&value),
-            _ => self.unfiltered,
+            Some(value) if !value.is_empty() => self.values.binary_search(&value).is_ok(),
+            _ => self.hashed.has_unfiltered,
         }
     }
 }
@@ -125,9 +131,12 @@ mod tests {
 
     #[test]
     fn chunks_are_passed_over_that_have_nothing_wanted() {
-        let mut packed = Packed { count: 2, messages: 2, ..Packed::default() };
-        packed.values.add(b"a");
-        packed.values.add(b"b");
+        let mut values = FilterValues::from_iter([&b"a"[..]]);
+        // Many at once, and few.
+        values.join(&b"bdefghijklm".chunks(1).collect());
+        values.join(&b"an".chunks(1).collect());
+        assert!(values.hashes.len() == 13 && values.hashes.is_sorted());
+        let packed = Packed { count: 2, messages: 2, values, ..Packed::default() };
         let chunk = Chunk::new(0, Timestamp(0), Content::Packed(packed));
         let may_want =
             |value: &str, unfiltered| filter(FieldValue::string(value), unfiltered).unwrap().may_want(&chunk);

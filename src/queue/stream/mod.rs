@@ -14,12 +14,15 @@
 mod amqp10;
 mod chunk;
 mod clients;
+mod entries;
 mod filter;
 mod groups;
 mod offset;
 mod reader;
+mod readers;
 mod referral;
 mod segments;
+mod serving;
 #[cfg(test)]
 mod tests;
 mod tracking;
@@ -32,14 +35,15 @@ use std::sync::Arc;
 use super::{AckMode, Command, Effect, Gate, QueueCounts, Reply, Subscription, Tally};
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::QueueOptions;
-use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, Timestamp};
+use crate::model::ids::{ConnectionId, ConsumerId, Timestamp};
 use crate::model::message::Message;
 use crate::model::names::QueueName;
-use crate::model::request::{Delivery, SettleOutcome};
+use crate::model::request::SettleOutcome;
 use crate::model::stream::{OffsetSpec, Referral, StreamAnswer, StreamEvent};
 pub use chunk::{Chunk, Content, Packed};
 pub use offset::OFFSET;
 use reader::{Pace, Place, Reader};
+use readers::Readers;
 pub use referral::{chunks_for, messages_for};
 pub use segments::Piece;
 use segments::Segments;
@@ -50,6 +54,8 @@ pub use tracking::{Kind, Tracked};
 const RECENT_BYTES: u64 = 4 << 20;
 /// Bytes of chunks that were read from the log and are kept for other readers.
 const LOADED_BYTES: u64 = 16 << 20;
+/// So many, if readers stand in all of them: each of those would have its chunk read again for a few messages.
+const STOOD_IN_BYTES: u64 = 2 * LOADED_BYTES;
 /// Deliveries of a shard's streams after which others have their turn.
 pub const DELIVERIES_MAX: usize = 16 * 1024;
 /// Messages that are shown at once to those who look without reading.
@@ -135,8 +141,8 @@ pub struct Stream {
     first: u64,
     /// The offset behind the last chunk.
     end: u64,
-    /// What came since then: each becomes a chunk.
-    arrived: VecDeque<Content>,
+    /// What came since then, with the bytes that it counts for: each becomes a chunk.
+    arrived: VecDeque<(Content, u64)>,
     /// Messages in there.
     arrived_count: u64,
     /// Bytes of memory that this takes.
@@ -159,8 +165,7 @@ pub struct Stream {
     segments: Segments,
     /// `first` moved since that was told.
     has_dropped: bool,
-    /// In the order in which they came.
-    readers: Vec<Reader>,
+    readers: Readers,
     /// The place of the one that was served last.
     served: usize,
     /// Deliveries of consumers that are to come back.
@@ -206,7 +211,7 @@ impl Stream {
             wanted: Vec::new(),
             segments,
             has_dropped: false,
-            readers: Vec::new(),
+            readers: Readers::default(),
             served: 0,
             held: held.into_iter().collect(),
             publishers: BTreeMap::new(),
@@ -220,25 +225,29 @@ impl Stream {
 
     /// Takes a message. Nobody gets it before [`Self::seal`].
     pub fn take(&mut self, message: Message) {
-        self.arrived_memory += message.cost() as u64;
+        let cost = message.cost() as u64;
+        self.arrived_memory += cost;
         self.arrived_count += 1;
         self.tally.published += 1;
         match self.arrived.back_mut() {
-            Some(Content::Messages(messages)) if messages.len() < CHUNK_MESSAGES => messages.push(message),
-            _ => self.arrived.push_back(Content::Messages(vec![message])),
+            Some((Content::Messages(messages), memory)) if messages.len() < CHUNK_MESSAGES => {
+                messages.push(message);
+                *memory += cost;
+            }
+            _ => self.arrived.push_back((Content::Messages(vec![message]), cost)),
         }
     }
 
     /// Makes a chunk of what came since the last one, as long as there is something; the log is to have it under [`Chunk::end`].
     pub fn seal(&mut self, now: Timestamp) -> Option<Arc<Chunk>> {
-        let mut content = self.arrived.pop_front()?;
+        let (mut content, memory) = self.arrived.pop_front()?;
         // Whoever looks for a time finds it by halves.
         self.written = self.written.max(now);
         if let Content::Messages(messages) = &mut content {
             messages.iter_mut().for_each(|message| message.set_arrived(self.written));
         }
         let chunk = Arc::new(Chunk::new(self.end, self.written, content));
-        self.arrived_memory -= chunk.memory();
+        self.arrived_memory -= memory;
         self.arrived_count -= chunk.end() - chunk.first();
         (self.last_chunk, self.end) = (Some(chunk.first()), chunk.end());
         self.recent_memory += chunk.memory();
@@ -342,14 +351,16 @@ impl Stream {
 
     /// Ends a consumer, or as good as ends one that may still settle something.
     fn cancel(&mut self, consumer: ConsumerId, now: Timestamp) {
-        let Some(reader) = self.readers.iter_mut().find(|reader| reader.id == consumer) else { return };
+        let Some(place) = self.readers.place_of(consumer) else { return };
+        let reader = &mut self.readers[place];
         let group = reader.group().map(|(group, _)| Arc::clone(&group.name));
         reader.is_cancelled = true;
-        self.readers.retain(|reader| !reader.is_cancelled || reader.unsettled() > 0);
+        if reader.unsettled() == 0 {
+            self.readers.remove(place);
+        }
         if let Some(group) = group {
             groups::arrange(&mut self.readers, &group, now, &mut self.told);
         }
-        self.trim_loaded();
     }
 
     /// Where somebody begins who says it so.
@@ -410,7 +421,7 @@ impl Stream {
         if outcome == SettleOutcome::Ack {
             self.tally.acked += count as u64;
         }
-        let Some(place) = self.readers.iter().position(|reader| reader.id == consumer) else {
+        let Some(place) = self.readers.place_of(consumer) else {
             // Of a consumer that comes back.
             if let Some(held) = self.held.get_mut(&consumer) {
                 *held = held.saturating_sub(count as u64);
@@ -436,82 +447,9 @@ impl Stream {
         }
         let groups: BTreeSet<Arc<str>> =
             gone().filter_map(|reader| reader.group().map(|(group, _)| Arc::clone(&group.name))).collect();
-        self.readers.retain(|reader| !is_gone(reader.id));
+        self.readers.remove_all(&is_gone);
         self.held.retain(|consumer, _| !is_gone(*consumer));
         groups.iter().for_each(|group| groups::arrange(&mut self.readers, group, now, &mut self.told));
-        self.trim_loaded();
-    }
-
-    /// Hands every reader what it can take of what is in memory, in turns, until that are `left` deliveries, which are taken off. Whether
-    /// all had their turn: otherwise it is to be called again. To be called at the end of each turn, whatever the stream was told: nothing
-    /// else hands out messages to clients of AMQP.
-    pub fn serve_round(&mut self, left: &mut usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> bool {
-        let mut turns = self.readers.len();
-        while turns > 0 && *left > 0 {
-            turns -= 1;
-            let before = effects.len() + self.told.len() + self.referred.len();
-            self.served = (self.served + 1) % self.readers.len();
-            let unsettled = self.readers[self.served].unsettled();
-            let examined = self.serve(self.served, gate, effects);
-            // What is reserved for a referral was work as well, and so is what a filter has turned down.
-            let reserved = self.readers[self.served].unsettled() - unsettled;
-            let other = usize::try_from(reserved.max(examined)).unwrap_or(usize::MAX);
-            *left = left.saturating_sub(other.max(effects.len() + self.told.len() + self.referred.len() - before));
-        }
-        self.trim_loaded();
-        turns == 0
-    }
-
-    /// Hands a reader what follows for it, as far as it can take that and memory has it. The only place where that happens. How
-    /// many messages its filter had to look at.
-    fn serve(&mut self, place: usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> u64 {
-        let (mut examined, last_chunk) = (0, self.last_chunk());
-        while self.readers[place].has_room()
-            && let Some(next) = self.readers[place].offset()
-            && next < self.end
-        {
-            // What it wanted first has gone.
-            let next = next.max(self.first);
-            if self.refer(place, next, gate) {
-                break;
-            }
-            let Some(chunk) = self.find(next) else {
-                // What it cannot take now may be forgotten again at once, and read again and again.
-                if gate.admits_copy(self.readers[place].id, self.readers[place].refused_cost) {
-                    self.want(next);
-                }
-                break;
-            };
-            let reader = &mut self.readers[place];
-            let next = if matches!(reader.place, Place::ChunkOf(_)) { chunk.first().max(self.first) } else { next };
-            reader.place = Place::At(next);
-            if reader.filter.is_some() && matches!(chunk.content(), Content::Messages(_)) {
-                examined += chunk.end() - chunk.first();
-            }
-            let before = chunk.memory();
-            let is_done = if reader.filter.as_ref().is_none_or(|filter| filter.may_want(&chunk)) {
-                let (delivered, is_done) = match reader.pace {
-                    Pace::Messages { .. } => hand_out(reader, &chunk, &self.name, gate, effects),
-                    Pace::Chunks { .. } => hand_over(reader, &chunk, last_chunk, gate, &mut self.told),
-                };
-                self.tally.delivered += delivered;
-                if matches!(reader.pace, Pace::Messages { .. }) {
-                    self.tally.delivered_singly += delivered;
-                }
-                is_done
-            } else {
-                true
-            };
-            // It may have been put into another form, and takes more since then.
-            let more = chunk.memory() - before;
-            *(if next >= self.recent_first() { &mut self.recent_memory } else { &mut self.loaded_memory }) += more;
-            if !is_done {
-                break;
-            }
-            self.readers[place].place = Place::At(chunk.end());
-            self.read_ahead(chunk.end());
-        }
-        examined
     }
 
     /// The chunk with this offset, if it is in memory.
@@ -553,7 +491,7 @@ impl Stream {
     pub fn recent(&self, from: u64) -> (u64, Vec<(u64, Message)>) {
         let place = self.recent.partition_point(|chunk| chunk.end() <= from);
         let messages = self.recent.range(place..).flat_map(|chunk| chunk.messages_from(self.name.as_str(), from));
-        let messages = messages.take(SHOWN_AT_ONCE).map(|(offset, message)| (offset, message.clone()));
+        let messages = messages.take(SHOWN_AT_ONCE).map(|(offset, message)| (offset, message.into_owned()));
         (self.recent_first(), messages.collect())
     }
 
@@ -571,7 +509,7 @@ impl Stream {
                 let there = chunks.first().map_or_else(|| self.recent_first(), |chunk| chunk.first());
                 // Readers go on behind what is not there.
                 let gap = from.max(self.first)..there;
-                for reader in &mut self.readers {
+                for reader in self.readers.iter_mut() {
                     if reader.offset().is_some_and(|offset| gap.contains(&offset.max(self.first))) {
                         reader.place = Place::At(there);
                     }
@@ -632,8 +570,9 @@ impl Stream {
         let way = |chunk: &Chunk| offsets.range(..chunk.end()).next_back().map(|at| chunk.first().saturating_sub(*at));
         let mut ways: Vec<_> = self.loaded.iter().map(|(first, chunk)| (way(chunk), *first)).collect();
         ways.sort_unstable();
-        while self.loaded_memory > LOADED_BYTES
-            && let Some(chunk) = ways.pop().and_then(|(_, first)| self.loaded.remove(&first))
+        while let Some((way, first)) = ways.pop()
+            && self.loaded_memory > if way == Some(0) { STOOD_IN_BYTES } else { LOADED_BYTES }
+            && let Some(chunk) = self.loaded.remove(&first)
         {
             self.loaded_memory -= chunk.memory();
         }
@@ -656,6 +595,12 @@ impl Stream {
     #[must_use]
     pub fn memory(&self) -> u64 {
         self.arrived_memory + self.recent_memory + self.loaded_memory + self.tracking.memory()
+    }
+
+    /// Bytes of that memory which were read from the log for readers that are behind.
+    #[must_use]
+    pub fn loaded_memory(&self) -> u64 {
+        self.loaded_memory
     }
 
     /// When it is to be looked at although nothing happens.
@@ -728,62 +673,4 @@ impl Stream {
         let positions = self.consumers().filter_map(|reader| reader.position(self.offsets()));
         positions.map(|position| position.lag).max().unwrap_or_default()
     }
-}
-
-/// Hands a consumer messages of a chunk, from where it stands. How many, and whether the chunk is done.
-fn hand_out(
-    reader: &mut Reader,
-    chunk: &Chunk,
-    stream: &QueueName,
-    gate: &mut impl Gate,
-    effects: &mut Vec<Effect>,
-) -> (u64, bool) {
-    let (consumer, mut delivered) = (reader.id, 0);
-    reader.refused_cost = 0;
-    let start = reader.offset().unwrap_or_else(|| chunk.first());
-    for (offset, message) in chunk.messages_from(stream.as_str(), start) {
-        if reader.filter.as_ref().is_none_or(|filter| filter.wants_of(chunk, message)) {
-            let cost = message.cost();
-            if !reader.has_room() || !gate.admits_copy(consumer, cost) {
-                reader.refused_cost = cost;
-                return (delivered, false);
-            }
-            gate.spend(consumer, cost, AckMode::Manual);
-            if let Pace::Messages { unsettled, .. } = &mut reader.pace {
-                *unsettled += 1;
-            }
-            effects.push(Effect::Deliver(Delivery {
-                consumer,
-                index: MessageIndex(offset + 1),
-                cost,
-                redelivered: false,
-                durably: true,
-                is_of_stream: true,
-                message: message.clone(),
-            }));
-            delivered += 1;
-        }
-        reader.place = Place::At(offset + 1);
-    }
-    (delivered, true)
-}
-
-/// Hands a reader of the stream protocol a whole chunk. How many messages that were, and whether it took it.
-fn hand_over(
-    reader: &mut Reader,
-    chunk: &Chunk,
-    last_chunk: u64,
-    gate: &mut impl Gate,
-    told: &mut Vec<(ConnectionId, StreamEvent)>,
-) -> (u64, bool) {
-    let consumer = reader.id;
-    if !gate.admits(consumer) {
-        return (0, false);
-    }
-    let Pace::Chunks { subscription, credit, .. } = &mut reader.pace else { return (0, false) };
-    let delivery = chunk.delivery(last_chunk);
-    gate.spend(consumer, delivery.length(), AckMode::Automatic);
-    *credit -= 1;
-    told.push((consumer.connection, StreamEvent::Chunk { subscription: *subscription, chunk: delivery }));
-    (chunk.end() - chunk.first(), true)
 }

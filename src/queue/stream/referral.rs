@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::filter::Filter;
 use super::reader::{Pace, Place, Reader};
-use super::{AckMode, Chunk, Content, Gate, Stream};
+use super::{AckMode, Chunk, Gate, Stream};
 use crate::model::ids::{ConsumerId, MessageIndex};
 use crate::model::request::{Delivery, SettleOutcome};
 use crate::model::stream::{ChunkDelivery, Progress, Referral, Referred};
@@ -36,14 +36,14 @@ pub(super) enum Replica {
 }
 
 impl Stream {
-    /// Refers a reader that has room to its node, if it stands before what is in memory and that may have it. Whether there is
-    /// nothing else to be done for it.
-    pub(super) fn refer(&mut self, place: usize, from: u64, gate: &mut impl Gate) -> bool {
+    /// Refers a reader that has room to its node, if it stands before what is in memory and that may have it. If there is
+    /// nothing else to be done for it, how much work that was.
+    pub(super) fn refer(&mut self, place: usize, from: u64, gate: &mut impl Gate) -> Option<usize> {
         let (to, last_chunk) = (self.recent_first(), self.last_chunk());
         let reader = &mut self.readers[place];
         let may_have = from < to && matches!(reader.replica, Replica::From(first) if first <= from);
         if !may_have || !matches!(reader.place, Place::At(_)) || !gate.has_replica(reader.id) {
-            return false;
+            return None;
         }
         let credit = reserve(reader, gate);
         if credit > 0 {
@@ -51,7 +51,8 @@ impl Stream {
             let (values, match_unfiltered) = reader.filter.as_ref().map(Filter::parts).unwrap_or_default();
             self.referred.push((reader.id, Referral { from, to, credit, values, match_unfiltered, last_chunk }));
         }
-        true
+        // Deliveries of AMQP are reserved one by one.
+        Some(if matches!(reader.pace, Pace::Messages { .. }) { credit.into() } else { 1 })
     }
 
     /// Referrals for connections, to be told behind what else they are.
@@ -61,7 +62,8 @@ impl Stream {
 
     /// A reader's node has said how far it has come. The end of the turn goes on from there.
     pub(super) fn note_progress(&mut self, consumer: ConsumerId, progress: &Progress, gate: &mut impl Gate) {
-        let Some(reader) = self.readers.iter_mut().find(|reader| reader.id == consumer) else { return };
+        let Some(place) = self.readers.place_of(consumer) else { return };
+        let reader = &mut self.readers[place];
         let Replica::Reading { from, to, credit } = reader.replica else { return };
         let is_in_vain = progress.next <= from && from >= self.first;
         reader.replica = Replica::From(if is_in_vain { to.min(from + UNASKED) } else { 0 });
@@ -127,9 +129,7 @@ pub fn messages_for(referred: &Referred, chunks: &mut VecDeque<Arc<Chunk>>) -> (
     let Referred { name, consumer, referral, .. } = referred;
     let (filter, mut deliveries, mut progress) = (filter_of(referral), Vec::new(), Progress::none(referral));
     while let Some(chunk) = next_of(referral, &progress, chunks) {
-        // Others are looked at one by one, and not all again with each referral.
-        let is_packed = matches!(chunk.content(), Content::Packed(_));
-        if filter.as_ref().is_none_or(|filter| !is_packed || filter.may_want(&chunk)) {
+        if filter.as_ref().is_none_or(|filter| filter.may_want_messages(&chunk)) {
             let messages = chunk.messages_from(name.as_str(), progress.next);
             for (offset, message) in messages.filter(|(_, it)| filter.as_ref().is_none_or(|by| by.wants_of(&chunk, it)))
             {
@@ -145,7 +145,7 @@ pub fn messages_for(referred: &Referred, chunks: &mut VecDeque<Arc<Chunk>>) -> (
                     redelivered: false,
                     durably: false,
                     is_of_stream: true,
-                    message: message.clone(),
+                    message: message.into_owned(),
                 });
             }
         }

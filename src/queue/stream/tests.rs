@@ -5,8 +5,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::model::entity::StreamOptions;
+use crate::model::ids::MessageIndex;
 use crate::model::message::{Body, Envelope, Properties};
 use crate::model::names::ConsumerTag;
+use crate::model::request::Delivery;
 use crate::model::table::{FieldTable, FieldValue};
 
 /// What happens next.
@@ -420,21 +422,24 @@ mod protocol {
         }
 
         fn subscribe(&mut self, connection: u64, group: Option<GroupMember>, credit: u16) -> Vec<(u64, StreamEvent)> {
-            let consumer = consumer(connection);
-            let request = ReadRequest {
-                subscription: 7,
-                consumer,
-                from: OffsetSpec::First,
-                credit,
-                values: Vec::new(),
-                match_unfiltered: false,
-                group,
-                properties: FieldTable::default(),
-            };
+            let request = request(connection, group, credit);
             let mut told = self.order(connection, StreamOrder::Subscribe { number: 5, request: Box::new(request) });
             let answer = StreamAnswer::Joined(QueueId(9));
             assert_eq!(told.remove(0), (connection, StreamEvent::Answer { number: 5, answer }));
             told
+        }
+    }
+
+    fn request(connection: u64, group: Option<GroupMember>, credit: u16) -> ReadRequest {
+        ReadRequest {
+            subscription: 7,
+            consumer: consumer(connection),
+            from: OffsetSpec::First,
+            credit,
+            values: Vec::new(),
+            match_unfiltered: false,
+            group,
+            properties: FieldTable::default(),
         }
     }
 
@@ -636,6 +641,32 @@ mod protocol {
     }
 
     #[test]
+    fn a_look_at_a_stream_leaves_its_count_of_memory_right() {
+        let mut world = Protocol::new();
+        world.publish(None, &[1, 2]);
+        world.end_turn();
+        assert_eq!(world.stream.recent(1).1.len(), 1);
+        world.stream.flushed(2);
+        world.stream.page_out();
+        assert_eq!(world.stream.memory(), 0);
+    }
+
+    #[test]
+    fn chunks_that_a_filter_turns_down_are_passed_in_several_turns() {
+        let mut world = Protocol::new();
+        for _ in 0..5000 {
+            world.publish(None, &[1]);
+            world.end_turn();
+        }
+        assert!(world.stream.memory() > 5000 * size_of::<Chunk>() as u64, "small chunks count for what they take");
+        let request = ReadRequest { values: vec!["a".into()], ..request(2, None, 1) };
+        world.order(2, StreamOrder::Subscribe { number: 5, request: Box::new(request) });
+        assert!(!world.stream.serve_round(&mut 1000, &mut world.gate, &mut Vec::new()));
+        assert!((2000..4000).contains(&world.stream.lag()), "{}", world.stream.lag());
+        assert_eq!((world.end_turn(), world.stream.lag()), (Vec::new(), 0));
+    }
+
+    #[test]
     fn both_kinds_of_clients_read_what_the_other_writes() {
         let mut world = Protocol::new();
         world.stream.take(message(0));
@@ -658,6 +689,7 @@ mod protocol {
         world.stream.apply(world.now, Command::Subscribe(subscription), &mut world.gate, &mut effects);
         assert!(world.stream.serve_round(&mut 100, &mut world.gate, &mut effects));
         assert_eq!(effects.len(), 3);
+        assert_eq!(world.stream.recent(0).1.len(), 3);
         assert!(world.stream.memory() > 0);
         world.stream.flushed(3);
         world.stream.page_out();
@@ -666,7 +698,7 @@ mod protocol {
 }
 
 /// A stream that has so many messages on the disk, and readers at these offsets who take one at a time.
-fn read_at(next: u64, offsets: [u64; 2]) -> Stream {
+fn read_at(next: u64, offsets: impl IntoIterator<Item = u64>) -> Stream {
     let mut stream =
         Stream::recovered(QueueName::new("s"), Arc::default(), RecoveredStream { next, ..RecoveredStream::default() });
     let mut world = World::new(QueueOptions::default());
@@ -712,4 +744,48 @@ fn what_a_filter_turns_down_is_work_of_the_round() {
     stream.found(Found::Chunks { from: 0, chunks: vec![Arc::new(chunk)] });
     assert!(!stream.serve_round(&mut 100, &mut Limited { credit: 1, ..Limited::default() }, &mut Vec::new()));
     assert!(stream.readers.iter().filter_map(Reader::offset).eq([0, 100]));
+}
+
+#[test]
+fn readers_whose_connections_take_nothing_are_no_work() {
+    let mut stream = read_at(100, [0, 0]);
+    let wants_all = || filter::Filter::new(vec!["a".into()], true);
+    stream.readers.iter_mut().for_each(|reader| reader.filter = wants_all());
+    let chunk = Chunk::new(0, Timestamp(0), Content::Messages((0..100).map(message).collect()));
+    stream.found(Found::Chunks { from: 0, chunks: vec![Arc::new(chunk)] });
+    let mut left = 100;
+    assert!(stream.serve_round(&mut left, &mut Limited::default(), &mut Vec::new()));
+    assert_eq!(left, 100);
+}
+
+#[test]
+fn chunks_in_which_readers_stand_are_the_last_to_go_and_have_a_bound() {
+    for (readers, kept) in [(24, 24), (40, 31)] {
+        let mut stream = read_at(100, (0..readers).map(|reader| 2 * reader));
+        stream.found(Found::Chunks { from: 0, chunks: (0..80).map(large_chunk).collect() });
+        stream.trim_loaded();
+        assert!(stream.loaded.keys().copied().eq((0..kept).map(|reader| 2 * reader)), "{:?}", stream.loaded.keys());
+    }
+}
+
+#[test]
+fn a_reader_of_amqp_takes_few_of_very_many_small_messages_and_the_chunk_stays() {
+    let mut stream = read_at(250_000, [100_000]);
+    let packed = Packed { pieces: vec![vec![0; 1_000_000].into()], messages: 250_000, ..Packed::default() };
+    let chunks = vec![Arc::new(Chunk::new(0, Timestamp(0), Content::Packed(packed)))];
+    stream.found(Found::Chunks { from: 0, chunks });
+    let mut effects = Vec::new();
+    assert!(stream.serve_round(&mut 100, &mut Limited { credit: 9, ..Limited::default() }, &mut effects));
+    assert!(matches!(effects[..], [Effect::Deliver(Delivery { index: MessageIndex(100_001), .. })]));
+    assert!((1_000_000..1_100_000).contains(&stream.memory()), "{}", stream.memory());
+}
+
+#[test]
+fn readers_are_found_by_their_ids_when_others_have_gone() {
+    let mut stream = read_at(100, 0..9);
+    let ids: Vec<ConsumerId> = stream.readers.iter().map(|reader| reader.id).collect();
+    stream.readers.remove_all(|id| id.serial % 3 == 0);
+    stream.readers.remove(1);
+    let places: Vec<_> = ids.into_iter().map(|id| stream.readers.place_of(id)).collect();
+    assert_eq!(places, [Some(0), None, None, Some(1), Some(2), None, Some(3), Some(4), None]);
 }

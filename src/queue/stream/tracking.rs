@@ -11,7 +11,7 @@ const SEQUENCES_MAX: usize = 255;
 /// Likewise offsets of consumers.
 const OFFSETS_MAX: usize = 4096;
 /// Bytes that a name takes besides its own.
-const NAME_COST: usize = 128;
+const NAME_COST: usize = 160;
 
 /// One of them, with its number in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +28,8 @@ struct Noted {
     /// In the log; 0 is not there.
     number: u64,
     has_changed: bool,
+    /// When it was set last, see [`Tracking::by_use`].
+    used: u64,
 }
 
 /// See the module's documentation.
@@ -36,6 +38,10 @@ pub(super) struct Tracking {
     /// The number of the next entry; they begin at 1.
     next: u64,
     known: BTreeMap<(Kind, Arc<str>), Noted>,
+    /// The names by the number of their last use.
+    by_use: BTreeMap<(Kind, u64), Arc<str>>,
+    uses: u64,
+    /// Some of them may be forgotten again.
     changed: Vec<(Kind, Arc<str>)>,
     /// Entries that are needed no more.
     ended: Vec<u64>,
@@ -50,16 +56,21 @@ impl Tracking {
         let mut tracking = Self {
             next: next.max(1),
             known: BTreeMap::new(),
+            by_use: BTreeMap::new(),
+            uses: 0,
             changed: Vec::new(),
             ended: Vec::new(),
             sequences: 0,
             names: 0,
         };
         for Tracked { number, kind, name, value } in found {
-            let noted = Noted { value, number, has_changed: false };
+            let noted = Noted { value, number, has_changed: false, used: tracking.note_use(kind, &name) };
             let length = name.len();
             match tracking.known.insert((kind, name), noted) {
-                Some(before) => tracking.ended.push(before.number),
+                Some(before) => {
+                    tracking.by_use.remove(&(kind, before.used));
+                    tracking.ended.push(before.number);
+                }
                 None => {
                     tracking.sequences += usize::from(kind == Kind::Sequence);
                     tracking.names += length;
@@ -88,10 +99,12 @@ impl Tracking {
             }
             self.sequences += usize::from(kind == Kind::Sequence);
             self.names += name.len();
-            self.known.insert(key.clone(), Noted { value, number: 0, has_changed: false });
+            self.known.insert(key.clone(), Noted { value, number: 0, has_changed: false, used: 0 });
         }
+        let used = self.note_use(kind, name);
         if let Some(noted) = self.known.get_mut(&key) {
-            noted.value = value;
+            self.by_use.remove(&(kind, noted.used));
+            (noted.value, noted.used) = (value, used);
             if !std::mem::replace(&mut noted.has_changed, true) {
                 self.changed.push(key);
             }
@@ -99,13 +112,17 @@ impl Tracking {
         has_room
     }
 
+    /// The number of this use; they begin at 1.
+    fn note_use(&mut self, kind: Kind, name: &Arc<str>) -> u64 {
+        self.uses += 1;
+        self.by_use.insert((kind, self.uses), Arc::clone(name));
+        self.uses
+    }
+
     fn forget_oldest(&mut self, kind: Kind) {
-        // What the log does not have yet is the newest.
-        let age = |noted: &Noted| if noted.has_changed { u64::MAX } else { noted.number };
-        let others = self.known.iter().filter(|((other, _), _)| *other == kind);
-        let oldest = others.min_by_key(|(_, noted)| age(noted)).map(|(key, _)| key.clone());
-        let Some(key) = oldest else { return };
-        self.changed.retain(|changed| *changed != key);
+        let (oldest, name) = self.by_use.range((kind, 0)..(kind, u64::MAX)).next().expect("there are many of the kind");
+        let (oldest, key) = (*oldest, (kind, Arc::clone(name)));
+        self.by_use.remove(&oldest);
         self.names -= key.1.len();
         self.sequences -= usize::from(kind == Kind::Sequence);
         if let Some(noted) = self.known.remove(&key).filter(|noted| noted.number != 0) {
@@ -122,7 +139,7 @@ impl Tracking {
     pub(super) fn take(&mut self) -> (Vec<Tracked>, Vec<u64>) {
         let mut made = Vec::with_capacity(self.changed.len());
         for key in std::mem::take(&mut self.changed) {
-            let Some(noted) = self.known.get_mut(&key) else { continue };
+            let Some(noted) = self.known.get_mut(&key).filter(|noted| noted.has_changed) else { continue };
             if noted.number != 0 {
                 self.ended.push(noted.number);
             }
@@ -176,5 +193,9 @@ mod tests {
         assert_eq!(taken, OFFSETS_MAX);
         assert_eq!(tracking.all().count(), SEQUENCES_MAX + OFFSETS_MAX);
         assert!(tracking.memory() < 1 << 20);
+        // The first is forgotten, and comes again before the log has heard of it.
+        tracking.set(Kind::Offset, &"0".into(), 2);
+        assert_eq!((tracking.take().0.len(), tracking.by_use.len()), (OFFSETS_MAX, tracking.known.len()));
+        assert_eq!(tracking.get(Kind::Offset, &format!("{OFFSETS_MAX}").into()), None, "the oldest was forgotten");
     }
 }

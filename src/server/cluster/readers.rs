@@ -94,8 +94,7 @@ impl Readers {
         };
         let (deliveries, progress) = take(&mut ahead.chunks);
         if (referral.from + 1..referral.to).contains(&progress.next) {
-            // The first one may be there in a second form by now.
-            let chunks = ahead.chunks.front().map_or(0, |first| ahead.read + first.memory());
+            let chunks = if ahead.chunks.is_empty() { 0 } else { ahead.read };
             (ahead.held, ahead.used) = (READER_BYTES + chunks, Instant::now());
             self.hold(ahead.held);
             self.sweep.get_or_insert(ahead.used + KEEP);

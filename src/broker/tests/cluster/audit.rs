@@ -67,7 +67,7 @@ impl World {
                 for (offset, message) in chunks.iter().flat_map(|chunk| chunk.messages_from(kind.name(), 0)) {
                     assert!(offset == next, "the stream has a gap at {next}");
                     next += 1;
-                    stock.push(self.oracle.see(kind, next, message));
+                    stock.push(self.oracle.see(kind, next, &message));
                 }
             }
         }

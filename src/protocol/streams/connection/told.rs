@@ -68,7 +68,7 @@ impl Connection {
     }
 
     fn deliver(&mut self, subscription: u8, chunk: &ChunkDelivery) {
-        self.delivered += chunk.length();
+        self.delivered += chunk.cost();
         if !self.subscriptions.contains_key(&subscription) {
             // It was on its way when the client was told that the subscription has ended.
             return;

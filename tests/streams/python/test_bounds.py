@@ -1,0 +1,98 @@
+"""What a client of the stream protocol can make a broker hold, and what holds it up."""
+
+import pathlib
+import re
+import struct
+import time
+
+import pytest
+import wire
+from brokers import eventually, started
+
+MIB = 1 << 20
+EMPTY = b"\0\x53\x75\xa0\0"
+# A header that is an array of 16,368 numbers, of which none takes a byte.
+MANY_VALUES = b"\0\x53\x74\xc1\x0e\x02\xa1\x01a\xf0\0\0\0\x05\0\0\x3f\xf0\x44" + EMPTY
+
+
+def peak(broker) -> int:
+    """Bytes that were resident at most."""
+    status = pathlib.Path(f"/proc/{broker.node.process.pid}/status").read_text()
+    return int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024
+
+
+def single(message: bytes) -> bytes:
+    return struct.pack(">i", len(message)) + message
+
+
+def batch(message: bytes, count: int) -> bytes:
+    return struct.pack(">BHII", 0x80, count, *[count * len(single(message))] * 2) + single(message) * count
+
+
+def send(client, entry: bytes) -> None:
+    client.send(wire.PUBLISH, struct.pack(">BiQ", 1, 1, 1) + entry)
+
+
+def write(broker, stream: str, *entries: bytes) -> None:
+    """A chunk of each entry."""
+    with broker.client() as client:
+        client.create(stream)
+        client.declare_publisher(stream)
+        for entry in entries:
+            send(client, entry)
+            assert client.read()[0] == wire.CONFIRM
+
+
+def offsets(connection, stream: str, first: int, count: int) -> list[int]:
+    """Reads one message at a time, and goes on holding the last."""
+    channel, got = connection.channel(), []
+    channel.basic_qos(prefetch_count=1)
+    for method, properties, _ in channel.consume(stream, arguments={"x-stream-offset": first}, inactivity_timeout=20):
+        got.append(properties.headers["x-stream-offset"])
+        if len(got) == count:
+            return got
+        channel.basic_ack(method.delivery_tag)
+
+
+@pytest.mark.parametrize(("message", "count"), [(MANY_VALUES, 3000), (b"", 65_000)], ids=["many values", "empty"])
+def test_a_reader_of_amqp_makes_no_more_messages_of_a_chunk_than_it_takes(message, count):
+    with started() as broker:
+        write(broker, "s", *[batch(message, count)] * 8)
+        before = peak(broker)
+        with broker.amqp() as connection:
+            for first in range(count - 2, 7 * count, count):
+                assert offsets(connection, "s", first, 4) == list(range(first, first + 4))
+        assert peak(broker) - before < 32 * MIB
+
+
+def test_an_alarm_holds_up_a_publish_that_takes_several_reads():
+    with started() as broker, broker.client() as client:
+        client.create("s")
+        client.declare_publisher("s")
+        broker.ctl("set_vm_memory_high_watermark", "absolute", "1MB")
+        eventually(lambda: broker.get("nodes")[0]["mem_alarm"], True)
+        client.store_offset("s", "others go on", 1)
+        assert client.stored_offset("s", "others go on") == 1
+        frame = struct.pack(">HHBiQ", wire.PUBLISH, 1, 1, 1, 1) + single(bytes(2000))
+        for part in (struct.pack(">I", len(frame)) + frame[:1000], frame[1000:]):
+            client.socket.sendall(part)
+            time.sleep(0.1)
+        client.socket.settimeout(0.5)
+        with pytest.raises(TimeoutError):
+            client.read()
+        client.socket.settimeout(20)
+        broker.ctl("set_vm_memory_high_watermark", "0.6")
+        assert client.read()[0] == wire.CONFIRM
+
+
+def test_streams_whose_readers_stand_still_share_what_they_keep_for_them():
+    streams = [f"s{number}" for number in range(100)]
+    with started("queues.shards=1") as broker:
+        for stream in streams:
+            write(broker, stream, single(bytes(1_000_000)) + b"".join(struct.pack(">Q", 2) + single(b"") for _ in "ab"))
+        broker = broker.restarted()
+        with broker.amqp() as connection:
+            for stream in streams:
+                assert offsets(connection, stream, 1, 1) == [1]
+            memory = lambda: sum(queue["memory"] for queue in broker.get("queues?columns=memory"))  # noqa: E731
+            eventually(lambda: 56 * MIB < memory() < 68 * MIB, True)
