@@ -194,15 +194,15 @@ impl<'a> Part<'a> {
     }
 }
 
-/// Reads what a stream wants. Waits for the disk.
+/// Reads what a stream wants; of chunks, about so many bytes. Waits for the disk.
 ///
 /// # Errors
 ///
 /// When the disk refuses.
-pub(super) fn find(log: &Log, stream: QueueId, wanted: Wanted) -> Result<(Found, u64), LogError> {
+pub(super) fn find(log: &Log, stream: QueueId, wanted: Wanted, bytes: u64) -> Result<(Found, u64), LogError> {
     match wanted {
         Wanted::Chunks { from } => {
-            let chunks = read_from(log, stream, from, READ_BYTES)?;
+            let chunks = read_from(log, stream, from, bytes)?;
             let messages = chunks.iter().map(|chunk| chunk.end() - chunk.first()).sum();
             Ok((Found::Chunks { from, chunks }, messages))
         }

@@ -343,13 +343,11 @@ pub(super) enum Arrival {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LoadRequest {
     /// The messages with these indexes.
-    Messages {
-        queue: QueueId,
-        first: u64,
-        last: u64,
-    },
+    Messages { queue: QueueId, first: u64, last: u64 },
     Stream {
         queue: QueueId,
         wanted: Wanted,
+        /// Of chunks, about.
+        bytes: u64,
     },
 }

@@ -649,7 +649,7 @@ impl Broker {
             LoadRequest::Messages { queue, first, last } => self
                 .read_back(queue, first, last)
                 .map(|entries| (self.shard_of(queue), Envelope::Loaded { queue, first, last, entries })),
-            LoadRequest::Stream { queue, wanted } => self.find_in_stream(queue, wanted),
+            LoadRequest::Stream { queue, wanted, bytes } => self.find_in_stream(queue, wanted, bytes),
         };
         if answer.is_err() {
             self.loads.put_back(request);
@@ -657,8 +657,8 @@ impl Broker {
         answer.map(Some)
     }
 
-    fn find_in_stream(&self, queue: QueueId, wanted: Wanted) -> Result<(u16, Envelope), CommitError> {
-        let (found, messages) = chunks::find(&self.log, queue, wanted).map_err(CommitError::from)?;
+    fn find_in_stream(&self, queue: QueueId, wanted: Wanted, bytes: u64) -> Result<(u16, Envelope), CommitError> {
+        let (found, messages) = chunks::find(&self.log, queue, wanted, bytes).map_err(CommitError::from)?;
         self.log_statistics.add_shared(LogNumber::Reads, messages);
         Ok((self.shard_of(queue), Envelope::Found { queue, found }))
     }

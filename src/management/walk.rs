@@ -153,7 +153,7 @@ pub(crate) async fn read_stream(
     let messages = chunks.iter().flat_map(|chunk| chunk.messages_from(stream.name.as_str(), from));
     let mut messages: Vec<_> =
         messages.take(OF_STREAM_AT_ONCE + 1).map(|(offset, message)| (offset, message.into_owned())).collect();
-    let next = messages.get(OF_STREAM_AT_ONCE).map_or(last.end(), |(offset, _)| *offset);
+    let next = messages.get(OF_STREAM_AT_ONCE).map_or_else(|| last.end(), |(offset, _)| *offset);
     messages.truncate(OF_STREAM_AT_ONCE);
     Ok(Some((messages, next)))
 }

@@ -109,11 +109,19 @@ fn hash(value: &[u8]) -> u64 {
     value.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
 
+/// A publisher or a subscription of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Handle {
+    /// The client's number of it, which it may give to another as soon as this one has ended.
+    pub id: u8,
+    /// The connection's own, which it does not: what is still on its way to one is not for the next.
+    pub serial: u32,
+}
+
 /// Messages of a publisher.
 #[derive(Clone, Debug)]
 pub struct Append {
-    /// The client's number of its publisher.
-    pub publisher: u8,
+    pub publisher: Handle,
     /// Its name, also on other connections: what it has numbered no higher than something before is there already.
     pub reference: Option<Arc<str>>,
     /// The publisher's numbers of the entries.
@@ -404,26 +412,26 @@ pub enum StreamEvent {
     },
     /// These messages of a publisher are on the disk.
     Confirmed {
-        publisher: u8,
+        publisher: Handle,
         ids: Vec<u64>,
     },
     /// These are not, and will not be: the stream is gone.
     Lost {
-        publisher: u8,
+        publisher: Handle,
         ids: Vec<u64>,
     },
     Chunk {
-        subscription: u8,
+        subscription: Handle,
         chunk: ChunkDelivery,
     },
     /// A reader is to be the one that gets messages, or not any more. It has to answer.
     Activity {
-        subscription: u8,
+        subscription: Handle,
         is_active: bool,
     },
     /// It has not answered in time.
     Overdue {
-        subscription: u8,
+        subscription: Handle,
     },
     /// The stream is gone, with all that the connection had of it.
     Gone {

@@ -20,22 +20,29 @@ impl Session {
         channel: ChannelRef,
         declare: DeclareExchange,
     ) -> Result<Option<Answer>, Exception> {
+        if !declare.passive {
+            self.add_exchange(&declare)?;
+            return Ok(self.done(channel, Answers::of(declare.durable)));
+        }
+        let (name, vhost) = (&declare.exchange, &self.login()?.vhost);
+        refuse_default(name)?;
+        self.check_any(ResourceKind::Exchange, name.as_str())?;
+        let exists = self.vhost()?.exchanges.contains_key(name);
+        if exists { Ok(Some(Answer::Done)) } else { Err(Exception::no_exchange(name, vhost)) }
+    }
+
+    /// Makes an exchange, unless the same is there. Of several that do so at once, one is told that it was not.
+    pub(super) fn add_exchange(&mut self, declare: &DeclareExchange) -> Result<Existed, Exception> {
         let name = declare.exchange.clone();
         let vhost = self.login()?.vhost.clone();
-        if declare.passive {
-            refuse_default(&name)?;
-            self.check_any(ResourceKind::Exchange, name.as_str())?;
-            let exists = self.vhost()?.exchanges.contains_key(&name);
-            return if exists { Ok(Some(Answer::Done)) } else { Err(Exception::no_exchange(&name, &vhost)) };
-        }
         let kind = ExchangeKind::from_name(&declare.kind)
             .ok_or_else(|| Exception::precondition_failed(format!("unknown exchange type '{}'", declare.kind)))?;
         refuse_default(&name)?;
         self.check(Access::Configure, ResourceKind::Exchange, name.as_str())?;
         let arguments = super::bindings::sorted(declare.arguments.clone());
         if let Some(existing) = self.vhost()?.exchanges.get(&name) {
-            equivalent(existing, kind, &declare, &vhost)?;
-            return Ok(self.done(channel, Answers::of(declare.durable)));
+            equivalent(existing, kind, declare, &vhost)?;
+            return Ok(Existed::Yes);
         }
         if name.as_str().starts_with("amq.") {
             let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
@@ -69,9 +76,9 @@ impl Session {
         let existed = self.broker.apply(operation).map_err(refused)?;
         self.refresh();
         match existed {
-            Existed::No => Ok(self.done(channel, Answers::of(declare.durable))),
+            Existed::No => Ok(existed),
             // Somebody has declared it since the snapshot was taken.
-            Existed::Yes => self.declare_exchange(channel, declare),
+            Existed::Yes => self.add_exchange(declare),
         }
     }
 

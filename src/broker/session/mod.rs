@@ -126,6 +126,8 @@ pub struct Session {
     batches: Vec<ShardBatch>,
     /// Bytes of credit that all batches cost, which the next push spends.
     gathered: usize,
+    /// Bytes of orders for streams that have cost none yet.
+    unpaid: usize,
     /// Comparisons made since the last push to find out where publishes go.
     comparisons: usize,
     /// About the most that one of the last publishes cost, in bytes of credit or in comparisons.
@@ -175,6 +177,7 @@ impl Session {
             pacing: Pacing::ByCredit,
             batches: (0..shards).map(|_| ShardBatch::default()).collect(),
             gathered: 0,
+            unpaid: 0,
             comparisons: 0,
             costliest: 0,
             has_gathered: false,

@@ -14,6 +14,7 @@ use crate::model::table::{FieldTable, FieldValue};
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
 use super::super::journal::{Held, Submission};
+use super::super::metadata::Existed;
 use super::super::topology::VhostTopology;
 use super::{Session, SessionChannel};
 
@@ -23,6 +24,8 @@ const SUPER_STREAM: &str = "x-super-stream";
 const PARTITION_ORDER: &str = "x-stream-partition-order";
 /// Bytes of memory that an order takes on its way, besides what it carries.
 const ORDER_COST: usize = 192;
+/// Bytes of small orders that are paid for together.
+const UNPAID_MAX: usize = 64 * 1024;
 
 /// The answer, if it is known now.
 type Outcome = Result<Option<StreamAnswer>, StreamRefusal>;
@@ -40,14 +43,20 @@ impl Session {
     pub(super) fn order_of_stream(&mut self, stream: QueueId, order: Box<StreamOrder>) {
         let cost = match &*order {
             StreamOrder::Append(append) => ORDER_COST + append.entries.cost() + size_of_val(&append.ids[..]),
-            // Nobody waits for an answer to these, so nothing else keeps them from piling up.
-            StreamOrder::StoreOffset { reference, .. } => ORDER_COST + reference.len(),
-            StreamOrder::Credit { .. } => ORDER_COST,
+            StreamOrder::StoreOffset { reference, .. } => self.unanswered(reference.len()),
+            StreamOrder::Credit { .. } => self.unanswered(0),
             _ => 0,
         };
         self.gathered += cost;
         let (connection, shard) = (self.connection, self.shard_of(stream));
         self.batch(shard).push_costly(Envelope::Order { connection, queue: stream, order }, cost);
+    }
+
+    /// The credit for an order that carries so many bytes, and for whose answer nobody waits: nothing else keeps those from piling up. One
+    /// pays for many, since credit that is to return hurries the log.
+    fn unanswered(&mut self, bytes: usize) -> usize {
+        self.unpaid += ORDER_COST + bytes;
+        if self.unpaid < UNPAID_MAX { 0 } else { std::mem::take(&mut self.unpaid) }
     }
 
     /// The node of the client has delivered from its own replica.
@@ -106,6 +115,10 @@ impl Session {
             StreamAsk::Route { exchange, key } => self.route_in_super_stream(&exchange, &key),
             StreamAsk::Partitions { exchange } => {
                 let partitions = self.partitions(&exchange).ok_or(StreamRefusal::NoStream)?;
+                let may = |access| self.may(access, ResourceKind::Exchange, exchange.as_str()).is_ok();
+                if !(may(Access::Read) || may(Access::Write) || partitions.iter().any(|it| self.see(it).is_ok())) {
+                    return Err(StreamRefusal::NotAllowed);
+                }
                 Ok(Some(StreamAnswer::Names(partitions.iter().map(QueueName::to_string).collect())))
             }
         }
@@ -246,26 +259,6 @@ impl Session {
             return Err(StreamRefusal::Exists);
         }
         self.check_new_name(name.as_str())?;
-        let made = self.make_super_stream(name, partitions, arguments);
-        if let Err(refusal) = made {
-            // Nothing of it stays.
-            let nobody = self.nobody();
-            let _ = self.delete_exchange(nobody, name, false);
-            partitions.iter().for_each(|(stream, _)| _ = self.delete_queue(nobody, stream, false, false));
-            return Err(refusal);
-        }
-        self.answer_durably(number, StreamAnswer::Done);
-        Ok(None)
-    }
-
-    fn make_super_stream(
-        &mut self,
-        name: &ExchangeName,
-        partitions: &[(QueueName, RoutingKey)],
-        arguments: &FieldTable,
-    ) -> Result<(), StreamRefusal> {
-        let nobody = self.nobody();
-        let refused = |exception: Exception| refusal_of(&exception);
         let declare = DeclareExchange {
             exchange: name.clone(),
             kind: ExchangeKind::Direct.name().to_owned(),
@@ -275,16 +268,40 @@ impl Session {
             internal: false,
             arguments: FieldTable(vec![(SUPER_STREAM.into(), FieldValue::Bool(true))]),
         };
-        self.declare_exchange(nobody, declare).map_err(refused)?;
+        // Instances of an application begin at once, and all make their super stream: it is for the one that has made the exchange.
+        if matches!(self.add_exchange(&declare).map_err(|exception| refusal_of(&exception))?, Existed::Yes) {
+            return Err(StreamRefusal::Exists);
+        }
+        let mut made = Vec::new();
+        if let Err(refusal) = self.add_partitions(name, partitions, arguments, &mut made) {
+            // Nothing of it stays, and nothing goes that others have declared meanwhile.
+            let nobody = self.nobody();
+            let _ = self.delete_exchange(nobody, name, false);
+            made.into_iter().for_each(|stream| _ = self.delete_queue(nobody, stream, false, false));
+            return Err(refusal);
+        }
+        self.answer_durably(number, StreamAnswer::Done);
+        Ok(None)
+    }
+
+    fn add_partitions<'a>(
+        &mut self,
+        name: &ExchangeName,
+        partitions: &'a [(QueueName, RoutingKey)],
+        arguments: &FieldTable,
+        made: &mut Vec<&'a QueueName>,
+    ) -> Result<(), StreamRefusal> {
+        let nobody = self.nobody();
         for (order, (stream, key)) in (0i64..).zip(partitions) {
             self.add_stream(stream, arguments)?;
+            made.push(stream);
             let request = BindingRequest {
                 source: name.clone(),
                 destination: Destination::Queue(stream.clone()),
                 key: key.clone(),
                 arguments: FieldTable(vec![(PARTITION_ORDER.into(), FieldValue::I64(order))]),
             };
-            self.bind(nobody, request).map_err(refused)?;
+            self.bind(nobody, request).map_err(|exception| refusal_of(&exception))?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! of the connection is handled, so that their order stays; the driver does not read the socket.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use crate::model::exception::Exception;
@@ -52,7 +52,7 @@ pub(super) struct Waiting {
     /// What a check had to ask. A cell, since checks change nothing else.
     question: Cell<Option<Question>>,
     /// Answers for the request at hand, which may have more questions than the service's memory holds for long enough.
-    answers: Vec<(Question, bool)>,
+    answers: HashMap<Question, bool>,
     /// When routes that were allowed are checked again.
     recheck: Timestamp,
 }
@@ -98,7 +98,7 @@ impl Session {
             VerdictKind::Refused => events.push(Event::LoginRefused),
             VerdictKind::Secret(outcome) => self.new_secret(outcome, events),
             VerdictKind::Renewed(identity, may_stay) => events.push(self.renew(identity, may_stay)),
-            VerdictKind::Access(question, allowed) => self.waiting.answers.push((question, allowed)),
+            VerdictKind::Access(question, allowed) => _ = self.waiting.answers.insert(question, allowed),
         }
         self.handle_held(events);
         self.flush(now);
@@ -307,7 +307,7 @@ impl Session {
 
     fn answer(&self, question: Question) -> bool {
         let Authority::Remote(service) = &self.authority else { return false };
-        let given = self.waiting.answers.iter().find(|(asked, _)| *asked == question).map(|(_, answer)| *answer);
+        let given = self.waiting.answers.get(&question).copied();
         if let Some(answer) = given.or_else(|| service.known(&question)) {
             return answer;
         }

@@ -6,8 +6,14 @@ use std::collections::BTreeSet;
 use crate::model::hash::IdMap;
 use crate::model::ids::QueueId;
 
+use super::super::chunks::READ_BYTES;
+
 /// Bytes that they keep together.
 const BYTES_MAX: u64 = 64 << 20;
+/// Bytes that are read at once for one, however many they are.
+const READ_MIN: u64 = 64 * 1024;
+/// A stream has about so many times what is read at once: that of two reads, which takes more in memory.
+const READS_KEPT: u64 = 4;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -39,6 +45,11 @@ impl Replays {
         }
     }
 
+    /// Bytes that the next read is to have: so few that there is room for all.
+    pub(super) fn read_bytes(&self) -> u64 {
+        (BYTES_MAX / READS_KEPT / (self.streams.len() as u64).max(1)).clamp(READ_MIN, READ_BYTES)
+    }
+
     /// The stream that is to give back what it has, if they have too much, or more than `ceiling` bytes: the one for which nothing was read for the longest
     /// time. Never the last one, so that somebody gets on.
     pub(super) fn excess(&self, ceiling: u64) -> Option<QueueId> {
@@ -50,6 +61,15 @@ impl Replays {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_more_they_are_the_less_is_read_at_once() {
+        let mut replays = Replays::default();
+        for (streams, bytes) in [(16, READ_BYTES), (64, READ_BYTES / 4), (1000, READ_MIN)] {
+            (0..streams).for_each(|stream| replays.note_read(QueueId(stream), 1));
+            assert_eq!(replays.read_bytes(), bytes);
+        }
+    }
 
     #[test]
     fn those_give_way_whose_readers_stand_still() {

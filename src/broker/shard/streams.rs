@@ -250,7 +250,12 @@ impl Shard {
             if !owned.machine.serve_round(&mut left, &mut gate, &mut self.effects) {
                 behind.push(queue);
             }
-            self.output.loads.extend(owned.machine.take_wanted().map(|wanted| LoadRequest::Stream { queue, wanted }));
+            let bytes = self.replays.read_bytes();
+            self.output.loads.extend(owned.machine.take_wanted().map(|wanted| LoadRequest::Stream {
+                queue,
+                wanted,
+                bytes,
+            }));
             owned.note_memory(&mut self.held, &mut self.replays);
             let next = owned.machine.next_deadline().into_iter().chain(gate.retry(now)).min();
             if let Some(next) = next.filter(|next| owned.alarm.is_none_or(|alarm| *next < alarm)) {
@@ -271,15 +276,20 @@ impl Shard {
     /// Has streams give memory back that the log can fill again, as long as there is too much.
     pub(super) fn page_out_streams(&mut self, budget: u64) {
         let ceiling = self.common.memory_ceiling.load(Ordering::Relaxed);
-        while let Some(queue) = self.replays.excess(ceiling).or_else(|| self.pageable_beyond(budget)) {
-            let owned = self.streams.get_mut(&queue).expect("a stream that goes is taken off both lists");
-            owned.machine.page_out();
-            owned.note_memory(&mut self.held, &mut self.replays);
-            owned.definition.statistics.numbers.set(QueueNumber::Memory, owned.held);
+        while let Some(queue) = self.replays.excess(ceiling) {
+            self.shrink_stream(queue, Stream::forget_replayed);
+        }
+        while self.held > budget
+            && let Some(queue) = self.pageable_streams.pop_first()
+        {
+            self.shrink_stream(queue, Stream::page_out);
         }
     }
 
-    fn pageable_beyond(&mut self, budget: u64) -> Option<QueueId> {
-        if self.held > budget { self.pageable_streams.pop_first() } else { None }
+    fn shrink_stream(&mut self, queue: QueueId, shrink: fn(&mut Stream)) {
+        let owned = self.streams.get_mut(&queue).expect("a stream that goes is taken off all lists");
+        shrink(&mut owned.machine);
+        owned.note_memory(&mut self.held, &mut self.replays);
+        owned.definition.statistics.numbers.set(QueueNumber::Memory, owned.held);
     }
 }

@@ -27,6 +27,8 @@ const PAYLOAD_MAX: u64 = 1 << 20;
 /// Messages that one request looks at, and bytes of memory that they take.
 const LOOKED_AT_MAX: u64 = 4096;
 const BYTES_MAX: usize = 16 << 20;
+/// Likewise parts of a stream, each of which may be a read of a MiB.
+const PARTS_MAX: usize = 32;
 
 /// What a request wants to see.
 struct Wanted {
@@ -116,7 +118,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
 async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Answer, Failure> {
     let (mut shown, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
     let now = call.management.now();
-    let mut next = wanted.cursor.position.max(wanted.skip);
+    let (mut next, mut parts) = (wanted.cursor.position.max(wanted.skip), 0);
     let since = wanted.since.filter(|_| next == 0);
     if let Some(time) = since {
         let (recent, _) = call.management.broker.recent_of_stream(stream.id, u64::MAX).await;
@@ -149,7 +151,11 @@ async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Ans
                 break 'looks Some(Cursor { position: next, ..wanted.cursor }.text());
             }
         }
-        next = end;
+        // Also where there was nothing to show, as of batches that are compressed.
+        (next, parts) = (end, parts + 1);
+        if parts >= PARTS_MAX {
+            break Some(Cursor { position: next, ..wanted.cursor }.text());
+        }
     };
     Ok(Answer::json(json!({"messages": shown, "looked_at": looked_at, "cursor": cursor})))
 }

@@ -17,7 +17,7 @@ use crate::model::output::Output;
 use crate::model::request::{Event, Mechanism, Request};
 use crate::model::statistics::{ConnectionRecord, ConnectionState, StreamReader, StreamTotal};
 use crate::model::stream::{
-    Append, GroupMember, OffsetSpec, ReadRequest, StreamAnswer, StreamAsk, StreamOrder, StreamQuestion,
+    Append, GroupMember, Handle, OffsetSpec, ReadRequest, StreamAnswer, StreamAsk, StreamOrder, StreamQuestion,
 };
 use crate::model::table::{FieldTable, FieldValue};
 use crate::protocol::heartbeats::{HEARTBEAT_LENGTH, Heartbeats};
@@ -75,6 +75,7 @@ enum Joining {
 
 #[derive(Debug)]
 struct Publisher {
+    serial: u32,
     id: QueueId,
     stream: QueueName,
     reference: Option<Arc<str>>,
@@ -232,7 +233,7 @@ impl Connection {
                 return input;
             }
             // What fills memory or disk waits until there is room. Everything else goes on, so that there will be.
-            if self.is_alarmed && self.partial.iter().chain(input).skip(4).take(2).eq(&key::PUBLISH.to_be_bytes()) {
+            if self.is_alarmed && self.begins_publish(input) {
                 self.is_held = true;
                 return input;
             }
@@ -247,6 +248,11 @@ impl Connection {
             }
             input = self.gather(input, now, requests);
         }
+    }
+
+    /// Whether the input shows a frame to be a publish. One that was let in before is finished: its front would take memory for good.
+    fn begins_publish(&self, input: &[u8]) -> bool {
+        self.partial.len() < 4 + 2 && self.partial.iter().chain(input).skip(4).take(2).eq(&key::PUBLISH.to_be_bytes())
     }
 
     /// Takes what there is of a frame that has not come whole; as much memory as has come.
@@ -370,6 +376,8 @@ impl Connection {
             (key::PEER_PROPERTIES, 1) => {
                 let properties = fields.map()?;
                 let mut facts = self.record.facts.lock();
+                // It may be said again and again.
+                facts.client_properties = FieldTable::default();
                 for (name, value) in properties {
                     if name == "connection_name" {
                         self.client_name = Some(value.to_owned());
@@ -670,7 +678,7 @@ impl Connection {
     fn publish(&mut self, mut fields: Fields<'_>, version: u16, requests: &mut Vec<Request>) -> Option<()> {
         let publisher = fields.octet()?;
         let published = publish::read(fields, version)?;
-        let Some(Publisher { id, reference, .. }) = self.publishers.get(&publisher) else {
+        let Some(Publisher { id, serial, reference, .. }) = self.publishers.get(&publisher) else {
             let ids = published.parts.into_iter().flat_map(|(ids, _)| ids).chain(published.refused).collect::<Vec<_>>();
             self.refuse_messages(publisher, &ids, code::NO_PUBLISHER);
             return Some(());
@@ -681,7 +689,7 @@ impl Connection {
             shown.published += (count + published.refused.len()) as u64;
         }
         for (ids, entries) in published.parts {
-            let reference = reference.clone();
+            let (publisher, reference) = (Handle { id: publisher, serial: *serial }, reference.clone());
             order(*id, StreamOrder::Append(Append { publisher, reference, ids, entries }), requests);
         }
         self.refuse_messages(publisher, &published.refused, code::PRECONDITION_FAILED);

@@ -10,7 +10,7 @@ use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::names::QueueName;
 use crate::model::request::{Event, Request};
-use crate::model::stream::{ChunkDelivery, StreamAnswer, StreamAsk, StreamEvent, StreamOrder};
+use crate::model::stream::{ChunkDelivery, Handle, StreamAnswer, StreamAsk, StreamEvent, StreamOrder};
 
 const NOW: Timestamp = Timestamp(1000);
 
@@ -153,7 +153,7 @@ fn a_session_as_recorded() {
     let StreamOrder::Append(append) = *order else { panic!("{order:?}") };
     assert_eq!((append.ids.as_slice(), append.reference.as_deref()), (&[1, 2, 3][..], Some("writer-1")));
     assert_eq!(
-        client.told(StreamEvent::Confirmed { publisher: 1, ids: append.ids }),
+        client.told(StreamEvent::Confirmed { publisher: append.publisher, ids: append.ids }),
         "00000021000300010100000003000000000000000100000000000000020000000000000003"
     );
     client.says("0000001200070001000000080700037265630001000a");
@@ -161,7 +161,7 @@ fn a_session_as_recorded() {
     let chunk = recorded_chunk(append.entries.bytes);
     // RabbitMQ says besides how long the trailer is that it leaves out.
     assert_eq!(
-        client.told(StreamEvent::Chunk { subscription: 7, chunk }),
+        client.told(StreamEvent::Chunk { subscription: Handle { id: 7, serial: 1 }, chunk }),
         "0000004c00080001075000000300000003000001a22d2fa94a0000000000000001000000000000000031ee74b4000000170000000000000000000000036f6e650000000374776f000000057468726565"
     );
     client.says("0000000700090001070001");
@@ -294,10 +294,49 @@ proptest! {
 fn nothing_is_delivered_to_a_subscription_that_is_not_there() {
     let (time, pieces) = (NOW, vec![vec![0, 0, 0, 1, 7].into()]);
     let chunk = ChunkDelivery { first: 0, last_chunk: 0, time, count: 1, messages: 1, checksum: 0, pieces };
+    let (mut client, cost) = (Client::open(), chunk.cost());
+    let hears = |client: &mut Client, serial| {
+        let said = client.told(StreamEvent::Chunk { subscription: Handle { id: 7, serial }, chunk: chunk.clone() });
+        client.connection.return_credit(1, &mut client.requests);
+        assert!(matches!(client.requests.pop(), Some(Request::DeliveriesSent { bytes }) if bytes == cost));
+        !said.is_empty()
+    };
+    assert!(!hears(&mut client, 1));
+    // Nor to the next one with its number.
+    for _ in 0..2 {
+        client.says("00000009000c00010000000907");
+        client.says("0000001200070001000000080700037265630001000a");
+        client.answered(StreamAnswer::Joined(QueueId(5)));
+    }
+    assert!(!hears(&mut client, 1) && hears(&mut client, 2));
+}
+
+#[test]
+fn a_publisher_gets_no_confirms_of_the_one_that_had_its_number() {
     let mut client = Client::open();
-    assert_eq!(client.told(StreamEvent::Chunk { subscription: 7, chunk }), "");
-    client.connection.return_credit(1, &mut client.requests);
-    assert!(matches!(client.requests[..], [Request::DeliveriesSent { bytes: 5 }]));
+    client.says(DECLARE_PUBLISHER);
+    client.answered(StreamAnswer::Joined(QueueId(5)));
+    client.says(PUBLISH);
+    let Some(Request::OrderOfStream { order, .. }) = client.requests.pop() else { panic!() };
+    let StreamOrder::Append(append) = *order else { panic!("{order:?}") };
+    let confirmed = || StreamEvent::Confirmed { publisher: append.publisher, ids: append.ids.clone() };
+    assert_eq!(client.says("00000009000600010000000901"), "0000000a80060001000000090001");
+    assert_ne!(client.told(confirmed()), "", "who has deleted it may want to know");
+    client.says(DECLARE_PUBLISHER);
+    assert_eq!(client.told(confirmed()), "");
+    client.answered(StreamAnswer::Joined(QueueId(5)));
+    assert_eq!(client.told(confirmed()), "");
+}
+
+#[test]
+fn a_publish_that_was_let_in_before_an_alarm_is_finished() {
+    let mut client = Client::open();
+    client.says(DECLARE_PUBLISHER);
+    client.answered(StreamAnswer::Joined(QueueId(5)));
+    client.says(&PUBLISH[..20]);
+    client.hears(Event::Blocked { reason: "low on memory".into() });
+    client.says(&PUBLISH[20..]);
+    assert!(matches!(client.requests.pop(), Some(Request::OrderOfStream { stream: QueueId(5), .. })));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::entries::Entry;
 use super::reader::{Pace, Place, Reader};
 use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted, groups};
-use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
+use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::stream::{
     Append, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder, StreamQuestion,
     StreamRefusal,
@@ -53,7 +53,7 @@ impl Stream {
                 let Some(place) = self.readers.place_of(consumer) else { return 0 };
                 let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return 0 };
                 if let Some(from) = from {
-                    self.readers[place].place = self.place_of_client(from, consumer, now);
+                    self.readers[place].place = self.place_of_client(from, now);
                 }
                 groups::arrange(&mut self.readers, &group, now, &mut self.told);
                 served = Some(place);
@@ -133,7 +133,7 @@ impl Stream {
 
     /// The place of the new reader among all.
     fn read(&mut self, request: ReadRequest, now: Timestamp) -> usize {
-        let place = self.place_of_client(request.from, request.consumer, now);
+        let place = self.place_of_client(request.from, now);
         let group = request.group.as_ref().map(|group| Arc::clone(&group.name));
         self.readers.push(Reader::of_protocol(request, place));
         if let Some(group) = group {
@@ -178,9 +178,9 @@ impl Stream {
     }
 
     /// Where a client of the stream protocol begins. Beyond the end is the end for these, which pass over messages themselves.
-    fn place_of_client(&mut self, spec: OffsetSpec, consumer: ConsumerId, now: Timestamp) -> Place {
+    fn place_of_client(&self, spec: OffsetSpec, now: Timestamp) -> Place {
         let is_beyond = matches!(spec, OffsetSpec::At(offset) if offset > self.end);
-        self.place_of(if is_beyond { OffsetSpec::Next } else { spec }, consumer, now)
+        self.place_of(if is_beyond { OffsetSpec::Next } else { spec }, now)
     }
 
     pub(super) fn tell_overdue(&mut self, now: Timestamp) {

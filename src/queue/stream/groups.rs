@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::reader::{Pace, Reader, Turn};
 use crate::model::ids::{ConnectionId, ConsumerId, Timestamp};
-use crate::model::stream::StreamEvent;
+use crate::model::stream::{Handle, StreamEvent};
 
 /// Milliseconds that a reader has to answer that it is, or is not any more, the one that gets messages.
 const ANSWER_MS: u64 = 60_000;
@@ -57,7 +57,7 @@ pub(super) fn acknowledge(reader: &mut Reader) -> Option<Arc<str>> {
 }
 
 /// Readers that have not answered in time, as their connections are to hear.
-pub(super) fn overdue(readers: &[Reader], now: Timestamp) -> Vec<(ConsumerId, u8)> {
+pub(super) fn overdue(readers: &[Reader], now: Timestamp) -> Vec<(ConsumerId, Handle)> {
     let is_due = |since: Timestamp| since.plus(ANSWER_MS) <= now;
     let late = readers.iter().filter_map(|reader| match &reader.pace {
         Pace::Chunks { subscription, turn: Turn::Beginning(since) | Turn::Ending(since), .. } if is_due(*since) => {

@@ -62,6 +62,8 @@ pub const DELIVERIES_MAX: usize = 16 * 1024;
 const SHOWN_AT_ONCE: usize = 256;
 /// Reads of the log that are under way at once.
 const WANTED_MAX: usize = 4;
+/// Likewise searches for a time, each of which is dozens of reads.
+const SEARCHES_MAX: usize = 2;
 /// A reader waits for a read that begins at most so many messages before where it stands.
 const NEAR: u64 = 4096;
 /// With so many chunks ahead of a reader in memory nothing more is read for it.
@@ -161,6 +163,8 @@ pub struct Stream {
     loaded_memory: u64,
     /// Offsets from which chunks are being read.
     loading: Vec<u64>,
+    /// Readers for which the log looks for a time.
+    searches: Vec<(ConsumerId, Timestamp)>,
     wanted: Vec<Wanted>,
     segments: Segments,
     /// `first` moved since that was told.
@@ -191,7 +195,7 @@ impl Stream {
     #[must_use]
     pub fn recovered(name: QueueName, options: Arc<QueueOptions>, found: RecoveredStream) -> Self {
         let RecoveredStream { next, first, pieces, written, last_chunk, held, tracked, next_tracked } = found;
-        let segments = Segments::recovered(&pieces, &options);
+        let segments = Segments::recovered(&pieces, written, &options);
         Self {
             name,
             options,
@@ -208,6 +212,7 @@ impl Stream {
             loaded: BTreeMap::new(),
             loaded_memory: 0,
             loading: Vec::new(),
+            searches: Vec::new(),
             wanted: Vec::new(),
             segments,
             has_dropped: false,
@@ -337,7 +342,7 @@ impl Stream {
         let consumer = subscription.consumer;
         // It was checked; what another version had let through begins at the end.
         let spec = OffsetSpec::of(&subscription.arguments).unwrap_or(OffsetSpec::Next);
-        let place = self.place_of(spec, consumer, now);
+        let place = self.place_of(spec, now);
         // What it held when it came back counts again.
         let held = self.held.remove(&consumer).unwrap_or_default();
         (0..held).for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
@@ -364,7 +369,7 @@ impl Stream {
     }
 
     /// Where somebody begins who says it so.
-    fn place_of(&mut self, spec: OffsetSpec, consumer: ConsumerId, now: Timestamp) -> Place {
+    fn place_of(&self, spec: OffsetSpec, now: Timestamp) -> Place {
         match spec {
             OffsetSpec::First => Place::At(self.first),
             OffsetSpec::Last if self.end > self.first => {
@@ -372,17 +377,27 @@ impl Stream {
             }
             OffsetSpec::Last | OffsetSpec::Next => Place::At(self.end),
             OffsetSpec::At(offset) => Place::At(offset.max(self.first)),
-            OffsetSpec::Since(time) => self.look_for(consumer, time),
-            OffsetSpec::Ago(ms) => self.look_for(consumer, Timestamp(now.0.saturating_sub(ms))),
+            OffsetSpec::Since(time) => self.place_since(time),
+            OffsetSpec::Ago(ms) => self.place_since(Timestamp(now.0.saturating_sub(ms))),
         }
     }
 
-    /// Where the first chunk begins that was written then or later.
-    fn look_for(&mut self, consumer: ConsumerId, time: Timestamp) -> Place {
-        self.start_in_memory(Sought::Since(time)).map(Place::At).unwrap_or_else(|| {
+    /// Where the first chunk begins that was written then or later, as far as memory knows.
+    fn place_since(&self, time: Timestamp) -> Place {
+        self.start_in_memory(Sought::Since(time)).map_or(Place::Since(time), Place::At)
+    }
+
+    /// Has the log asked for that, for a reader, unless it is looking for others: the reader is served again when it has answered.
+    fn look_for(&mut self, place: usize, time: Timestamp) {
+        let consumer = self.readers[place].id;
+        if self.searches.len() >= SEARCHES_MAX || self.searches.contains(&(consumer, time)) {
+            return;
+        }
+        self.readers[place].place = self.place_since(time);
+        if self.readers[place].place == Place::Since(time) {
+            self.searches.push((consumer, time));
             self.wanted.push(Wanted::Since { consumer, time, from: self.first, to: self.recent_first() });
-            Place::Since(time)
-        })
+        }
     }
 
     /// Where a chunk begins, or the end if there is none such; unless the log has to be asked.
@@ -522,6 +537,7 @@ impl Stream {
                 }
             }
             Found::Since { consumer, time, offset } => {
+                self.searches.retain(|search| *search != (consumer, time));
                 let offset = self.start_as_found(Sought::Since(time), offset);
                 let waits = |reader: &&mut Reader| reader.id == consumer && reader.place == Place::Since(time);
                 if let Some(reader) = self.readers.iter_mut().find(waits) {
@@ -588,6 +604,11 @@ impl Stream {
     /// Gives all memory back that the log can fill again.
     pub fn page_out(&mut self) {
         self.trim_recent(0);
+        self.forget_replayed();
+    }
+
+    /// The same with what was read from the log alone.
+    pub fn forget_replayed(&mut self) {
         self.forget_loaded(|_| true);
     }
 

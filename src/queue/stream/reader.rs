@@ -5,7 +5,7 @@ use super::referral::Replica;
 use crate::model::consumer::{ConsumerView, ReaderPosition};
 use crate::model::ids::{ConsumerId, Timestamp};
 use crate::model::names::ConsumerTag;
-use crate::model::stream::{GroupMember, ReadRequest};
+use crate::model::stream::{GroupMember, Handle, ReadRequest};
 use crate::queue::Subscription;
 
 /// Where a reader goes on.
@@ -30,7 +30,7 @@ pub(super) enum Pace {
     },
     /// By chunks, as clients of the stream protocol do.
     Chunks {
-        subscription: u8,
+        subscription: Handle,
         /// How many more it takes.
         credit: i64,
         group: Option<GroupMember>,
@@ -58,8 +58,8 @@ pub(super) struct Reader {
     pub(super) replica: Replica,
     /// Its client has ended it, and may still settle what it has.
     pub(super) is_cancelled: bool,
-    /// What the next message costs, if it was refused; otherwise 0.
-    pub(super) refused_cost: usize,
+    /// The offset and the cost of the last message that its connection did not take.
+    pub(super) refused: (u64, usize),
     view: ConsumerView,
 }
 
@@ -77,7 +77,7 @@ impl Reader {
             pace,
             replica: Replica::From(0),
             is_cancelled: false,
-            refused_cost: 0,
+            refused: (0, 0),
             view: ConsumerView { prefetch, ..view },
         }
     }
@@ -89,10 +89,15 @@ impl Reader {
             id: consumer,
             place,
             filter: Filter::new(values, match_unfiltered),
-            pace: Pace::Chunks { subscription, credit: credit.into(), group, turn },
+            pace: Pace::Chunks {
+                subscription: Handle { id: subscription, serial: consumer.serial },
+                credit: credit.into(),
+                group,
+                turn,
+            },
             replica: Replica::From(0),
             is_cancelled: false,
-            refused_cost: 0,
+            refused: (0, 0),
             view: ConsumerView {
                 no_ack: true,
                 ..view(consumer, ConsumerTag::new(&format!("stream.subid-{subscription}")), properties)

@@ -41,12 +41,12 @@ pub(super) struct Segments {
 }
 
 impl Segments {
-    /// Segments as they were, about.
-    pub(super) fn recovered(pieces: &[Piece], options: &QueueOptions) -> Self {
+    /// Segments as they were, about. The last chunk was `written` then.
+    pub(super) fn recovered(pieces: &[Piece], written: Timestamp, options: &QueueOptions) -> Self {
         let mut segments = Self::default();
         for (place, piece) in pieces.iter().enumerate() {
             // Its end is not known, but that it is not behind the beginning of the next.
-            let until = pieces.get(place + 1).map_or(piece.since, |next| next.since);
+            let until = pieces.get(place + 1).map_or_else(|| piece.since.max(written), |next| next.since);
             segments.add(piece.end, piece.bytes, until, options);
         }
         segments.all.iter_mut().for_each(|segment| segment.is_joined = true);
@@ -155,7 +155,7 @@ mod tests {
     fn what_may_stay_does_not_go_with_what_came_before_it() {
         let options = options(Some(300), None, 100);
         let piece = Piece { end: 227, bytes: 300, since: Timestamp(0) };
-        let mut segments = Segments::recovered(&[piece], &options);
+        let mut segments = Segments::recovered(&[piece], Timestamp(0), &options);
         for offset in 227..526 {
             segments.add(offset + 1, 1, Timestamp(offset), &options);
             assert_eq!(segments.drop_old(Timestamp(offset), &options), None);
@@ -196,9 +196,12 @@ mod tests {
     fn segments_come_back_not_older_than_they_were() {
         let options = options(None, Some(100), 10);
         let piece = |end, since| Piece { end, bytes: 10, since: Timestamp(since) };
-        let mut segments = Segments::recovered(&[piece(5, 0), piece(9, 50), piece(20, 90)], &options);
+        let mut segments = Segments::recovered(&[piece(5, 0), piece(9, 50), piece(20, 90)], Timestamp(450), &options);
         assert_eq!(segments.drop_old(Timestamp(150), &options), None);
         assert_eq!(segments.drop_old(Timestamp(151), &options), Some(5));
         assert_eq!(segments.drop_old(Timestamp(500), &options), Some(9));
+        segments.add(21, 10, Timestamp(500), &options);
+        assert_eq!(segments.drop_old(Timestamp(550), &options), None, "the last one was as old as its last chunk");
+        assert_eq!(segments.drop_old(Timestamp(551), &options), Some(20));
     }
 }

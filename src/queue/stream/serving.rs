@@ -39,6 +39,9 @@ impl Stream {
         gate: &mut impl Gate,
         effects: &mut Vec<Effect>,
     ) -> usize {
+        if let Place::Since(time) = self.readers[place].place {
+            self.look_for(place, time);
+        }
         let mut work = 0;
         while work < most
             && self.readers[place].has_room()
@@ -51,7 +54,7 @@ impl Stream {
                 return work + referred;
             }
             // Nor is anything read for it then: that may be forgotten again at once, and read again and again.
-            if !admits(&self.readers[place], gate) {
+            if !admits(&self.readers[place], next, gate) {
                 break;
             }
             let Some(chunk) = self.find(next) else {
@@ -87,7 +90,6 @@ impl Stream {
     ) -> Visit {
         let reader = &mut self.readers[place];
         let (consumer, mut work) = (reader.id, 0);
-        reader.refused_cost = 0;
         if reader.filter.as_ref().is_some_and(|filter| !filter.may_want_messages(chunk)) {
             return Visit { work, is_done: true };
         }
@@ -96,7 +98,7 @@ impl Stream {
             let cost = message.cost();
             if reader.filter.as_ref().is_none_or(|filter| filter.wants_of(chunk, &message)) {
                 if !gate.admits_copy(consumer, cost) {
-                    reader.refused_cost = cost;
+                    (reader.place, reader.refused) = (Place::At(offset), (offset, cost));
                     return Visit { work, is_done: false };
                 }
                 gate.spend(consumer, cost, AckMode::Manual);
@@ -144,10 +146,12 @@ impl Stream {
     }
 }
 
-/// Whether a reader's connection takes the next delivery, as far as it is known what that is.
-fn admits(reader: &Reader, gate: &mut impl Gate) -> bool {
+/// Whether a reader's connection takes the delivery with an offset, as far as it is known what that is.
+fn admits(reader: &Reader, next: u64, gate: &mut impl Gate) -> bool {
     match reader.pace {
-        Pace::Messages { .. } => gate.admits_copy(reader.id, reader.refused_cost),
+        Pace::Messages { .. } => {
+            gate.admits_copy(reader.id, if reader.refused.0 == next { reader.refused.1 } else { 0 })
+        }
         Pace::Chunks { .. } => gate.admits(reader.id),
     }
 }

@@ -369,9 +369,12 @@ mod protocol {
     use super::*;
     use crate::model::ids::QueueId;
     use crate::model::stream::{
-        Append, Entries, FilterValues, GroupMember, Progress, ReadRequest, Referred, StreamAnswer, StreamEvent,
+        Append, Entries, FilterValues, GroupMember, Handle, Progress, ReadRequest, Referred, StreamAnswer, StreamEvent,
         StreamOrder, StreamQuestion, StreamRefusal,
     };
+
+    const PUBLISHER: Handle = Handle { id: 3, serial: 1 };
+    const SUBSCRIPTION: Handle = Handle { id: 7, serial: 1 };
 
     struct Protocol {
         stream: Stream,
@@ -416,9 +419,10 @@ mod protocol {
             let count = ids.len();
             let values = FilterValues { has_unfiltered: true, ..FilterValues::default() };
             let entries = Entries { bytes: bytes.into(), count: count as u16, messages: count as u32, values };
-            let append = Append { publisher: 3, reference: reference.map(Arc::from), ids: ids.to_vec(), entries };
+            let append =
+                Append { publisher: PUBLISHER, reference: reference.map(Arc::from), ids: ids.to_vec(), entries };
             let told = self.order(1, StreamOrder::Append(append));
-            assert_eq!(told, [(1, StreamEvent::Confirmed { publisher: 3, ids: ids.to_vec() })]);
+            assert_eq!(told, [(1, StreamEvent::Confirmed { publisher: PUBLISHER, ids: ids.to_vec() })]);
         }
 
         fn subscribe(&mut self, connection: u64, group: Option<GroupMember>, credit: u16) -> Vec<(u64, StreamEvent)> {
@@ -617,7 +621,8 @@ mod protocol {
         world.publish(None, &[1]);
         world.end_turn();
         let member = || Some(GroupMember { name: "g".into(), partition: Some(1) });
-        let activity = |connection, is_active| (connection, StreamEvent::Activity { subscription: 7, is_active });
+        let activity =
+            |connection, is_active| (connection, StreamEvent::Activity { subscription: SUBSCRIPTION, is_active });
         let acknowledged = |connection| StreamOrder::Acknowledged { consumer: consumer(connection), from: None };
         assert_eq!(world.subscribe(1, member(), 5), [activity(1, true)]);
         assert_eq!(chunks(&world.order(1, acknowledged(1))), [(1, 0, vec![1])]);
@@ -636,7 +641,7 @@ mod protocol {
         assert_eq!(world.told(), [activity(3, true)]);
         world.now = Timestamp(70_000);
         world.stream.apply(world.now, Command::Tick, &mut world.gate, &mut Vec::new());
-        assert_eq!(world.told(), [(3, StreamEvent::Overdue { subscription: 7 }), activity(1, true)]);
+        assert_eq!(world.told(), [(3, StreamEvent::Overdue { subscription: SUBSCRIPTION }), activity(1, true)]);
         assert_eq!(world.stream.lag(), 0, "nobody is behind as long as it is not their turn");
     }
 
@@ -788,4 +793,17 @@ fn readers_are_found_by_their_ids_when_others_have_gone() {
     stream.readers.remove(1);
     let places: Vec<_> = ids.into_iter().map(|id| stream.readers.place_of(id)).collect();
     assert_eq!(places, [Some(0), None, None, Some(1), Some(2), None, Some(3), Some(4), None]);
+}
+
+#[test]
+fn the_log_looks_for_few_times_at_once_and_not_for_readers_that_have_gone() {
+    let mut world = World::new(QueueOptions { stream: Some(StreamOptions::default()), ..QueueOptions::default() });
+    [Step::Publish(1), Step::Seal, Step::Flush(255), Step::PageOut].iter().for_each(|step| world.step(step));
+    for _ in 0..100 {
+        world.step(&Step::Subscribe(OffsetSpec::Since(Timestamp(0)), 1));
+        world.step(&Step::Cancel(0));
+    }
+    world.step(&Step::Subscribe(OffsetSpec::Since(Timestamp(0)), 1));
+    assert_eq!(world.asked.len(), SEARCHES_MAX);
+    world.drain();
 }

@@ -1,8 +1,11 @@
 """What a client of the stream protocol can make a broker hold, and what holds it up."""
 
+import concurrent.futures
 import pathlib
 import re
+import socket
 import struct
+import threading
 import time
 
 import pytest
@@ -96,3 +99,31 @@ def test_streams_whose_readers_stand_still_share_what_they_keep_for_them():
                 assert offsets(connection, stream, 1, 1) == [1]
             memory = lambda: sum(queue["memory"] for queue in broker.get("queues?columns=memory"))  # noqa: E731
             eventually(lambda: 56 * MIB < memory() < 68 * MIB, True)
+
+
+def test_who_has_not_logged_in_is_remembered_once_however_often_it_says_who_it_is():
+    frame = struct.pack(">HHIi", wire.PEER_PROPERTIES, 1, 7, 2000) + wire.texts("", "") * 2000
+    with started() as broker, socket.create_connection(("127.0.0.1", broker.ports["stream"]), timeout=20) as peer:
+        before, answers = peak(broker), peer.makefile("rb")
+        for _ in range(1000):
+            peer.sendall(struct.pack(">I", len(frame)) + frame)
+            answers.read(struct.unpack(">I", answers.read(4))[0])
+        assert peak(broker) - before < 32 * MIB
+
+
+def test_of_those_that_make_a_super_stream_at_once_one_does(broker, name):
+    clients, together = [broker.client() for _ in range(4)], threading.Barrier(4)
+
+    def create(client, partitions: list[str]) -> int:
+        listed = struct.pack(">i", len(partitions)) + wire.texts(*partitions)
+        together.wait()
+        return wire.code_of(client.ask, wire.CREATE_SUPER, wire.texts(partitions[0]) + 2 * listed + wire.table({}))
+
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        for attempt in range(20):
+            partitions = [f"{name}-{attempt}-{number}" for number in range(3)]
+            assert sorted(pool.map(create, clients, [partitions] * 4)) == [1, 5, 5, 5]
+            assert clients[0].ask(wire.PARTITIONS, wire.texts(partitions[0]))[4:] == wire.texts(*partitions)
+    broker.add_user(name, read="^other$", write="^other$")
+    with broker.client(login=wire.plain(name)) as stranger:
+        assert wire.code_of(stranger.ask, wire.PARTITIONS, wire.texts(partitions[0])) == 16

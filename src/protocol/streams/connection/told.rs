@@ -10,13 +10,19 @@ use crate::model::ids::Timestamp;
 use crate::model::names::QueueName;
 use crate::model::request::Request;
 use crate::model::statistics::{StreamPublisher, StreamTotal, TrafficNumber};
-use crate::model::stream::{ChunkDelivery, ChunkStatistics, Referred, StreamAnswer, StreamEvent, StreamRefusal};
+use crate::model::stream::{
+    ChunkDelivery, ChunkStatistics, Handle, Referred, StreamAnswer, StreamEvent, StreamRefusal,
+};
 
 impl Connection {
     pub(super) fn stream_event(&mut self, event: StreamEvent, now: Timestamp) {
         match event {
             StreamEvent::Answer { number, answer } => self.answer(number, answer),
-            StreamEvent::Confirmed { publisher, ids } => {
+            StreamEvent::Confirmed { publisher, .. } | StreamEvent::Lost { publisher, .. }
+                if self.is_replaced(publisher) => {}
+            StreamEvent::Activity { subscription, .. } | StreamEvent::Overdue { subscription }
+                if !self.has(subscription) => {}
+            StreamEvent::Confirmed { publisher: Handle { id: publisher, .. }, ids } => {
                 self.record.stream_totals.add_shared(StreamTotal::Confirmed, ids.len() as u64);
                 if let Some(shown) = self.record.streams.lock().publishers.get_mut(&publisher) {
                     shown.confirmed += ids.len() as u64;
@@ -29,9 +35,9 @@ impl Connection {
                     });
                 });
             }
-            StreamEvent::Lost { publisher, ids } => self.refuse_messages(publisher, &ids, code::NO_PUBLISHER),
+            StreamEvent::Lost { publisher, ids } => self.refuse_messages(publisher.id, &ids, code::NO_PUBLISHER),
             StreamEvent::Chunk { subscription, chunk } => self.deliver(subscription, &chunk),
-            StreamEvent::Activity { subscription, is_active } => {
+            StreamEvent::Activity { subscription: Handle { id: subscription, .. }, is_active } => {
                 let update = self.next_update;
                 self.next_update = self.next_update.wrapping_add(1);
                 self.updates.insert(update, subscription);
@@ -45,7 +51,7 @@ impl Connection {
                     });
                 });
             }
-            StreamEvent::Overdue { subscription } => {
+            StreamEvent::Overdue { subscription: Handle { id: subscription, .. } } => {
                 self.record.streams.lock().readers.remove(&subscription);
                 self.reason = Some(format!("no answer to an update of subscription {subscription}"));
                 self.say_goodbye(code::STREAM_NOT_AVAILABLE, "no answer to a consumer update", now);
@@ -67,12 +73,24 @@ impl Connection {
         }
     }
 
-    fn deliver(&mut self, subscription: u8, chunk: &ChunkDelivery) {
+    /// Whether the client has given a publisher's number to another. Until then it hears of what a deleted one had sent.
+    fn is_replaced(&self, publisher: Handle) -> bool {
+        let joins = self.asked.as_ref().and_then(|(_, asked)| asked.joins.as_ref());
+        matches!(joins, Some((id, Joining::Publisher { .. })) if *id == publisher.id)
+            || self.publishers.get(&publisher.id).is_some_and(|there| there.serial != publisher.serial)
+    }
+
+    /// Whether a subscription is still there: something may have been on its way when the client was told that it has ended.
+    fn has(&self, subscription: Handle) -> bool {
+        self.subscriptions.get(&subscription.id).is_some_and(|there| there.consumer.serial == subscription.serial)
+    }
+
+    fn deliver(&mut self, handle: Handle, chunk: &ChunkDelivery) {
         self.delivered += chunk.cost();
-        if !self.subscriptions.contains_key(&subscription) {
-            // It was on its way when the client was told that the subscription has ended.
+        if !self.has(handle) {
             return;
         }
+        let subscription = handle.id;
         let messages = u64::from(chunk.messages);
         self.count_deliveries(subscription, (1, messages), chunk.first + messages - 1);
         put_delivery(&mut self.output, subscription, self.deliver_version, chunk);
@@ -129,7 +147,7 @@ impl Connection {
                             errored: 0,
                         };
                         self.record.streams.lock().publishers.insert(publisher, shown);
-                        self.publishers.insert(publisher, Publisher { id, stream, reference });
+                        self.publishers.insert(publisher, Publisher { serial: number, id, stream, reference });
                     }
                     Some((subscription, Joining::Subscription { consumer, reader })) => {
                         self.record.streams.lock().readers.insert(subscription, *reader);
