@@ -6,12 +6,10 @@ use dashmap::DashMap;
 
 use crate::model::ids::{ConsumerId, MessageIndex};
 use crate::model::message::Message;
+use crate::model::names::REPLY_TO;
 use crate::model::request::Delivery;
 
 use super::outbox::Outbox;
-
-/// The pseudo queue's name, and with a dot and a token behind it the names of its instances.
-pub(super) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 #[derive(Debug)]
 struct Requester {

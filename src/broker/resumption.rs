@@ -100,6 +100,13 @@ impl Broker {
         !resumption.unready.is_empty()
     }
 
+    /// Those of a connection that has not said again which vhost is its own.
+    pub(super) fn exclusive_queues_anywhere(&self, connection: ConnectionId) -> Vec<Arc<Queue>> {
+        let metadata = self.metadata.lock();
+        let vhosts: Vec<VhostName> = metadata.topology().vhosts.keys().cloned().collect();
+        vhosts.iter().flat_map(|vhost| metadata.exclusive_queues(vhost, connection)).collect()
+    }
+
     /// Connections that have not come back by now do not: what they hold is for others, and what they alone used is deleted.
     pub fn await_no_more(&self, now: Timestamp) {
         let mut resumption = self.resumption.lock();
@@ -112,12 +119,7 @@ impl Broker {
             self.post(self.shard_of(queue), Envelope::Command { queue, command, ask: None });
         }
         for connection in gone {
-            let metadata = self.metadata.lock();
-            let vhosts: Vec<VhostName> = metadata.topology().vhosts.keys().cloned().collect();
-            let exclusive = vhosts.iter().flat_map(|vhost| metadata.exclusive_queues(vhost, connection));
-            let exclusive: Vec<Arc<Queue>> = exclusive.collect();
-            drop(metadata);
-            for queue in exclusive {
+            for queue in self.exclusive_queues_anywhere(connection) {
                 let command = Command::Delete { if_unused: false, if_empty: false };
                 self.post(self.shard_of(queue.id), Envelope::Command { queue: queue.id, command, ask: None });
             }

@@ -21,7 +21,7 @@ pub struct Claim {
 pub struct Held {
     pub queue: QueueId,
     pub consumer: ConsumerId,
-    /// It was got by `basic.get`: there is no consumer that comes back.
+    /// It is no consumer that comes back: a channel that got them by asking, or a consumer that has ended.
     pub by_get: bool,
     pub indexes: Vec<MessageIndex>,
 }

@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// The pseudo queue's name, and with a dot and a token behind it the names of its instances.
+pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
+
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident) => {
         $(#[$doc])*

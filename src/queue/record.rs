@@ -84,7 +84,7 @@ pub struct RecoveredQueue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub consumer: ConsumerId,
-    /// By `Command::Get`: there is no consumer.
+    /// It is no consumer that comes back: a channel that got them by asking, or a consumer that has ended.
     pub by_get: bool,
 }
 

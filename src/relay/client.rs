@@ -13,6 +13,8 @@ use crate::model::statistics::{ChannelRecord, ConnectionRecord};
 
 /// Bytes of frames that wait, above which the socket is not read.
 const WAITING_MAX: usize = 1024 * 1024;
+/// Bytes that wait for the client's node, from which on direct replies are dropped.
+const REPLIES_MAX: usize = 4 * 1024 * 1024;
 /// How long the client's node has for the end of a connection that this one wants closed.
 const PARTING_MS: u64 = 10_000;
 
@@ -154,6 +156,8 @@ impl FrontEnd for RemoteClient {
             }
             Event::Confirm { .. } => return self.confirm(&event),
             Event::Deliver { queue, delivery } if *queue != QueueId::DIRECT_REPLY => self.delivered += delivery.cost,
+            // A direct reply. Those take no credit, and come at most once.
+            Event::Deliver { .. } if self.output.len() >= REPLIES_MAX => return,
             Event::Answer { answer: Answer::Got { message, .. }, .. } => self.delivered += message.cost(),
             Event::Answer { channel, answer: Answer::ChannelClosed } => {
                 self.verdicts.retain(|(serial, _), _| *serial != channel.serial);

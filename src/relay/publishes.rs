@@ -22,7 +22,7 @@ impl Publishes {
         }
         assert_eq!(self.first + self.window.len() as u64, sequence, "a channel's publishes are numbered in order");
         self.window.push_back(Some((now, publish.clone())));
-        publish.message.cost()
+        cost_of(publish)
     }
 
     /// Drops those that are confirmed, or refused for good; bytes that they took.
@@ -31,7 +31,7 @@ impl Publishes {
         for sequence in first.max(self.first)..=last {
             let place = usize::try_from(sequence - self.first).ok().and_then(|at| self.window.get_mut(at));
             let Some(place) = place else { break };
-            bytes += place.take().map_or(0, |(_, publish)| publish.message.cost());
+            bytes += place.take().map_or(0, |(_, publish)| cost_of(&publish));
         }
         while let Some(None) = self.window.front() {
             self.window.pop_front();
@@ -42,8 +42,28 @@ impl Publishes {
 
     /// The same with all of them.
     pub(super) fn clear(&mut self) -> usize {
-        let bytes = self.iter().map(|publish| publish.message.cost()).sum();
+        let bytes = self.iter().map(cost_of).sum();
         self.window = VecDeque::new();
+        bytes
+    }
+
+    /// Whether they are those of a transaction, and no node has said that it is committed.
+    pub(super) fn are_transactional(&self) -> bool {
+        self.iter().next().is_some_and(|publish| publish.transactional)
+    }
+
+    /// They count as sent now: those of a transaction reach no queue before its commit.
+    pub(super) fn note_sent(&mut self, now: Timestamp) {
+        self.window.iter_mut().flatten().for_each(|(at, _)| *at = now);
+    }
+
+    /// Their transaction is committed: those that are sent again have no commit behind them. Bytes that they take more from now on.
+    pub(super) fn note_committed(&mut self) -> usize {
+        let mut bytes = 0;
+        for (_, publish) in self.window.iter_mut().flatten().filter(|(_, publish)| publish.transactional) {
+            publish.transactional = false;
+            bytes += cost_of(publish);
+        }
         bytes
     }
 
@@ -55,4 +75,10 @@ impl Publishes {
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         self.window.iter().flatten().map(|(at, _)| *at).next()
     }
+}
+
+/// Bytes of room that a publish takes until it is confirmed. None in a transaction: a client that waited for room there would wait for
+/// its own commit. The node that leads has the limit of those.
+fn cost_of(publish: &PublishRequest) -> usize {
+    if publish.transactional { 0 } else { publish.message.cost() }
 }

@@ -1,7 +1,7 @@
 //! The broker of another node, as the node sees it where the client is. It keeps what the next node that leads has to know: who the
 //! client is, its channels and consumers, what was published and not confirmed, what was settled and may not be in the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 
 use super::kept::{Kept, KeptPool};
@@ -9,7 +9,7 @@ use super::publishes::Publishes;
 use super::{BadFrame, Frames, Incoming, News, Telling, append};
 use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
-use crate::model::names::VhostName;
+use crate::model::names::{REPLY_TO, VhostName};
 use crate::model::output::Output;
 use crate::model::request::{
     Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
@@ -46,7 +46,29 @@ struct Channel {
     next_unasked: u64,
     /// What waits for an answer.
     asked: Option<Ask>,
+    /// It was told of an error: what it has published since then is nowhere, and stays so.
+    has_failed: bool,
     is_closing: bool,
+}
+
+impl Channel {
+    /// It is being closed; bytes of the publishes that end with it. The others are kept until its end is answered.
+    fn close(&mut self) -> usize {
+        (self.asked, self.is_closing) = (None, true);
+        let uncommitted = if self.publishes.are_transactional() { self.publishes.clear() } else { 0 };
+        uncommitted + if self.has_failed { self.publishes.clear() + self.unasked.clear() } else { 0 }
+    }
+
+    /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
+    fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
+        self.consumers.iter().filter(|request| !self.is_closing || request.queue.as_str() == REPLY_TO)
+    }
+
+    /// When its oldest publish was sent of which it is not known whether its queues have it.
+    fn oldest(&self) -> Option<Timestamp> {
+        let is_held = self.publishes.are_transactional() && !matches!(self.asked, Some(Ask::Commit { .. }));
+        self.publishes.oldest().filter(|_| !is_held).into_iter().chain(self.unasked.oldest()).min()
+    }
 }
 
 /// What is told to a node that begins to lead.
@@ -279,16 +301,32 @@ impl RemoteSession {
                     .retain(|settlement| matches!(settlement.outcome, SettleOutcome::Ack | SettleOutcome::Reject));
             }
         }
-        let closing: Vec<u32> =
-            self.channels.iter().filter(|(_, channel)| channel.is_closing).map(|(serial, _)| *serial).collect();
-        for serial in closing {
-            if let Some(channel) = self.remove(serial) {
+        // A client takes close-ok for the word that all before it has arrived: where that is in doubt, it comes from the next node.
+        // Not where its number is that of another by now, after an error: queues know channels by their numbers.
+        let numbers: BTreeMap<u16, u32> =
+            self.channels.iter().map(|(serial, it)| (it.reference.number, *serial)).collect();
+        let is_replaced = |it: &Channel| numbers[&it.reference.number] != it.reference.serial;
+        let is_done = |it: &Channel| it.is_closing && (it.oldest().is_none() || is_replaced(it));
+        let done: Vec<u32> = self.channels.iter().filter(|(_, it)| is_done(it)).map(|(serial, _)| *serial).collect();
+        for serial in done {
+            if let Some(channel) = self.remove(serial).filter(|_| !self.is_closing) {
                 events.push(Event::Answer { channel: channel.reference, answer: Answer::ChannelClosed });
             }
         }
-        if self.is_closing {
+        if self.is_over() {
             events.push(Event::ConnectionClosed);
         }
+    }
+
+    /// Whether the connection is being closed, and has nothing that the next node has to hear.
+    fn is_over(&self) -> bool {
+        self.is_closing && self.settled.is_empty() && self.channels.values().all(|channel| channel.oldest().is_none())
+    }
+
+    /// Whether a node that leads knows all, and hears what comes.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        self.is_current
     }
 
     /// What the client has, which deliveries it holds being given: also those that it has settled, unless the log is known to
@@ -299,7 +337,7 @@ impl RemoteSession {
         term: u64,
         deliveries: impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)>,
     ) -> Option<Claim> {
-        if self.is_closing {
+        if self.is_over() {
             return None;
         }
         let mut held: BTreeMap<(QueueId, ConsumerId), Vec<MessageIndex>> = BTreeMap::new();
@@ -307,7 +345,7 @@ impl RemoteSession {
             held.entry((queue, consumer)).or_default().push(index);
         }
         // Who was the one that is served comes back as that, also when it holds nothing.
-        for ConsumeRequest { consumer, .. } in self.channels.values().flat_map(|channel| &channel.consumers) {
+        for ConsumeRequest { consumer, .. } in self.channels.values().flat_map(Channel::resumed) {
             if let Some(queue) = self.readers.get(&consumer.serial) {
                 held.entry((*queue, *consumer)).or_default();
             }
@@ -322,8 +360,11 @@ impl RemoteSession {
             held.entry((*queue, *consumer)).or_default().extend(indexes);
         }
         held.retain(|(_, consumer), _| !self.timed_out.contains(consumer));
+        let returning: BTreeSet<ConsumerId> =
+            self.channels.values().flat_map(Channel::resumed).map(|it| it.consumer).collect();
         let held = held.into_iter().map(|((queue, consumer), indexes)| {
-            let by_get = self.channels.contains_key(&consumer.serial);
+            // Also one that has ended: a queue with a single active consumer would wait for it.
+            let by_get = !returning.contains(&consumer);
             Held { queue, consumer, by_get, indexes }
         });
         Some(Claim { connection: self.connection, term, held: held.collect() })
@@ -334,8 +375,7 @@ impl RemoteSession {
         self.is_linked = true;
         // If that is not so, it is said.
         events.push(Event::Unblocked);
-        let oldest = |channel: &Channel| channel.publishes.oldest().into_iter().chain(channel.unasked.oldest()).min();
-        let oldest = self.channels.values().filter_map(oldest).min();
+        let oldest = self.channels.values().filter_map(Channel::oldest).min();
         if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
             let text = "no node led for too long to say what became of the last publishes".to_owned();
             return events.push(Event::ForceClose { text });
@@ -348,20 +388,23 @@ impl RemoteSession {
         let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
         self.steps.extend(opened);
         self.steps.extend(self.settled.iter().cloned().map(|settlement| Step::Tell(Request::Settle(settlement))));
-        for Channel { reference, prefetch, consumers, .. } in self.channels.values() {
+        for channel @ Channel { reference, prefetch, .. } in self.channels.values() {
             let ask = |ask| Request::Ask { channel: *reference, ask };
             let prefetch = prefetch.map(|limit| Step::Ask(ask(Ask::ChannelPrefetch { limit })));
             let resumed = |request: &ConsumeRequest| resumed(request, self.offsets.get(&request.consumer.serial));
-            let consumers = consumers.iter().map(resumed).map(|request| Step::Ask(ask(Ask::Consume(request))));
+            let consumers = channel.resumed().map(resumed).map(|request| Step::Ask(ask(Ask::Consume(request))));
             self.steps.extend(prefetch.into_iter().chain(consumers));
         }
         self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
-        for Channel { reference, publishes, unasked, asked, .. } in self.channels.values() {
+        for Channel { reference, publishes, unasked, asked, is_closing, .. } in self.channels.values() {
             // Who asks for confirms does so from some publish on.
             let publishes = unasked.iter().chain(publishes.iter()).cloned();
             self.steps.extend(publishes.map(|publish| Step::Tell(Request::Publish(publish))));
             self.steps.extend(asked.clone().map(|ask| Step::Tell(Request::Ask { channel: *reference, ask })));
+            self.steps
+                .extend((*is_closing && !self.is_closing).then_some(Step::Tell(Request::CloseChannel(*reference))));
         }
+        self.steps.extend(self.is_closing.then_some(Step::Tell(Request::CloseConnection)));
         self.go_on(now);
     }
 
@@ -419,6 +462,7 @@ impl RemoteSession {
                     unasked: Publishes::default(),
                     next_unasked: UNASKED,
                     asked: None,
+                    has_failed: false,
                     is_closing: false,
                 };
                 self.channels.insert(reference.serial, channel);
@@ -445,15 +489,19 @@ impl RemoteSession {
                 let Some(channel) = self.channels.get_mut(&channel.serial) else { return };
                 if matches!(ask, Ask::Rollback) {
                     self.kept.remove(channel.publishes.clear());
+                } else if matches!(ask, Ask::Commit { .. }) {
+                    channel.publishes.note_sent(now);
                 }
                 channel.asked = Some(ask.clone());
             }
             Request::CloseChannel(reference) => {
                 let Some(channel) = self.channels.get_mut(&reference.serial) else { return };
-                self.kept.remove(channel.publishes.clear() + channel.unasked.clear());
-                (channel.asked, channel.is_closing) = (None, true);
+                self.kept.remove(channel.close());
             }
-            Request::CloseConnection => self.is_closing = true,
+            Request::CloseConnection => {
+                self.is_closing = true;
+                self.kept.remove(self.channels.values_mut().map(Channel::close).sum());
+            }
             Request::CheckConsumer { .. } | Request::DeliveriesSent { .. } | Request::Sync { .. } => {}
             Request::Progress { .. } | Request::AskOfStreams { .. } | Request::OrderOfStream { .. } => {
                 unreachable!("clients of the stream protocol speak with the node that leads")
@@ -468,7 +516,8 @@ impl RemoteSession {
             let text = "the user may not log in any more".to_owned();
             return events.push(Event::ForceClose { text });
         }
-        if matches!(event, Event::Exception { .. }) {
+        if let Event::Exception { channel: Some(channel), .. } = event {
+            self.fail(channel.serial);
             events.push(event);
         }
         self.go_on(now);
@@ -496,10 +545,12 @@ impl RemoteSession {
             }
             Event::Answer { channel, answer: Answer::ChannelClosed } => _ = self.remove(channel.serial),
             Event::Answer { channel, answer } => self.answered(channel.serial, answer),
-            Event::Exception { channel: Some(channel), .. } => {
-                if let Some(channel) = self.channels.get_mut(&channel.serial) {
-                    channel.asked = None;
-                }
+            Event::Exception { channel: Some(channel), .. } | Event::PublishRefused { channel, .. } => {
+                self.fail(channel.serial)
+            }
+            Event::ConnectionClosed => {
+                (self.settled, self.settled_count, self.syncing) = (VecDeque::new(), 0, None);
+                self.channels.keys().copied().collect::<Vec<_>>().into_iter().for_each(|serial| self.fail(serial));
             }
             Event::Confirm { channel, first, last, .. } => {
                 if !self.confirmed(channel.serial, (*first, *last)) {
@@ -520,12 +571,10 @@ impl RemoteSession {
             Event::LoginRefused
             | Event::Routed { .. }
             | Event::Return { .. }
-            | Event::PublishRefused { .. }
             | Event::Exception { .. }
             | Event::ConsumerTimeout { .. }
             | Event::Blocked { .. }
             | Event::Unblocked
-            | Event::ConnectionClosed
             | Event::Shutdown { .. }
             | Event::ForceClose { .. }
             | Event::Stream(_)
@@ -570,6 +619,7 @@ impl RemoteSession {
                 channel.consumers.push(ConsumeRequest { resumes: true, ..request });
             }
             Some(Ask::Cancel { consumer, .. }) => self.forget(consumer),
+            Some(Ask::Commit { .. }) => self.kept.add(channel.publishes.note_committed()),
             Some(Ask::ChannelPrefetch { limit }) => channel.prefetch = Some(limit),
             None
             | Some(
@@ -583,10 +633,18 @@ impl RemoteSession {
                 | Ask::Unbind(_)
                 | Ask::Get { .. }
                 | Ask::Recover { .. }
-                | Ask::Commit { .. }
                 | Ask::Rollback
                 | Ask::Proceed,
             ) => {}
+        }
+    }
+
+    /// The node that leads takes nothing more of a channel.
+    fn fail(&mut self, serial: u32) {
+        let Some(channel) = self.channels.get_mut(&serial) else { return };
+        (channel.asked, channel.has_failed) = (None, true);
+        if channel.is_closing {
+            self.kept.remove(channel.close());
         }
     }
 

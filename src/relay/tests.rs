@@ -125,3 +125,65 @@ fn nodes_of_two_releases_understand_each_other() {
          forms, raise NEWEST in server/cluster/hello.rs, and put the new form, which is above, into format.json"
     );
 }
+
+mod transactions {
+    use super::*;
+    use crate::model::ids::ChannelRef;
+    use crate::model::request::{Answer, PublishRequest, RESUMED};
+
+    const CHANNEL: ChannelRef = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
+
+    /// With a transaction that is open since 0.
+    fn session() -> RemoteSession {
+        let mut session = RemoteSession::new(ConnectionId(1));
+        session.meet(Timestamp(0), &mut Vec::new());
+        let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), b"");
+        let publish =
+            PublishRequest { channel: CHANNEL, message, mandatory: false, sequence: Some(1), transactional: true };
+        session.submit(&mut vec![Request::OpenChannel(CHANNEL), Request::Publish(publish)], Timestamp(0));
+        session
+    }
+
+    fn commit(session: &mut RemoteSession, now: u64) {
+        let ask = Ask::Commit { settlements: Vec::new() };
+        session.submit(&mut vec![Request::Ask { channel: CHANNEL, ask }], Timestamp(now));
+    }
+
+    fn hear(session: &mut RemoteSession, event: &Event) {
+        let mut said = Output::default();
+        append(&mut said, event, None);
+        session.receive(&said.take_piece().unwrap(), Timestamp(0), &mut Vec::new()).unwrap();
+    }
+
+    /// Whether the publish comes to the next node that leads as one of a transaction, and whether a commit does; none if the
+    /// connection is closed.
+    fn told_again(session: &mut RemoteSession, now: u64) -> Option<(bool, bool)> {
+        let (mut events, mut requests) = (Vec::new(), Vec::new());
+        session.part(&mut events);
+        session.meet(Timestamp(now), &mut events);
+        hear(session, &Event::Synced { number: RESUMED });
+        let mut leader = RemoteClient::new(&std::sync::Arc::default());
+        while let Some(piece) = session.output().take_piece() {
+            leader.receive(&piece, Timestamp(now), &mut requests);
+        }
+        let publish = requests.iter().find_map(|it| if let Request::Publish(it) = it { Some(it) } else { None })?;
+        Some((publish.transactional, matches!(requests.last(), Some(Request::Ask { .. }))))
+    }
+
+    #[test]
+    fn the_age_of_a_transaction_counts_from_its_commit() {
+        let mut session = session();
+        assert_eq!(told_again(&mut session, 100_000), Some((true, false)));
+        commit(&mut session, 200_000);
+        assert_eq!(told_again(&mut session, 201_000), Some((true, true)));
+        assert_eq!(told_again(&mut session, 300_000), None);
+    }
+
+    #[test]
+    fn what_is_committed_and_not_confirmed_waits_for_no_other_commit() {
+        let mut session = session();
+        commit(&mut session, 0);
+        hear(&mut session, &Event::Answer { channel: CHANNEL, answer: Answer::Done });
+        assert_eq!(told_again(&mut session, 1), Some((false, false)));
+    }
+}

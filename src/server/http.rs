@@ -32,7 +32,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a connection above the limit.
 const HEAD_TIMEOUT_ABOVE: Duration = Duration::from_secs(2);
 /// How long a client may take to take anything of an answer.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections to the Unix socket at once.
 pub(super) const LOCAL_CONNECTIONS: usize = 256;
 /// The Unix socket's name in the data directory.

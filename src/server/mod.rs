@@ -635,8 +635,10 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
                 if let Some(place) = http.enter(stream.socket(), source) {
                     let (management, target) = (Arc::clone(&management), cluster::target(&cluster, node));
                     tokio::spawn(async move {
-                        http::converse(management, target, Scope::Everything, stream, origin, place.is_overflow())
-                            .await;
+                        tokio::select! {
+                            () = http::converse(management, target, Scope::Everything, stream, origin, place.is_overflow()) => {}
+                            () = place.is_taken(), if source.is_some() => {}
+                        }
                     });
                 }
             }

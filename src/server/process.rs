@@ -315,7 +315,7 @@ pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, upti
         memory_code,
         memory_limit,
         memory_total,
-        memory_alarm: memory_limit > 0 && resident > memory_limit,
+        memory_alarm: (memory_limit > 0 || memory_total > 0) && resident > memory_limit,
         disk_free,
         disk_limit,
         disk_alarm: disk_free < disk_limit,

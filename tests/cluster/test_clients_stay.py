@@ -13,7 +13,7 @@ import pika
 import pytest
 
 from nodes import Cluster, Node, free_ports, get
-from test_operation import eventually
+from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
 
 
@@ -94,6 +94,8 @@ def test_what_does_not_outlive_a_broker_outlives_its_leader():
         one, other = followers(cluster)
         server, client = connect(one.amqp), connect(other.amqp)
         serving, asking = server.channel(), client.channel()
+        idle = connect(one.amqp).channel()
+        own = idle.queue_declare("", exclusive=True).method.queue
         serving.exchange_declare("calls", "topic", durable=False)
         requests = serving.queue_declare("", exclusive=True).method.queue
         serving.queue_bind(requests, "calls", "add.#")
@@ -118,6 +120,7 @@ def test_what_does_not_outlive_a_broker_outlives_its_leader():
                 client.process_data_events(0.01)
                 assert time.monotonic() < end, came
         assert came == [b"%d!" % question for question in range(6)]
+        assert idle.queue_declare("", exclusive=True).method.queue != own, "names are not given again"
         server.close()
         client.close()
 
@@ -136,6 +139,122 @@ def test_what_is_published_without_confirms_is_there_once():
         got = [int(channel.basic_get("plain", auto_ack=True)[2]) for _ in range(200)]
         assert got == list(range(200))
         connection.close()
+
+
+def socket_of(connection: pika.BlockingConnection) -> socket.socket:
+    """For what the client would not send so; it is of no use afterwards."""
+    found = connection._impl._transport._sock
+    found.settimeout(15)
+    return found
+
+
+def test_close_ok_comes_when_a_node_that_leads_has_what_was_said_before():
+    with Cluster() as cluster:
+        one, other = followers(cluster)
+        connections = [connect(node.amqp) for node in (one, other, other)]
+        by_channel, by_connection, settling = (connection.channel() for connection in connections)
+        for queue in ("channel", "connection", "settled"):
+            by_channel.queue_declare(queue, durable=True)
+        settling.confirm_delivery()
+        settling.basic_publish("", "settled", b"", PERSISTENT)
+        tag = settling.basic_get("settled")[0].delivery_tag
+        frozen = cluster.leader()
+        frozen.freeze()
+        for number in range(200):
+            by_channel.basic_publish("", "channel", b"%d" % number, PERSISTENT)
+            by_connection.basic_publish("", "connection", b"%d" % number, PERSISTENT)
+        settling.basic_ack(tag)
+        # Without closing their channels first, as this client would.
+        for connection in connections[1:]:
+            socket_of(connection).sendall(pika.frame.Method(0, pika.spec.Connection.Close(200, "", 0, 0)).marshal())
+        by_channel.close()
+        for connection in connections[1:]:
+            assert socket_of(connection).recv(100) == pika.frame.Method(0, pika.spec.Connection.CloseOk()).marshal()
+        channel = connections[0].channel()
+        for queue, count in (("channel", 200), ("connection", 200), ("settled", 0)):
+            assert channel.queue_declare(queue, passive=True).method.message_count == count, queue
+        frozen.signal(signal.SIGCONT)
+
+
+def test_a_queue_waits_for_no_single_active_consumer_that_has_ended():
+    with Cluster() as cluster:
+        one, other = followers(cluster)
+        first, second = connect(one.amqp).channel(), connect(other.amqp).channel()
+        first.queue_declare("alone", durable=True, arguments={"x-single-active-consumer": True})
+        second.confirm_delivery()
+        for body in (b"1", b"2"):
+            second.basic_publish("", "alone", body, PERSISTENT)
+        # Its node is not told at once that the log has the second acknowledgement.
+        for method, _, body in first.consume("alone"):
+            first.basic_ack(method.delivery_tag)
+            if body == b"2":
+                break
+        first.cancel()
+        second.basic_publish("", "alone", b"3", PERSISTENT)
+        cluster.leader().end()
+        assert next(second.consume("alone", inactivity_timeout=10))[2] == b"3"
+
+
+def test_the_exclusive_queue_of_a_client_that_is_not_let_in_again_is_deleted():
+    with Cluster() as cluster:
+        node = followers(cluster)[0]
+        connection = connect(node.amqp)
+        connection.channel().queue_declare("own", exclusive=True)
+        assert ctl(node, "set_vhost_limits", '{"max-connections": 0}').returncode == 0
+        cluster.leader().end()
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+            connection.sleep(15)
+        eventually(lambda: get(cluster.leader(), "queues"), [])
+
+
+def test_a_node_that_follows_takes_a_large_transaction_and_drops_replies_that_nobody_reads():
+    with Cluster() as cluster:
+        leader, node = cluster.leader(), followers(cluster)[0]
+        connection = connect(node.amqp)
+        channel = connection.channel()
+        channel.queue_declare("large", durable=True)
+        channel.tx_select()
+        # A write that waits for ever fails.
+        watchdog = threading.Timer(60, node.end)
+        watchdog.start()
+        for _ in range(48):
+            channel.basic_publish("", "large", bytes(1 << 20))
+        channel.tx_commit()
+        watchdog.cancel()
+        assert channel.queue_delete("large").method.message_count == 48
+
+        asking, serving = connection.channel(), connect(leader.amqp).channel()
+        serving.queue_declare("calls", durable=True)
+        serving.confirm_delivery()
+        came = []
+        asking.basic_consume("amq.rabbitmq.reply-to", lambda *delivery: came.append(delivery[-1][:3]), auto_ack=True)
+        asking.basic_publish("", "calls", b"", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+        asking.queue_declare("calls", passive=True)
+        reply_to = serving.basic_get("calls", auto_ack=True)[1].reply_to
+        for _ in range(400):
+            serving.basic_publish("", reply_to, bytes(512 * 1024))
+        asking.queue_declare("calls", passive=True)
+        connection.process_data_events(0)
+        assert 0 < len(came) < 200
+
+
+def test_a_node_that_follows_keeps_no_connection_that_the_one_that_leads_has_ended():
+    with Cluster(begins=False) as cluster:
+        ports = dict(zip(cluster.nodes, free_ports(3), strict=True))
+        for name, port in ports.items():
+            cluster.nodes[name].options = ["--stream-port", str(port)]
+            cluster.start(name)
+        node = followers(cluster)[0]
+        for port, said in ((ports[node.name], b"\xff" * 8), (node.http, b"GET / HTTP/1.1\r\nconnection: close\r\n\r\n")):
+            with socket.create_connection(("127.0.0.1", port), timeout=10) as peer:
+                peer.sendall(said)
+                while peer.recv(65536):
+                    pass
+                # A socket that is closed says so to whoever writes. One that is only read any more does not.
+                time.sleep(3)
+                peer.sendall(b"?")
+                time.sleep(0.1)
+                assert peer.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0, port
 
 
 def test_the_single_active_consumer_stays_the_same():

@@ -509,3 +509,17 @@ def test_clients_from_before_a_node_led_are_told_of_its_end(end):
             assert ctl(first, "transfer_leadership", "q", f"rabbit@{first.name}", "--all-queues").returncode == 0
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
             connection.sleep(5)
+
+
+def test_limits_that_a_node_reads_again_hold_for_its_next_clients(configured):
+    cluster, *_ = configured
+    node = one_that(cluster, "follows")
+    file = cluster.folder / f"{node.name}.toml"
+    file.write_text(file.read_text().replace("[amqp]\n", "[amqp]\nchannel_max = 77\n"))
+    node.signal(signal.SIGHUP)
+
+    def offered() -> int:
+        with connect(node.amqp) as connection:
+            return connection._impl.params.channel_max
+
+    eventually(offered, 77)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::model::entity::{ArgumentError, Queue, QueueType, check_integer};
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConsumerId};
-use crate::model::names::{ConsumerTag, QueueName};
+use crate::model::names::{ConsumerTag, QueueName, REPLY_TO};
 use crate::model::random::Random;
 use crate::model::request::{Answer, ConsumeRequest};
 use crate::model::stream::OffsetSpec;
@@ -16,7 +16,6 @@ use crate::queue::{Command, Subscription};
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::{AskKind, Envelope};
 use super::super::link::ChannelLimit;
-use super::super::replies::REPLY_TO;
 use super::Session;
 use super::queues::not_of_streams;
 
@@ -87,7 +86,7 @@ impl Session {
             return Err(Exception::precondition_failed("reply consumer already set"));
         }
         // The same when the connection goes on with another node: requests under way name it.
-        let token = Random::new(self.reply_seed.wrapping_add(u64::from(channel.serial))).name("g1");
+        let token = Random::new(self.seed.wrapping_add(u64::from(channel.serial))).name("g1");
         state.reply = Some((token.clone(), request.consumer));
         self.broker.replies.add(token, Arc::clone(&self.outbox), request.consumer);
         Ok(Some(Answer::Done))

@@ -106,8 +106,8 @@ pub struct Session {
     outbox: Arc<Outbox>,
     peer: IpAddr,
     random: Random,
-    /// What the tokens of direct replies follow from.
-    reply_seed: u64,
+    /// What that follows from which is to be the same when another node leads: tokens of direct replies, lots of publishes.
+    seed: u64,
     user: Option<Arc<User>>,
     authority: Authority,
     expires: Option<Timestamp>,
@@ -162,7 +162,7 @@ impl Session {
             outbox: Arc::clone(outbox),
             peer,
             random: Random::new(seed),
-            reply_seed: seed,
+            seed,
             user: None,
             authority: Authority::Internal,
             expires: None,
@@ -220,6 +220,8 @@ impl Session {
     /// Goes on with a connection that another node had: what its client holds is known in all shards.
     pub fn resume_connection(&mut self, now: Timestamp) {
         self.resumes = true;
+        // With the seed that it had before, its next queue would get the name of its first.
+        self.random = Random::new(self.random.next_bits() ^ now.0);
         if !self.broker.returned(self.connection) {
             let text = "another node leads, which has given to others what this connection had".to_owned();
             self.outbox.push_one(Event::ForceClose { text });
@@ -319,7 +321,10 @@ impl Session {
             Request::OpenChannel(channel) => self.open_channel(channel, events),
             Request::Ask { channel, ask } => self.ask(channel, ask, events),
             Request::CloseChannel(channel) => self.close_channel(channel, events),
-            Request::CloseConnection => self.close_connection(events),
+            Request::CloseConnection => {
+                self.delete_former_exclusive_queues();
+                self.close_connection(events);
+            }
             Request::Sync { number: RESUMED } => {
                 self.broker.resumed(self.connection);
                 events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));

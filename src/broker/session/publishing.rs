@@ -10,8 +10,9 @@ use crate::model::entity::{EXPIRY_MAX_MS, Exchange, ExchangeKind};
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::ChannelRef;
 use crate::model::message::{Envelope as Address, Message, Properties};
-use crate::model::names::{ExchangeName, QueueName, RoutingKey, VhostName};
+use crate::model::names::{ExchangeName, QueueName, REPLY_TO, RoutingKey, VhostName};
 use crate::model::narrow::narrow;
+use crate::model::random::Random;
 use crate::model::request::{Answer, Event, PublishRequest, Request, Settlement};
 use crate::model::statistics::{ChannelNumber, ExchangeNumber, ExchangeStatistics};
 use crate::model::table::{FieldTable, FieldValue};
@@ -22,7 +23,7 @@ use super::super::auth::{Access, ResourceKind};
 use super::super::authority::Authority;
 use super::super::envelope::{Envelope, Recipients, by_shard};
 use super::super::firehose::{self, TracePlace};
-use super::super::replies::{REPLY_TO, token_of};
+use super::super::replies::token_of;
 use super::Session;
 use super::routes::{Found, Route, Routed};
 use super::transaction::{Commit, HELD_MAX, Transaction};
@@ -132,7 +133,8 @@ impl Session {
             }
             return self.reply_directly(token.to_owned(), request, events);
         }
-        let route = self.route(&request.message, &prepared.more_keys, prepared.expiration_ms)?;
+        let lot = self.lot_of(&request);
+        let route = self.route(&request.message, &prepared.more_keys, prepared.expiration_ms, lot)?;
         if self.topology.has_tracing {
             self.trace(request.channel, &request.message, &prepared.more_keys, &route.recipients);
         }
@@ -289,19 +291,27 @@ impl Session {
         )))
     }
 
+    /// Random bits for the exchanges that choose by chance. The next node that leads draws the same for a publish that it gets again:
+    /// only the queue that has it already knows it.
+    fn lot_of(&mut self, request: &PublishRequest) -> u64 {
+        let Some(sequence) = request.sequence else { return self.random.next_bits() };
+        Random::new(!self.seed ^ u64::from(request.channel.serial).rotate_right(24) ^ sequence).next_bits()
+    }
+
     /// Finds the queues, and keeps the answer when it depends on the address alone.
     fn route(
         &mut self,
         message: &Message,
         more_keys: &[Vec<u8>],
         expiration_ms: Option<u64>,
+        lot: u64,
     ) -> Result<Routed, Exception> {
         let mut targets = std::mem::take(&mut self.targets);
         targets.clear();
         let mut keys: SmallVec<[&[u8]; 4]> = smallvec![message.routing_key()];
         keys.extend(more_keys.iter().map(Vec::as_slice));
         let properties = message.properties();
-        let facts = Facts::new(&properties, self.random.next_bits());
+        let facts = Facts::new(&properties, lot);
         let routed = self.vhost()?.routing.route(message.exchange(), &keys, &facts, &mut targets);
         if routed.is_err() {
             let name = String::from_utf8_lossy(message.exchange());

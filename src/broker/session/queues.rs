@@ -1,11 +1,13 @@
 //! queue.declare, delete and purge.
 
+use std::sync::Arc;
+
 use crate::model::entity::{
     ArgumentError, Comparison, Queue, QueueType, check_queue_arguments, queue_arguments_difference,
 };
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::ChannelRef;
-use crate::model::names::{QueueName, VhostName};
+use crate::model::names::{QueueName, REPLY_TO, VhostName};
 use crate::model::request::{Answer, DeclareQueue};
 use crate::model::statistics::ChurnNumber;
 use crate::model::table::{FieldTable, FieldValue};
@@ -14,7 +16,7 @@ use crate::queue::Command;
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::{AskKind, Envelope};
 use super::super::metadata::{Bounds, Existed, NewQueue, Operation};
-use super::super::replies::{REPLY_TO, token_of};
+use super::super::replies::token_of;
 use super::Session;
 use super::bindings::sorted;
 use super::refusals::refused;
@@ -240,6 +242,18 @@ impl Session {
     pub(super) fn delete_exclusive_queues(&mut self) {
         let Some(login) = &self.login else { return };
         let queues = self.broker.metadata.lock().exclusive_queues(&login.vhost, self.connection);
+        self.delete_all(queues);
+    }
+
+    /// The same if it has them from the time of another leader, and was not let in again. Only when its node says that it has ended:
+    /// a link that breaks so early is made anew.
+    pub(super) fn delete_former_exclusive_queues(&mut self) {
+        if self.resumes && self.login.is_none() && self.closing.is_none() {
+            self.delete_all(self.broker.exclusive_queues_anywhere(self.connection));
+        }
+    }
+
+    fn delete_all(&mut self, queues: Vec<Arc<Queue>>) {
         for queue in queues {
             let command = Command::Delete { if_unused: false, if_empty: false };
             self.send(self.shard_of(queue.id), Envelope::Command { queue: queue.id, command, ask: None });

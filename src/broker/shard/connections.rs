@@ -47,7 +47,7 @@ impl Shard {
             self.forget_waiting(queue, |asker| asker == channel);
             self.command(queue, Command::ChannelDown(channel), None, now, topology);
         }
-        self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
+        self.tell_end(channel.connection, Internal::Joined { channel });
     }
 
     pub(super) fn connection_down(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
@@ -64,9 +64,18 @@ impl Shard {
                 return self.unfinished.push_front(Envelope::ConnectionDown(connection));
             }
         }
-        self.tell(connection, Event::Internal(Internal::ShardDown));
+        self.tell_end(connection, Internal::ShardDown);
         self.hand_out();
         self.links.remove(&connection);
+    }
+
+    /// Another node forgets then what it has kept for the next one that leads: so all that came before is to be committed.
+    fn tell_end(&mut self, connection: ConnectionId, end: Internal) {
+        if self.common.is_shared && connection.node() != self.common.node {
+            self.tell_durably(connection, Event::Internal(end));
+        } else {
+            self.tell(connection, Event::Internal(end));
+        }
     }
 
     /// The connection's queues hear of its end from here, and not from what follows. It gets nothing more, having no link then.

@@ -874,6 +874,12 @@ impl Connection {
         self.state == State::Running
     }
 
+    /// Whether the client has closed it, and waits for close-ok.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.state == State::Ending
+    }
+
     /// Deliveries that the client has and has not settled, or not for good.
     pub fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
         let numbers = self.record.channels().into_iter().map(|record| record.number);

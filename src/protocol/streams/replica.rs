@@ -109,9 +109,15 @@ pub enum Piece {
 pub struct Downstream {
     /// Bytes of a frame for the client that have not come yet.
     missing: usize,
+    has_opened: bool,
 }
 
 impl Downstream {
+    /// Whether the answer to `Open` has passed since the last call: only who has logged in gets one.
+    pub fn take_opened(&mut self) -> bool {
+        std::mem::take(&mut self.has_opened)
+    }
+
     /// What the input begins with. That is to be taken off before the next call.
     pub fn next(&mut self, input: &[u8]) -> Piece {
         let mut passing = 0;
@@ -120,7 +126,10 @@ impl Downstream {
             (passing, self.missing) = (passing + there, self.missing - there);
             let mut fields = Fields(&input[passing..]);
             match (fields.long().map(|length| length as usize), fields.short()) {
-                (Some(length), Some(key)) if key != key::REFERRAL => self.missing = LENGTH + length,
+                (Some(length), Some(key)) if key != key::REFERRAL => {
+                    self.missing = LENGTH + length;
+                    self.has_opened |= key == key::OPEN | RESPONSE;
+                }
                 _ if passing > 0 => return Piece::Passing(passing),
                 (Some(length), Some(_)) if input.len() >= LENGTH + length => {
                     let errand = Errand::read(Fields(&input[LENGTH..LENGTH + length]));

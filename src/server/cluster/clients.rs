@@ -25,7 +25,7 @@ use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConnectionNumbers, Timestamp};
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionRecord, TrafficNumber};
-use crate::protocol::amqp091::{AmqpSettings, Connection};
+use crate::protocol::amqp091::Connection;
 use crate::queue::stream::messages_for;
 use crate::relay::{KeptPool, RemoteSession};
 
@@ -41,6 +41,8 @@ use super::{Cluster, links};
 
 /// How long a client waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long one waits for close-ok.
+const CLOSING: Duration = Duration::from_secs(30);
 /// How long all clients together have to say what they have.
 const PARTING: Duration = Duration::from_secs(1);
 /// Before a node is tried again that does not let anybody in yet.
@@ -75,6 +77,8 @@ pub(super) struct Clients {
     /// A client was turned away by the node of the era: that may be another process by now, and lead again.
     doubted: Notify,
     is_ending: watch::Sender<bool>,
+    /// Changes when this node has known of no leader for so long that clients are to try another one.
+    cut_off: watch::Sender<()>,
     /// What is kept for all of them.
     kept: KeptPool,
 }
@@ -99,6 +103,7 @@ impl Clients {
             parted: Notify::new(),
             doubted: Notify::new(),
             is_ending: watch::Sender::default(),
+            cut_off: watch::Sender::default(),
             kept: KeptPool::default(),
         }
     }
@@ -118,14 +123,16 @@ impl Clients {
         let (mut standing, mut process) = (cluster.standing(), 0);
         for attempt in 0.. {
             let leader = standing.borrow_and_update().1;
-            let opened = match leader {
-                Some(leader) => links::open(&cluster, leader.0, attempt, (Purpose::Claims, None)).await.ok(),
-                None => None,
+            let Some(leader) = leader else {
+                // One that is cut off, or has no power, has ended none of their connections.
+                if tokio::time::timeout(PATIENCE, standing.wait_for(|(_, now)| now.is_some())).await.is_err() {
+                    cluster.clients.cut_off.send_replace(());
+                }
+                continue;
             };
-            let is_done = match (leader, opened) {
-                (None, _) => true,
-                (Some(_), Some((_, reply))) if reply.from.process == process => true,
-                (Some(leader), Some((stream, reply))) => {
+            let is_done = match links::open(&cluster, leader.0, attempt, (Purpose::Claims, None)).await {
+                Ok((_, reply)) if reply.from.process == process => true,
+                Ok((stream, reply)) => {
                     let moved = tokio::select! {
                         moved = cluster.clients.move_to((leader.0, reply.from.process), stream, process != 0) => moved.is_ok(),
                         _ = standing.wait_for(|(_, now)| *now != Some(leader)) => false,
@@ -133,7 +140,7 @@ impl Clients {
                     process = if moved { reply.from.process } else { process };
                     moved
                 }
-                (Some(_), None) => false,
+                Err(_) => false,
             };
             if process == cluster.process {
                 return;
@@ -218,7 +225,6 @@ type Finding = Pin<Box<dyn Future<Output = Stream> + Send>>;
 
 /// What all clients begin with.
 pub(super) struct Settings {
-    pub(super) amqp: Arc<AmqpSettings>,
     /// Bytes of deliveries that are reported as sent together.
     pub(super) credit_worth: usize,
     pub(super) large: Budget,
@@ -251,6 +257,8 @@ struct Client {
     requests: Vec<Request>,
     events: Vec<Event>,
     end_of_input: bool,
+    /// It waits for close-ok, and no node will hear what it has said before: it is not told that all is well.
+    is_unheard: bool,
 }
 
 /// What a client waits for.
@@ -260,6 +268,7 @@ enum Wake {
     Found(Stream),
     Era,
     Ending,
+    CutOff,
     Displaced,
     Time,
 }
@@ -275,7 +284,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
     let now = clock.now();
     let record = Arc::new(ConnectionRecord::default());
     *record.facts.lock() = facts(&link, now);
-    let mut protocol = Connection::new(Arc::clone(&settings.amqp), id, seed, now).with_record(&record);
+    let mut protocol = Connection::new(cluster.observer.amqp.load_full(), id, seed, now).with_record(&record);
     if let Some(user) = external {
         protocol.offer_external(user);
     }
@@ -312,6 +321,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         requests: Vec::new(),
         events: Vec::new(),
         end_of_input: false,
+        is_unheard: false,
         cluster,
     });
     client.live(id).await;
@@ -359,6 +369,7 @@ impl Client {
     async fn run(&mut self) -> io::Result<()> {
         let mut era = self.cluster.clients.era.subscribe();
         let mut ending = self.cluster.clients.is_ending.subscribe();
+        let mut cut_off = self.cluster.clients.cut_off.subscribe();
         era.mark_changed();
         loop {
             if self.has_referral() {
@@ -366,6 +377,9 @@ impl Client {
             }
             let now = self.clock.now();
             self.work(now);
+            if self.is_unheard {
+                return Err(io::Error::other("no node that leads has heard what the client said before it closed"));
+            }
             self.write()?;
             self.readers.note_waiting(self.protocol.output().len() as u64);
             if self.protocol.output().len() < OUTPUT_LOW {
@@ -381,7 +395,7 @@ impl Client {
                 let_others_run().await;
                 continue;
             }
-            let wake = self.wait(&mut era, &mut ending).await?;
+            let wake = self.wait(&mut era, &mut ending, &mut cut_off).await?;
             match wake {
                 Wake::Client | Wake::Link => {
                     let length = if matches!(wake, Wake::Client) { self.read()? } else { self.read_from_link() };
@@ -397,8 +411,9 @@ impl Client {
                 }
                 Wake::Ending => {
                     let text = "broker forced connection closure with reason 'shutdown'".to_owned();
-                    self.protocol.handle(Event::Shutdown { text }, now, &mut self.requests);
+                    self.events.push(Event::Shutdown { text });
                 }
+                Wake::CutOff => self.part_for_good(),
                 Wake::Displaced => {
                     return Err(io::Error::other("connection closed before its login: others need its place"));
                 }
@@ -434,6 +449,8 @@ impl Client {
     fn work(&mut self, now: Timestamp) {
         loop {
             for event in self.events.drain(..) {
+                let is_forced = matches!(event, Event::ForceClose { .. } | Event::Shutdown { .. });
+                self.is_unheard |= is_forced && self.protocol.is_ending() && !self.session.is_current();
                 self.protocol.handle(event, now, &mut self.requests);
             }
             self.protocol.flush(now, &mut self.requests);
@@ -548,6 +565,15 @@ impl Client {
         self.patience = Some(Instant::now() + PATIENCE);
     }
 
+    /// The client has waited long enough for the node that led. One that looks for a node has its own patience.
+    fn part_for_good(&mut self) {
+        if self.link.is_some() {
+            self.part();
+            self.patience = Some(Instant::now());
+            self.tick();
+        }
+    }
+
     /// Another node leads, or nobody does.
     fn begin(&mut self, era: Era) {
         match era {
@@ -617,15 +643,25 @@ impl Client {
         }
         if self.patience.is_some_and(|patience| patience <= instant) {
             self.patience = None;
+            self.is_unheard |= self.protocol.is_ending();
             self.give_up();
-            self.protocol.handle(Event::ForceClose { text: NOBODY.to_owned() }, now, &mut self.requests);
+            self.events.push(Event::ForceClose { text: NOBODY.to_owned() });
         }
         if self.protocol.deadline().is_some_and(|deadline| deadline <= now) {
             self.protocol.tick(now);
         }
     }
 
-    async fn wait(&mut self, era: &mut watch::Receiver<Era>, ending: &mut watch::Receiver<bool>) -> io::Result<Wake> {
+    async fn wait(
+        &mut self,
+        era: &mut watch::Receiver<Era>,
+        ending: &mut watch::Receiver<bool>,
+        cut_off: &mut watch::Receiver<()>,
+    ) -> io::Result<Wake> {
+        if self.protocol.is_ending() {
+            // Its end waits for the log, and it has no heartbeats any more.
+            self.patience.get_or_insert_with(|| Instant::now() + CLOSING);
+        }
         let is_heard = self.protocol.wants_input() && (self.session.takes_requests() || !self.protocol.is_running());
         if !is_heard {
             self.protocol.note_deaf();
@@ -659,6 +695,7 @@ impl Client {
             biased;
             changed = era.changed() => Ok(if changed.is_ok() { Wake::Era } else { Wake::Ending }),
             _ = ending.changed() => Ok(Wake::Ending),
+            _ = cut_off.changed() => Ok(Wake::CutOff),
             () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
             () = self.room.take(incoming), if !has_room => Ok(Wake::Time),
             stream = finding => Ok(Wake::Found(stream)),

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream as Tunnel;
@@ -20,6 +20,7 @@ use crate::raft::Node;
 use super::super::admission::{Accepting, Admission, Place};
 use super::super::listener::ListenerPlace;
 use super::super::opening::{Link, Opened, Opening};
+use super::super::patience::Impatient;
 use super::super::ports::Ports;
 use super::super::stream::{Stream, TlsStream};
 use super::super::tls::{Certificates, Tls};
@@ -65,7 +66,6 @@ impl Doors {
         let [callers, scrapers] =
             ["http", "http/prometheus"].map(|what| Admission::new(what, settings::http_places(config)));
         let of_clients = Arc::new(clients::Settings {
-            amqp: Arc::new(settings::amqp(config)),
             credit_worth: settings::credit_worth(config),
             large: Budget::new(settings::watermark(config)),
         });
@@ -184,9 +184,20 @@ impl Entrance {
             advertised,
             leader: None,
         };
-        // Whether it may stay is for the node that leads to say.
-        place.log_in();
-        pass_on(&cluster, (purpose, Some(guest)), opened.stream, place.is_overflow()).await;
+        let (let_in, is_above) = (Notify::new(), place.is_overflow());
+        // As where the node leads: who has not logged in makes room for others, and over HTTP nobody does for longer than a request.
+        let displaced = async {
+            tokio::select! {
+                () = place.is_taken() => return,
+                () = let_in.notified() => {}
+            }
+            place.log_in();
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = pass_on(&cluster, (purpose, Some(guest)), opened.stream, is_above, &let_in) => {}
+            () = displaced => {}
+        }
     }
 
     async fn open(&self, socket: TcpStream, peer: SocketAddr, place: &Place) -> Option<Opened> {
@@ -223,7 +234,9 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
                 while guests.try_join_next().is_some() {}
                 if guests.len() < http::LOCAL_CONNECTIONS {
                     let cluster = Arc::clone(&cluster);
-                    guests.spawn(async move { pass_on(&cluster, (Purpose::Local, None), stream, false).await });
+                    guests.spawn(async move {
+                        pass_on(&cluster, (Purpose::Local, None), stream, false, &Notify::new()).await
+                    });
                 }
             }
             Err(error) => accepting.failed(&error).await,
@@ -233,21 +246,22 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
     listener
 }
 
-/// `is_above`: the connection is one above the limit.
+/// `is_above`: the connection is one above the limit. `let_in` is told when a client of the stream protocol has logged in.
 async fn pass_on(
     cluster: &Arc<Cluster>,
     (purpose, guest): (Purpose, Option<Guest>),
-    mut client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     is_above: bool,
+    let_in: &Notify,
 ) {
     let peer = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
     let is_hopeless = purpose != Purpose::Stream && cluster.is_minority.load(Ordering::Relaxed);
     let found = if is_hopeless { None } else { timeout(PATIENCE, find(cluster, purpose, guest)).await.ok() };
-    if let Some((leader, mut tunnel)) = found {
+    if let Some((leader, tunnel)) = found {
         let passing = async {
             match purpose {
-                Purpose::Stream => passage::pass_on(cluster, client, tunnel).await,
-                _ => copy_bidirectional(&mut client, &mut tunnel).await.map(drop),
+                Purpose::Stream => passage::pass_on(cluster, client, tunnel, let_in).await,
+                _ => passage::pass_on_bytes(Impatient::new(client, http::WRITE_TIMEOUT), tunnel).await,
             }
         };
         tokio::select! {

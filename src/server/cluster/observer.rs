@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Response, StatusCode};
@@ -15,16 +16,18 @@ use crate::config::Loaded;
 use crate::logging::Logging;
 use crate::management::prometheus::of_follower;
 use crate::management::{NodeReport, Order, Reloaded, ServiceState};
+use crate::protocol::amqp091::AmqpSettings;
 use crate::protocol::streams::StreamSettings;
 
 use super::super::admission::Place;
 use super::super::clock::Clock;
 use super::super::listening::Sockets;
+use super::super::patience::Impatient;
 use super::super::scrubber::Scrubber;
 use super::super::signals::{self, Reason};
 use super::super::stream::Stream;
 use super::super::tls::Certificates;
-use super::super::{Adjustments, advertising, process, reload, settings};
+use super::super::{Adjustments, advertising, http, process, reload, settings};
 use super::Cluster;
 
 /// How long a scraper may take to send its request's head.
@@ -40,6 +43,8 @@ pub(in crate::server) struct Observer {
     pub(in crate::server) adjustments: Arc<Mutex<Adjustments>>,
     logging: Arc<Logging>,
     certificates: Certificates,
+    /// For connections that are new.
+    pub(super) amqp: ArcSwap<AmqpSettings>,
     pub(super) streams: StreamSettings,
     pub(in crate::server) scrubber: Arc<Scrubber>,
     /// Of memory and disk, as the log has them.
@@ -62,6 +67,7 @@ impl Observer {
             adjustments: Arc::clone(adjustments),
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
+            amqp: ArcSwap::from_pointee(settings::amqp(&loaded.config)),
             streams: settings::streams(&loaded.config),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
@@ -87,7 +93,10 @@ impl Observer {
 
     /// Reads the configuration and the certificates again.
     pub(in crate::server) fn reload(&self) -> Result<Reloaded, String> {
-        let reloaded = reload::read_again(&mut self.loaded.lock(), &self.logging);
+        let mut loaded = self.loaded.lock();
+        let reloaded = reload::read_again(&mut loaded, &self.logging);
+        self.amqp.store(Arc::new(settings::amqp(&loaded.config)));
+        drop(loaded);
         self.certificates.read_again();
         reloaded.inspect(|reloaded| self.adjustments.lock().note_reload(reloaded))
     }
@@ -177,7 +186,7 @@ pub(super) async fn serve_metrics(cluster: &Cluster, socket: Stream, place: &Pla
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
-        .serve_connection(TokioIo::new(socket), service);
+        .serve_connection(TokioIo::new(Impatient::new(socket, http::WRITE_TIMEOUT)), service);
     tokio::select! {
         _ = connection => {}
         () = place.is_taken() => {}

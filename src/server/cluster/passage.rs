@@ -1,17 +1,19 @@
 //! Clients of the stream protocol at a node that follows. Their connections are passed on to the one that leads; readers that are
-//! behind get their chunks from the disk of this one.
+//! behind get their chunks from the disk of this one. Connections of HTTP are passed on as they are.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 use crate::model::output::Output;
 use crate::protocol::streams::replica::{Downstream, Errand, Piece, Upstream};
 use crate::queue::stream::chunks_for;
 
+use super::super::stream::LINGER;
 use super::Cluster;
 use super::readers::Readers;
 
@@ -20,16 +22,46 @@ const BUFFER: usize = 16 * 1024;
 /// Answers that wait for the end of a frame of the client: one for each reader that it can have.
 const ANSWERS_MAX: usize = 256;
 
-/// Passes a connection on until both sides have ended, or one fails.
+/// Passes a connection on until the node that leads has ended it, or a side fails. `let_in` is told when the client has logged in.
 pub(super) async fn pass_on(
     cluster: &Arc<Cluster>,
     client: impl AsyncRead + AsyncWrite + Unpin,
     leader: impl AsyncRead + AsyncWrite + Unpin,
+    let_in: &Notify,
 ) -> io::Result<()> {
     let ((from_client, to_client), (from_leader, to_leader)) = (split(client), split(leader));
     let (answers, answered) = mpsc::channel(ANSWERS_MAX);
     let referrals = Referrals { readers: Readers::new(cluster), answers };
-    tokio::try_join!(upstream(from_client, to_leader, answered), referrals.downstream(from_leader, to_client)).map(drop)
+    both(upstream(from_client, to_leader, answered), referrals.downstream(from_leader, to_client, let_in)).await
+}
+
+/// The same without a look at what is said.
+pub(super) async fn pass_on_bytes(
+    client: impl AsyncRead + AsyncWrite + Unpin,
+    leader: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let ((from_client, to_client), (from_leader, to_leader)) = (split(client), split(leader));
+    both(copy_all(from_client, to_leader), copy_all(from_leader, to_client)).await
+}
+
+async fn copy_all(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    tokio::io::copy(&mut from, &mut to).await?;
+    to.shutdown().await
+}
+
+/// Runs both directions. A client that has ended its own waits for the answer; one that was sent away has a moment to go.
+async fn both(up: impl Future<Output = io::Result<()>>, down: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    let (mut up, mut down) = (pin!(up), pin!(down));
+    tokio::select! {
+        ended = &mut up => {
+            ended?;
+            down.await
+        }
+        ended = &mut down => {
+            ended?;
+            tokio::time::timeout(LINGER, up).await.unwrap_or(Ok(()))
+        }
+    }
 }
 
 /// Sends what the client says, and answers to referrals before whatever it says after them.
@@ -83,6 +115,7 @@ impl Referrals {
         mut self,
         mut leader: impl AsyncRead + Unpin,
         mut client: impl AsyncWrite + Unpin,
+        let_in: &Notify,
     ) -> io::Result<()> {
         let (mut frames, mut buffer, mut held) = (Downstream::default(), vec![0; BUFFER], 0);
         loop {
@@ -98,7 +131,11 @@ impl Referrals {
             }
             let (mut start, end) = (0, held + length);
             loop {
-                start += match frames.next(&buffer[start..end]) {
+                let piece = frames.next(&buffer[start..end]);
+                if frames.take_opened() {
+                    let_in.notify_one();
+                }
+                start += match piece {
                     Piece::Passing(length) => {
                         client.write_all(&buffer[start..start + length]).await.map(|()| length)?
                     }
