@@ -208,6 +208,12 @@ impl Log {
         self.shared.state.lock().index.group(group).is_some_and(|group| group.known.is_broken)
     }
 
+    /// A number of the commit that waits for the disk at this moment, if one does; no other has the same.
+    #[must_use]
+    pub fn commit_under_way(&self) -> Option<u64> {
+        Some(self.shared.commit_edges.load(Ordering::Relaxed)).filter(|edges| edges % 2 == 1)
+    }
+
     /// Makes the writer begin another WAL file with the next commit.
     pub fn seal(&self) {
         self.shared.state.lock().wal.is_sealed = true;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 
@@ -68,6 +68,7 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
         rebuilt: Mutex::default(),
         renaming: Mutex::default(),
         has_again: AtomicBool::new(false),
+        commit_edges: AtomicU64::new(0),
         copies: Mutex::default(),
         repair: Repair::default(),
     };

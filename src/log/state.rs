@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -36,6 +36,8 @@ pub(super) struct Shared {
     pub(super) rebuilt: Mutex<Option<(Name, Arc<Load>)>>,
     /// There is something in `State::again`.
     pub(super) has_again: AtomicBool,
+    /// Goes up when a commit begins, and when it ends.
+    pub(super) commit_edges: AtomicU64,
     pub(super) copies: Mutex<Copies>,
     pub(super) repair: Repair,
     /// See `peers`.

@@ -61,6 +61,13 @@ impl Writer {
         if batches.iter().all(|batch| batch.is_empty()) {
             return Ok(Committed(()));
         }
+        self.shared.commit_edges.fetch_add(1, Ordering::Relaxed);
+        let committed = self.commit_now(batches);
+        self.shared.commit_edges.fetch_add(1, Ordering::Relaxed);
+        committed
+    }
+
+    fn commit_now(&mut self, batches: &[&Batch]) -> Result<Committed, CommitError> {
         // Between two steps of maintenance: each writes down a past that has to be the same at its end.
         let rewrites = batches.iter().flat_map(|batch| &batch.changes).any(LogChange::rewrites_group);
         let shared = rewrites.then(|| Arc::clone(&self.shared));

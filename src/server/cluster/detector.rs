@@ -67,6 +67,11 @@ impl Detector {
     pub(super) fn connected(&mut self, node: u16, process: u64, now_ms: u64) -> Vec<Change> {
         let peer = self.peers.entry(node).or_default();
         let was_there = peer.is_there;
+        if was_there && peer.process == process {
+            // Only its connection is another one: if it counted as gone for a moment, a leader that needs it would step back.
+            peer.is_connected = true;
+            return vec![Change::Back(Node(node), process)];
+        }
         *peer = Peer {
             process,
             is_connected: true,
@@ -97,11 +102,13 @@ impl Detector {
     pub(super) fn heard(&mut self, node: u16, (sent_ms, echoed_ms, state): (u64, u64, u8), follows: bool, now_ms: u64) {
         if let Some(peer) = self.peers.get_mut(&node) {
             (peer.past, peer.leads) = (Some(state & !LEADS), state & LEADS != 0);
-            peer.heard_ms = now_ms;
+            // The end of an earlier connection may have been noticed after this one began.
+            (peer.heard_ms, peer.is_connected) = (now_ms, true);
             peer.sent_ms = peer.sent_ms.max(sent_ms);
             peer.echoed_ms = peer.echoed_ms.max(echoed_ms.min(now_ms));
             if follows {
-                peer.followed_ms = peer.echoed_ms;
+                // What it has said itself: the time of its connection is none that it has heard of.
+                peer.followed_ms = peer.followed_ms.max(echoed_ms.min(now_ms));
             }
         }
     }
@@ -192,6 +199,7 @@ mod tests {
         assert_eq!(detector.ended(2, 8), None, "another process");
         assert_eq!(detector.ended(2, 9), Some(Change::Gone(Node(2))));
         assert_eq!(detector.connected(2, 10, 1_800), [Change::Back(Node(2), 10)]);
+        assert_eq!(detector.connected(2, 10, 1_850), [Change::Back(Node(2), 10)], "the same process");
         assert!(detector.has_other(2, 11) && !detector.has_other(2, 10) && !detector.has_other(3, 11));
         assert_eq!(detector.connected(2, 11, 1_900), [Change::Gone(Node(2)), Change::Back(Node(2), 11)]);
         assert_eq!(detector.alive().collect::<Vec<_>>(), [2]);
@@ -222,6 +230,9 @@ mod tests {
         assert_eq!(detector.lease(1, |node| node != 4, 1_000), 300 + LEASE_MS);
         assert_eq!(detector.lease(2, |_| true, 1_000), 300 + LEASE_MS);
         assert_eq!(detector.lease(2, |node| node == 2, 1_000), 0, "too few");
+        detector.connected(5, 9, 900);
+        detector.heard(5, (1, 200, 0), true, 1_000);
+        assert_eq!(detector.lease(1, |node| node == 5, 1_000), 200 + LEASE_MS, "to connect is not to have heard");
     }
 
     #[test]

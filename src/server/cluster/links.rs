@@ -8,19 +8,24 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader, BufWriter};
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
+use crate::model::narrow::narrow;
 use crate::raft::{Frame, Past};
 
+use super::super::patience::Impatient;
 use super::super::stream::Stream;
 use super::detector::LEADS;
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
@@ -49,6 +54,13 @@ const ENDINGS: usize = 50;
 const CALLING_BACK: Duration = Duration::from_secs(2);
 /// A node that takes nothing for so long is connected to anew.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The connection of one that sends nothing for so long is ended: a machine without power ends none, and its next process would be taken
+/// for a second node with its name.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// When the system asks whether the other end of an idle connection is there, and how often in vain before it is ended.
+const PROBE_AFTER: Duration = Duration::from_secs(10);
+const PROBE_EVERY: Duration = Duration::from_secs(3);
+const PROBES: u32 = 6;
 
 /// What a node says of itself in its beats.
 #[derive(Clone, Copy)]
@@ -69,6 +81,8 @@ struct Link {
     name: String,
     /// Where it was reached last, or says that it is reached, and where the configuration says it is: they are tried in turn.
     addresses: Vec<String>,
+    /// Where its connection goes to, while there is one.
+    reached: Option<SocketAddr>,
     /// That the last connection went to.
     process: u64,
     /// The newest that both speak; 0 until it has said that.
@@ -89,7 +103,14 @@ impl Links {
             return None;
         }
         let (frames, waiting) = mpsc::channel(WAITING_MAX);
-        let link = Link { name: name.to_owned(), addresses: vec![address.to_owned()], process: 0, version: 0, frames };
+        let link = Link {
+            name: name.to_owned(),
+            addresses: vec![address.to_owned()],
+            reached: None,
+            process: 0,
+            version: 0,
+            frames,
+        };
         links.insert(number_of(name), link);
         Some(waiting)
     }
@@ -124,11 +145,18 @@ impl Links {
         links.values().map(|link| (link.name.clone(), link.addresses.first().cloned().unwrap_or_default())).collect()
     }
 
-    /// The address to try; another one with each attempt.
+    /// The address to try; another one with each attempt. First that which works: to look a name up may fail when machines do.
     fn address_of(&self, node: u16, attempt: usize) -> Option<String> {
         let links = self.0.lock();
-        let addresses = &links.get(&node)?.addresses;
-        addresses.get(attempt % addresses.len().max(1)).cloned()
+        let Link { reached, addresses, .. } = links.get(&node)?;
+        let all: Vec<String> = reached.iter().map(SocketAddr::to_string).chain(addresses.iter().cloned()).collect();
+        all.get(attempt % all.len().max(1)).cloned()
+    }
+
+    fn note_reached(&self, node: u16, address: Option<SocketAddr>) {
+        if let Some(link) = self.0.lock().get_mut(&node) {
+            link.reached = address;
+        }
     }
 
     /// A connection to a process of a node begins. What waits was for one that is not there any more.
@@ -190,22 +218,23 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
         };
         match opened {
             Ok((stream, reply)) => {
-                let mut stream = BufWriter::with_capacity(BUFFER, stream);
+                cluster.links.note_reached(node, stream.get_ref().0.peer_addr().ok());
+                // Beats never fill the socket, and the system would try them for a quarter of an hour, ever more rarely.
+                let _ = sockopt::set_tcp_user_timeout(
+                    stream.get_ref().0,
+                    narrow(WRITE_TIMEOUT.as_millis(), "it is seconds"),
+                );
+                let mut stream = BufWriter::with_capacity(BUFFER, Impatient::new(stream, WRITE_TIMEOUT));
                 told.clear();
                 reply.others.iter().for_each(|(name, address)| cluster.meet(name, address));
                 cluster.links.begin(node, reply.from.process, &mut frames);
                 cluster.report();
                 while let Some(frame) = frames.recv().await {
-                    let written = tokio::time::timeout(WRITE_TIMEOUT, async {
-                        for piece in &frame {
-                            stream.write_all(piece).await?;
-                        }
-                        stream.flush().await
-                    });
-                    if !matches!(written.await, Ok(Ok(()))) {
+                    if write(&mut stream, &frame).await.is_err() {
                         break;
                     }
                 }
+                cluster.links.note_reached(node, None);
             }
             Err(error) => {
                 attempt += 1;
@@ -222,6 +251,13 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
         tokio::time::sleep(RETRY).await;
     }
     cluster.refusals.lock().remove(&node);
+}
+
+async fn write(stream: &mut (impl AsyncWrite + Unpin), frame: &[Bytes]) -> std::io::Result<()> {
+    for piece in frame {
+        stream.write_all(piece).await?;
+    }
+    stream.flush().await
 }
 
 /// A connection to a node that lets this one in.
@@ -260,8 +296,19 @@ pub(super) async fn greet_at(
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let connected = tokio::time::timeout(WRITE_TIMEOUT, TcpStream::connect(address));
     let socket = connected.await.map_err(|_| HelloError::TimedOut)??;
-    let _ = socket.set_nodelay(true);
+    prepare(&socket);
     hello::greet(&cluster.keys.load_full(), socket, &greeting()).await
+}
+
+/// The connections of clients have no beats. Without probes one whose other machine is gone would stay for ever, with all that its
+/// client holds, and a firewall would forget one that is idle.
+fn prepare(socket: &TcpStream) {
+    // A socket that takes none of this is closed, which its first read tells.
+    let _ = socket.set_nodelay(true);
+    let _ = sockopt::set_tcp_keepidle(socket, PROBE_AFTER)
+        .and_then(|()| sockopt::set_tcp_keepintvl(socket, PROBE_EVERY))
+        .and_then(|()| sockopt::set_tcp_keepcnt(socket, PROBES))
+        .and_then(|()| sockopt::set_socket_keepalive(socket, true));
 }
 
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
@@ -276,7 +323,7 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
         };
         let (cluster, told) = (Arc::clone(&cluster), Arc::clone(&told));
         tokio::spawn(async move {
-            let _ = socket.set_nodelay(true);
+            prepare(&socket);
             let heard = hello::listen(&cluster.keys.load_full(), socket).await;
             match heard {
                 Ok((stream, greeting)) => {
@@ -369,7 +416,10 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
     let mut stream = BufReader::with_capacity(BUFFER, stream);
-    while let Ok((kind, body)) = read(&mut stream).await {
+    let mut is_silent = false;
+    while let Ok((kind, body)) =
+        read(&mut stream).await.inspect_err(|error| is_silent = error.kind() == ErrorKind::TimedOut)
+    {
         match kind {
             // Groups speak to the other one. If this one lives, it connects again.
             BEAT if cluster.detector.lock().is_replaced(node, other.process) => break,
@@ -399,7 +449,8 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     }
     cluster.detector.lock().disconnected(node, other.process);
     // Whoever is there still may lead, and is not to be taken for gone before it knows that.
-    if is_refused(&other.address).await
+    if !is_silent
+        && is_refused(&other.address).await
         && let Some(change) = cluster.detector.lock().ended(node, other.process)
     {
         tracing::warn!(node = other.name, "another node has ended");
@@ -412,7 +463,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
 async fn is_refused(address: &str) -> bool {
     for _ in 0..ENDINGS {
         match tokio::time::timeout(WRITE_TIMEOUT, TcpStream::connect(address)).await {
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => return true,
+            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
             Ok(_) => tokio::time::sleep(ENDING).await,
             Err(_) => return false,
         }
@@ -422,17 +473,17 @@ async fn is_refused(address: &str) -> bool {
 
 async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<(u8, Bytes)> {
     let mut head = [0; 5];
-    stream.read_exact(&mut head).await?;
+    tokio::time::timeout(READ_TIMEOUT, stream.read_exact(&mut head)).await??;
     let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
     if length > FRAME_MAX {
-        return Err(std::io::ErrorKind::InvalidData.into());
+        return Err(ErrorKind::InvalidData.into());
     }
     let mut body = BytesMut::with_capacity(length.min(READ_AT_ONCE));
     let mut rest = stream.take(length as u64);
     while body.len() < length {
         body.reserve((length - body.len()).min(READ_AT_ONCE));
-        if rest.read_buf(&mut body).await? == 0 {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        if tokio::time::timeout(READ_TIMEOUT, rest.read_buf(&mut body)).await?? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
         }
     }
     Ok((head[4], body.freeze()))
@@ -442,6 +493,17 @@ async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<(u8, Byt
 mod tests {
     use super::*;
     use crate::raft::Node;
+
+    #[test]
+    fn a_name_is_not_looked_up_first_while_its_node_is_reached() {
+        let (links, node) = (Links::default(), number_of("b"));
+        links.add("b", "b:25672");
+        let tried = || [0, 1, 2].map(|attempt| links.address_of(node, attempt).unwrap());
+        links.note_reached(node, "[::1]:7".parse().ok());
+        assert_eq!(tried(), ["[::1]:7", "b:25672", "[::1]:7"]);
+        links.note_reached(node, None);
+        assert_eq!(tried(), ["b:25672"; 3]);
+    }
 
     #[test]
     fn what_was_made_for_one_process_does_not_reach_the_next() {

@@ -28,6 +28,7 @@ mod orders;
 mod passage;
 mod readers;
 mod relief;
+mod stall;
 mod upkeep;
 
 use std::collections::BTreeMap;
@@ -577,15 +578,16 @@ impl Cluster {
         // Some may be known from the log already.
         members.mark_changed();
         let (mut leaderless, mut told) = (0, Members::default());
-        let mut gone: BTreeMap<u16, u64> = BTreeMap::new();
+        let (mut gone, mut stall) = (BTreeMap::<u16, u64>::new(), stall::Stall::default());
         for count in 0_u64.. {
             while tokio::select! {
                 _ = ticks.tick() => false,
                 // Who leads has to know that it is followed.
                 changed = standing.changed() => changed.is_ok(),
             } {
-                self.beat();
+                self.beat(&stall);
             }
+            stall.look(self.log.commit_under_way());
             let is_leading = matches!(self.standing().borrow().0, Standing::Leads(_));
             let now = self.now_ms();
             let changes = self.detector.lock().tick(is_leading, now);
@@ -606,7 +608,7 @@ impl Cluster {
                     (house.forget)(node);
                 }
             }
-            self.beat();
+            self.beat(&stall);
             self.renew_lease();
             // As the log has them: the journal names no members before its first turn.
             self.log.set_copies(self.copies(&self.members()));
@@ -706,7 +708,10 @@ impl Cluster {
     }
 
     /// Tells the others that this node is there.
-    fn beat(&self) {
+    fn beat(&self, stall: &stall::Stall) {
+        if stall.is_stalled() {
+            return;
+        }
         let (now, past) = (self.now_ms(), Past::of(&self.log));
         let leader = self.standing().borrow().1.map_or(0, |leader| leader.0);
         let beat = Beat { past, leads: self.house.get().is_some(), leader, is_fresh: self.clients.are_fresh() };
