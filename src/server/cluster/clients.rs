@@ -120,14 +120,16 @@ impl Clients {
     /// Sees to it that clients speak with the node that leads, whichever that is, until it is this one. Then they end with this
     /// process, as those do that come later: the log does not say what they have published, so the next one would take it again.
     pub(super) async fn attend(cluster: Arc<Cluster>) {
-        let (mut standing, mut process) = (cluster.standing(), 0);
-        for attempt in 0.. {
+        // Only attempts that fail in a row count: the first is at the address that is known to work.
+        let (mut standing, mut process, mut attempt) = (cluster.standing(), 0, 0);
+        loop {
             let leader = standing.borrow_and_update().1;
             let Some(leader) = leader else {
                 // One that is cut off, or has no power, has ended none of their connections.
                 if tokio::time::timeout(PATIENCE, standing.wait_for(|(_, now)| now.is_some())).await.is_err() {
                     cluster.clients.cut_off.send_replace(());
                 }
+                attempt = 0;
                 continue;
             };
             let is_done = match links::open(&cluster, leader.0, attempt, (Purpose::Claims, None)).await {
@@ -145,6 +147,7 @@ impl Clients {
             if process == cluster.process {
                 return;
             }
+            attempt = if is_done { 0 } else { attempt + 1 };
             if is_done {
                 tokio::select! {
                     // It lives as long as this task.

@@ -587,8 +587,8 @@ impl Cluster {
             } {
                 self.beat(&stall);
             }
-            stall.look(self.log.commit_under_way());
             let is_leading = matches!(self.standing().borrow().0, Standing::Leads(_));
+            stall.look(self.log.commit_under_way().filter(|_| is_leading && told.voters().count() > 1));
             let now = self.now_ms();
             let changes = self.detector.lock().tick(is_leading, now);
             for change in changes {

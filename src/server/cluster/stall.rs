@@ -1,4 +1,4 @@
-//! A disk that neither fails nor answers. Whoever would hand the lead over waits for it, too: so the node ceases to say that it is
+//! A disk that neither fails nor answers, where a node leads. Whoever would hand the lead over waits for it, too: so the node ceases to say that it is
 //! there, and the others go on as they do without one that is frozen.
 
 /// Beats for which one commit may wait for the disk. Counted, not timed: a process that stood still has not waited.
@@ -13,14 +13,14 @@ pub(super) struct Stall {
 }
 
 impl Stall {
-    /// To be called with each beat, with the commit that is under way.
+    /// To be called with each beat, with the commit that is under way if another node could lead.
     pub(super) fn look(&mut self, commit: Option<u64>) {
         let was_stalled = self.is_stalled();
         self.beats = if commit.is_some() && commit == self.commit { self.beats + 1 } else { 0 };
         self.commit = commit;
         match (was_stalled, self.is_stalled()) {
             (false, true) => tracing::error!("the disk does not answer: other nodes are to go on without this one"),
-            (true, false) => tracing::info!("the disk answers again"),
+            (true, false) => tracing::info!("this node speaks with the others again"),
             (false, false) | (true, true) => {}
         }
     }
