@@ -239,6 +239,11 @@ pub(super) fn decode(piece: &Bytes, bytes: &[u8], stream: &str, scratch: &mut Ve
     }
 }
 
+/// Values that [`decode`] reads of a message at most. Those of an array may take no bytes at all.
+pub(super) fn values_max(bytes: &[u8]) -> usize {
+    VALUES_MAX.min(bytes.len())
+}
+
 /// A value as a short string, if it can be one.
 fn short_text(value: &FieldValue) -> Option<Vec<u8>> {
     let text = match value {
@@ -264,8 +269,7 @@ impl<'a> Parts<'a> {
     /// None for bytes that are no message.
     fn read(bytes: &'a [u8]) -> Option<Self> {
         let mut parts = Self::default();
-        // Those of an array may take no bytes at all.
-        let mut reader = Reader { rest: bytes, values: VALUES_MAX.min(bytes.len()) };
+        let mut reader = Reader { rest: bytes, values: values_max(bytes) };
         let mut has_body = false;
         while !reader.rest.is_empty() {
             let start = reader.rest;

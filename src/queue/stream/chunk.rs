@@ -17,6 +17,8 @@ use crate::model::stream::{CHUNK_OVERHEAD, ChunkDelivery, Entries, FilterValues,
 /// To pass so many entries, or so many bytes, is about as much work as a delivery.
 const ENTRIES_AS_ONE: u64 = 16;
 pub(super) const BYTES_AS_ONE: usize = 4096;
+/// Likewise to decode so many values of a message.
+const VALUES_AS_ONE: usize = 32;
 
 /// Messages in one form.
 #[derive(Clone, Debug)]
@@ -145,6 +147,15 @@ impl Chunk {
 
     /// The messages from an offset on, each with its offset. Of batches that are compressed there are none.
     pub fn messages_from<'a>(&'a self, stream: &'a str, offset: u64) -> impl Iterator<Item = (u64, Cow<'a, Message>)> {
+        self.made_from(stream, offset).map(|(offset, message, _)| (offset, message))
+    }
+
+    /// The same, each with how much work it was to make it, in deliveries. What it costs does not tell: most values may be left out.
+    pub(super) fn made_from<'a>(
+        &'a self,
+        stream: &'a str,
+        offset: u64,
+    ) -> impl Iterator<Item = (u64, Cow<'a, Message>, usize)> {
         let place = u32::try_from(offset.saturating_sub(self.first)).unwrap_or(u32::MAX);
         let (own, pieces, mut cursor) = match &self.content {
             Content::Messages(messages) => (messages.get(place as usize..).unwrap_or_default(), &[][..], Cursor::START),
@@ -158,9 +169,9 @@ impl Chunk {
         let decoded = entries.map(move |found| {
             let mut message = amqp10::decode(found.piece, found.bytes, stream, &mut scratch);
             message.set_arrived(self.time);
-            (self.first + u64::from(found.place), Cow::Owned(message))
+            (self.first + u64::from(found.place), Cow::Owned(message), amqp10::values_max(found.bytes) / VALUES_AS_ONE)
         });
-        (offset.max(self.first)..).zip(own.iter().map(Cow::Borrowed)).chain(decoded)
+        (offset.max(self.first)..).zip(own).map(|(offset, message)| (offset, Cow::Borrowed(message), 0)).chain(decoded)
     }
 
     /// Its entries, as clients of the stream protocol read them.

@@ -94,8 +94,9 @@ impl Stream {
             return Visit { work, is_done: true };
         }
         let start = reader.offset().unwrap_or_else(|| chunk.first());
-        for (offset, message) in chunk.messages_from(self.name.as_str(), start) {
+        for (offset, message, making) in chunk.made_from(self.name.as_str(), start) {
             let cost = message.cost();
+            work += making;
             if reader.filter.as_ref().is_none_or(|filter| filter.wants_of(chunk, &message)) {
                 if !gate.admits_copy(consumer, cost) {
                     (reader.place, reader.refused) = (Place::At(offset), (offset, cost));

@@ -807,3 +807,16 @@ fn the_log_looks_for_few_times_at_once_and_not_for_readers_that_have_gone() {
     assert_eq!(world.asked.len(), SEARCHES_MAX);
     world.drain();
 }
+
+#[test]
+fn values_that_are_decoded_and_left_out_are_work_of_the_round() {
+    // An empty body, and a footer of 16,000 nulls.
+    let message = [&b"\0\x53\x75\xa0\0\0\x53\x78\xd0\0\0\x3e\x84\0\0\x3e\x80"[..], &[0x40; 16_000]].concat();
+    let entry = [&u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat();
+    let packed = Packed { pieces: vec![entry.repeat(2).into()], messages: 2, ..Packed::default() };
+    let (mut stream, mut effects) = (read_at(2, [0; 100]), Vec::new());
+    stream
+        .found(Found::Chunks { from: 0, chunks: vec![Arc::new(Chunk::new(0, Timestamp(0), Content::Packed(packed)))] });
+    assert!(!stream.serve_round(&mut 1000, &mut Limited { credit: 100, ..Limited::default() }, &mut effects));
+    assert_eq!(effects.len(), 2);
+}
