@@ -260,7 +260,7 @@ struct Client {
     requests: Vec<Request>,
     events: Vec<Event>,
     end_of_input: bool,
-    /// It waits for close-ok, and no node will hear what it has said before: it is not told that all is well.
+    /// It waits for close-ok, and no node will say that all before it is kept: it is not told that all is well.
     is_unheard: bool,
 }
 
@@ -381,7 +381,9 @@ impl Client {
             let now = self.clock.now();
             self.work(now);
             if self.is_unheard {
-                return Err(io::Error::other("no node that leads has heard what the client said before it closed"));
+                return Err(io::Error::other(
+                    "no close-ok: it is not known whether all is kept that the client has sent",
+                ));
             }
             self.write()?;
             self.readers.note_waiting(self.protocol.output().len() as u64);
