@@ -16,6 +16,7 @@ mod detector;
 mod discovery;
 mod doors;
 mod excerpts;
+mod following;
 mod hello;
 mod joining;
 mod keys;
@@ -48,7 +49,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use crate::broker::{Journal, Letter};
 use crate::config::Config;
 use crate::disk::Disk;
-use crate::log::{self, CommitError, Copies, Log, LogError};
+use crate::log::{self, Copies, Log, LogError};
 use crate::management::{ClusterNode, NodeReport, Part};
 use crate::model::claim::{Claims, Digest};
 use crate::model::ids::{ConnectionId, ConnectionNumbers};
@@ -56,14 +57,12 @@ use crate::model::tls::ServerCertificate;
 use crate::raft::{ALL, Errand, Members, Node, Past, Question, Replica, Role, Standing};
 
 use super::clock::Clock;
-use super::ports::Ports;
 use super::stream::Stream;
 use super::{Ended, ServerError};
 use clients::Clients;
 use data::open_log;
 pub(super) use data::{note_damage, note_departure};
 use detector::{Change, Detector};
-use doors::Doors;
 use hello::{Greeting, Introduction};
 pub(super) use hello::{Guest, Purpose};
 use joining::{Acquaintances, TAKEN_OUT};
@@ -71,7 +70,6 @@ use keys::Keys;
 use links::{Beat, Links};
 pub(super) use observer::Observer;
 pub(super) use orders::target;
-use upkeep::Upkeep;
 
 /// How often nodes tell each other that they are there.
 const BEAT: Duration = Duration::from_millis(100);
@@ -81,14 +79,10 @@ const REPORT_BEATS: u64 = 10;
 const REPAIR_BEATS: u64 = 300;
 /// How often the node that leads looks at how all are.
 const OVERSIGHT: Duration = Duration::from_millis(200);
-/// Between two attempts to have another one lead.
-const RELIEF: Duration = Duration::from_secs(5);
 /// Beats without a node that leads after which that is told.
 const LEADERLESS_BEATS: u64 = 50;
 /// Beats without a node that leads, and without most voters, after which requests wait for none.
 const MINORITY_BEATS: u64 = 30;
-/// The longest wait of a node that follows for something to write.
-const REST: Duration = Duration::from_secs(1);
 /// How long a full disk is left alone.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a node that stops waits until another one leads.
@@ -681,32 +675,6 @@ impl Cluster {
         format!("{why}; there: {}; this node has the log up to entry {last}{refusals}", there.join(", "))
     }
 
-    /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
-    async fn oversee(self: Arc<Self>) {
-        let Some(house) = self.house.get() else { return };
-        let (mut was_drained, mut was_short) = (false, false);
-        loop {
-            tokio::time::sleep(OVERSIGHT).await;
-            let nodes = self.nodes();
-            (house.advertise)(&nodes);
-            (house.heed)(relief::alarms(&nodes));
-            // Not at the first look: who has asked for it gets an answer before.
-            let is_drained = std::mem::replace(&mut was_drained, (house.is_drained)()) && was_drained;
-            let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
-            let Some((heir, report)) = relief::heir(&nodes) else { continue };
-            let why = if is_short {
-                "the disk is full here, or cannot be read"
-            } else if is_drained && !report.service.drained {
-                "this node is under maintenance"
-            } else {
-                continue;
-            };
-            tracing::warn!(node = heir.name, "{why}: another node is to lead");
-            self.journal.tell(Letter::HandOver(Node(number_of(short_name(&heir.name)))));
-            tokio::time::sleep(RELIEF).await;
-        }
-    }
-
     /// Tells the others that this node is there.
     fn beat(&self, stall: &stall::Stall) {
         if stall.is_stalled() {
@@ -868,62 +836,6 @@ impl Cluster {
     pub(super) fn open(self: &Arc<Self>, house: House) {
         let _ = self.house.set(house);
         self.others.spawn(Arc::clone(self).oversee());
-    }
-
-    /// Writes what the node that leads sends, and passes clients on to it, until this node is to lead.
-    pub(super) async fn follow(self: &Arc<Self>, config: &Config) -> Result<(Claims, Ports), ServerError> {
-        let doors = Doors::open(self)?;
-        let ready = self.observer.sockets.ready();
-        super::announce(&ready);
-        super::notify::Supervisor::from_environment().ready(&ready);
-        let (mut told, mut is_full) = (None, false);
-        // What is damaged is removed soon, and would only be found again.
-        let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
-            Ok(Upkeep::default())
-        } else {
-            Upkeep::start(self.log.clone())
-        };
-        let mut upkeep = upkeep.map_err(ServerError::Thread)?;
-        while !self.is_to_lead() && !upkeep.has_failed() {
-            // One that was only unfinished may have got the rest since, and count.
-            if self.is_damaged && !data::is_whole(&self.log) && self.detector.lock().has_leader() {
-                drop(upkeep);
-                self.begin_with_nothing()?;
-                return std::future::pending().await;
-            }
-            self.journal.wait(if self.is_damaged { BEAT } else { REST }).await;
-            // That is no wait while frames keep coming, and whoever runs this looks at signals as well.
-            tokio::task::yield_now().await;
-            match self.journal.follow() {
-                Ok(_) if std::mem::take(&mut is_full) => tracing::info!("what other nodes send is written again"),
-                Ok(_) => {}
-                Err(CommitError::Failed(error)) => return Err(failed(config, error)),
-                Err(CommitError::Full) => tokio::time::sleep(Duration::from_millis(1)).await,
-                Err(CommitError::NoSpace { path, error }) => {
-                    if !std::mem::replace(&mut is_full, true) {
-                        tracing::error!(path, %error, "no space for what other nodes send");
-                    }
-                    tokio::time::sleep(RETRY).await;
-                }
-            }
-            if self.log.wants_maintenance() {
-                upkeep.wake();
-            }
-            let leader = self.standing().borrow().1;
-            if leader != told {
-                told = leader;
-                if leader.is_some() {
-                    data::cancel_force_boot(&self.data_dir);
-                }
-                if let Some(leader) = leader.filter(|leader| leader.0 != number_of(&self.own.0)) {
-                    tracing::info!(leader = self.name_of(leader), "another node leads");
-                }
-            }
-        }
-        upkeep.end().map_err(|error| failed(config, error))?;
-        let ports = doors.hand_over().await;
-        tracing::info!("this node leads");
-        Ok((self.gather_claims().await, ports))
     }
 
     /// Closes the connections that this node took while it followed, each with a word: it stops.

@@ -1,6 +1,7 @@
 //! What follows for the node that leads from how the others are: whose alarms block publishers, and who could lead instead.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::broker::Letter;
 use crate::management::{ClusterNode, NodeReport, Part};
@@ -8,6 +9,9 @@ use crate::raft::Node;
 
 use super::hello::Purpose;
 use super::{Cluster, HAND_OVER, OVERSIGHT, links, number_of, short_name};
+
+/// Between two attempts to have another one lead.
+const RELIEF: Duration = Duration::from_secs(5);
 
 /// Alarms of other nodes that block publishers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +39,32 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
 }
 
 impl Cluster {
+    /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
+    pub(super) async fn oversee(self: Arc<Self>) {
+        let Some(house) = self.house.get() else { return };
+        let (mut was_drained, mut was_short) = (false, false);
+        loop {
+            tokio::time::sleep(OVERSIGHT).await;
+            let nodes = self.nodes();
+            (house.advertise)(&nodes);
+            (house.heed)(alarms(&nodes));
+            // Not at the first look: who has asked for it gets an answer before.
+            let is_drained = std::mem::replace(&mut was_drained, (house.is_drained)()) && was_drained;
+            let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
+            let Some((heir, report)) = heir(&nodes) else { continue };
+            let why = if is_short {
+                "the disk is full here, or cannot be read"
+            } else if is_drained && !report.service.drained {
+                "this node is under maintenance"
+            } else {
+                continue;
+            };
+            tracing::warn!(node = heir.name, "{why}: another node is to lead");
+            self.journal.tell(Letter::HandOver(Node(number_of(short_name(&heir.name)))));
+            tokio::time::sleep(RELIEF).await;
+        }
+    }
+
     /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
     ///
     /// # Errors
