@@ -42,6 +42,37 @@ pub(crate) struct Failure {
     explanation: Option<String>,
 }
 
+/// An array that is text from the start. As values, what clients have published may take a hundred times its bytes.
+#[derive(Debug, Default)]
+pub(crate) struct JsonList {
+    /// Without its brackets.
+    text: String,
+    count: u64,
+}
+
+impl JsonList {
+    pub(crate) fn push(&mut self, value: &Value) {
+        if self.count > 0 {
+            self.text.push(',');
+        }
+        self.text.push_str(&value.to_string());
+        self.count += 1;
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    /// 200 with the array between two other parts of JSON.
+    pub(crate) fn answer(self, before: &str, behind: &str) -> Answer {
+        Answer::with(StatusCode::OK, Content::JsonText([before, "[", &self.text, "]", behind].concat().into()))
+    }
+}
+
 impl Answer {
     /// 200 with a JSON body.
     #[must_use]

@@ -174,6 +174,10 @@ async fn dispatch(
         body = read_body(body, max.min(management.settings.body_max)) => body?,
         () = management.node.pause(BODY_PATIENCE_MS) => return Err(Failure::timed_out()),
     };
+    // The caller decides when the body ends: what counts is who it is then.
+    let topology = management.broker.topology();
+    let identity = identity.as_of_now(&topology, management.now()).ok_or_else(Failure::wrong_credentials)?;
+    endpoint.guard.check(&identity, &names, &topology)?;
     let peer = match origin {
         RequestOrigin::Network(peer) => Some(peer),
         RequestOrigin::LocalSocket => None,

@@ -41,7 +41,9 @@ impl Filter {
         }
         let headers = match map.get("headers") {
             None | Some(Value::Null) => Vec::new(),
-            Some(Value::Object(headers)) if headers.len() <= HEADERS_MAX => headers.iter().map(header).collect(),
+            Some(Value::Object(headers)) if headers.len() <= HEADERS_MAX => {
+                headers.iter().map(header).collect::<Result<_, _>>()?
+            }
             Some(_) => {
                 return Err(Failure::bad_request(format!(
                     "filter.headers has to be an object of at most {HEADERS_MAX}"
@@ -104,13 +106,16 @@ impl Filter {
 }
 
 /// A header's name, and its value as text.
-fn header((name, value): (&String, &Value)) -> (String, Option<String>) {
+fn header((name, value): (&String, &Value)) -> Result<(String, Option<String>), Failure> {
     let wanted = match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
         other => Some(other.to_string()),
     };
-    (name.clone(), wanted)
+    if name.len().max(wanted.as_ref().map_or(0, String::len)) > TEXT_MAX {
+        return Err(Failure::bad_request(format!("names and values in filter.headers have at most {TEXT_MAX} bytes")));
+    }
+    Ok((name.clone(), wanted))
 }
 
 /// Whether a header has this value, by what it looks like as JSON.
@@ -181,6 +186,9 @@ mod tests {
         for bad in [json!([]), json!({"key": "a"}), json!({"body": 5}), json!({"headers": many}), json!({"body": long})]
         {
             assert!(Filter::parse(Some(&bad)).is_err(), "{bad}");
+        }
+        for headers in [json!({&long: null}), json!({"a": long}), json!({"a": [long]})] {
+            assert!(Filter::parse(Some(&json!({"headers": headers}))).is_err());
         }
         let filter = json!({"routing_key": "a", "headers": {"b": "c", "d": null}, "body": "e"});
         assert_eq!(Filter::parse(Some(&filter)).unwrap().to_json(), filter);

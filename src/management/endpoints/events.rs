@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes};
@@ -11,11 +12,20 @@ use serde_json::json;
 
 use crate::broker::events::{Feed, Reading};
 
+use super::super::Management;
 use super::super::answer::{Answer, Content, Failure};
 use super::super::call::Call;
+use super::super::identity::Identity;
 use super::stream::event;
 
-type Next = Pin<Box<dyn Future<Output = (Option<Reading>, Feed)> + Send>>;
+type Next = Pin<Box<dyn Future<Output = (Option<Reading>, Reader)> + Send>>;
+
+/// Who follows the events.
+struct Reader {
+    feed: Feed,
+    management: Arc<Management>,
+    identity: Identity,
+}
 
 /// A body that has one line for each event, and no end.
 struct Lines {
@@ -23,14 +33,20 @@ struct Lines {
 }
 
 /// Every event from now on is a line of JSON: `event` is what happened, the rest are its fields. A reader who is too slow
-/// gets a line `{"lagged": COUNT}` for those that are missing.
+/// gets a line `{"lagged": COUNT}` for those that are missing. The answer ends when the reader is no administrator any more.
 pub(crate) async fn follow(call: Call) -> Result<Answer, Failure> {
-    let body = Body::new(Lines { next: next(call.management.broker.feed()) });
+    let Call { management, identity, .. } = call;
+    let body = Body::new(Lines { next: next(Reader { feed: management.broker.feed(), management, identity }) });
     Ok(Answer::with(StatusCode::OK, Content::Stream("application/x-ndjson", body)))
 }
 
-fn next(mut feed: Feed) -> Next {
-    Box::pin(async move { (feed.next().await, feed) })
+fn next(mut reader: Reader) -> Next {
+    Box::pin(async move {
+        let Reader { feed, management, identity } = &mut reader;
+        let reading = feed.next().await;
+        let identity = identity.as_of_now(&management.broker.topology(), management.now());
+        (reading.filter(|_| identity.is_some_and(|identity| identity.is_administrator())), reader)
+    })
 }
 
 fn line(reading: &Reading) -> String {
@@ -49,17 +65,15 @@ impl hyper::body::Body for Lines {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Self::Data>, Self::Error>>> {
-        let (reading, feed) = ready!(self.next.as_mut().poll(context));
+        let (reading, reader) = ready!(self.next.as_mut().poll(context));
         let Some(reading) = reading else { return Poll::Ready(None) };
-        self.next = next(feed);
+        self.next = next(reader);
         Poll::Ready(Some(Ok(Frame::data(Bytes::from(line(&reading))))))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::broker::events::Notice;
 

@@ -11,7 +11,7 @@ use crate::model::message::Message;
 use crate::model::names::ConsumerTag;
 use crate::model::request::Ask;
 
-use super::super::answer::{Answer, Failure};
+use super::super::answer::{Answer, Failure, JsonList};
 use super::super::call::Call;
 use super::super::fields::properties_to_json;
 use super::super::filter::Filter;
@@ -42,6 +42,10 @@ struct Wanted {
 }
 
 impl Wanted {
+    fn is_met(&self, shown: &JsonList) -> bool {
+        shown.count() >= self.count || shown.bytes() >= 2 * BYTES_MAX
+    }
+
     fn read(object: &Map<String, Value>, now: Timestamp) -> Result<Self, Failure> {
         let number = |key: &str, default: u64, least: u64, most: u64| match object.get(key) {
             None | Some(Value::Null) => Ok(default),
@@ -90,7 +94,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
         return peek_stream(&call, &queue, &wanted).await;
     }
     let mut walk = Walk { queue: queue.id, cursor: wanted.cursor, skip: wanted.skip };
-    let (mut shown, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
+    let (mut shown, mut looked_at, mut bytes) = (JsonList::default(), 0, 0);
     let now = call.management.now();
     let cursor = 'looks: loop {
         let Some(part) = walk.go_on(&call.management).await? else { break None };
@@ -101,9 +105,9 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
             bytes += seen.message.cost();
             let position = walk.pass_by(&seen);
             if wanted.filter.matches(&seen.message) {
-                shown.push(render(&seen, position, wanted.payload, now));
+                shown.push(&render(&seen, position, wanted.payload, now));
             }
-            if shown.len() as u64 >= wanted.count || looked_at >= LOOKED_AT_MAX || bytes >= BYTES_MAX {
+            if wanted.is_met(&shown) || looked_at >= LOOKED_AT_MAX || bytes >= BYTES_MAX {
                 break 'looks Some(walk.cursor.text());
             }
         }
@@ -111,12 +115,12 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
             break Some(walk.cursor.text());
         }
     };
-    Ok(Answer::json(json!({"messages": shown, "looked_at": looked_at, "cursor": cursor})))
+    Ok(page(shown, looked_at, cursor))
 }
 
 /// The same of a stream: positions are offsets, and all that is kept is ready.
 async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Answer, Failure> {
-    let (mut shown, mut looked_at, mut bytes) = (Vec::new(), 0, 0);
+    let (mut shown, mut looked_at, mut bytes) = (JsonList::default(), 0, 0);
     let now = call.management.now();
     let (mut next, mut parts) = (wanted.cursor.position.max(wanted.skip), 0);
     let since = wanted.since.filter(|_| next == 0);
@@ -145,9 +149,9 @@ async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Ans
             if !is_older && wanted.filter.matches(&message) {
                 let mut one = render_message(&message, offset, wanted.payload, now);
                 one["state"] = "ready".into();
-                shown.push(one);
+                shown.push(&one);
             }
-            if shown.len() as u64 >= wanted.count || looked_at >= LOOKED_AT_MAX || bytes >= BYTES_MAX {
+            if wanted.is_met(&shown) || looked_at >= LOOKED_AT_MAX || bytes >= BYTES_MAX {
                 break 'looks Some(Cursor { position: next, ..wanted.cursor }.text());
             }
         }
@@ -157,7 +161,11 @@ async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Ans
             break Some(Cursor { position: next, ..wanted.cursor }.text());
         }
     };
-    Ok(Answer::json(json!({"messages": shown, "looked_at": looked_at, "cursor": cursor})))
+    Ok(page(shown, looked_at, cursor))
+}
+
+fn page(shown: JsonList, looked_at: u64, cursor: Option<String>) -> Answer {
+    shown.answer(r#"{"messages":"#, &format!(r#","looked_at":{looked_at},"cursor":{}}}"#, Value::from(cursor)))
 }
 
 fn render(seen: &Seen, position: u64, payload_max: usize, now: Timestamp) -> Value {

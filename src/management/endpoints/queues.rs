@@ -14,7 +14,7 @@ use crate::model::names::{QueueName, VhostName};
 use crate::model::request::{Ask, DeclareQueue, Peeked, SettleOutcome};
 use crate::model::statistics::{QueueNumber, QueueStatistics};
 
-use super::super::answer::{Answer, Failure};
+use super::super::answer::{Answer, Failure, JsonList};
 use super::super::call::{Call, boolean, map_of};
 use super::super::fields::{json_to_table, properties_to_json, table_to_json};
 use super::super::history::Subject;
@@ -412,18 +412,17 @@ pub(crate) async fn take(call: Call) -> Result<Answer, Failure> {
         _ => Failure::bad_request(super::exchanges::with_code(&exception)),
     };
     let mut operation = begin(&call, &vhost)?;
-    let mut taken = Vec::new();
-    let mut bytes = 0;
-    while (taken.len() as u64) < wanted.count && bytes < GET_BYTES_MAX {
+    let (mut taken, mut shown, mut bytes) = (Vec::new(), JsonList::default(), 0);
+    while shown.count() < wanted.count && bytes.max(shown.bytes() / 2) < GET_BYTES_MAX {
         let Some(got) = operation.get(&queue).await.map_err(refused)? else { break };
         bytes += got.message.cost();
+        shown.push(&render_message(&got, &wanted));
         taken.push(got);
     }
-    let shown = taken.iter().map(|got| render_message(got, &wanted)).collect();
     if !taken.is_empty() {
         operation.settle(taken, wanted.outcome).await.map_err(refused)?;
     }
-    Ok(Answer::json(Value::Array(shown)))
+    Ok(shown.answer("", ""))
 }
 
 fn render_message(got: &Got, wanted: &Wanted) -> Value {

@@ -66,6 +66,9 @@ pub(crate) async fn begin_job(call: Call) -> Result<Answer, Failure> {
         To::Origin | To::Queue(_) | To::Exchange(..) => {}
     }
     check(&call, &vhost, &queue.name, &to).await?;
+    if queue.exclusive.is_some() {
+        return Err(Failure::bad_request("the queue is exclusive: only its connection takes messages from it"));
+    }
     let now_ms = call.management.now().0;
     let user = call.identity.acting_user();
     let look = Browse { section: Section::Ready, from: Spot::FIRST, skip: 0, count: 1 };
