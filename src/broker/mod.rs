@@ -198,7 +198,7 @@ pub struct Broker {
     /// What the shards share.
     common: shard::Common,
     /// Bytes of publishes that open transactions hold.
-    transaction_bytes: Arc<AtomicU64>,
+    transactions: Arc<session::Transactions>,
     replies: ReplyRegistry,
     connections: AtomicUsize,
     /// The connections that front ends have made known.
@@ -337,7 +337,13 @@ impl Broker {
     /// Those in open transactions.
     #[must_use]
     pub fn transaction_bytes(&self) -> u64 {
-        self.transaction_bytes.load(Ordering::Relaxed)
+        self.transactions.bytes()
+    }
+
+    /// Large transactions are refused when all together would hold more than this many bytes. They cannot leave memory, and their commits
+    /// wait for the end of an alarm: they must not be enough to cause one.
+    pub fn limit_transactions(&self, bytes_max: u64) {
+        self.transactions.limit(bytes_max);
     }
 
     /// What the log has in memory: batches on their way to it, and where which entry is.
@@ -350,7 +356,8 @@ impl Broker {
     /// even if their budget is larger.
     pub fn limit_memory(&self, bytes_max: Option<u64>) {
         let share = bytes_max.map_or(u64::MAX, |bytes| bytes / self.shards.len().max(1) as u64);
-        if self.common.memory_ceiling.swap(share, Ordering::Relaxed) != share {
+        // Each time while it holds: a shard that was in the middle of a turn has missed it.
+        if self.common.memory_ceiling.swap(share, Ordering::Relaxed) != share || bytes_max.is_some() {
             self.shards.iter().for_each(|cell| cell.wake.notify_one());
         }
     }
@@ -425,7 +432,7 @@ impl Broker {
         if alarm < before {
             cell.wake.notify_one();
         }
-        left || !cell.mailbox.is_empty()
+        left || !cell.mailbox.is_empty() || !cell.flushed.is_empty()
     }
 
     /// Whether dead letters are on their way that somebody waits for: what they come from is not settled before.

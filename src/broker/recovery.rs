@@ -259,7 +259,7 @@ impl Broker {
             journal,
             loads: Loads::default(),
             common,
-            transaction_bytes: Arc::default(),
+            transactions: Arc::default(),
             replies: ReplyRegistry::default(),
             connections: AtomicUsize::new(0),
             registry: Registry::default(),
@@ -316,7 +316,7 @@ impl Broker {
     pub(super) fn store_definitions_if_due(&self, have_left_the_wal: bool) -> Result<bool, CommitError> {
         let mut log = self.definitions.lock();
         let many = log.since_snapshot >= SNAPSHOT_CHANGES_MIN.max(log.snapshot_changes);
-        log.is_due |= have_left_the_wal && log.since_snapshot > 0;
+        log.is_due |= have_left_the_wal && log.since_snapshot > 0 && !log.is_shared;
         let due = many || log.is_due;
         drop(log);
         match due.then(|| self.store_definitions()) {
@@ -333,7 +333,9 @@ impl Broker {
         let metadata = self.metadata.lock();
         let mut log = self.definitions.lock();
         let through = log.next_index - 1;
-        let snapshot = definitions::encode_snapshot(&metadata.durable(), through);
+        let changes = metadata.durable();
+        log.snapshot_changes = changes.len() as u64;
+        let snapshot = definitions::encode_snapshot(&changes, through);
         if log.is_shared {
             self.share_definitions(&mut log, &snapshot);
             return Ok(());
@@ -357,7 +359,6 @@ impl Broker {
         };
         tell(&stored.reports);
         let keep_after = stored.keep_after;
-        log.snapshot_changes += since;
         log.has_snapshot = true;
         log.is_due = false;
         let dead = Range { first: log.dead_through + 1, last: keep_after };
@@ -379,7 +380,6 @@ impl Broker {
         batch.settle(METADATA, &[Range { first: log.dead_through + 1, last: index - 1 }]);
         batch.set_urgent();
         (log.next_index, log.dead_through) = (index + 1, index - 1);
-        log.snapshot_changes += log.since_snapshot;
         (log.since_snapshot, log.is_due, log.has_snapshot) = (0, false, true);
         self.submit(Submission { batch, ..Submission::default() });
     }

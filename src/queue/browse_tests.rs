@@ -193,3 +193,16 @@ fn what_is_moved_leaves_from_where_it_was_seen_or_comes_back_there() {
         }
     }
 }
+
+#[test]
+fn what_is_being_moved_keeps_its_place_through_a_purge() {
+    let mut random = Random::new(1);
+    let mut stored = Stored::new(queues().remove(2), &mut random);
+    let home = stored.walk(&mut random, 0)[0];
+    stored.lift(home);
+    let Reply::Got { index, .. } = stored.apply(Command::Get { holder: HOLDER, no_ack: false }) else { panic!() };
+    stored.apply(Command::Purge);
+    stored.apply(Command::Settle { consumer: HOLDER, indexes: vec![index], outcome: SettleOutcome::Requeue });
+    stored.put_back(home);
+    assert_eq!(stored.walk(&mut random, 0).len(), 2);
+}

@@ -76,6 +76,8 @@ pub struct Fifo {
     drops_left: u32,
     /// There are more messages than the limits allow.
     untrimmed: bool,
+    /// Somebody was not served for messages that were to expire first. Another command may end that, and serves nobody.
+    owes_tick: bool,
     tally: Tally,
     /// Deleted or gone.
     finished: bool,
@@ -104,6 +106,7 @@ impl Fifo {
             head_needed: ForHead::Idle,
             drops_left: 0,
             untrimmed: false,
+            owes_tick: false,
             tally: Tally::default(),
             finished: false,
             options,
@@ -131,6 +134,18 @@ impl Fifo {
             return self.apply_to_cold(now, command, gate, effects);
         }
         self.carry_out(now, command, gate, effects)
+    }
+
+    /// Answers a publish to a queue that has ended here and not yet in the log. A crash brings that back, so the message needs a record.
+    #[cold]
+    pub fn enqueue_late(&mut self, now: Timestamp, publish: &Publish) -> Reply {
+        assert!(self.finished, "a queue that goes on keeps what it is given");
+        if !self.is_logged(&publish.message) {
+            return Reply::None;
+        }
+        let (index, expires) = (self.next_index, limits::expiry(&self.options, now, publish.expiration_ms));
+        self.next_index += 1;
+        Reply::Kept { index: MessageIndex(index), expires: (expires != NEVER).then_some(expires) }
     }
 
     /// Carries out a command when some messages are not in memory; no command makes that so.
@@ -206,7 +221,7 @@ impl Fifo {
         if self.finished {
             return None;
         }
-        if self.untrimmed {
+        if self.untrimmed || self.owes_tick {
             return Some(Timestamp(0));
         }
         let due = self.delayed.as_ref().map_or(NEVER, |delayed| delayed.deadline(self.ready.returned()));
@@ -484,6 +499,7 @@ impl Fifo {
             return Reply::Empty;
         }
         if self.has_expired(now) {
+            self.owes_tick = true;
             return Reply::Later;
         }
         self.head_needed = ForHead::Needed;
@@ -574,6 +590,7 @@ impl Fifo {
     }
 
     fn tick(&mut self, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
+        self.owes_tick = false;
         self.end_delays(now, effects);
         self.send_letters(now, effects);
         if self.next_timeout <= now {
@@ -596,7 +613,11 @@ impl Fifo {
         loop {
             // In head-only mode the message behind a delivered one may have expired long ago.
             self.expire(now, effects);
-            if self.ready.is_empty() || self.has_expired(now) {
+            if self.ready.is_empty() {
+                return;
+            }
+            if self.has_expired(now) {
+                self.owes_tick = true;
                 return;
             }
             if self.ready.is_head_cold() {

@@ -805,3 +805,32 @@ fn many_unanswered_deliveries_time_out_at_most_a_sixteenth_late() {
     assert!(ticks < 50, "{ticks} scans");
     assert_eq!(fifo.next_deadline(), None);
 }
+
+#[test]
+fn who_waited_for_many_to_expire_is_served_whichever_command_lets_the_last_go() {
+    let (holder, late) = (consumer("a"), Timestamp(200));
+    for is_get in [false, true] {
+        let mut fifo = Fifo::new(Arc::default(), Durability::Transient, Timestamp(0));
+        let (mut effects, origin) = (Vec::new(), PublishOrigin::Untracked);
+        let mut apply = |now, command| fifo.apply(now, command, &mut Valve::default(), &mut effects);
+        for expiration_ms in [Some(100); 1500].into_iter().chain([None]) {
+            apply(
+                Timestamp(0),
+                Command::Enqueue(Publish { message: message("m", 0, 0), expiration_ms, origin, deaths: None }),
+            );
+        }
+        if is_get {
+            assert!(matches!(apply(late, Command::Get { holder, no_ack: true }), Reply::Later));
+        } else {
+            let (prefetch, no_ack, exclusive, priority, timeout_ms) = (0, true, false, 0, None);
+            let (consumer, tag, arguments) = (holder, tag("a"), FieldTable::default());
+            let subscription =
+                Subscription { consumer, tag, prefetch, no_ack, exclusive, priority, timeout_ms, arguments };
+            apply(late, Command::Subscribe(subscription));
+        }
+        apply(late, Command::Touch);
+        assert!(fifo.next_deadline().is_some_and(|due| due <= late));
+        fifo.apply(late, Command::Tick, &mut Valve::default(), &mut effects);
+        assert_eq!((effects.len(), fifo.next_deadline()), (usize::from(!is_get), None));
+    }
+}

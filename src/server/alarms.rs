@@ -195,6 +195,8 @@ fn check_memory(shared: &Shared) {
     let alarm = used > watermark;
     // What can leave memory does, so that the alarm ends even if nobody consumes.
     shared.broker.limit_memory(alarm.then_some(watermark / 4));
+    // A watermark of 0 is how operators block publishers for a while.
+    shared.broker.limit_transactions(if watermark == 0 { u64::MAX } else { watermark / 2 });
     if shared.alarms.holds(Cause::Memory) == alarm {
         return;
     }

@@ -45,6 +45,7 @@ use super::topology::{Topology, VhostTopology};
 use batch::ShardBatch;
 use copies::{Copies, Pacing};
 use routes::RouteCache;
+pub(super) use transaction::Transactions;
 use transaction::{Commit, HeldBytes, Transaction};
 use waiting::Waiting;
 
@@ -171,7 +172,7 @@ impl Session {
             topology: broker.topology.load_full(),
             vhost: None,
             channels: IdMap::default(),
-            held_bytes: HeldBytes::new(&broker.transaction_bytes),
+            held_bytes: HeldBytes::new(&broker.transactions),
             committing: None,
             copies: None,
             pacing: Pacing::ByCredit,

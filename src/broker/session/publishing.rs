@@ -26,7 +26,7 @@ use super::super::firehose::{self, TracePlace};
 use super::super::replies::token_of;
 use super::Session;
 use super::routes::{Found, Route, Routed};
-use super::transaction::{Commit, HELD_MAX, Transaction};
+use super::transaction::{Commit, Transaction};
 
 /// Bytes of a held publish besides the message's cost: itself, and its envelope when the transaction commits.
 const HELD_COST: u64 = 256;
@@ -157,11 +157,7 @@ impl Session {
         let Some(state) = self.channels.get_mut(&channel.serial) else { return Ok(()) };
         let held = HeldPublish { route, publish: publish_of(request, expiration_ms, deaths), mandatory };
         let transaction = state.transaction.get_or_insert_with(|| Transaction::new(&self.held_bytes));
-        if transaction.add(held) {
-            return Ok(());
-        }
-        let text = format!("the transactions of a connection may hold {HELD_MAX} bytes of publishes");
-        Err(Exception::new(ReplyCode::ResourceError, text))
+        transaction.add(held).map_err(|text| Exception::new(ReplyCode::ResourceError, text))
     }
 
     fn check_exchange(&mut self, message: &Message) -> Result<(), Exception> {

@@ -10,18 +10,43 @@ use crate::model::request::Settlement;
 use super::publishing::HeldPublish;
 
 /// Bytes of publishes that the transactions of a connection may hold.
-pub(super) const HELD_MAX: u64 = 256 * 1024 * 1024;
+const HELD_MAX: u64 = 256 * 1024 * 1024;
+/// So many it may hold whatever others do.
+const HELD_MIN: u64 = 1024 * 1024;
+
+/// What the transactions of all connections hold, and may hold, in bytes.
+#[derive(Debug)]
+pub(in crate::broker) struct Transactions {
+    bytes: AtomicU64,
+    bytes_max: AtomicU64,
+}
+
+impl Default for Transactions {
+    fn default() -> Self {
+        Self { bytes: AtomicU64::new(0), bytes_max: AtomicU64::new(u64::MAX) }
+    }
+}
+
+impl Transactions {
+    pub(in crate::broker) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::broker) fn limit(&self, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+}
 
 /// Bytes held by the transactions of one connection, and by those of all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeldBytes {
     connection: Arc<AtomicU64>,
-    all: Arc<AtomicU64>,
+    all: Arc<Transactions>,
 }
 
 impl HeldBytes {
     /// Of a new connection, among `all`.
-    pub(super) fn new(all: &Arc<AtomicU64>) -> Self {
+    pub(super) fn new(all: &Arc<Transactions>) -> Self {
         Self { connection: Arc::default(), all: Arc::clone(all) }
     }
 }
@@ -40,19 +65,26 @@ impl Transaction {
         Self { publishes: Vec::new(), routes: HashSet::new(), bytes: 0, held: held.clone() }
     }
 
-    /// Adds a publish; false when the connection's transactions would hold too much.
-    pub(super) fn add(&mut self, publish: HeldPublish) -> bool {
+    /// Adds a publish; or says why that would be too much.
+    pub(super) fn add(&mut self, publish: HeldPublish) -> Result<(), String> {
         let (place, memory) = publish.route().place_and_memory();
         let is_first = self.routes.insert(place);
         let bytes = publish.memory() + if is_first { memory } else { 0 };
-        if self.held.connection.load(Ordering::Relaxed) + bytes > HELD_MAX {
-            return false;
+        let (own, all_max) =
+            (self.held.connection.load(Ordering::Relaxed), self.held.all.bytes_max.load(Ordering::Relaxed));
+        if own + bytes > HELD_MAX {
+            return Err(format!("the transactions of a connection may hold {HELD_MAX} bytes of publishes"));
+        }
+        if own + bytes > HELD_MIN && self.held.all.bytes() + bytes > all_max {
+            return Err(format!(
+                "all transactions together may hold {all_max} bytes of publishes, half of memory.high_watermark"
+            ));
         }
         self.bytes += bytes;
         self.held.connection.fetch_add(bytes, Ordering::Relaxed);
-        self.held.all.fetch_add(bytes, Ordering::Relaxed);
+        self.held.all.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.publishes.push(publish);
-        true
+        Ok(())
     }
 
     /// Takes the publishes out. They count until the transaction is dropped.
@@ -76,6 +108,6 @@ pub(super) struct Commit {
 impl Drop for Transaction {
     fn drop(&mut self) {
         self.held.connection.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.held.all.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.held.all.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

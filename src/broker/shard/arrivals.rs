@@ -56,7 +56,7 @@ impl Shard {
             }
             Put::Nowhere => {
                 if let Some(owed) = owed_for(ticket, origin, Verdict::Confirmed) {
-                    let number = self.came_too_late(queue, &mut Arrival::None);
+                    let number = self.came_too_late(&mut Arrival::None);
                     self.owe(number, Some(owed), now, topology);
                 }
                 return;
@@ -104,7 +104,7 @@ impl Shard {
             let put = self.put(queue, fan_out.publish.clone(), now);
             if matches!(put, Put::Nowhere) {
                 if is_awaited && fan_out.publish.message.is_persistent() {
-                    self.came_too_late(queue, &mut fan_out.arrival);
+                    self.came_too_late(&mut fan_out.arrival);
                 }
                 continue;
             }

@@ -65,7 +65,7 @@ impl Shard {
             }
         }
         self.tell_end(connection, Internal::ShardDown);
-        self.hand_out();
+        self.hand_out_to(connection);
         self.links.remove(&connection);
     }
 

@@ -153,20 +153,25 @@ impl Shard {
 
     /// Gives every connection its events, as one batch.
     pub(super) fn hand_out(&mut self) {
-        for connection in self.touched.drain(..) {
-            let link = self.links.get_mut(&connection).expect("a link leaves after its last events");
-            link.book();
-            if !link.events.is_empty() {
-                let spare = self.output.spare.pop().unwrap_or_default();
-                let events = mem::replace(&mut link.events, spare);
-                self.output.events.push((Arc::clone(&link.outbox), events));
-            }
-            if !link.held.is_empty() {
-                let Held { events, .. } = &mut self.output.submission.held;
-                events.push((Arc::clone(&link.outbox), mem::take(&mut link.held)));
-            }
-        }
+        let mut touched = mem::take(&mut self.touched);
+        touched.drain(..).for_each(|connection| self.hand_out_to(connection));
+        self.touched = touched;
         self.output.submission.held.turn = Some(TurnMark::new(&self.durable, self.turns.current));
+    }
+
+    /// The same for one. In the middle of a turn only for one that ends: what is told later could overtake it.
+    pub(super) fn hand_out_to(&mut self, connection: ConnectionId) {
+        let Some(link) = self.links.get_mut(&connection) else { return };
+        link.book();
+        if !link.events.is_empty() {
+            let spare = self.output.spare.pop().unwrap_or_default();
+            let events = mem::replace(&mut link.events, spare);
+            self.output.events.push((Arc::clone(&link.outbox), events));
+        }
+        if !link.held.is_empty() {
+            let Held { events, .. } = &mut self.output.submission.held;
+            events.push((Arc::clone(&link.outbox), mem::take(&mut link.held)));
+        }
     }
 }
 

@@ -46,9 +46,7 @@ impl Shard {
     /// effects, for `after`.
     #[inline(always)]
     pub(super) fn put(&mut self, queue: QueueId, publish: Publish, now: Timestamp) -> Put {
-        let Some(owned) = self.queues.get_mut(&queue).filter(|owned| owned.leaving.is_none()) else {
-            return self.put_into_stream(queue, publish);
-        };
+        let Some(owned) = self.queues.get_mut(&queue) else { return self.put_into_stream(queue, publish) };
         let origin = publish.origin;
         if let Some(publishers) = &owned.publishers
             && let Some(channel) = origin.channel().filter(|channel| !publishers.is_last(*channel))
@@ -68,7 +66,11 @@ impl Shard {
         let durably = owned.machine.is_logged(&publish.message);
         let logged = (durably || owned.recording).then(|| (publish.message.clone(), publish.deaths.clone()));
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
-        let reply = owned.machine.apply(now, Command::Enqueue(publish), &mut gate, &mut self.effects);
+        let reply = match owned.leaving {
+            None => owned.machine.apply(now, Command::Enqueue(publish), &mut gate, &mut self.effects),
+            // It must not wait for the queue's end, which waits for dead letters: it may be one of them.
+            Some(_) => owned.machine.enqueue_late(now, &publish),
+        };
         if let Reply::Kept { index, expires } = reply
             && let Some((message, deaths)) = logged
         {

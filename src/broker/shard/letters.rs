@@ -195,13 +195,10 @@ impl Shard {
 
     /// A message came for a queue that is deleted, which counts as taken, but not before that is durable: a crash may
     /// bring the queue back. The number under which that is waited for.
-    pub(super) fn came_too_late(&mut self, queue: QueueId, arrival: &mut Arrival) -> u64 {
+    pub(super) fn came_too_late(&mut self, arrival: &mut Arrival) -> u64 {
         let number = arrival.number(&mut self.letters);
         self.letters.add(number, 1);
-        match self.queues.get_mut(&queue).and_then(|owned| owned.leaving.as_mut()) {
-            Some(leaving) => leaving.arrivals.push(number),
-            None => self.output.submission.held.add_letter(self.index, number),
-        }
+        self.output.submission.held.add_letter(self.index, number);
         number
     }
 
@@ -274,16 +271,13 @@ impl Shard {
         let leaving = if owned.dying == 0 { owned.leaving.take() } else { None };
         let definition = Arc::clone(&owned.definition);
         self.dirty.push(queue);
-        if let Some(Leaving { user, answer, effects, arrivals }) = leaving.map(|leaving| *leaving) {
+        if let Some(Leaving { user, answer, effects }) = leaving.map(|leaving| *leaving) {
             if let Some((reply, ask)) = answer {
                 self.reply(&definition, reply, ask);
             }
             let others = mem::replace(&mut self.effects, effects);
             self.after(queue, now, topology);
             self.effects = others;
-            for number in arrivals {
-                self.output.submission.held.add_letter(self.index, number);
-            }
             self.remove(queue, user);
         }
     }

@@ -83,6 +83,7 @@ impl Shard {
         self.after(queue, now, topology);
         // Somebody may have waited for them.
         self.command(queue, Command::Tick, None, now, topology);
+        self.ask_again(queue, now, topology);
     }
 
     /// Goes on with what had to wait for a part of the log.
@@ -121,6 +122,9 @@ impl Shard {
             self.work += 1;
             // What is moved pushes nothing out.
             if self.queues.get(&queue).is_some_and(|owned| owned.machine.is_full_for(&landing.message)) {
+                continue;
+            }
+            if self.queues.get(&queue).is_some_and(|owned| owned.leaving.is_some()) {
                 continue;
             }
             let (message, deaths) = (landing.message.clone(), landing.deaths.clone());

@@ -25,8 +25,6 @@ pub(super) struct Leaving {
     pub(super) user: Option<UserName>,
     pub(super) answer: Option<(Reply, Option<(ChannelRef, AskKind)>)>,
     pub(super) effects: Vec<Effect>,
-    /// What came for it meanwhile counts as taken when it is gone: the numbers of those that wait for that.
-    pub(super) arrivals: Vec<u64>,
 }
 
 impl Shard {
@@ -93,8 +91,9 @@ impl Shard {
         let Some(owned) = self.queues.get_mut(&queue) else {
             return self.command_stream(queue, command, ask, now, topology);
         };
-        if owned.leaving.is_some() && ask.is_some() {
-            return owned.waiting.push((command, ask));
+        if owned.leaving.is_some() {
+            // Who asks is answered when it is gone. For others there is nothing left to do.
+            return owned.waiting.extend(ask.map(|_| (command, ask)));
         }
         match &command {
             Command::Subscribe(subscription) => note_consumer(&mut self.links, subscription.consumer, queue),
@@ -129,7 +128,7 @@ impl Shard {
         let deleted = matches!(reply, Reply::Deleted(_));
         if deleted && owned.dying > 0 {
             let effects = mem::take(&mut self.effects);
-            owned.leaving = Some(Box::new(Leaving { answer: Some((reply, ask)), effects, ..Leaving::default() }));
+            owned.leaving = Some(Box::new(Leaving { user: None, answer: Some((reply, ask)), effects }));
             let user = self.asker(ask);
             if let Some(before) = before {
                 self.note_consumers(queue, &before, deleted);

@@ -179,6 +179,8 @@ impl Shard {
         if count > 0 {
             self.output.lost.push((queue, count));
         }
+        // The stream may be deleted before the turn ends.
+        self.tell_told(queue);
         self.touch_stream(queue);
     }
 

@@ -1,7 +1,6 @@
 //! One message for many queues: an envelope and a verdict for each shard, and turns of bounded length.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::super::envelope::Envelope;
@@ -443,7 +442,7 @@ fn a_commit_whose_client_is_gone_is_whole() {
 fn a_transaction_counts_each_route_that_it_keeps_once() {
     let mut bench = Bench::new(1);
     bench.queues(1000);
-    let held = |bench: &Bench| bench.broker.transaction_bytes.load(Ordering::Relaxed);
+    let held = |bench: &Bench| bench.broker.transaction_bytes();
     let first = transactional(vec![bench.request("amq.fanout", "", NO_PROPERTIES)]);
     let submit = |bench: &mut Bench, mut requests: Vec<Request>| {
         let before = held(bench);

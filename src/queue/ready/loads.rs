@@ -179,6 +179,8 @@ impl Ready {
         self.delivered_before = cleared.delivered_before;
         self.delivered_before_in = cleared.delivered_before_in;
         self.strays = cleared.strays;
+        // What is being moved may come back to its place.
+        self.next_return = cleared.next_return;
         // What is under way is answered yet.
         self.loads.under_way = cleared.loads.under_way;
         count

@@ -190,3 +190,24 @@ def test_field_types_of_the_death_headers(channel, name, monkeypatch):
     assert (b"S", headers["x-first-death-reason"]) in kinds
     # The broker sorts the headers it changes.
     assert list(headers) == sorted(headers)
+
+
+@pytest.mark.parametrize("length", [1, 2])
+def test_queues_are_deleted_while_their_letters_go_round(connect, name, length):
+    """Each stays until its letters are in the next one."""
+    queues, count = [name(f"circle{place}") for place in range(length)], 5000
+    connection = connect()
+    channels = [connection.channel() for _ in queues]
+    for channel, queue, following in zip(channels, queues, queues[1:] + queues[:1], strict=True):
+        channel.queue_declare(queue, durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": following})
+        for _ in range(count):
+            channel.basic_publish("", queue, b"", pika.BasicProperties(delivery_mode=2))
+        messages = channel.consume(queue, inactivity_timeout=10)
+        assert all(next(messages)[0] for _ in range(count))
+    deleted = []
+    # In one write, which the blocking channel would not do.
+    for channel in channels:
+        channel._impl.basic_nack(count, multiple=True, requeue=False)
+    for channel, queue in zip(channels, queues, strict=True):
+        channel._impl.queue_delete(queue, callback=deleted.append)
+    wait_until(lambda: connection.process_data_events(0.05) or len(deleted) == length, "the answers to queue.delete")

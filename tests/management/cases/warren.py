@@ -79,10 +79,10 @@ class Warren:
         self._process.stdout.close()
         shutil.rmtree(self._directory, ignore_errors=True)
 
-    def memory(self) -> int:
-        """Bytes that it has in memory."""
+    def memory(self, field: str = "VmRSS") -> int:
+        """Bytes that it has in memory; with `VmHWM`, the most it has had."""
         status = Path(f"/proc/{self._process.pid}/status").read_text()
-        return int(re.search(r"^VmRSS:\s+(\d+) kB$", status, re.MULTILINE)[1]) * 1024
+        return int(re.search(rf"^{field}:\s+(\d+) kB$", status, re.MULTILINE)[1]) * 1024
 
     def fill(self, vhost: str, name: str, count: int, size: int) -> str:
         """Publishes persistent messages fast. The name of their queue."""
