@@ -7,15 +7,17 @@ use roaring::{MultiOps as _, RoaringTreemap};
 use super::abridged;
 use super::entry::LogId;
 use super::group::Group;
-use super::index::{Index, LogState};
-use super::segment::{self, Checkpoint, ChunkPlace, ChunkSummary, Footer, Load, Part};
+use super::index::{Extent, Index, LogState};
+use super::segment::{self, Checkpoint, ChunkPlace, ChunkSummary, Footer, Load, LogFooter};
 use super::storage::Storage;
 use super::stream::{self, Files};
 use super::wal::{self, WalFile};
 use super::{LogError, Report, Severity};
+use crate::model::hash::IdMap;
 
-/// What footers say of chunks, by segment, which of its files, and offset.
-pub(super) type Summaries = BTreeMap<(u64, Part, u64), ChunkSummary>;
+/// What footers say of chunks, by log, each with its segment.
+#[derive(Debug, Default)]
+pub(super) struct Summaries(IdMap<LogId, Vec<(u64, ChunkSummary)>>);
 
 /// What the segments are.
 #[derive(Debug, Default)]
@@ -33,29 +35,15 @@ pub(super) struct Adopted {
 pub(super) fn segments(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<Adopted, LogError> {
     let mut listing = stream::list(disk)?;
     listing.finish(disk)?;
-    let (mut loads, next_segment) = load(disk, reports)?;
-    let next_segment = next_segment.max(listing.next_segment());
-    let mut adopted = Adopted { next_segment, ..Adopted::default() };
-    let mut logs: BTreeMap<LogId, Known> = BTreeMap::new();
-    for load in &mut loads {
-        let number = load.footer.identity.number;
-        adopted.index.add_segment(number, &load.footer);
-        adopted.index.flushed = adopted.index.flushed.max(load.footer.identity.flushed);
-        summarise(&mut adopted.summaries, &load.footer);
-        for footer in &mut load.footer.logs {
-            let known = logs.entry(footer.log).or_default();
-            if footer.dropped {
-                *known = Known { is_dropped: true, ..Known::default() };
-            }
-            if let Some(checkpoint) = footer.checkpoint.take() {
-                (known.checkpoint, known.segment, known.is_dropped) = (checkpoint, number, false);
-            }
-            if !footer.members.is_empty() {
-                known.members.insert(number, std::mem::take(&mut footer.members));
-            }
-            known.chunks.extend(footer.chunks.drain(..).map(|chunk| (number, chunk)));
-        }
-    }
+    let (mut adopted, mut logs) = (Adopted::default(), BTreeMap::<LogId, Known>::new());
+    let next_segment = load(disk, reports, &mut |footer| {
+        let number = footer.identity.number;
+        adopted.index.add_segment(number, &footer);
+        adopted.index.flushed = adopted.index.flushed.max(footer.identity.flushed);
+        adopted.summaries.note(&footer);
+        footer.logs.into_iter().for_each(|footer| logs.entry(footer.log).or_default().add_older(number, footer));
+    })?;
+    adopted.next_segment = next_segment.max(listing.next_segment());
     for (log, _) in listing.streams.iter().filter(|(_, files)| !files.is_empty()) {
         logs.entry(*log).or_default();
     }
@@ -63,7 +51,7 @@ pub(super) fn segments(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<
         if known.checkpoint.filed.is_some() {
             listing.streams.entry(log).or_default();
         }
-        if !known.is_dropped {
+        if !known.was_dropped || known.segment != 0 {
             adopted.log(disk, log, known)?;
         }
     }
@@ -77,10 +65,22 @@ pub(super) fn segments(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<
     Ok(adopted)
 }
 
-/// Notes what a footer says of chunks.
-pub(super) fn summarise(summaries: &mut Summaries, footer: &Footer) {
-    for chunk in footer.logs.iter().flat_map(|log| &log.chunks) {
-        summaries.insert((footer.identity.number, chunk.place.part, chunk.place.offset), *chunk);
+impl Summaries {
+    /// Notes what a footer says of chunks.
+    pub(super) fn note(&mut self, footer: &Footer) {
+        for log in footer.logs.iter().filter(|log| !log.chunks.is_empty()) {
+            self.0.entry(log.log).or_default().extend(log.chunks.iter().map(|chunk| (footer.identity.number, *chunk)));
+        }
+    }
+
+    /// Takes out those of a log, to be looked up by where their chunks lie.
+    pub(super) fn take(&mut self, log: LogId) -> impl Fn(&Extent) -> Option<ChunkSummary> + use<> {
+        let key = |(segment, chunk): &(u64, ChunkSummary)| (*segment, chunk.place.part, chunk.place.offset);
+        let mut chunks = self.0.remove(&log).unwrap_or_default();
+        chunks.sort_unstable_by_key(key);
+        move |Extent { segment, place }| {
+            chunks.binary_search_by_key(&(*segment, place.part, place.offset), key).ok().map(|at| chunks[at].1)
+        }
     }
 }
 
@@ -91,10 +91,28 @@ struct Known {
     checkpoint: Checkpoint,
     /// The segment that has it; 0 is none.
     segment: u64,
-    is_dropped: bool,
+    /// What older segments have is void.
+    was_dropped: bool,
     chunks: Vec<(u64, ChunkSummary)>,
     /// By segment.
     members: BTreeMap<u64, RoaringTreemap>,
+}
+
+impl Known {
+    /// Takes in what a segment says that is older than all before.
+    fn add_older(&mut self, segment: u64, footer: LogFooter) {
+        if self.was_dropped {
+            return;
+        }
+        self.was_dropped = footer.dropped;
+        if let Some(checkpoint) = footer.checkpoint.filter(|_| self.segment == 0) {
+            (self.checkpoint, self.segment) = (checkpoint, segment);
+        }
+        if !footer.members.is_empty() {
+            self.members.insert(segment, footer.members);
+        }
+        self.chunks.extend(footer.chunks.into_iter().map(|chunk| (segment, chunk)));
+    }
 }
 
 impl Adopted {
@@ -113,6 +131,7 @@ impl Adopted {
             live,
             runs: Vec::new(),
             ask_from: 0,
+            bytes_short: 0,
             files,
             next_index,
             delivered,
@@ -208,44 +227,46 @@ fn put_back(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<(), LogErro
     Ok(())
 }
 
-/// Loads the segments that count, ascending; with the number of the next one.
-fn load(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<(Vec<Load>, u64), LogError> {
+/// Loads the segments that count, the newest first and one at a time: all footers together may be larger than the memory. The number
+/// of the next one.
+fn load(disk: &dyn Storage, reports: &mut Vec<Report>, take: &mut dyn FnMut(Footer)) -> Result<u64, LogError> {
     put_back(disk, reports)?;
     let failed = |action| move |error| LogError::Io { path: segment::DIRECTORY.to_owned(), action, error };
-    let mut loads = Vec::new();
-    let mut next = 1;
-    let mut removed = false;
+    let (mut there, mut removed) = (BTreeSet::new(), false);
     for name in disk.list(segment::DIRECTORY).map_err(failed("list"))? {
         if let Some(number) = segment::number_of(&name) {
-            next = next.max(number.saturating_add(1));
-            loads.push(segment::load(disk, number)?);
+            there.insert(number);
         } else if name.ends_with(".tmp") {
             disk.remove(&format!("{}/{name}", segment::DIRECTORY)).map_err(failed("remove"))?;
             removed = true;
         }
     }
-    let there: BTreeSet<u64> = loads.iter().map(|load| load.footer.identity.number).collect();
-    let replaces = |load: &Load| load.footer.identity.replaces.clone();
-    // What replaces segments and lost its footer is worth less than they are, if they are all still there.
-    let is_worse = |load: &Load| {
-        load.is_rebuilt && !replaces(load).is_empty() && replaces(load).iter().all(|number| there.contains(number))
-    };
-    let (worse, loads): (Vec<Load>, Vec<Load>) = loads.into_iter().partition(is_worse);
-    for load in worse {
-        segment::keep_damaged(disk, load.footer.identity.number)?;
+    let (mut worse, mut replaced, mut told) = (Vec::new(), BTreeSet::<u64>::new(), Vec::new());
+    for number in there.iter().rev().copied() {
+        let Load { footer, reports, is_rebuilt } = segment::load(disk, number)?;
+        let replaces = &footer.identity.replaces;
+        // What replaces segments and lost its footer is worth less than they are, if they are all still there.
+        if is_rebuilt && !replaces.is_empty() && replaces.iter().all(|number| there.contains(number)) {
+            worse.push(number);
+            continue;
+        }
+        replaced.extend(replaces);
+        if !replaced.contains(&number) {
+            told.push(reports);
+            take(footer);
+        }
     }
-    let replaced: BTreeSet<u64> = loads.iter().flat_map(replaces).collect();
-    let (replaced, mut loads): (Vec<Load>, Vec<Load>) =
-        loads.into_iter().partition(|load| replaced.contains(&load.footer.identity.number));
-    let replaced: Vec<u64> = replaced.iter().map(|load| load.footer.identity.number).collect();
+    for number in &worse {
+        segment::keep_damaged(disk, *number)?;
+    }
+    let replaced: Vec<u64> =
+        there.iter().copied().filter(|number| replaced.contains(number) && !worse.contains(number)).collect();
     if !replaced.is_empty() {
         segment::remove(disk, &replaced)?;
     }
     if removed {
         disk.sync_directory(segment::DIRECTORY).map_err(failed("sync"))?;
     }
-    for load in &mut loads {
-        reports.append(&mut load.reports);
-    }
-    Ok((loads, next))
+    reports.extend(told.into_iter().rev().flatten());
+    Ok(there.last().map_or(1, |last| last.saturating_add(1)))
 }

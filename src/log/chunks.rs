@@ -58,7 +58,7 @@ pub(super) fn lose_missing(shared: &Shared, reports: &mut Vec<Report>) -> Result
 pub(super) fn recovered(
     shared: &Shared,
     ids: &[LogId],
-    summaries: &Summaries,
+    mut summaries: Summaries,
     reports: &mut Vec<Report>,
 ) -> Result<Vec<RecoveredLog>, LogError> {
     let mut logs = Vec::with_capacity(ids.len());
@@ -69,9 +69,9 @@ pub(super) fn recovered(
             (known.next_index, known.delivered, state.index.extents(log, 0, u64::MAX))
         };
         let mut chunks = shared.state.lock().index.files(log).map(Files::chunks).unwrap_or_default();
+        let summary_of = summaries.take(log);
         for extent in extents {
-            let summary = summaries.get(&(extent.segment, extent.place.part, extent.place.offset));
-            describe(shared, log, &extent, summary, &mut chunks, reports)?;
+            describe(shared, log, &extent, summary_of(&extent).as_ref(), &mut chunks, reports)?;
         }
         let group = shared.state.lock().index.group(log).map(|group| Box::new(group.known.clone()));
         logs.push(RecoveredLog { log, next_index, delivered, chunks, group });

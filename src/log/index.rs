@@ -9,7 +9,7 @@ use super::abridged;
 use super::batch::{LogChange, Range};
 use super::entry::LogId;
 use super::group::Group;
-use super::segment::{Checkpoint, ChunkPlace, Footer, LogFooter, Part, StreamFile};
+use super::segment::{Checkpoint, ChunkPlace, Footer, Part, StreamFile};
 use super::stream::Files;
 use crate::model::hash::IdMap;
 
@@ -63,6 +63,8 @@ pub(super) struct LogState {
     pub(super) group: Option<Box<Group>>,
     /// Whether it is a stream is not asked before it has entries in this segment, or a later one.
     pub(super) ask_from: u64,
+    /// Nor before so many more bytes have come to segments: it has too few.
+    pub(super) bytes_short: u64,
     /// Of a long stream. What is in them is neither in `live` nor in `runs`.
     pub(super) files: Option<Box<Files>>,
 }
@@ -82,20 +84,26 @@ impl LogState {
         self.files.as_ref()?.live()
     }
 
-    fn sort_runs(&mut self, segments: &mut BTreeMap<u64, SegmentState>, mut places: Vec<(u64, ChunkPlace)>) {
-        places.sort_by_key(|(segment, place)| (place.first, *segment));
-        self.runs.clear();
-        let mut rest = places.as_slice();
-        while let Some((segment, _)) = rest.first() {
-            let same = rest.iter().take_while(|(other, _)| other == segment).count();
-            let (group, behind) = rest.split_at(same);
-            let group = group.iter().map(|(_, place)| *place).collect();
-            if let Some(run) = Run::new(*segment, group, &self.live) {
-                add(segments, &run);
-                self.runs.push(run);
-            }
-            rest = behind;
+    /// Takes in chunks, wherever they lie among the others. Only the runs between them are made anew.
+    fn add_places(&mut self, segments: &mut BTreeMap<u64, SegmentState>, mut places: Vec<(u64, ChunkPlace)>) {
+        let Some(first) = places.iter().map(|(_, place)| place.first).min() else { return };
+        let last = places.iter().map(|(_, place)| place.last).max().unwrap_or(first);
+        let start = self.runs.partition_point(|run| run.last < first);
+        let end = self.runs.partition_point(|run| run.first <= last).max(start);
+        for run in &self.runs[start..end] {
+            subtract(segments, run.segment, run.live, run.live_bytes());
+            places.extend(run.places.iter().map(|place| (run.segment, *place)));
         }
+        places.sort_by_key(|(segment, place)| (place.first, *segment));
+        let run = |same: &[(u64, ChunkPlace)]| {
+            Run::new(same[0].0, same.iter().map(|(_, place)| *place).collect(), &self.live)
+        };
+        let runs: Vec<Run> = places.chunk_by(|a, b| a.0 == b.0).filter_map(run).collect();
+        for run in &runs {
+            add(segments, run);
+            self.bytes_short = self.bytes_short.saturating_sub(run.bytes);
+        }
+        self.runs.splice(start..end, runs);
     }
 }
 
@@ -225,6 +233,8 @@ pub(super) struct Index {
     pub(super) streams: BTreeSet<LogId>,
     /// What is still there of streams that were dropped.
     pub(super) dropped_files: BTreeMap<LogId, VecDeque<StreamFile>>,
+    /// Logs of which less is left than when it was last looked whether the notes of dropped ones are needed.
+    pub(super) may_forget: RoaringTreemap,
 }
 
 impl Index {
@@ -483,7 +493,7 @@ impl Index {
             self.remove_runs(log, replaced);
         }
         for number in replaced {
-            self.segments.remove(number);
+            self.remove_segment(*number);
         }
         self.flushed = self.flushed.max(footer.identity.flushed);
         self.add_segment(number, footer);
@@ -497,20 +507,7 @@ impl Index {
             if log.checkpoint.is_some() {
                 make_current(&mut self.segments, state, number);
             }
-            if !log.chunks.is_empty() {
-                let own = log.chunks.iter().map(|chunk| (number, chunk.place));
-                let others = state.runs.iter().flat_map(|run| run.places.iter().map(|place| (run.segment, *place)));
-                let is_last = state.runs.last().is_none_or(|run| run.last < log.first());
-                if is_last {
-                    push_run(&mut self.segments, state, number, log);
-                    continue;
-                }
-                let places = others.chain(own).collect();
-                for run in std::mem::take(&mut state.runs) {
-                    subtract(&mut self.segments, run.segment, run.live, run.live_bytes());
-                }
-                state.sort_runs(&mut self.segments, places);
-            }
+            state.add_places(&mut self.segments, log.chunks.iter().map(|chunk| (number, chunk.place)).collect());
         }
     }
 
@@ -540,6 +537,7 @@ impl Index {
             }
             if log.dropped {
                 state.dropped.push(log.log);
+                self.may_forget.insert(log.log.0);
             }
         }
         self.segments.insert(number, state);
@@ -553,7 +551,7 @@ impl Index {
         if checkpoint != 0 {
             make_current(&mut self.segments, &mut state, checkpoint);
         }
-        state.sort_runs(&mut self.segments, places);
+        state.add_places(&mut self.segments, places);
         self.logs.insert(log, state);
     }
 
@@ -601,17 +599,26 @@ impl Index {
         segments.fold((0, 0), |(length, live), segment| (length + segment.length, live + segment.live_bytes))
     }
 
+    /// Forgets a segment whose files are gone.
+    pub(super) fn remove_segment(&mut self, number: u64) {
+        if let Some(segment) = self.segments.remove(&number) {
+            self.may_forget |= segment.logs;
+        }
+    }
+
     fn forget_dropped(&mut self) {
-        let notes: Vec<(u64, LogId)> = self
+        let logs = std::mem::take(&mut self.may_forget);
+        if logs.is_empty() {
+            return;
+        }
+        let notes: BTreeSet<(u64, LogId)> = self
             .segments
             .iter()
             .flat_map(|(number, segment)| segment.dropped.iter().map(|log| (*number, *log)))
-            .filter(|(number, log)| !self.is_mentioned(*log, &[*number]))
+            .filter(|(number, log)| logs.contains(log.0) && !self.is_mentioned(*log, &[*number]))
             .collect();
-        for (number, log) in notes {
-            if let Some(segment) = self.segments.get_mut(&number) {
-                segment.dropped.retain(|other| *other != log);
-            }
+        for (number, segment) in self.segments.iter_mut().filter(|_| !notes.is_empty()) {
+            segment.dropped.retain(|log| !notes.contains(&(*number, *log)));
         }
     }
 
@@ -619,15 +626,6 @@ impl Index {
         if let Some(state) = self.logs.get_mut(&log) {
             state.runs.retain(|run| !segments.contains(&run.segment));
         }
-    }
-}
-
-/// The chunks come behind all that the log has in segments.
-fn push_run(segments: &mut BTreeMap<u64, SegmentState>, state: &mut LogState, number: u64, log: &LogFooter) {
-    let places = log.chunks.iter().map(|chunk| chunk.place).collect();
-    if let Some(run) = Run::new(number, places, &state.live) {
-        add(segments, &run);
-        state.runs.push(run);
     }
 }
 

@@ -93,7 +93,7 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
     flush_all(&shared, replay, touched, changed, &mut adopted.summaries)?;
     let mut ids: Vec<LogId> = shared.state.lock().index.logs.keys().copied().collect();
     ids.sort_unstable();
-    let logs = chunks::recovered(&shared, &ids, &adopted.summaries, &mut reports)?;
+    let logs = chunks::recovered(&shared, &ids, adopted.summaries, &mut reports)?;
     let writer = match begun {
         Some(writer) => writer,
         None => begin(&shared, first_file(&shared)?),
@@ -222,7 +222,7 @@ fn flush_all(
             }
         };
         maintenance.next_segment += 1;
-        adopt::summarise(summaries, &done.footer);
+        summaries.note(&done.footer);
         if file.damaged {
             flush::keep_damaged(shared, &file)?;
         } else {

@@ -245,11 +245,6 @@ impl LogFooter {
     pub(super) fn new(log: LogId) -> Self {
         Self { log, checkpoint: None, dropped: false, chunks: Vec::new(), members: RoaringTreemap::new() }
     }
-
-    /// The lowest index it has an entry of.
-    pub(super) fn first(&self) -> u64 {
-        self.chunks.first().map_or(0, |chunk| chunk.place.first)
-    }
 }
 
 /// All that a segment has but its records.

@@ -31,15 +31,18 @@ struct Plan {
 
 impl Index {
     /// Of the logs that may be streams and have so many bytes in segments, the one with the oldest.
-    fn longest_due(&self, bytes: u64) -> Option<LogId> {
-        let is_due = |state: &LogState| {
-            state.runs.last().is_some_and(|run| state.files.is_some() || run.segment >= state.ask_from)
-                && state.runs.iter().map(|run| run.live_bytes()).sum::<u64>() >= bytes
-                // Those are written anew first.
-                && !state.runs.iter().any(|run| self.segments[&run.segment].damaged)
+    fn longest_due(&mut self, bytes: u64) -> Option<LogId> {
+        let is_due = |state: &mut LogState| {
+            let may_be = state.runs.last().is_some_and(|run| state.files.is_some() || run.segment >= state.ask_from);
+            if !may_be || state.bytes_short > 0 {
+                return false;
+            }
+            state.bytes_short = bytes.saturating_sub(state.runs.iter().map(|run| run.live_bytes()).sum());
+            // Those that are damaged are written anew first.
+            state.bytes_short == 0 && !state.runs.iter().any(|run| self.segments[&run.segment].damaged)
         };
-        let due = self.logs.iter().filter(|(_, state)| is_due(state));
-        due.filter_map(|(log, state)| Some((state.runs.first()?.segment, *log))).min().map(|(_, log)| log)
+        let due = self.logs.iter_mut().filter_map(|(log, state)| is_due(state).then(|| (state.runs[0].segment, *log)));
+        due.min().map(|(_, log)| log)
     }
 
     fn plan(&self, log: LogId, bytes_max: u64) -> Option<Plan> {
@@ -156,7 +159,7 @@ impl Shared {
         self.handles.forget(&[number]);
         let index = &mut self.state.lock().index;
         index.add_files(log, vec![file]);
-        index.segments.remove(&number);
+        index.remove_segment(number);
         Ok(Some(Maintained::default()))
     }
 
@@ -195,6 +198,7 @@ impl Shared {
         let index = &mut self.state.lock().index;
         if is_last {
             index.dropped_files.remove(&log);
+            index.may_forget.insert(log.0);
         }
         // The stream may have been dropped meanwhile.
         let own = index.logs.get_mut(&log).and_then(|state| state.files.as_mut()).map(|files| &mut files.list);
