@@ -17,6 +17,8 @@ const PIECES_MAX: usize = 1024;
 const LOCK: &str = "lock";
 /// Space that is kept for a start on a full disk.
 const RESERVE: &str = "reserve";
+/// Bytes of it that are given back at once to a log that runs.
+const RESERVE_STEP: u64 = 256 * 1024;
 /// What every data directory has one of at least.
 const OWN_DIRECTORIES: [&str; 3] = ["wal", "segments", "definitions"];
 const DIRECTORY_MODE: u32 = 0o700;
@@ -171,6 +173,13 @@ impl storage::Storage for Disk {
         let mut names = Vec::new();
         self.entries(directory, FileType::is_dir, &mut |name| names.push(name.to_owned()))?;
         Ok(names)
+    }
+
+    fn spend_reserve(&self) -> bool {
+        let Ok(file) = OpenOptions::new().write(true).open(self.path.join(RESERVE)) else { return false };
+        let kept = file.metadata().map_or(0, |found| found.len());
+        // A file system may give nobody the space before it has noted that it is free.
+        kept > 0 && file.set_len(kept.saturating_sub(RESERVE_STEP)).and_then(|()| file.sync_all()).is_ok()
     }
 
     fn remove_directory(&self, directory: &str) {
@@ -405,12 +414,14 @@ fn make_directory(path: &Path) -> io::Result<()> {
     let mut missing: Vec<&Path> = path.ancestors().take_while(|path| !path.as_os_str().is_empty()).collect();
     missing.retain(|path| !path.exists());
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
-    for made in missing {
+    for made in &missing {
         let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
         // Above the data directory there may be one that is not ours to read.
         if let Err(error) = File::open(parent).and_then(|parent| parent.sync_all())
             && error.kind() != io::ErrorKind::PermissionDenied
         {
+            // The next attempt would take them for durable.
+            missing.iter().for_each(|made| _ = fs::remove_dir(made));
             return Err(error);
         }
     }

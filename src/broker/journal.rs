@@ -291,6 +291,12 @@ impl Journal {
         self.pending.lock().proposed > 0
     }
 
+    /// Whether nothing can be written, and not for a moment only. Other nodes are told nothing either then.
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
+        self.pending.lock().is_stuck
+    }
+
     /// Makes every wait short from here on.
     pub(super) fn stop(&self) {
         self.pending.lock().stopping = true;
@@ -443,7 +449,11 @@ impl Journal {
     }
 
     /// Syncs what was written without a sync.
-    pub(super) fn sync(&self) -> Result<(), LogError> {
+    ///
+    /// # Errors
+    ///
+    /// When the disk refuses.
+    pub fn sync(&self) -> Result<(), LogError> {
         match &mut self.writing.lock().keeper {
             Keeper::Alone(writer) if writer.unsynced() => writer.sync(),
             Keeper::Replica(replica, _) if replica.unsynced() => replica.sync(),

@@ -13,6 +13,7 @@ use super::index::{Extent, LogState};
 use super::segment::{self, Reference};
 use super::state::{Full, Maintenance, Shared, WalFiles};
 use super::storage::Storage;
+use super::storage::is_full;
 use super::stream::{Cache, Files};
 use super::tail;
 use super::wal::{PrepareError, WalFile};
@@ -351,7 +352,7 @@ impl Shared {
         merge::remove_files(self, &gone)?;
         let mut state = self.state.lock();
         for number in &gone {
-            state.index.segments.remove(number);
+            state.index.remove_segment(*number);
         }
         Ok(Some(Maintained::default()))
     }
@@ -445,11 +446,16 @@ impl Shared {
         if unnoted.is_empty() {
             return Ok(());
         }
-        let number = maintenance.next_segment;
-        maintenance.next_segment += 1;
         let touched = unnoted.into_keys().map(|log| (log, 0)).collect();
-        flush::flush(self, number, None, &touched)?;
-        Ok(())
+        loop {
+            let number = maintenance.next_segment;
+            maintenance.next_segment += 1;
+            match flush::flush(self, number, None, &touched) {
+                // Or nothing could ever be removed from a disk that is full.
+                Err(CommitError::NoSpace { error, .. }) if is_full(&error) && self.disk.spend_reserve() => {}
+                flushed => return flushed.map(drop),
+            }
+        }
     }
 
     /// Removes WAL files that are too many.

@@ -391,6 +391,13 @@ impl Index {
         self.group_mut(log).known.is_broken = true;
     }
 
+    /// What is left is all that the group has.
+    pub(super) fn accept_losses(&mut self, log: LogId) {
+        let group = self.group_mut(log);
+        (group.known.is_broken, group.has_gap) = (false, false);
+        self.unnoted.insert(log, ());
+    }
+
     pub(super) fn promise(&mut self, log: LogId, promise: Promise) {
         self.group_mut(log).known.promise = promise;
     }

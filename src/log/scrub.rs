@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use super::entry::LogId;
 use super::facade::Log;
 use super::segment::{self, Part};
+use super::storage::is_shortage;
 use super::stream::Cache;
 use super::{LogError, Range, Report, Severity};
 
@@ -19,6 +20,8 @@ pub struct Scrub {
     segments: Vec<u64>,
     /// Logs that are not read yet, the next one last.
     logs: Vec<LogId>,
+    /// The current log is read up to here, as long as it was when its turn came: it may grow faster than it is read.
+    end: u64,
     /// The one that is being read, and from where on; 0 before it was looked whether all its files are there.
     current: Option<(LogId, u64)>,
 }
@@ -36,23 +39,30 @@ impl Log {
     pub fn begin_scrub(&self) -> Scrub {
         let index = &self.shared().state.lock().index;
         let (segments, logs) = (index.segments.keys().copied().collect(), index.logs.keys().copied().collect());
-        Scrub { segments, logs, current: None }
+        Scrub { segments, logs, end: 0, current: None }
     }
 
     /// Reads what comes next, from the disk and not from the system's cache of it, and checks it. None when all was read.
     ///
     /// # Errors
     ///
-    /// As [`Self::read`]; the next call goes on behind that.
+    /// As [`Self::read`]. After a shortage the next call tries the same again, otherwise it goes on behind that.
     pub fn scrub(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {
-        if let Some(number) = scrub.segments.pop() {
-            return self.scrub_footer(number).map(Some);
+        let (segment, before) = (scrub.segments.pop(), scrub.current);
+        let read = segment.map_or_else(|| self.scrub_entries(scrub), |number| self.scrub_footer(number).map(Some));
+        if matches!(&read, Err(LogError::Io { error, .. }) if is_shortage(error)) {
+            scrub.segments.extend(segment);
+            scrub.current = before;
         }
-        let Some((log, first)) = scrub.current.take().or_else(|| Some((scrub.logs.pop()?, 0))) else {
-            return Ok(None);
-        };
+        read
+    }
+
+    fn scrub_entries(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {
+        let current = scrub.current.take().filter(|(_, first)| *first < scrub.end);
+        let Some((log, first)) = current.or_else(|| Some((scrub.logs.pop()?, 0))) else { return Ok(None) };
         if first == 0 {
             scrub.current = Some((log, 1));
+            scrub.end = self.shared().state.lock().index.logs.get(&log).map_or(0, |state| state.next_index);
             let reports =
                 self.shared().state.lock().index.files(log).map(|files| files.missing(log)).unwrap_or_default();
             return self.shared().check(&reports).map(|()| Some(Scrubbed { bytes: 0, reports }));

@@ -12,8 +12,13 @@ const TOO_MANY_FILES: [i32; 2] = [24, 23];
 /// gets such an error waits and tries again.
 #[must_use]
 pub fn is_shortage(error: &io::Error) -> bool {
-    use io::ErrorKind::{OutOfMemory, QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded | OutOfMemory) || wants_descriptors(error)
+    is_full(error) || error.kind() == io::ErrorKind::OutOfMemory || wants_descriptors(error)
+}
+
+/// Whether an operation failed for want of space on the disk.
+#[must_use]
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Whether an operation failed because too many files are open.
@@ -49,6 +54,10 @@ pub trait Storage: fmt::Debug + Send + Sync {
     fn remove(&self, path: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in the directory durable.
     fn sync_directory(&self, directory: &str) -> io::Result<()>;
+    /// Gives back a little of the space that was set apart for a full disk. Whether any was left.
+    fn spend_reserve(&self) -> bool {
+        false
+    }
 }
 
 /// An open file. A removed file can be read until its last handle is dropped.

@@ -18,7 +18,7 @@ use super::segment::{self, StreamFile};
 use super::state::{Full, Shared, State};
 use super::stream::Cache;
 use super::wal::{self, WalFile};
-use super::{LogError, RecoveredLog, Report, adopt};
+use super::{CommitError, LogError, RecoveredLog, Report, adopt};
 
 /// Proposals looked at for one read.
 const PROPOSALS_MAX: usize = 4096;
@@ -99,7 +99,7 @@ impl Log {
         };
         let (mut records, mut next) = (Vec::new(), next.clone());
         for (log, Range { first, mut last }, file) in wanted {
-            let read = match file {
+            let mut read = match file {
                 Some(file) => {
                     let read =
                         self.shared().read_file((log, file), Range { first, last }, bytes_max as u64, Cache::Used)?;
@@ -115,10 +115,15 @@ impl Log {
                     known.live.contains(index) || known.filed().is_some_and(|filed| filed.contains(&index))
                 })
             };
-            for Stored { head, payload } in read.entries.iter().filter(|entry| is_live(entry.head.index)) {
+            read.entries.retain(|entry| is_live(entry.head.index));
+            drop(state);
+            for Stored { head, payload } in &read.entries {
                 put_record(&mut records, RecordKind::Entry, 0, head, payload);
             }
             next.0.insert(log, last + 1);
+            if file.is_some_and(|file| last < file.last) {
+                break;
+            }
         }
         Ok(Some(Missing::Entries { records: records.into(), next }))
     }
@@ -136,6 +141,17 @@ impl Log {
     /// Notes that something of a group is lost here: it is not to take part any more.
     pub fn give_up(&self, group: LogId) {
         self.shared().state.lock().index.give_up(group);
+    }
+
+    /// Notes durably that a group goes on without what is lost: for its only voter, from whom others get what is left.
+    ///
+    /// # Errors
+    ///
+    /// `NoSpace`: it is noted with the next flush. `Failed`: the node stops.
+    pub fn accept_losses(&self, group: LogId) -> Result<(), CommitError> {
+        let mut maintenance = self.shared().maintenance.lock();
+        self.shared().state.lock().index.accept_losses(group);
+        self.shared().make_durable(&mut maintenance)
     }
 
     /// What founds a group on what this node has had alone: it counts as what came of a first proposal, so whoever joins gets it
@@ -185,12 +201,12 @@ impl Log {
         };
         for number in segments {
             match segment::load(&*shared.disk, number) {
-                Ok(loaded) => adopt::summarise(&mut summaries, &loaded.footer),
+                Ok(loaded) => summaries.note(&loaded.footer),
                 // Without summaries the chunks are read, or other nodes asked.
                 Err(error) => _ = shared.note_unreadable(number, error)?,
             }
         }
-        let mut recovered = chunks::recovered(shared, &logs, &summaries, &mut reports)?;
+        let mut recovered = chunks::recovered(shared, &logs, summaries, &mut reports)?;
         shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
         unflushed(shared, (group, Proposals::Committed), &|_, _| true, &mut |header, payload| {
@@ -210,7 +226,7 @@ impl Log {
 }
 
 impl Index {
-    /// Entries of a group's logs that are in segments and that somebody lacks, `bytes_max` of them or a little more; or the next file of
+    /// Entries of a group's logs that are in segments and that somebody lacks, `bytes_max` of them or a little more; or the next files of
     /// a stream.
     fn entries_from(
         &self,
@@ -223,7 +239,13 @@ impl Index {
             let Some(through) = self.logs.get(&log).map(|known| known.through) else { continue };
             let first = next.0.get(&log).copied().unwrap_or(1);
             if let Some(file) = self.file_from(log, first) {
-                return vec![(log, Range { first, last: file.last }, Some(file))];
+                let mut room = bytes_max.saturating_sub(file.bytes);
+                let more = std::iter::successors(Some(file), |file| {
+                    let next = self.file_from(log, file.last + 1)?;
+                    room = room.checked_sub(next.bytes)?;
+                    Some(next)
+                });
+                return more.map(|file| (log, Range { first, last: file.last }, Some(file))).collect();
             }
             let mut last = None;
             for extent in self.extents(log, first, through) {

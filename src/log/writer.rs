@@ -126,7 +126,12 @@ impl Writer {
         self.check()?;
         if self.is_unsynced {
             self.has_failed = true;
-            self.wal.sync()?;
+            // By itself it counts as a commit: whoever watches for a disk that hangs is to see it.
+            let edge = 1 - self.shared.commit_edges.load(Ordering::Relaxed) % 2;
+            self.shared.commit_edges.fetch_add(edge, Ordering::Relaxed);
+            let synced = self.wal.sync();
+            self.shared.commit_edges.fetch_add(edge, Ordering::Relaxed);
+            synced?;
             (self.has_failed, self.is_unsynced) = (false, false);
         }
         Ok(())

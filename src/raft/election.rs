@@ -42,6 +42,7 @@ impl Group {
         if self.members().role(self.me) != Some(Role::Voter) {
             // Whoever leads will tell.
             self.campaign_at = 0;
+            self.leader.take_if(|leader| work.gone.contains(&leader.node));
             return;
         }
         self.leader = None;

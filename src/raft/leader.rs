@@ -1,6 +1,7 @@
 //! What a leader does: it sends proposals to the others as soon as it has them, counts who has them on the disk, and sees to it
 //! that everybody gets what he lacks.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
@@ -16,6 +17,12 @@ use crate::log::{Batch, Missing, NextEntries, Position, Proposal};
 const FLYING_MAX: usize = 12 << 20;
 /// Beats after which a letter or its answer is taken to be lost.
 const LOST: u64 = 4;
+/// The same where a large piece is read, or on its way.
+const PIECE_LOST: u64 = 20;
+/// A member that lacks something gets so many times what is proposed meanwhile, on top of the usual piece: or it would never gain.
+const GAIN: usize = 3;
+/// A learner has caught up when it has what was committed once to twice so many beats ago. Under load it never has all.
+const ROUND: u64 = 5;
 
 #[derive(Debug)]
 pub(super) struct Leading {
@@ -32,6 +39,10 @@ pub(super) struct Leading {
     is_told: bool,
     /// Who is to lead instead, and the beat until which that may take.
     heir: Option<(Member, u64)>,
+    /// Bytes of all its proposals.
+    proposed_bytes: u64,
+    /// The beat at which this round began, what was committed then, and when the one before began.
+    round: (u64, u64, u64),
 }
 
 /// How far a member is.
@@ -56,6 +67,8 @@ struct Progress {
     /// The highest piece that it was ever sent. None is sent twice: the second would have what there is by then, the member might take the
     /// first, and what lies between would never be sent.
     sent: u64,
+    /// Bytes that were proposed when the log was last read for it.
+    read_at_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +97,7 @@ impl Progress {
             next_entries: None,
             piece: 0,
             sent: 0,
+            read_at_bytes: 0,
         }
     }
 
@@ -109,7 +123,18 @@ impl Group {
     pub(super) fn lead(&mut self, work: &mut Work) {
         let (turn, first) = (work.turn, self.last + 1);
         let (others, recent) = (Vec::new(), VecDeque::new());
-        let leading = Leading { turn, first, others, recent, ready_at: None, is_told: false, heir: None };
+        let round = (work.beat, u64::MAX, u64::MAX);
+        let leading = Leading {
+            turn,
+            first,
+            others,
+            recent,
+            ready_at: None,
+            is_told: false,
+            heir: None,
+            proposed_bytes: 0,
+            round,
+        };
         self.part = Part::Leader(Box::new(leading));
         (self.leader, self.campaign_at) = (Some(self.me), 0);
         self.note_members(|_| None);
@@ -145,6 +170,7 @@ impl Group {
         let proposal = Proposal::new(self.log, position, commit, records);
         self.add(&proposal, work);
         if let Some(leading) = self.leading() {
+            leading.proposed_bytes += proposal.bytes.len() as u64;
             leading.recent.push_back(proposal);
         }
         work.busy.insert(self.log);
@@ -239,8 +265,12 @@ impl Group {
     }
 
     fn look_up(&self, other: &mut Progress, work: &mut Work) {
+        let Part::Leader(leading) = &self.part else { return };
         (other.state, other.heard_at) = (State::Reading, work.beat);
-        let asks = Asks::Missing { member: other.member, after: other.next - 1, next: other.next_entries.clone() };
+        let since = leading.proposed_bytes - std::mem::replace(&mut other.read_at_bytes, leading.proposed_bytes);
+        let more_bytes = GAIN * usize::try_from(since).unwrap_or(usize::MAX).min(FLYING_MAX / GAIN);
+        let (member, after, next) = (other.member, other.next - 1, other.next_entries.clone());
+        let asks = Asks::Missing { member, after, next, more_bytes };
         work.questions.push(Question { log: self.log, term: self.promise.term, asks });
     }
 
@@ -288,7 +318,7 @@ impl Group {
             other.flying.pop_front();
         }
         let is_asked = matches!(other.state, State::New | State::Asked);
-        if is_asked || (other.state == State::Filling && matched >= other.next) {
+        if is_asked || (matches!(other.state, State::Reading | State::Filling) && matched >= other.next) {
             (other.state, other.next) = (State::Streaming, other.matched + 1);
             // It may never have taken the last piece: if it has to be filled again, it says anew what it has.
             (other.next_entries, other.piece) = (None, 0);
@@ -300,13 +330,10 @@ impl Group {
 
     pub(super) fn on_rejected(&mut self, from: Member, last: Position, commit: u64, work: &mut Work) {
         let common = self.common(last).index.max(commit.min(self.last));
-        let is_learner = self.members().role(from) == Some(Role::Learner);
         let Some(other) = self.other(from) else { return };
-        if is_learner {
-            // Nobody counts it yet: it may have begun anew.
-            other.matched = other.matched.min(common);
-        }
-        other.next = common.max(other.matched) + 1;
+        // It may have less than it had: a learner that has begun anew, or whoever does not sync before it answers and has lost power.
+        other.matched = other.matched.min(common);
+        other.next = common + 1;
         other.ask_again();
         work.busy.insert(self.log);
     }
@@ -331,7 +358,7 @@ impl Group {
 
     /// The log has told what a member lacks.
     pub(super) fn on_missing(&mut self, asks: Asks, missing: Option<Missing>, work: &mut Work) {
-        let Asks::Missing { member, after, next } = asks else { return };
+        let Asks::Missing { member, after, next, .. } = asks else { return };
         // The answer to an earlier question may begin behind what the member lacks.
         let is_due =
             |other: &Progress| other.state == State::Reading && other.next == after + 1 && other.next_entries == next;
@@ -417,20 +444,16 @@ impl Group {
     /// voters cannot do without either, nor four without two, so one more than one or three would only make the group weaker.
     fn promote(&mut self, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
-        let commit = self.commit;
+        // Each is to have answered the last change: on a quiet cluster nothing else shows that it still writes.
+        let goal = self.commit.min(leading.round.2).max(self.members_since()).max(1);
         // One that has gone since it last answered may not come back, or without its disk: the group would wait for it.
         let is_there = |other: &Progress| other.state == State::Streaming && !work.gone.contains(&other.member.node);
-        let is_ready = |member: Member| {
-            leading
-                .others
-                .iter()
-                .any(|other| other.member == member && is_there(other) && other.matched >= commit.max(1))
-        };
+        let is_learner = |other: &Progress| self.members().role(other.member) == Some(Role::Learner);
+        let ready =
+            || leading.others.iter().filter(|other| is_learner(other) && is_there(other) && other.matched >= goal);
         let is_even = self.members().voters().count().is_multiple_of(2);
-        let mut ready = self.members().iter().filter(|(member, role)| *role == Role::Learner && is_ready(*member));
-        let (learner, next) = (ready.next(), ready.next());
-        drop(ready);
-        if let Some((learner, _)) = learner.filter(|_| is_even || next.is_some()) {
+        let learner = ready().min_by_key(|other| Reverse(other.matched)).map(|other| other.member);
+        if let Some(learner) = learner.filter(|_| is_even || ready().count() > 1) {
             let members = self.members().with(learner, Some(Role::Voter));
             self.change(&members, work);
         }
@@ -467,6 +490,9 @@ impl Group {
         let (last, commit, beat) = (self.last, self.commit, work.beat);
         let Some(leading) = self.leading() else { return false };
         leading.heir = leading.heir.filter(|(_, until)| *until > beat);
+        if beat >= leading.round.0 + ROUND {
+            leading.round = (beat, commit, leading.round.1);
+        }
         let mut is_waiting = leading.heir.is_some() || commit < last;
         let mut others = std::mem::take(&mut leading.others);
         for other in &mut others {
@@ -475,9 +501,18 @@ impl Group {
                 continue;
             }
             is_waiting = true;
-            if has_all && beat > other.heard_at {
+            let patience = match other.state {
+                _ if has_all => 1,
+                State::New | State::Asked | State::Streaming => LOST,
+                State::Reading | State::Filling => PIECE_LOST,
+            };
+            if beat < other.heard_at + patience {
+                continue;
+            }
+            if other.state == State::Streaming {
+                // What it was sent may be on a slow way, and is not sent again unless it says that it lacks some.
                 self.send(other, &[], work);
-            } else if beat >= other.heard_at + LOST {
+            } else {
                 other.next = if other.matched > 0 { other.matched + 1 } else { other.next };
                 other.ask_again();
             }

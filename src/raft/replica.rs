@@ -84,7 +84,7 @@ pub struct Replica {
     committed: u64,
     proposed: u64,
     standing: Standing,
-    /// The log had lost nothing when it was opened.
+    /// The log had lost nothing when it was opened, or this node has gone on without that.
     was_whole: bool,
 }
 
@@ -256,17 +256,20 @@ impl Replica {
     }
 
     /// Who has lost something must not vote, lead or fill others with what is left: no more while it runs than after a start.
-    fn check_whole(&mut self) -> Result<(), LogError> {
-        if !self.was_whole || !self.log.is_broken(ALL) {
+    fn check_whole(&mut self) -> Result<(), CommitError> {
+        if !self.log.is_broken(ALL) {
             return Ok(());
         }
         // The only voter goes on with what it has, whoever joins later.
         let node = self.groups.node;
         if self.members().is_some_and(|members| members.voters().map(|voter| voter.node).eq([node])) {
-            self.was_whole = false;
+            self.was_whole = true;
+            return self.log.accept_losses(ALL);
+        }
+        if !self.was_whole {
             return Ok(());
         }
-        Err(LogError::Damaged { text: "something of the log is lost".to_owned(), are_there: true })
+        Err(LogError::Damaged { text: "something of the log is lost".to_owned(), are_there: true }.into())
     }
 
     fn hear(&mut self, event: Event) {

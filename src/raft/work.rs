@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::message::Letter;
 use crate::log::{Batch, Committed, Log, LogError, LogId, Missing, NextEntries};
 
-/// Bytes that are read for a member at once.
+/// Bytes that are read for a member at once, while nothing is proposed.
 const READ_BYTES: usize = 1 << 20;
 
 /// What is to go to another node, in one piece.
@@ -68,8 +68,8 @@ pub struct Question {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Asks {
-    /// What a member lacks that has proposals up to `after`, and entries before `next` if that is known.
-    Missing { member: Member, after: u64, next: Option<NextEntries> },
+    /// What a member lacks that has proposals up to `after`, and entries before `next` if that is known; so much more of it than usual.
+    Missing { member: Member, after: u64, next: Option<NextEntries>, more_bytes: usize },
     /// Which entries this node has.
     Next,
 }
@@ -87,7 +87,11 @@ impl Question {
     ///
     /// When the disk refuses.
     pub fn ask(self, log: &Log) -> Result<Answer, LogError> {
-        self.ask_for(log, READ_BYTES)
+        let bytes_max = match self.asks {
+            Asks::Missing { more_bytes, .. } => READ_BYTES + more_bytes,
+            Asks::Next => 0,
+        };
+        self.ask_for(log, bytes_max)
     }
 
     /// The same for about so many bytes.

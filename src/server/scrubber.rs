@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use crate::config::Storage;
+use crate::log::storage::is_shortage;
 use crate::log::{Log, LogError, Report, Severity};
 use crate::management::ScrubFacts;
 
@@ -113,6 +114,8 @@ impl Scrubber {
                     drop(state);
                     thread::sleep(PAUSE.max(Duration::from_secs_f64(seconds)));
                 }
+                // That says nothing of the disk.
+                Err(LogError::Io { error, .. }) if is_shortage(&error) => thread::sleep(Duration::from_secs(1)),
                 Err(error) => {
                     self.note_damage(Report { severity: Severity::Loss, text: error.to_string() });
                     // The process may begin anew.

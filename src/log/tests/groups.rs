@@ -333,3 +333,21 @@ fn damage_is_told_and_breaks_nothing_else() {
         }
     }
 }
+
+#[test]
+fn a_group_that_goes_on_without_what_is_lost_is_whole_again() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    propose(&mut writer, position(1, 1), 1, 1..3);
+    log.give_up(GROUP);
+    flush(&log, &mut writer);
+    assert!(open(&disk.copy()).log.is_broken(GROUP));
+    log.accept_losses(GROUP).unwrap();
+    assert!(!open(&disk.copy()).log.is_broken(GROUP));
+    // No flush waits for the commits of one that is broken.
+    propose(&mut writer, position(1, 2), 1, 3..5);
+    flush(&log, &mut writer);
+    log.commit(&[(GROUP, 2)]);
+    flush(&log, &mut writer);
+    assert_eq!(terms(&log), [(1, 1), (2, 1), (3, 1), (4, 1)]);
+}

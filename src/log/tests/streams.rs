@@ -242,3 +242,35 @@ fn streams_are_whole_wherever_the_power_fails() {
     }
     assert!(with_files > 300, "{with_files}");
 }
+
+#[test]
+fn a_scrub_ends_although_a_stream_grows_faster_than_it_is_read() {
+    let (disk, all) = written(1, 60);
+    let Opened { log, mut writer, .. } = open(&disk);
+    let (mut scrub, mut indexes) = (log.begin_scrub(), all[59] + 1..);
+    let ends = (0..60).any(|_| {
+        indexes.by_ref().take(40).for_each(|index| commit(&mut writer, &entry(1, index)));
+        flush(&log, &mut writer);
+        log.scrub(&mut scrub).unwrap().is_none()
+    });
+    assert!(ends);
+}
+
+#[test]
+fn a_scrub_that_cannot_open_a_file_for_a_moment_leaves_nothing_out() {
+    let (disk, _) = written(1, 60);
+    let log = open(&disk).log;
+    let scrubbed = || {
+        let mut scrub = log.begin_scrub();
+        let steps: Vec<_> = std::iter::from_fn(|| log.scrub(&mut scrub).transpose()).collect();
+        (steps.iter().flatten().map(|step| step.bytes).sum::<u64>(), steps.iter().filter(|step| step.is_err()).count())
+    };
+    let (bytes, mut failures) = (scrubbed().0, 0);
+    for after in 0..10 {
+        disk.fail_next_with(Operation::Open, 24, after);
+        let (read, failed) = scrubbed();
+        assert_eq!(read, bytes, "after {after}");
+        failures += failed;
+    }
+    assert!(failures > 0);
+}

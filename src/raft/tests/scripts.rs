@@ -488,3 +488,121 @@ fn a_member_that_does_not_answer_is_sent_only_so_much() {
     }
     assert_eq!(sent >> 20, 12);
 }
+
+/// Nodes of which the first leads, and of which so many are voters from the beginning.
+fn led(nodes: u16, voters: u16, options: Options) -> Cluster {
+    let (mut cluster, members) = (Cluster::with(nodes, options), founding(&(1..=voters).map(Node).collect::<Vec<_>>()));
+    cluster.0[..voters.into()].iter_mut().for_each(|member| member.groups.found(LOADED, &members));
+    cluster.beats(20);
+    cluster
+}
+
+const LOADED: LogId = LogId(16 << 48);
+
+impl Cluster {
+    fn propose(&mut self, index: u64, bytes: usize) {
+        let (groups, mut records, log) = (&mut self.0[0].groups, Batch::default(), LOADED);
+        groups.prepare(log, &mut records).unwrap();
+        let head = Head { log, index, time: 0, deadline: 0, cost: 0, class: 0, transient: false, of_stream: false };
+        records.append(&head, &[&vec![0; bytes]], &[]);
+        groups.propose(log, records.term(), &[&records]).unwrap();
+    }
+
+    /// A beat, in which frames go to and fro a few times. Those for the last node are only returned.
+    fn beat_without_last(&mut self) -> Vec<Bytes> {
+        let mut held = Vec::new();
+        self.0[0].groups.beat();
+        for _ in 0..4 {
+            for Frame { to, pieces, .. } in self.awake().flat_map(Member::turn).collect::<Vec<_>>() {
+                match usize::from(to.0) {
+                    to if to == self.0.len() => held.push(pieces.concat().into()),
+                    to => self.0[to - 1].groups.receive(pieces.concat().into()).unwrap(),
+                }
+            }
+        }
+        held
+    }
+
+    fn lasts(&self) -> Vec<u64> {
+        self.0.iter().map(|member| member.groups.groups[&LOADED].last).collect()
+    }
+}
+
+#[test]
+fn what_takes_long_to_cross_is_sent_once() {
+    let mut cluster = led(2, 2, Options { wal_file_bytes: 32 << 20, ..OPTIONS });
+    let (mut way, mut sent) = (VecDeque::new(), 0);
+    for beat in 1..=100 {
+        if beat <= 6 {
+            cluster.propose(beat, 1 << 20);
+        }
+        way.extend(cluster.beat_without_last().into_iter().inspect(|frame| sent += frame.len()));
+        while way.front().is_some_and(|frame| frame.len() < 1000) {
+            cluster.0[1].groups.receive(way.pop_front().unwrap()).unwrap();
+        }
+        if beat % 8 == 0 {
+            way.pop_front().into_iter().for_each(|frame| cluster.0[1].groups.receive(frame).unwrap());
+        }
+    }
+    assert_eq!((sent >> 20, cluster.lasts()), (6, vec![7, 7]));
+}
+
+#[test]
+fn a_learner_that_is_far_away_becomes_a_voter_while_the_load_goes_on() {
+    let (mut cluster, mut way) =
+        (led(3, 2, Options { wal_file_bytes: 32 << 20, ..OPTIONS }), VecDeque::from([vec![], vec![]]));
+    assert!(cluster.0[0].groups.add(LOADED, Node(3), ""));
+    for index in 1..=40 {
+        cluster.propose(index, 10);
+        way.push_back(cluster.beat_without_last());
+        way.pop_front().into_iter().flatten().for_each(|frame| cluster.0[2].groups.receive(frame).unwrap());
+    }
+    assert_eq!(cluster.0[0].groups.members(LOADED).unwrap().voters().count(), 3);
+}
+
+/// So it is after a loss of power where answers do not wait for a sync.
+#[test]
+fn a_voter_that_has_less_than_it_has_answered_gets_that_again() {
+    let (mut cluster, disk) = (led(3, 3, OPTIONS), MemoryDisk::new());
+    let restart = |cluster: &mut Cluster, disk: MemoryDisk, process| {
+        let Opened { log, writer, .. } = Log::open(Arc::new(disk), OPTIONS).unwrap();
+        let mut groups = Groups::new(Node(3));
+        log.group(LOADED).iter().for_each(|state| groups.open(LOADED, state));
+        cluster.0[2] = Member { groups, log, writer, events: Vec::new(), piece_bytes: 1 << 20, is_frozen: false };
+        cluster.0[0].groups.back(Node(3), process);
+        for _ in 0..20 {
+            cluster.beat_without_last().into_iter().for_each(|frame| cluster.0[2].groups.receive(frame).unwrap());
+        }
+    };
+    restart(&mut cluster, disk.clone(), 1);
+    let earlier = disk.copy();
+    cluster.propose(1, 10);
+    cluster.beats(5);
+    let lasts = cluster.lasts();
+    restart(&mut cluster, earlier, 2);
+    assert_eq!(cluster.lasts(), lasts);
+}
+
+#[test]
+fn a_member_that_is_filled_gets_more_than_is_proposed_meanwhile() {
+    let (mut filling, mut records) = (Filling::new(), Batch::default());
+    let asks = filling.has(1);
+    filling.answer(asks, Missing::Question);
+    let head =
+        Head { log: LogId(0), index: 1, time: 0, deadline: 0, cost: 0, class: 0, transient: false, of_stream: false };
+    records.append(&head, &[&vec![0; 2 << 20]], &[]);
+    let mut mebibytes = |proposals: usize, number| {
+        (0..proposals).for_each(|_| filling.group.add_own(&[&records], false, &mut filling.work));
+        let Some(asks @ Asks::Missing { more_bytes, .. }) = filling.wants(number) else { panic!() };
+        filling.answer(asks, piece());
+        more_bytes >> 20
+    };
+    assert_eq!([mebibytes(1, 1), mebibytes(0, 2), mebibytes(5, 3)], [6, 0, 12]);
+}
+
+#[test]
+fn an_answer_that_overtakes_a_read_for_the_member_has_it_read_anew_at_once() {
+    let mut filling = Filling::new();
+    filling.has(1);
+    assert!(matches!(filling.has(2), Asks::Missing { after: 2, .. }));
+}
