@@ -198,6 +198,16 @@ def delayed(node: Node, seconds: float = 0.1) -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def narrow(node: Node, megabits: int) -> Iterator[None]:
+    """No more than so many a second reach it."""
+    run(f"tc qdisc add dev {node.name} root tbf rate {megabits}mbit burst 64k latency 50ms")
+    try:
+        yield
+    finally:
+        run(f"tc qdisc delete dev {node.name} root")
+
+
+@contextlib.contextmanager
 def frozen(node: Node) -> Iterator[None]:
     """It does nothing, and then goes on as if no time had passed."""
     node.signal(signal.SIGSTOP)

@@ -304,3 +304,24 @@ def test_a_node_without_its_wal_counts_only_when_it_has_everything_anew():
         cluster.start(node.name)
         eventually(lambda: metric(node, "log_repairs_total") in (None, "0"), False)
         cluster.wait_for_voters(3)
+
+
+def test_a_node_that_went_on_with_what_was_left_is_one_like_the_others_afterwards():
+    with with_small_files() as cluster:
+        last = filled(cluster)
+        file_with(last, 50)
+        for node in cluster.running():
+            node.end()
+            if node is not last:
+                shutil.rmtree(node.data)
+        file_with(last, 50).unlink()
+        assert ctl(last, "force_boot").returncode == 0
+        cluster.start(last.name)
+        cluster.leader()
+        assert "force_boot gives that up" in cluster.says(last.name)
+        for name in cluster.nodes.keys() - {last.name}:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        said = len(cluster.says(last.name))
+        restart_all(cluster)
+        assert "something is lost here" not in cluster.says(last.name)[said:]

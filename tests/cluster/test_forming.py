@@ -101,3 +101,62 @@ def test_a_broker_that_was_alone_is_a_node_like_others():
         cluster.wait_for_voters(3)
         assert "something is lost here" not in cluster.says("a")
         assert "old" in ctl(first, "list_vhosts").stdout
+
+
+@pytest.mark.parametrize("is_at_once", [False, True])
+def test_of_nodes_that_are_all_told_to_go_on_alone_one_does(is_at_once):
+    with Cluster("abcde") as cluster:
+        cluster.wait_for_voters(5)
+        for node in cluster.running():
+            node.end()
+        for name in "ab":
+            assert ctl(cluster.nodes[name], "force_boot").returncode == 0
+        cluster.start("a")
+        if not is_at_once:
+            cluster.leader()
+        cluster.start("b")
+
+        def said() -> list[int]:
+            return sorted((word in cluster.says("a")) + (word in cluster.says("b")) for word in ("goes on alone", "is cancelled"))
+
+        eventually(said, [1, 1])
+
+
+def test_an_order_to_go_on_alone_does_not_outlast_the_time_without_a_leader():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        orders = [node.data / "force_boot" for node in cluster.running()]
+        for order in orders:
+            order.touch()
+        eventually(lambda: any(order.exists() for order in orders), False)
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can give a process names of its own")
+def test_no_cluster_begins_while_an_address_of_the_name_does_not_answer():
+    with Cluster("a", begins=False) as cluster:
+        (port,), hosts, node = free_ports(1), cluster.folder / "hosts", cluster.nodes["a"]
+        hosts.write_text("127.0.0.2 nodes.test\n127.0.0.3 nodes.test\n")
+        node.within = ["unshare", "--mount", "sh", "-c", f'mount --bind {hosts} /etc/hosts && exec "$0" "$@"']
+        node.options = ["--cluster-listen", f"127.0.0.2:{port}", "--set", "cluster.dns=nodes.test", "--set", "cluster.size=1"]
+        node.environment = {"RESOLV_MULTI": "on"}
+        node.start(None)
+        eventually(lambda: "every address of cluster.dns" in cluster.says("a"), True)
+        # Of the other family it is not known that anybody listens there.
+        hosts.write_text("127.0.0.2 nodes.test\n::1 nodes.test\n")
+        cluster.leader()
+
+
+def test_a_copy_of_a_node_does_not_keep_the_real_one_out():
+    with Cluster() as cluster, Cluster("b", begins=False) as elsewhere:
+        cluster.wait_for_voters(3)
+        (a, b, c), copy = cluster.nodes.values(), elsewhere.nodes["b"]
+        b.freeze()
+        shutil.copytree(b.data, copy.data, ignore=shutil.ignore_patterns("*.sock"))
+        c.end()
+        # It takes itself for the one at the address of the real one.
+        copy.start(cluster.peers)
+        said = len(cluster.says("c"))
+        cluster.start("c")
+        eventually(lambda: 'another node is there node="b"' in cluster.says("c")[said:], True)
+        b.signal(signal.SIGCONT)
+        eventually(lambda: "one is a copy" in cluster.says("c"), True, seconds=30)

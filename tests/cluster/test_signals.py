@@ -107,4 +107,4 @@ def test_a_leader_stops_whose_followers_are_there_and_cannot_write(monkeypatch):
             leader.signal(signal.SIGTERM)
             assert leader.process.wait(40) == 0
         assert "what is missing was not confirmed" in cluster.says(leader.name)
-        assert [cluster.says(node.name).count("no space for what other nodes send") for node in followers] == [1, 1]
+        assert [cluster.says(node.name).count("no room for what other nodes send") for node in followers] == [1, 1]

@@ -1,6 +1,9 @@
 """Machines, networks and disks that fail without a word. Other than a process that is killed, they end no connection."""
 
 import multiprocessing
+import select
+import shutil
+import socket
 import subprocess
 import time
 
@@ -9,6 +12,7 @@ import pytest
 
 import network
 from nodes import Cluster, Node, get
+from test_operation import ctl, eventually
 from traffic import PERSISTENT
 
 pytestmark = pytest.mark.skipif(bool(reason := network.why_not()), reason=str(reason))
@@ -58,7 +62,69 @@ def the_disk_hangs_where_a_node_leads(cluster: Cluster, leader: Node, node: Node
     assert [queue["name"] for queue in get(leader, "queues")] == ["work"]
 
 
-FAULTS = [a_machine_is_gone_and_comes_back, a_node_that_follows_is_cut_off, the_disk_hangs_where_a_node_leads]
+def a_message_takes_seconds_to_cross(cluster: Cluster, leader: Node, _node: Node) -> None:
+    channel, (one, other) = channel_at(leader), (node for node in cluster.running() if node is not leader)
+    said = len(cluster.says(leader.name))
+    with network.narrow(one, 20), network.narrow(other, 20):
+        for _ in range(2):
+            channel.basic_publish("", "work", bytes(10 << 20), PERSISTENT)
+    assert cluster.leader() is leader and "nothing is heard" not in cluster.says(leader.name)[said:]
+
+
+def a_message_finds_no_room_where_a_node_leads(cluster: Cluster, leader: Node, node: Node) -> None:
+    channel = channel_at(node)
+    # Or it would hand over before.
+    assert ctl(leader, "set_disk_free_limit", "0").returncode == 0
+    with network.full(leader):
+        # More than the files take that are there already.
+        for _ in range(3):
+            channel.basic_publish("", "work", bytes(15 << 20), PERSISTENT)
+        assert cluster.leader() is not leader
+    assert channel.queue_declare("work", passive=True).method.message_count == 3
+
+
+def a_node_that_follows_has_no_room_and_no_limit(_cluster: Cluster, leader: Node, node: Node) -> None:
+    channel = channel_at(leader)
+    assert ctl(node, "set_disk_free_limit", "0").returncode == 0
+
+    def has_alarm() -> bool:
+        return get(leader, f"nodes/rabbit@{node.name}")["disk_free_alarm"]
+
+    with network.full(node):
+        for _ in range(3):
+            channel.basic_publish("", "work", bytes(15 << 20), PERSISTENT)
+        eventually(has_alarm, True)
+    eventually(has_alarm, False)
+
+
+def a_stream_is_deleted_from_a_disk_that_is_full(cluster: Cluster, leader: Node, node: Node) -> None:
+    channel = channel_at(leader)
+    channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+    for _ in range(100):
+        channel.basic_publish("", "s", bytes(1 << 20))
+    time.sleep(2)
+    with network.full(node):
+        channel.queue_delete("s")
+        eventually(lambda: shutil.disk_usage(node.data).free > 50 << 20, True)
+
+
+def strangers_hold_connections_open(_cluster: Cluster, leader: Node, _node: Node) -> None:
+    """The oldest make room for the latest, which may be a node."""
+    strangers = [socket.create_connection((leader.host, leader.port)) for _ in range(300)]
+    assert strangers[0].recv(1) == b""
+    assert not select.select([strangers[100]], [], [], 0.2)[0]
+
+
+FAULTS = [
+    a_machine_is_gone_and_comes_back,
+    a_node_that_follows_is_cut_off,
+    the_disk_hangs_where_a_node_leads,
+    a_message_takes_seconds_to_cross,
+    a_message_finds_no_room_where_a_node_leads,
+    a_node_that_follows_has_no_room_and_no_limit,
+    a_stream_is_deleted_from_a_disk_that_is_full,
+    strangers_hold_connections_open,
+]
 
 
 def try_fault(fault) -> None:
@@ -76,7 +142,7 @@ def try_fault(fault) -> None:
 @pytest.fixture(scope="module")
 def outcomes():
     """Side by side: they mostly wait."""
-    with multiprocessing.get_context("spawn").Pool(len(FAULTS)) as pool:
+    with multiprocessing.get_context("spawn").Pool(4) as pool:
         yield {fault: pool.apply_async(try_fault, [fault]) for fault in FAULTS}
 
 

@@ -115,10 +115,10 @@ pub(super) fn confirm_force_boot(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Some node leads: an order to go on alone would split the cluster at the next start.
-pub(super) fn cancel_force_boot(data_dir: &Path) {
+pub(super) fn cancel_force_boot(data_dir: &Path, why: &str) {
     if std::fs::remove_file(data_dir.join(FORCE_BOOT)).and_then(|()| std::fs::File::open(data_dir)?.sync_all()).is_ok()
     {
-        tracing::warn!("force_boot is cancelled: most nodes are there again");
+        tracing::warn!("force_boot is cancelled: {why}");
     }
 }
 

@@ -58,9 +58,10 @@ impl Detector {
         self.peers.get(&node).is_some_and(|peer| peer.is_connected && peer.process != process)
     }
 
-    /// Whether another process of a node has connected since this one, even if that was the late greeting of an earlier one.
+    /// Whether another process of a node has connected since this one, even if that was the late greeting of an earlier one; or
+    /// the node was forgotten.
     pub(super) fn is_replaced(&self, node: u16, process: u64) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.process != process)
+        self.peers.get(&node).is_none_or(|peer| peer.process != process)
     }
 
     /// A process of a node has connected. What was told to the one before is lost.
@@ -203,7 +204,7 @@ mod tests {
         assert!(detector.has_other(2, 11) && !detector.has_other(2, 10) && !detector.has_other(3, 11));
         assert_eq!(detector.connected(2, 11, 1_900), [Change::Gone(Node(2)), Change::Back(Node(2), 11)]);
         assert_eq!(detector.alive().collect::<Vec<_>>(), [2]);
-        assert!(detector.is_replaced(2, 10) && !detector.is_replaced(2, 11) && !detector.is_replaced(3, 11));
+        assert!(detector.is_replaced(2, 10) && !detector.is_replaced(2, 11) && detector.is_replaced(3, 11));
     }
 
     #[test]

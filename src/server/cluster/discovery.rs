@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::net::lookup_host;
@@ -10,7 +11,7 @@ use tokio::task::JoinSet;
 
 use crate::config::Config;
 
-use super::hello::{HelloError, Purpose};
+use super::hello::{Greeting, HelloError, Purpose, Reply};
 use super::{Cluster, NODES_MAX, links};
 
 /// Between two looks at the name.
@@ -50,28 +51,42 @@ pub(super) async fn search(cluster: Arc<Cluster>, name: String, port: u16) {
     loop {
         let known: Vec<String> =
             cluster.nodes().into_iter().filter(|node| node.is_running).map(|node| node.address).collect();
-        let mut asked = JoinSet::new();
-        for address in
-            addresses(&name, port).await.iter().map(ToString::to_string).filter(|address| !known.contains(address))
-        {
+        let (found, mut asked) = (addresses(&name, port).await, JoinSet::new());
+        for address in found.iter().copied().filter(|address| !known.contains(&address.to_string())) {
             let cluster = Arc::clone(&cluster);
-            // No order follows: the answer to the greeting is all that is wanted.
-            asked.spawn(async move { (links::open_at(&cluster, &address, (Purpose::Order, None)).await, address) });
+            asked.spawn(async move { (ask(&cluster, address).await, address) });
         }
-        let mut refusals = BTreeSet::new();
+        // Without the own address the name has not answered.
+        let own = found.iter().find(|address| address.to_string() == cluster.own.1);
+        let (mut refusals, mut are_all_found) = (BTreeSet::new(), own.is_some());
         while let Some(Ok((answer, address))) = asked.join_next().await {
+            // Where a name has addresses of both families, nodes may listen on one of them only.
+            are_all_found &= answer.is_ok() || own.is_some_and(|own| own.is_ipv4() != address.is_ipv4());
             match answer {
-                Ok((_, reply)) => cluster.meet(&reply.from.name, &reply.from.address),
-                Err(HelloError::Io(_) | HelloError::TimedOut) => {}
-                Err(error) => _ = refusals.insert((address, error.to_string())),
+                Ok(()) | Err(HelloError::Io(_) | HelloError::TimedOut) => {}
+                Err(error) => _ = refusals.insert((address.to_string(), error.to_string())),
             }
         }
         for (address, text) in refusals.difference(&told) {
             tracing::error!(address, "another node cannot be spoken with: {text}");
         }
         told = refusals;
+        // Who does not answer may have the data of a cluster, and this node is not to begin another.
+        cluster.are_all_found.store(are_all_found, Ordering::Relaxed);
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Gets to know the node at an address, unless that is this one.
+async fn ask(cluster: &Cluster, address: SocketAddr) -> Result<(), HelloError> {
+    // No order follows: the answer to the greeting is all that is wanted.
+    let greeting = || Greeting::new(cluster.introduction(), Purpose::Order, None);
+    let (_, Reply { refused, from, .. }) = links::ask_at(cluster, &address.to_string(), greeting).await?;
+    if let Some(reason) = refused.filter(|_| from.process != cluster.process) {
+        return Err(HelloError::Refused(reason));
+    }
+    cluster.meet(&from.name, &from.address);
+    Ok(())
 }
 
 /// None while the name is not known.

@@ -1,18 +1,19 @@
 //! What a node does while another one leads.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use crate::config::Config;
-use crate::log::CommitError;
+use crate::log::{CommitError, LogError, SyncMode};
 use crate::model::claim::Claims;
 use crate::raft::ALL;
 
 use super::super::ports::Ports;
-use super::super::{ServerError, announce, notify};
+use super::super::{ServerError, announce, log_threads, notify, settings, wal_writer};
 use super::doors::Doors;
 use super::upkeep::Upkeep;
-use super::{BEAT, Cluster, RETRY, data, failed, number_of};
+use super::{BEAT, Cluster, RETRY, data, failed, forcing, number_of};
 
 /// The longest wait of a node that follows for something to write.
 const REST: Duration = Duration::from_secs(1);
@@ -24,12 +25,16 @@ impl Cluster {
         let ready = self.observer.sockets.ready();
         announce(&ready);
         notify::Supervisor::from_environment().ready(&ready);
-        let (mut told, mut is_full) = (None, false);
+        let (mut told, mut synced, options) = (None, Instant::now(), settings::log(config));
+        let interval = match options.sync {
+            SyncMode::Interval(interval) => Some(interval),
+            SyncMode::Always | SyncMode::Os => None,
+        };
         // What is damaged is removed soon, and would only be found again.
         let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
             Ok(Upkeep::default())
         } else {
-            Upkeep::start(self.log.clone())
+            Upkeep::start(self.log.clone(), Arc::clone(&self.disk), log_threads::reserve_bytes(&options))
         };
         let mut upkeep = upkeep.map_err(ServerError::Thread)?;
         while !self.is_to_lead() && !upkeep.has_failed() {
@@ -39,20 +44,13 @@ impl Cluster {
                 self.begin_with_nothing()?;
                 return std::future::pending().await;
             }
-            self.journal.wait(if self.is_damaged { BEAT } else { REST }).await;
+            self.journal.wait(if self.is_damaged { BEAT } else { REST }.min(interval.unwrap_or(REST))).await;
             // That is no wait while frames keep coming, and whoever runs this looks at signals as well.
             tokio::task::yield_now().await;
-            match self.journal.follow() {
-                Ok(_) if std::mem::take(&mut is_full) => tracing::info!("what other nodes send is written again"),
-                Ok(_) => {}
-                Err(CommitError::Failed(error)) => return Err(failed(config, error)),
-                Err(CommitError::Full) => tokio::time::sleep(Duration::from_millis(1)).await,
-                Err(CommitError::NoSpace { path, error }) => {
-                    if !std::mem::replace(&mut is_full, true) {
-                        tracing::error!(path, %error, "no space for what other nodes send");
-                    }
-                    tokio::time::sleep(RETRY).await;
-                }
+            self.write(&upkeep).await.map_err(|error| failed(config, error))?;
+            if interval.is_some_and(|interval| synced.elapsed() >= interval) {
+                self.journal.sync().map_err(|error| failed(config, error))?;
+                synced = Instant::now();
             }
             if self.log.wants_maintenance() {
                 upkeep.wake();
@@ -61,16 +59,48 @@ impl Cluster {
             if leader != told {
                 told = leader;
                 if leader.is_some() {
-                    data::cancel_force_boot(&self.data_dir);
+                    data::cancel_force_boot(&self.data_dir, forcing::MOST);
                 }
                 if let Some(leader) = leader.filter(|leader| leader.0 != number_of(&self.own.0)) {
                     tracing::info!(leader = self.name_of(leader), "another node leads");
                 }
             }
         }
+        self.is_unwritable.store(false, Ordering::Relaxed);
         upkeep.end().map_err(|error| failed(config, error))?;
         let ports = doors.hand_over().await;
         tracing::info!("this node leads");
         Ok((self.gather_claims().await, ports))
+    }
+
+    /// Writes what has come, or waits a moment for room.
+    async fn write(&self, upkeep: &Upkeep) -> Result<(), LogError> {
+        let was_short = self.is_unwritable.load(Ordering::Relaxed);
+        let is_short = match self.journal.follow() {
+            Ok(_) => false,
+            Err(CommitError::Failed(error)) => return Err(error),
+            // Mostly a flush is under way.
+            Err(CommitError::Full) => {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                was_short || upkeep.is_short()
+            }
+            Err(CommitError::NoSpace { path, error }) => {
+                if !was_short {
+                    tracing::error!(path, %error, "{}", wal_writer::shortage(&error));
+                }
+                tokio::time::sleep(RETRY).await;
+                true
+            }
+        };
+        self.is_unwritable.store(is_short, Ordering::Relaxed);
+        match (was_short, is_short) {
+            (false, true) => tracing::error!(
+                "no room for what other nodes send. A node that was away for long keeps what it had until it has all that is \
+                 new: if both do not fit, start it with an empty node.data_dir while the others run"
+            ),
+            (true, false) => tracing::info!("what other nodes send is written again"),
+            (false, false) | (true, true) => {}
+        }
+        Ok(())
     }
 }

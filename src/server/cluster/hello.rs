@@ -21,11 +21,13 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 5;
+const NEWEST: u32 = 6;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
 pub(super) const EXCERPTS: u32 = 5;
+/// From this one on long frames come in parts.
+pub(super) const PARTS: u32 = 6;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -66,6 +68,12 @@ pub(super) struct Introduction {
     /// Milliseconds since the epoch, by its clock.
     #[serde(default)]
     pub(super) time_ms: Option<u64>,
+    /// It leads, or follows a node that does.
+    #[serde(default)]
+    pub(super) has_leader: bool,
+    /// If it is about to go on alone: whether it has lost nothing, and the term and index of the last entry of its log.
+    #[serde(default)]
+    pub(super) forced_at: Option<(bool, u64, u64)>,
 }
 
 impl Introduction {
@@ -167,7 +175,7 @@ impl Greeting {
     }
 }
 
-/// Says hello on a connection that this node has opened. It is closed if the other one refuses it.
+/// Says hello on a connection that this node has opened. The reply may be a refusal.
 pub(super) async fn greet(
     keys: &Keys,
     socket: TcpStream,
@@ -187,10 +195,7 @@ pub(super) async fn greet(
             Err(HelloError::Io(error)) => Err(told(error)),
             heard => heard,
         }?;
-        match reply.refused {
-            Some(reason) => Err(HelloError::Refused(reason)),
-            None => Ok((stream, reply)),
-        }
+        Ok((stream, reply))
     })
     .await
 }
@@ -260,6 +265,8 @@ mod tests {
             cluster: 0,
             is_empty: true,
             time_ms: Some(100_000),
+            has_leader: false,
+            forced_at: None,
         }
     }
 
@@ -307,6 +314,6 @@ mod tests {
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (6, 7)"));
+        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (7, 8)"));
     }
 }

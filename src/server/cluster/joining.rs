@@ -82,6 +82,7 @@ impl Cluster {
         let detector = self.detector.lock();
         comes_first
             && remembered.is_empty()
+            && self.are_all_found.load(Ordering::Relaxed)
             && nodes.len() + 1 >= *founders
             && nodes.iter().all(|node| detector.has_nothing(*node))
             && (*founders > 1 || beats >= ALONE_BEATS)

@@ -1,7 +1,6 @@
 //! Connections between nodes. Each node connects to each other one, and sends on that connection only.
 //!
 //! ```text
-//! frame:  length u32, kind u8, so many bytes
 //! beat:   when it was sent u64, the latest one heard of the other u64; milliseconds of who sent it; its past u8, with the
 //!         highest bit if it leads; whom it follows u16; from version 5 on, u8, 1 while none of its clients has spoken with a leader
 //! report: what the node says of itself, in JSON
@@ -13,12 +12,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use rustix::net::sockopt;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
+use socket2::SockRef;
+use tokio::io::{BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
@@ -28,21 +26,18 @@ use crate::raft::{Frame, Past};
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
 use super::detector::LEADS;
+use super::frames::{self, BEAT, GROUPS, Incoming, Outgoing, REPORT, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
+use super::strangers::Strangers;
 use super::{Cluster, excerpts, number_of, orders};
 
-/// Frames that wait for a connection. What is more is lost, and sent again later.
-const WAITING_MAX: usize = 256;
-/// The longest frame: one message, or a few MiB of them.
-const FRAME_MAX: usize = 1 << 30;
-/// Bytes of memory made ready for a frame before its bytes have come.
-const READ_AT_ONCE: usize = 1 << 20;
 const BUFFER: usize = 64 * 1024;
-const BEAT: u8 = 0;
-const GROUPS: u8 = 1;
-const REPORT: u8 = 2;
-/// Connections that have not said yet who they are. Others wait.
-const STRANGERS_MAX: usize = 256;
+/// Bytes that the system holds and has not sent yet, about: a beat waits behind them.
+const UNSENT_MAX: u32 = 128 * 1024;
+/// Beats for which one process of a node may be heard while another is spoken to: longer than a connection outlives its machine.
+const ASTRAY_BEATS: u32 = 80;
+/// Refusals that are remembered.
+const TOLD_MAX: usize = 256;
 /// Between two attempts to connect.
 const RETRY: Duration = Duration::from_millis(200);
 /// The same refusal is told again after a minute.
@@ -54,9 +49,6 @@ const ENDINGS: usize = 50;
 const CALLING_BACK: Duration = Duration::from_secs(2);
 /// A node that takes nothing for so long is connected to anew.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The connection of one that sends nothing for so long is ended: a machine without power ends none, and its next process would be taken
-/// for a second node with its name.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// When the system asks whether the other end of an idle connection is there, and how often in vain before it is ended.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
@@ -87,12 +79,12 @@ struct Link {
     process: u64,
     /// The newest that both speak; 0 until it has said that.
     version: u32,
-    frames: mpsc::Sender<Vec<Bytes>>,
+    outgoing: Outgoing,
 }
 
 impl Links {
     /// Notes that there is a node. What is to be sent to it comes out of the receiver, if it was not known.
-    pub(super) fn add(&self, name: &str, address: &str) -> Option<mpsc::Receiver<Vec<Bytes>>> {
+    pub(super) fn add(&self, name: &str, address: &str) -> Option<Waiting> {
         let mut links = self.0.lock();
         if let Some(link) = links.get_mut(&number_of(name)) {
             if link.name == name && link.addresses.first().is_none_or(|first| first != address) {
@@ -102,14 +94,14 @@ impl Links {
             }
             return None;
         }
-        let (frames, waiting) = mpsc::channel(WAITING_MAX);
+        let (outgoing, waiting) = frames::queue();
         let link = Link {
             name: name.to_owned(),
             addresses: vec![address.to_owned()],
             reached: None,
             process: 0,
             version: 0,
-            frames,
+            outgoing,
         };
         links.insert(number_of(name), link);
         Some(waiting)
@@ -153,6 +145,11 @@ impl Links {
         all.get(attempt % all.len().max(1)).cloned()
     }
 
+    /// Whether the connection to a node goes to another process than this one.
+    fn reaches_other(&self, node: u16, process: u64) -> bool {
+        self.0.lock().get(&node).is_some_and(|link| link.reached.is_some() && link.process != process)
+    }
+
     fn note_reached(&self, node: u16, address: Option<SocketAddr>) {
         if let Some(link) = self.0.lock().get_mut(&node) {
             link.reached = address;
@@ -160,20 +157,18 @@ impl Links {
     }
 
     /// A connection to a process of a node begins. What waits was for one that is not there any more.
-    fn begin(&self, node: u16, process: u64, waiting: &mut mpsc::Receiver<Vec<Bytes>>) {
+    fn begin(&self, node: u16, process: u64, waiting: &mut Waiting) {
         if let Some(link) = self.0.lock().get_mut(&node) {
             link.process = process;
-            while waiting.try_recv().is_ok() {}
+            waiting.clear();
         }
     }
 
     /// Sends what groups have for a process, or loses it. A connection to the next process may be there before they know of that,
     /// and it may have another disk.
-    pub(super) fn send(&self, Frame { to, process, mut pieces }: Frame) {
-        let length = pieces.iter().map(Bytes::len).sum();
-        pieces.insert(0, front(GROUPS, length).into());
+    pub(super) fn send(&self, Frame { to, process, pieces }: Frame) {
         if let Some(link) = self.0.lock().get(&to.0).filter(|link| link.process == process) {
-            let _ = link.frames.try_send(pieces);
+            link.outgoing.send(pieces);
         }
     }
 
@@ -182,34 +177,25 @@ impl Links {
         beat.push(past as u8 | if leads { LEADS } else { 0 });
         beat.extend_from_slice(&leader.to_le_bytes());
         beat.push(u8::from(is_fresh));
-        self.put(node, frame(BEAT, beat));
+        self.put(node, BEAT, beat);
     }
 
     pub(super) fn report(&self, node: u16, text: &[u8]) {
-        self.put(node, frame(REPORT, text.to_vec()));
+        self.put(node, REPORT, text.to_vec());
     }
 
-    fn put(&self, node: u16, frame: Vec<Bytes>) {
+    fn put(&self, node: u16, kind: u8, body: Vec<u8>) {
         if let Some(link) = self.0.lock().get(&node) {
-            let _ = link.frames.try_send(frame);
+            link.outgoing.send_ahead(kind, body);
         }
     }
 }
 
-fn frame(kind: u8, body: Vec<u8>) -> Vec<Bytes> {
-    vec![front(kind, body.len()).into(), body.into()]
-}
-
-fn front(kind: u8, length: usize) -> Vec<u8> {
-    let length = u32::try_from(length).unwrap_or(u32::MAX);
-    [length.to_le_bytes().as_slice(), &[kind]].concat()
-}
-
 /// Keeps a connection to a node, and sends on it what there is, until the node is forgotten.
-pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::Receiver<Vec<Bytes>>) {
+pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiting) {
     let (mut told, mut attempt) = (String::new(), 0);
     // A node that was forgotten and met again has another task.
-    while let Some(name) = cluster.links.name_of(node).filter(|_| !frames.is_closed()) {
+    while let Some(name) = cluster.links.name_of(node).filter(|_| !waiting.is_closed()) {
         let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
         match &opened {
             Err(HelloError::Refused(_)) if cluster.forget_if_left(node) => break,
@@ -224,16 +210,14 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
                     stream.get_ref().0,
                     narrow(WRITE_TIMEOUT.as_millis(), "it is seconds"),
                 );
+                let _ = SockRef::from(stream.get_ref().0).set_tcp_notsent_lowat(UNSENT_MAX);
                 let mut stream = BufWriter::with_capacity(BUFFER, Impatient::new(stream, WRITE_TIMEOUT));
                 told.clear();
                 reply.others.iter().for_each(|(name, address)| cluster.meet(name, address));
-                cluster.links.begin(node, reply.from.process, &mut frames);
+                cluster.links.begin(node, reply.from.process, &mut waiting);
                 cluster.report();
-                while let Some(frame) = frames.recv().await {
-                    if write(&mut stream, &frame).await.is_err() {
-                        break;
-                    }
-                }
+                // Whatever ends it, the next attempt tells why.
+                let _ = waiting.write_to(&mut stream, reply.version >= hello::PARTS).await;
                 cluster.links.note_reached(node, None);
             }
             Err(error) => {
@@ -251,13 +235,6 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut frames: mpsc::
         tokio::time::sleep(RETRY).await;
     }
     cluster.refusals.lock().remove(&node);
-}
-
-async fn write(stream: &mut (impl AsyncWrite + Unpin), frame: &[Bytes]) -> std::io::Result<()> {
-    for piece in frame {
-        stream.write_all(piece).await?;
-    }
-    stream.flush().await
 }
 
 /// A connection to a node that lets this one in.
@@ -280,7 +257,7 @@ pub(super) async fn open(
 }
 
 /// The same to whoever is at an address.
-pub(super) async fn open_at(
+async fn open_at(
     cluster: &Cluster,
     address: &str,
     (purpose, guest): (Purpose, Option<Guest>),
@@ -290,6 +267,16 @@ pub(super) async fn open_at(
 
 /// The same with any greeting, which is made when it is said: it tells the time.
 pub(super) async fn greet_at(
+    cluster: &Cluster,
+    address: &str,
+    greeting: impl FnOnce() -> Greeting,
+) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
+    let (stream, mut reply) = ask_at(cluster, address, greeting).await?;
+    reply.refused.take().map_or(Ok((stream, reply)), |reason| Err(HelloError::Refused(reason)))
+}
+
+/// The same, and a refusal is a reply like any other.
+pub(super) async fn ask_at(
     cluster: &Cluster,
     address: &str,
     greeting: impl FnOnce() -> Greeting,
@@ -312,22 +299,25 @@ fn prepare(socket: &TcpStream) {
 }
 
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
-    let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
+    let mut strangers = Strangers::default();
     let told = Arc::new(Told::default());
     loop {
-        // It is never closed.
-        let Ok(place) = Arc::clone(&strangers).acquire_owned().await else { return };
         let Ok((socket, address)) = listener.accept().await else {
             tokio::time::sleep(RETRY).await;
             continue;
         };
+        let mut place = strangers.admit(address.ip()).await;
         let (cluster, told) = (Arc::clone(&cluster), Arc::clone(&told));
         tokio::spawn(async move {
             prepare(&socket);
-            let heard = hello::listen(&cluster.keys.load_full(), socket).await;
+            let keys = cluster.keys.load_full();
+            let heard = tokio::select! {
+                heard = hello::listen(&keys, socket) => heard,
+                () = place.is_taken() => return,
+            };
             match heard {
                 Ok((stream, greeting)) => {
-                    drop(place);
+                    place.note_node();
                     serve(&cluster, stream, greeting, &told).await;
                 }
                 Err(HelloError::Io(_) | HelloError::TimedOut) => {}
@@ -349,7 +339,7 @@ impl Told {
     fn is_news(&self, text: String, now_ms: u64) -> bool {
         let mut told = self.0.lock();
         told.retain(|_, since_ms| now_ms < *since_ms + TELL_AGAIN_MS);
-        told.len() < STRANGERS_MAX && !told.contains_key(&text) && told.insert(text, now_ms).is_none()
+        told.len() < TOLD_MAX && !told.contains_key(&text) && told.insert(text, now_ms).is_none()
     }
 }
 
@@ -415,15 +405,23 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     cluster.forget_report(node);
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
-    let mut stream = BufReader::with_capacity(BUFFER, stream);
-    let mut is_silent = false;
+    let mut incoming = Incoming::new(BufReader::with_capacity(BUFFER, stream));
+    let (mut is_silent, mut astray) = (false, 0);
     while let Ok((kind, body)) =
-        read(&mut stream).await.inspect_err(|error| is_silent = error.kind() == ErrorKind::TimedOut)
+        incoming.next().await.inspect_err(|error| is_silent = error.kind() == ErrorKind::TimedOut)
     {
         match kind {
             // Groups speak to the other one. If this one lives, it connects again.
             BEAT if cluster.detector.lock().is_replaced(node, other.process) => break,
+            BEAT if astray > ASTRAY_BEATS => {
+                tracing::error!(
+                    node = other.name,
+                    "two processes have the name of this node: one is a copy, and is to be stopped"
+                );
+                break;
+            }
             BEAT if body.len() >= 19 => {
+                astray = if cluster.links.reaches_other(node, other.process) { astray + 1 } else { 0 };
                 let number = |from: usize| body[from..from + 8].try_into().map_or(0, u64::from_le_bytes);
                 let follows = u16::from_le_bytes([body[17], body[18]]) == number_of(&cluster.own.0);
                 let now = cluster.now_ms();
@@ -469,24 +467,6 @@ async fn is_refused(address: &str) -> bool {
         }
     }
     false
-}
-
-async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<(u8, Bytes)> {
-    let mut head = [0; 5];
-    tokio::time::timeout(READ_TIMEOUT, stream.read_exact(&mut head)).await??;
-    let length = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
-    if length > FRAME_MAX {
-        return Err(ErrorKind::InvalidData.into());
-    }
-    let mut body = BytesMut::with_capacity(length.min(READ_AT_ONCE));
-    let mut rest = stream.take(length as u64);
-    while body.len() < length {
-        body.reserve((length - body.len()).min(READ_AT_ONCE));
-        if tokio::time::timeout(READ_TIMEOUT, rest.read_buf(&mut body)).await?? == 0 {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok((head[4], body.freeze()))
 }
 
 #[cfg(test)]

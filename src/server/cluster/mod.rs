@@ -17,6 +17,8 @@ mod discovery;
 mod doors;
 mod excerpts;
 mod following;
+mod forcing;
+mod frames;
 mod hello;
 mod joining;
 mod keys;
@@ -30,10 +32,10 @@ mod passage;
 mod readers;
 mod relief;
 mod stall;
+mod strangers;
 mod upkeep;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -42,12 +44,11 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::broker::{Journal, Letter};
-use crate::config::Config;
+use crate::config::{Config, Listening};
 use crate::disk::Disk;
 use crate::log::{self, Copies, Log, LogError};
 use crate::management::{ClusterNode, NodeReport, Part};
@@ -93,8 +94,6 @@ const CLAIMS_MAX: u64 = 1 << 30;
 const CLAIMING: Duration = Duration::from_secs(2);
 /// Beats without a word from a node until its clients are gone, too.
 const FORGETTING_BEATS: u64 = 100;
-/// How long a node that is to go on alone looks whether the others are there after all.
-const FORCING: Duration = Duration::from_secs(3);
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
 
@@ -148,6 +147,9 @@ pub(super) struct Cluster {
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
+    disk: Arc<Disk>,
+    /// What the node that leads sends cannot be written, whatever the system says of free space.
+    is_unwritable: AtomicBool,
     links: Links,
     clients: Clients,
     reading: readers::Reading,
@@ -177,6 +179,10 @@ pub(super) struct Cluster {
     refusals: Mutex<BTreeMap<u16, String>>,
     /// The node that an operator has chosen to lead, while that is under way.
     chosen: Mutex<Option<String>>,
+    /// This process has found the order to go on alone, and that is not void yet.
+    is_forced: AtomicBool,
+    /// Every address of `cluster.dns` has answered lately, if there is such a name.
+    are_all_found: AtomicBool,
     /// It is about to join another cluster, and takes nobody into its own.
     is_joining: AtomicBool,
     /// Nodes are taken out for their resets one after the other.
@@ -246,6 +252,8 @@ impl Cluster {
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
+                disk: Arc::clone(disk),
+                is_unwritable: AtomicBool::new(false),
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now())),
                 reading: readers::Reading::new(super::settings::watermark(config)),
@@ -264,6 +272,8 @@ impl Cluster {
                 is_damaged,
                 refusals: Mutex::default(),
                 chosen: Mutex::default(),
+                is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
+                are_all_found: AtomicBool::new(config.cluster.dns.is_empty()),
                 is_joining: AtomicBool::new(false),
                 releasing: Semaphore::new(1),
                 begins_anew: watch::Sender::default(),
@@ -301,9 +311,9 @@ impl Cluster {
     /// Listens for other nodes, connects to them, and looks after their clients and its own.
     fn begin(self: &Arc<Self>, config: &Config) -> Result<(), ServerError> {
         for address in &config.cluster.listen {
-            let listener = self.bind(*address);
-            let listener =
-                listener.map_err(|error| ServerError::Listen { key: "cluster.listen", address: *address, error })?;
+            let _entered = self.runtime.enter();
+            let listening = Listening { key: "cluster.listen", address: *address };
+            let (listener, _) = super::listener::open(listening, config.amqp.backlog)?;
             self.runtime.spawn(links::accept(Arc::clone(self), listener));
         }
         for (name, address) in self.acquaintances.all() {
@@ -326,33 +336,10 @@ impl Cluster {
         if config.cluster.certificate_file.is_some() {
             self.others.spawn(keys::renew(Arc::clone(self), config.cluster.clone()));
         }
-        if data::is_force_boot_wanted(&self.data_dir) {
-            self.runtime.spawn(Arc::clone(self).force_boot());
-        }
+        self.others.spawn(Arc::clone(self).force_boot());
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
         Ok(())
-    }
-
-    /// Begins anew, alone, unless it turns out that most nodes are there: they would be another broker.
-    async fn force_boot(self: Arc<Self>) {
-        tokio::time::sleep(FORCING).await;
-        if self.standing().borrow().1.is_some() || self.detector.lock().has_leader() {
-            return data::cancel_force_boot(&self.data_dir);
-        }
-        match data::confirm_force_boot(&self.data_dir) {
-            Ok(()) => _ = self.begins_anew.send_replace(true),
-            // It was cancelled meanwhile.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => tracing::error!(%error, "force_boot cannot be carried out"),
-        }
-    }
-
-    fn bind(&self, address: SocketAddr) -> std::io::Result<TcpListener> {
-        let listener = std::net::TcpListener::bind(address)?;
-        listener.set_nonblocking(true)?;
-        let _entered = self.runtime.enter();
-        TcpListener::from_std(listener)
     }
 
     fn now_ms(&self) -> u64 {
@@ -395,6 +382,8 @@ impl Cluster {
             cluster: members.id(),
             is_empty: Past::of(&self.log) == Past::Nothing,
             time_ms: Some(self.now_ms()),
+            has_leader: self.standing().borrow().1.is_some(),
+            forced_at: self.forced_at(),
         }
     }
 
@@ -665,8 +654,8 @@ impl Cluster {
                 "no node leads that this one knows of: it has nothing, and waits to be taken in by {awaited}; reset ends that"
             )
         } else if Past::of(&self.log) == Past::Nothing && !others_have_data {
-            "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers or \
-             cluster.size. If it has, and this node has lost its disk, it waits for the others"
+            "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers, or \
+             cluster.size and every address of cluster.dns. If it has, and this node has lost its disk, it waits for the others"
                 .to_owned()
         } else {
             membership::who_is_needed(&self.members())
@@ -770,7 +759,9 @@ impl Cluster {
     fn own_report(&self) -> NodeReport {
         let position = self.position();
         let cluster = self.house.get().map(|house| (house.names)());
-        NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, ..self.observer.report(self) }
+        let mut report = self.observer.report(self);
+        report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed);
+        NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, ..report }
     }
 
     /// Another process of a node is there: what the one before had may be gone.

@@ -38,6 +38,12 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
     able.min_by_key(|(node, report)| (report.service.drained, report.service.is_closed(), node.behind))
 }
 
+/// Whether most voters are there and can write, without the one that leads.
+fn others_can_elect(nodes: &[ClusterNode]) -> bool {
+    let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes)).count();
+    heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm).count() > voters / 2
+}
+
 impl Cluster {
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>) {
@@ -61,7 +67,13 @@ impl Cluster {
             };
             tracing::warn!(node = heir.name, "{why}: another node is to lead");
             self.journal.tell(Letter::HandOver(Node(number_of(short_name(&heir.name)))));
+            let was_stuck = self.journal.is_stuck();
             tokio::time::sleep(RELIEF).await;
+            // To hand over is to write, too.
+            if was_stuck && self.journal.is_stuck() && others_can_elect(&self.nodes()) {
+                tracing::error!("nothing can be written here: this node begins anew, and the others choose who leads");
+                self.begins_anew.send_replace(true);
+            }
         }
     }
 

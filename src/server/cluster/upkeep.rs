@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::disk::Disk;
 use crate::log::{CommitError, Log, LogError};
 
 use super::super::ripening::Ripening;
@@ -18,20 +19,33 @@ const REST: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Upkeep {
     thread: Option<JoinHandle<Result<(), LogError>>>,
-    is_ending: Arc<AtomicBool>,
+    flags: Arc<Flags>,
+}
+
+#[derive(Default)]
+struct Flags {
+    is_ending: AtomicBool,
+    is_short: AtomicBool,
 }
 
 impl Upkeep {
-    pub(super) fn start(log: Log) -> std::io::Result<Self> {
-        let is_ending = Arc::<AtomicBool>::default();
-        let ends = Arc::clone(&is_ending);
-        let thread = thread::Builder::new().name("log".to_owned()).spawn(move || maintain(&log, &ends))?;
-        Ok(Self { thread: Some(thread), is_ending })
+    /// It keeps a reserve of so many bytes on the disk, as that of a node that leads does.
+    pub(super) fn start(log: Log, disk: Arc<Disk>, reserve: u64) -> std::io::Result<Self> {
+        let flags = Arc::<Flags>::default();
+        let its = Arc::clone(&flags);
+        let work = move || maintain(&log, &its, || _ = disk.keep_reserve(reserve));
+        let thread = thread::Builder::new().name("log".to_owned()).spawn(work)?;
+        Ok(Self { thread: Some(thread), flags })
     }
 
     /// The log has work.
     pub(super) fn wake(&self) {
         self.thread.iter().for_each(|thread| thread.thread().unpark());
+    }
+
+    /// Whether its last step found no space.
+    pub(super) fn is_short(&self) -> bool {
+        self.flags.is_short.load(Ordering::Relaxed)
     }
 
     pub(super) fn has_failed(&self) -> bool {
@@ -44,7 +58,7 @@ impl Upkeep {
     ///
     /// What has made the thread fail.
     pub(super) fn end(&mut self) -> Result<(), LogError> {
-        self.is_ending.store(true, Ordering::Release);
+        self.flags.is_ending.store(true, Ordering::Release);
         self.wake();
         self.thread.take().map_or(Ok(()), |thread| thread.join().expect("a panic ends the process"))
     }
@@ -58,13 +72,16 @@ impl Drop for Upkeep {
     }
 }
 
-fn maintain(log: &Log, is_ending: &AtomicBool) -> Result<(), LogError> {
+fn maintain(log: &Log, Flags { is_ending, is_short }: &Flags, keep_reserve: impl Fn()) -> Result<(), LogError> {
     let mut ripening = Ripening::new(Instant::now());
     while !is_ending.load(Ordering::Acquire) {
         ripening.wait(log);
-        match log.maintain() {
+        let maintained = log.maintain();
+        is_short.store(matches!(maintained, Err(CommitError::NoSpace { .. })), Ordering::Relaxed);
+        match maintained {
             Ok(done) if done.worked => tell_all(&done.reports),
             Ok(_) => {
+                keep_reserve();
                 thread::park_timeout(REST);
                 ripening = Ripening::new(Instant::now());
             }

@@ -1,0 +1,98 @@
+//! `force_boot`: whether a node goes on alone, as an operator has said. If another one does, or leads, there would be two brokers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::raft::ALL;
+
+use super::hello::{Greeting, Introduction, Purpose};
+use super::{Cluster, data, links};
+
+/// How long the others are looked for, at least.
+const LOOKING: Duration = Duration::from_secs(3);
+/// Between two looks at them, and at whether there is an order that is void.
+const PAUSE: Duration = Duration::from_millis(500);
+pub(super) const MOST: &str = "most nodes are there again";
+
+impl Cluster {
+    /// Carries out the order that this process has found at its start, unless it is void. One that is given later is void as soon as
+    /// a node leads: it must not be found weeks later, by a node that is cut off.
+    pub(super) async fn force_boot(self: Arc<Self>) {
+        if self.is_forced.load(Ordering::Relaxed) {
+            match self.objection().await {
+                Some(why) => data::cancel_force_boot(&self.data_dir, &why),
+                None => match data::confirm_force_boot(&self.data_dir) {
+                    Ok(()) => {
+                        self.begins_anew.send_replace(true);
+                        return;
+                    }
+                    // It was cancelled meanwhile.
+                    Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                    Err(error) => tracing::error!(%error, "force_boot cannot be carried out"),
+                },
+            }
+            self.is_forced.store(false, Ordering::Relaxed);
+        }
+        loop {
+            sleep(PAUSE).await;
+            if self.standing().borrow().1.is_some() && data::is_force_boot_wanted(&self.data_dir) {
+                data::cancel_force_boot(&self.data_dir, MOST);
+            }
+        }
+    }
+
+    /// What this node would go on with, for its introduction.
+    pub(super) fn forced_at(&self) -> Option<(bool, u64, u64)> {
+        self.is_forced.load(Ordering::Relaxed).then(|| {
+            let group = self.log.group(ALL).unwrap_or_default();
+            (data::is_whole(&self.log), group.term_of(group.last).unwrap_or(0), group.last)
+        })
+    }
+
+    /// Why this node is not to go on alone. The others are asked: they may not reach it yet, or have nothing to say to it any more.
+    async fn objection(self: &Arc<Self>) -> Option<String> {
+        let until = Instant::now() + LOOKING;
+        loop {
+            let is_last = Instant::now() >= until;
+            let mut asked = JoinSet::new();
+            for (name, address) in self.links.places() {
+                let cluster = Arc::clone(self);
+                asked.spawn(async move {
+                    let greeting = || Greeting::new(cluster.introduction(), Purpose::Order, None);
+                    let (_, reply) = links::ask_at(&cluster, &address, greeting).await.ok()?;
+                    objection_of(&reply.from, &cluster.introduction()).filter(|_| reply.from.name == name)
+                });
+            }
+            while let Some(answer) = asked.join_next().await {
+                if let Ok(Some(why)) = answer {
+                    return Some(why);
+                }
+            }
+            if self.standing().borrow().1.is_some() || self.detector.lock().has_leader() {
+                return Some(MOST.to_owned());
+            }
+            if is_last {
+                return None;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Of two that are to go on alone, one that has lost nothing does, and then the one with the later log.
+fn objection_of(other: &Introduction, own: &Introduction) -> Option<String> {
+    let name = &other.name;
+    if other.has_leader {
+        Some(format!(
+            "{name} leads, or follows a node that does; if its data is not wanted, stop it and say force_boot again"
+        ))
+    } else if (other.forced_at, name) > (own.forced_at, &own.name) {
+        Some(format!("{name} was told so as well, and has no less"))
+    } else {
+        None
+    }
+}

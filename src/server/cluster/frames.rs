@@ -1,0 +1,237 @@
+//! What crosses a connection between nodes. Beats and reports pass what groups send, also in the middle of a long frame: a node is there
+//! as long as the way to it works, however much waits for that way.
+//!
+//! ```text
+//! frame: length u32, kind u8, so many bytes
+//! ```
+//!
+//! Frames of the kind `PART` are the beginning of the next one of the kind `GROUPS`.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+
+pub(super) const BEAT: u8 = 0;
+pub(super) const GROUPS: u8 = 1;
+pub(super) const REPORT: u8 = 2;
+/// Its first four bytes say how many follow it in later frames.
+const PART: u8 = 3;
+/// Bytes of a part: a twentieth of a second at 10 Mbit/s.
+const PART_BYTES: usize = 64 * 1024;
+/// Frames of each sort that wait for a connection. What is more is lost, and sent again later.
+const WAITING_MAX: usize = 256;
+/// The longest frame, with its parts: one message, or a few MiB of them.
+const FRAME_MAX: usize = 1 << 30;
+/// Bytes of memory made ready for a frame before its bytes have come.
+const READ_AT_ONCE: usize = 1 << 20;
+/// The connection of one that sends nothing for so long is ended: a machine without power ends none, and its next process would be taken
+/// for a second node with its name.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Takes what is to be sent to a node.
+pub(super) struct Outgoing {
+    frames: mpsc::Sender<Vec<Bytes>>,
+    ahead: mpsc::Sender<(u8, Vec<u8>)>,
+}
+
+/// The other end of that.
+pub(super) struct Waiting {
+    frames: mpsc::Receiver<Vec<Bytes>>,
+    ahead: mpsc::Receiver<(u8, Vec<u8>)>,
+}
+
+pub(super) fn queue() -> (Outgoing, Waiting) {
+    let (frames, ahead) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    (Outgoing { frames: frames.0, ahead: ahead.0 }, Waiting { frames: frames.1, ahead: ahead.1 })
+}
+
+impl Outgoing {
+    /// Sends what groups have for the node, or loses it.
+    pub(super) fn send(&self, pieces: Vec<Bytes>) {
+        let _ = self.frames.try_send(pieces);
+    }
+
+    /// Sends a beat or a report, or loses it.
+    pub(super) fn send_ahead(&self, kind: u8, body: Vec<u8>) {
+        let _ = self.ahead.try_send((kind, body));
+    }
+}
+
+impl Waiting {
+    /// Whether the node is forgotten.
+    pub(super) fn is_closed(&self) -> bool {
+        self.frames.is_closed()
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.frames.len()
+    }
+
+    pub(super) fn clear(&mut self) {
+        while self.frames.try_recv().is_ok() || self.ahead.try_recv().is_ok() {}
+    }
+
+    /// Writes all that comes, until the node is forgotten. Nodes of earlier releases take no parts.
+    pub(super) async fn write_to(&mut self, stream: &mut (impl AsyncWrite + Unpin), in_parts: bool) -> io::Result<()> {
+        loop {
+            tokio::select! {
+                biased;
+                Some((kind, body)) = self.ahead.recv() => write_whole(stream, kind, &body).await?,
+                pieces = self.frames.recv() => {
+                    let Some(pieces) = pieces else { return Ok(()) };
+                    self.write_parts(stream, &pieces, if in_parts { PART_BYTES } else { usize::MAX }).await?;
+                }
+            }
+            stream.flush().await?;
+        }
+    }
+
+    async fn write_parts(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        pieces: &[Bytes],
+        part_bytes: usize,
+    ) -> io::Result<()> {
+        let mut left: usize = pieces.iter().map(Bytes::len).sum();
+        let mut of_part = 0;
+        for mut piece in pieces.iter().map(Bytes::as_ref) {
+            while !piece.is_empty() {
+                if of_part == 0 {
+                    while let Ok((kind, body)) = self.ahead.try_recv() {
+                        write_whole(stream, kind, &body).await?;
+                    }
+                    of_part = left.min(part_bytes);
+                    left -= of_part;
+                    if left == 0 {
+                        stream.write_all(&front(GROUPS, of_part)).await?;
+                    } else {
+                        stream.write_all(&front(PART, 4 + of_part)).await?;
+                        stream.write_all(&length(left)).await?;
+                    }
+                }
+                let (now, later) = piece.split_at(of_part.min(piece.len()));
+                stream.write_all(now).await?;
+                (of_part, piece) = (of_part - now.len(), later);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn write_whole(stream: &mut (impl AsyncWrite + Unpin), kind: u8, body: &[u8]) -> io::Result<()> {
+    stream.write_all(&front(kind, body.len())).await?;
+    stream.write_all(body).await
+}
+
+/// One that does not fit is refused by whoever reads it.
+fn length(bytes: usize) -> [u8; 4] {
+    u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes()
+}
+
+fn front(kind: u8, bytes: usize) -> [u8; 5] {
+    let [a, b, c, d] = length(bytes);
+    [a, b, c, d, kind]
+}
+
+/// The frames that a node sends.
+pub(super) struct Incoming<S> {
+    stream: S,
+    /// Of the next frame of groups.
+    parts: BytesMut,
+}
+
+impl<S: AsyncRead + Unpin> Incoming<S> {
+    pub(super) fn new(stream: S) -> Self {
+        Self { stream, parts: BytesMut::new() }
+    }
+
+    /// The kind of the next whole frame, and its bytes.
+    pub(super) async fn next(&mut self) -> io::Result<(u8, Bytes)> {
+        loop {
+            let [a, b, c, d, kind] = self.array().await?;
+            let length = u32::from_le_bytes([a, b, c, d]) as usize;
+            if kind == PART {
+                let length = length.checked_sub(4).ok_or(ErrorKind::InvalidData)?;
+                let left = u32::from_le_bytes(self.array().await?) as usize;
+                append(&mut self.stream, &mut self.parts, length, left).await?;
+                continue;
+            }
+            let mut body = if kind == GROUPS { std::mem::take(&mut self.parts) } else { BytesMut::new() };
+            append(&mut self.stream, &mut body, length, 0).await?;
+            return Ok((kind, body.freeze()));
+        }
+    }
+
+    async fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        tokio::time::timeout(READ_TIMEOUT, self.stream.read_exact(&mut bytes)).await??;
+        Ok(bytes)
+    }
+}
+
+/// Reads so many bytes of a frame, behind which so many more are announced.
+async fn append(
+    stream: &mut (impl AsyncRead + Unpin),
+    body: &mut BytesMut,
+    length: usize,
+    left: usize,
+) -> io::Result<()> {
+    let end = body.len() + length;
+    if end + left > FRAME_MAX {
+        return Err(ErrorKind::InvalidData.into());
+    }
+    let mut rest = stream.take(length as u64);
+    while body.len() < end {
+        if body.len() == body.capacity() {
+            body.reserve((end + left - body.len()).min(READ_AT_ONCE));
+        }
+        if tokio::time::timeout(READ_TIMEOUT, rest.read_buf(body)).await?? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Kinds and bytes as they arrive, when a beat is sent once the first of two frames is under way.
+    async fn arriving(pieces: &[Bytes], in_parts: bool) -> Vec<(u8, Bytes)> {
+        let ((outgoing, mut waiting), (mut near, far)) = (queue(), tokio::io::duplex(1000));
+        outgoing.send(pieces.to_vec());
+        outgoing.send(vec!["next".into()]);
+        let reading = async move {
+            tokio::task::yield_now().await;
+            outgoing.send_ahead(BEAT, b"beat".to_vec());
+            let (mut incoming, mut frames) = (Incoming::new(far), Vec::new());
+            while frames.len() < 3 {
+                frames.push(incoming.next().await.unwrap());
+            }
+            frames
+        };
+        tokio::join!(waiting.write_to(&mut near, in_parts), reading).1
+    }
+
+    #[tokio::test]
+    async fn a_beat_passes_a_long_frame_unless_the_other_node_is_of_an_earlier_release() {
+        for sizes in [[1, PART_BYTES, 0], [PART_BYTES, 0, PART_BYTES], [7, 3 * READ_AT_ONCE, 7]] {
+            let pieces = sizes.map(|size| (0..size).map(|at| (at % 251) as u8).collect::<Bytes>());
+            let [long, beat, next] = [(GROUPS, pieces.concat().into()), (BEAT, "beat".into()), (GROUPS, "next".into())];
+            assert!(arriving(&pieces, true).await.iter().eq([&beat, &long, &next]), "{sizes:?}");
+            assert!(arriving(&pieces, false).await.iter().eq([&long, &beat, &next]), "{sizes:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn parts_count_towards_the_longest_frame() {
+        let part = [&front(PART, 5)[..], &length(FRAME_MAX), b"x"].concat();
+        for bytes in [part.as_slice(), &front(PART, 3)] {
+            assert_eq!(Incoming::new(bytes).next().await.unwrap_err().kind(), ErrorKind::InvalidData);
+        }
+    }
+}
