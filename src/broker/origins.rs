@@ -20,6 +20,8 @@ const RUNS: u8 = 1;
 const BEGINS: u8 = 2;
 /// How long it is known where a publish came from: longer than anybody publishes it again.
 const LIFETIME_MS: u64 = 60_000;
+/// How long the next node that leads keeps that: what is published again may take minutes to cross a slow network.
+const KNOWN_MS: u64 = 600_000;
 /// Bytes of entries that are kept, however young they are.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -160,7 +162,7 @@ impl Known {
             }
         }
         runs.values_mut().for_each(|runs| runs.sort_unstable());
-        Ok(((!runs.is_empty()).then(|| Self { runs, until: now.plus(LIFETIME_MS) }), led))
+        Ok(((!runs.is_empty()).then(|| Self { runs, until: now.plus(KNOWN_MS) }), led))
     }
 
     /// Whether a queue has got a publish.

@@ -28,6 +28,8 @@ pub(super) struct Resumption {
     unready: BTreeSet<ConnectionId>,
     /// Connections and consumers that have come back.
     progress: u64,
+    /// So many at the last look.
+    seen: u64,
     /// Answers that let their clients go on; each waits for one.
     held: Vec<(Arc<Outbox>, Event)>,
     /// Queues that end with their last consumer, and had one.
@@ -94,10 +96,22 @@ impl Broker {
     /// Lets everybody go on if nobody has come back since the last call: some never do. Whether they wait on.
     pub fn look_at_resumption(&self) -> bool {
         let mut resumption = self.resumption.lock();
-        if mem::take(&mut resumption.progress) == 0 {
+        let progress = resumption.progress;
+        if mem::replace(&mut resumption.seen, progress) == progress {
             resumption.release();
         }
         !resumption.unready.is_empty()
+    }
+
+    /// Lets everybody go on, although some may still come back.
+    pub fn hold_up_no_more(&self) {
+        self.resumption.lock().release();
+    }
+
+    /// How many connections and consumers have come back.
+    #[must_use]
+    pub fn resumption_progress(&self) -> u64 {
+        self.resumption.lock().progress
     }
 
     /// Those of a connection that has not said again which vhost is its own.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::io::Interest;
+use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
@@ -30,6 +30,8 @@ use super::{Shared, advertising};
 
 /// Bytes read at once, into a buffer that all connections of a thread share.
 const READ_MAX: usize = 128 * 1024;
+/// The same before it is known whether another node speaks on a connection.
+const FIRST_READ: usize = 1024;
 /// Requests handled before credit is looked at: few enough that what comes of them stays small, whatever it is; enough
 /// that looking costs nothing.
 const REQUESTS_MAX: usize = 32;
@@ -130,14 +132,32 @@ pub(super) async fn serve(
 }
 
 /// Speaks with another node on behalf of one of its clients.
-pub(super) async fn converse(shared: Arc<Shared>, (guest, node): (Guest, Arc<str>), stream: Stream, place: Place) {
+pub(super) async fn converse(
+    shared: Arc<Shared>,
+    (guest, node): (Guest, Arc<str>),
+    mut stream: Stream,
+    mut place: Place,
+) {
+    // The other node speaks at once, unless it has given up this connection and makes another: then its end is not the client's.
+    let mut first = Vec::with_capacity(FIRST_READ);
+    tokio::select! {
+        _ = stream.read_buf(&mut first) => {}
+        () = place.is_taken() => {}
+    }
+    // Whoever joins after the others were told of the stop would hear only that it may not log in.
+    if first.is_empty() || shared.broker.is_stopping() {
+        return;
+    }
     let id = ConnectionId(guest.connection);
     let link = Link::of_guest(&guest);
     let Joined { record, outbox } = join(&shared, id, &link, guest.has_replica);
     record.facts.lock().node = Some(node);
-    let protocol = RemoteClient::new(&record);
+    let mut protocol = RemoteClient::new(&record);
+    protocol.keep_input(&std::mem::take(&mut first));
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {
+        // All come at once, and are not to take each other's places.
+        place.log_in();
         session.resume_connection(shared.clock.now());
     }
     Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), place)).await;

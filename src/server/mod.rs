@@ -131,6 +131,9 @@ const ANSWERING: Duration = Duration::from_millis(500);
 const LAST_MOMENT: Duration = Duration::from_secs(1);
 /// How long clients of other nodes have to go on here after another one led.
 const RETURNING: Duration = Duration::from_secs(15);
+/// It lasts longer while some have come within this time, by so much at most.
+const STILL_RETURNING: Duration = Duration::from_secs(4);
+const RETURNING_LONGER_MAX: Duration = Duration::from_secs(300);
 /// How long all others wait for the next of them.
 const RESUMING: Duration = Duration::from_millis(500);
 /// How long a connection is silent while it is not known whether this node still leads, before it looks again.
@@ -522,7 +525,16 @@ async fn await_clients(shared: Arc<Shared>) {
     while tokio::time::Instant::now() < until && shared.broker.look_at_resumption() {
         tokio::time::sleep(RESUMING).await;
     }
-    tokio::time::sleep_until(until).await;
+    shared.broker.hold_up_no_more();
+    // Over a long way they come slowly: each consumer takes a round trip.
+    tokio::time::sleep_until(until - STILL_RETURNING).await;
+    while tokio::time::Instant::now() < until + RETURNING_LONGER_MAX {
+        let before = shared.broker.resumption_progress();
+        tokio::time::sleep(STILL_RETURNING).await;
+        if shared.broker.resumption_progress() == before {
+            break;
+        }
+    }
     shared.broker.await_no_more(shared.clock.now());
 }
 

@@ -8,6 +8,7 @@ import socket
 import threading
 import time
 import urllib.request
+from collections.abc import Callable
 
 import pika
 import pytest
@@ -407,6 +408,8 @@ class Gate:
     def __init__(self, target: int):
         self.listener, self.target = socket.create_server(("127.0.0.1", *free_ports(1))), target
         self.port, self.is_open, self.sockets = self.listener.getsockname()[1], True, []
+        self.unanswered: list[bool] = []
+        """For the next connections: whether the answer to their greeting is lost."""
         threading.Thread(target=self._accept, daemon=True).start()
 
     def _accept(self) -> None:
@@ -420,14 +423,18 @@ class Gate:
                 one.close()
                 continue
             self.sockets += [one, other]
-            for pair in ((one, other), (other, one)):
-                threading.Thread(target=self._pass_on, args=pair, daemon=True).start()
+            is_unanswered, said = bool(self.unanswered) and self.unanswered.pop(0), []
+            # The greeting follows the end of the handshake of TLS, which is the second thing that is said.
+            answers = (other, one, lambda _, lost=is_unanswered, said=said: lost and len(said) > 1)
+            for way in ((one, other, lambda piece, said=said: said.append(len(piece))), answers):
+                threading.Thread(target=self._pass_on, args=way, daemon=True).start()
 
     @staticmethod
-    def _pass_on(source: socket.socket, sink: socket.socket) -> None:
+    def _pass_on(source: socket.socket, sink: socket.socket, is_lost: Callable[[bytes], bool | None]) -> None:
         with contextlib.suppress(OSError):
             while piece := source.recv(65536):
-                sink.sendall(piece)
+                if not is_lost(piece):
+                    sink.sendall(piece)
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_RDWR)
 
@@ -458,11 +465,11 @@ def leads_or_is_asked_to(node: Node) -> bool:
     return False
 
 
-def begin_with_gate(cluster: Cluster) -> Gate:
-    """Has a lead, with the queue `orders`. The others reach b through the gate."""
-    a, b, *_ = cluster.nodes.values()
-    gate = Gate(b.port)
-    cluster.peers = cluster.peers.replace(f":{b.port}", f":{gate.port}")
+def begin_with_gate(cluster: Cluster, behind: str = "b") -> Gate:
+    """Has a lead, with the queue `orders`. The others reach one node through the gate."""
+    (a, b, *_), port = cluster.nodes.values(), cluster.nodes[behind].port
+    gate = Gate(port)
+    cluster.peers = cluster.peers.replace(f":{port}", f":{gate.port}")
     for name in cluster.nodes:
         cluster.start(name)
     cluster.wait_for_voters(len(cluster.nodes))
@@ -547,3 +554,23 @@ def test_a_new_leader_does_not_wait_for_the_claims_of_a_node_that_has_just_begun
                 cluster.start(name)
         cluster.wait_for_voters(3)
         assert not [name for name in cluster.nodes if "has not said in time" in cluster.says(name)]
+
+
+@pytest.mark.parametrize("attempts", [1, 4])
+def test_a_client_keeps_what_it_holds_when_its_node_has_to_greet_the_leader_again_and_again(attempts):
+    """Each attempt takes three seconds, and four are more than a client waits while nobody leads."""
+    with Cluster(begins=False) as cluster:
+        (a, b, c), gate = cluster.nodes.values(), begin_with_gate(cluster, behind="c")
+        channel = connect(b.amqp).channel()
+        channel.confirm_delivery()
+        channel.basic_publish("", "orders", b"held", PERSISTENT)
+        held, _, _ = channel.basic_get("orders")
+        # So that c has no less than b: by its name it is the next to lead then.
+        time.sleep(0.5)
+        # The first two say what the clients of b and c hold.
+        gate.unanswered = [False, False] + [True] * attempts
+        a.end()
+        assert channel.queue_declare("orders", passive=True).method.message_count == 0
+        assert cluster.leader() is c and not gate.unanswered
+        channel.basic_ack(held.delivery_tag)
+        eventually(lambda: get(c, "queues/%2F/orders")["messages"], 0)

@@ -108,6 +108,20 @@ def a_stream_is_deleted_from_a_disk_that_is_full(cluster: Cluster, leader: Node,
         eventually(lambda: shutil.disk_usage(node.data).free > 50 << 20, True)
 
 
+def many_consumers_come_back_over_a_long_way(cluster: Cluster, leader: Node, _node: Node) -> None:
+    """That takes longer than their queues, which end with their last consumer, wait for one that does not come."""
+    node, heir = (node for node in cluster.running() if node is not leader)
+    channel = channel_at(node)
+    for number in range(50):
+        channel.queue_declare(f"own{number}", auto_delete=True)
+        channel.basic_consume(f"own{number}", print)
+    with network.delayed(node, 0.2):
+        time.sleep(1)
+        leader.end()
+        channel.basic_publish("", "own49", b"", mandatory=True)
+    assert cluster.leader() is heir and len(get(heir, "queues")) == 51
+
+
 def strangers_hold_connections_open(_cluster: Cluster, leader: Node, _node: Node) -> None:
     """The oldest make room for the latest, which may be a node."""
     strangers = [socket.create_connection((leader.host, leader.port)) for _ in range(300)]
@@ -119,6 +133,7 @@ FAULTS = [
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,
     the_disk_hangs_where_a_node_leads,
+    many_consumers_come_back_over_a_long_way,
     a_message_takes_seconds_to_cross,
     a_message_finds_no_room_where_a_node_leads,
     a_node_that_follows_has_no_room_and_no_limit,

@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::client::TlsStream as Tunnel;
 
@@ -41,7 +41,11 @@ use super::{Cluster, links};
 
 /// How long a client waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long one waits for close-ok.
+/// How often it waits so long again for a node that leads and has not let it in: that may have much to read first.
+const RENEWALS: u8 = 5;
+/// Connections to the node that leads that are being made. All at once, none would be done in time on a slow network.
+const OPENING_MAX: usize = 64;
+/// How long one waits for close-ok, once nothing more of it crosses.
 const CLOSING: Duration = Duration::from_secs(30);
 /// How long all clients together have to say what they have.
 const PARTING: Duration = Duration::from_secs(1);
@@ -81,6 +85,7 @@ pub(super) struct Clients {
     cut_off: watch::Sender<()>,
     /// What is kept for all of them.
     kept: KeptPool,
+    opening: Semaphore,
 }
 
 #[derive(Default)]
@@ -105,6 +110,7 @@ impl Clients {
             is_ending: watch::Sender::default(),
             cut_off: watch::Sender::default(),
             kept: KeptPool::default(),
+            opening: Semaphore::new(OPENING_MAX),
         }
     }
 
@@ -255,6 +261,7 @@ struct Client {
     term: u64,
     /// The client is not kept waiting longer.
     patience: Option<Instant>,
+    renewals_left: u8,
     news: Option<Instant>,
     timer: Pin<Box<Sleep>>,
     requests: Vec<Request>,
@@ -319,6 +326,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         is_known: false,
         term: 0,
         patience: Some(Instant::now() + PATIENCE),
+        renewals_left: RENEWALS,
         news: None,
         timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
         requests: Vec::new(),
@@ -357,9 +365,8 @@ impl Client {
 
     /// Sees to it that the node that leads gets what the client has said.
     async fn end_link(&mut self, mut link: Stream) {
-        let until = Instant::now() + LEAVING;
         while !self.session.output().is_empty() {
-            let is_writable = matches!(tokio::time::timeout_at(until, link.socket().writable()).await, Ok(Ok(())));
+            let is_writable = matches!(tokio::time::timeout(LEAVING, link.socket().writable()).await, Ok(Ok(())));
             if !is_writable
                 || unless_blocked(self.session.output().drain(|slices| link.try_write_vectored(slices))).is_err()
             {
@@ -506,13 +513,17 @@ impl Client {
     fn write_to_link(&mut self) {
         loop {
             let Some(link) = &mut self.link else { return };
-            let outcome = if self.session.output().is_empty() {
+            let before = self.session.output().len();
+            let outcome = if before == 0 {
                 link.flush()
             } else {
                 self.session.output().drain(|slices| link.try_write_vectored(slices))
             };
             if unless_blocked(outcome).is_err() {
                 return self.part();
+            }
+            if self.protocol.is_ending() && self.session.output().len() < before {
+                self.patience = Some(Instant::now() + CLOSING);
             }
             if !self.session.can_go_on() {
                 return;
@@ -574,7 +585,7 @@ impl Client {
     fn part_for_good(&mut self) {
         if self.link.is_some() {
             self.part();
-            self.patience = Some(Instant::now());
+            (self.patience, self.renewals_left) = (Some(Instant::now()), 0);
             self.tick();
         }
     }
@@ -601,7 +612,10 @@ impl Client {
                 self.finding = Some(Box::pin(async move {
                     for attempt in 0.. {
                         let way = (Purpose::Amqp, Some(guest.clone()));
-                        match links::open(&cluster, node, attempt, way).await {
+                        let turn = cluster.clients.opening.acquire().await;
+                        let opened = links::open(&cluster, node, attempt, way).await;
+                        drop(turn);
+                        match opened {
                             Ok((tunnel, reply)) if reply.from.process == process => return Stream::of_client(tunnel),
                             // A node of an earlier release lets it in all the same.
                             Ok(_) | Err(HelloError::Refused(_)) => cluster.clients.doubted.notify_one(),
@@ -615,13 +629,15 @@ impl Client {
         }
     }
 
-    fn go_on_with(&mut self, stream: Stream) {
-        (self.finding, self.patience) = (None, None);
+    fn go_on_with(&mut self, mut stream: Stream) {
+        (self.finding, self.patience, self.renewals_left) = (None, None, RENEWALS);
         let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
         if self.guest.resumes && !self.is_known && has_something {
             // All of it is back in its queues: what the client says of it would mean nothing.
             let text = "another node leads, which had begun before it knew what this connection has".to_owned();
             self.give_up();
+            // A connection counts there from its first byte, and so its end does. If that is lost, the client is waited for in vain.
+            let _ = stream.try_write_vectored(&[io::IoSlice::new(&[0])]);
             return self.events.push(Event::ForceClose { text });
         }
         self.link = Some(stream);
@@ -639,6 +655,12 @@ impl Client {
         }
     }
 
+    /// Whether a node leads that has not begun yet, or to which a way is looked for. None is when only its own link has broken.
+    fn is_about_to_be_let_in(&self) -> bool {
+        let is_between = matches!(*self.cluster.clients.era.borrow(), Era::Between);
+        self.link.is_none() && (is_between || self.finding.is_some()) && self.cluster.standing().borrow().1.is_some()
+    }
+
     fn tick(&mut self) {
         let (now, instant) = (self.clock.now(), Instant::now());
         self.readers.tick(instant);
@@ -646,7 +668,10 @@ impl Client {
             self.news = None;
             self.session.tell_news(&self.record);
         }
-        if self.patience.is_some_and(|patience| patience <= instant) {
+        let is_over = self.patience.is_some_and(|patience| patience <= instant);
+        if is_over && self.renewals_left > 0 && self.is_about_to_be_let_in() {
+            (self.patience, self.renewals_left) = (Some(instant + PATIENCE), self.renewals_left - 1);
+        } else if is_over {
             self.patience = None;
             self.is_unheard |= self.protocol.is_ending();
             self.give_up();
