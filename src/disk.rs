@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FallocateFlags};
 
 use crate::log::storage;
@@ -260,17 +261,8 @@ struct DiskFile {
 }
 
 impl storage::File for DiskFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            match self.file.read_at(&mut buffer[filled..], offset + filled as u64) {
-                Ok(0) => break,
-                Ok(read) => filled += read,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(filled)
+    fn read_into(&self, buffer: &mut Vec<u8>, offset: u64) -> io::Result<usize> {
+        Ok(rustix::io::retry_on_intr(|| rustix::io::pread(&self.file, spare_capacity(buffer), offset))?)
     }
 
     fn write_at(&self, pieces: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
@@ -379,8 +371,8 @@ impl Staging {
 }
 
 impl storage::File for DirectFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.buffered.read_at(buffer, offset)
+    fn read_into(&self, buffer: &mut Vec<u8>, offset: u64) -> io::Result<usize> {
+        self.buffered.read_into(buffer, offset)
     }
 
     fn write_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
@@ -459,10 +451,7 @@ mod tests {
     }
 
     fn contents(file: &dyn storage::File) -> Vec<u8> {
-        let mut bytes = vec![0; file.length().unwrap() as usize + 10];
-        let read = file.read_at(&mut bytes, 0).unwrap();
-        bytes.truncate(read);
-        bytes
+        file.read_at(0, file.length().unwrap() as usize + 10).unwrap()
     }
 
     #[test]
@@ -545,7 +534,7 @@ mod tests {
         assert_eq!(contents(&*file), [&[0; 3][..], &numbers.concat()].concat());
         file.set_length(5).unwrap();
         assert_eq!(contents(&*file), [0, 0, 0, 0, 0]);
-        assert_eq!(file.read_at(&mut [0], 5).unwrap(), 0);
+        assert_eq!(file.read_at(5, 1).unwrap(), b"");
     }
 
     #[test]

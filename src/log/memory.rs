@@ -453,16 +453,16 @@ impl Handle {
 }
 
 impl File for Handle {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_into(&self, buffer: &mut Vec<u8>, offset: u64) -> io::Result<usize> {
         let mut state = self.disk.state.lock();
         state.begin(Operation::Read)?;
         state.counts.reads += 1;
-        let length = state.read_max.unwrap_or(usize::MAX).min(buffer.len());
+        let length = state.read_max.unwrap_or(usize::MAX).min(buffer.spare_capacity_mut().len());
         self.with(&mut state, |content| {
             let bytes =
                 usize::try_from(offset).ok().and_then(|offset| content.current.get(offset..)).unwrap_or_default();
             let length = length.min(bytes.len());
-            buffer[..length].copy_from_slice(&bytes[..length]);
+            buffer.extend_from_slice(&bytes[..length]);
             length
         })
     }

@@ -62,8 +62,20 @@ pub trait Storage: fmt::Debug + Send + Sync {
 
 /// An open file. A removed file can be read until its last handle is dropped.
 pub trait File: fmt::Debug + Send + Sync {
-    /// Reads up to the buffer's length; fewer bytes at the end of the file only.
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Appends bytes from an offset on to a buffer, at most as many as it has room for. How many; none at the end of the file only.
+    fn read_into(&self, buffer: &mut Vec<u8>, offset: u64) -> io::Result<usize>;
+    /// So many bytes; fewer at the end of the file only. Memory is taken for all of them, and is not filled with zeros first.
+    fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut buffer = Vec::with_capacity(length);
+        while buffer.len() < length {
+            let next = offset + buffer.len() as u64;
+            if self.read_into(&mut buffer, next)? == 0 {
+                break;
+            }
+        }
+        buffer.truncate(length);
+        Ok(buffer)
+    }
     /// Writes all pieces, one after the other, growing the file when needed.
     fn write_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Returns when everything written is on the disk (`fdatasync`). After an error nothing is known about what was

@@ -328,8 +328,8 @@ impl Storage for Unchanged {
 }
 
 impl File for UnchangedFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.0.read_at(buffer, offset)
+    fn read_into(&self, buffer: &mut Vec<u8>, offset: u64) -> io::Result<usize> {
+        self.0.read_into(buffer, offset)
     }
 
     fn write_at(&self, _pieces: &[IoSlice<'_>], _offset: u64) -> io::Result<()> {

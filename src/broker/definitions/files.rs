@@ -155,15 +155,7 @@ fn read(disk: &dyn Storage, path: &str, through: u64) -> Result<Result<Snapshot,
     let file = disk.open(path).map_err(cannot("open", path))?;
     let length = file.length().map_err(cannot("read", path))?;
     let length = usize::try_from(length).map_err(|_| cannot("read", path)(io::ErrorKind::FileTooLarge.into()))?;
-    let mut bytes = vec![0; length];
-    let mut filled = 0;
-    while let Some(rest) = bytes.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-        match file.read_at(rest, filled as u64).map_err(cannot("read", path))? {
-            0 => break,
-            count => filled += count,
-        }
-    }
-    bytes.truncate(filled);
+    let bytes = file.read_at(0, length).map_err(cannot("read", path))?;
     Ok(match decode_snapshot(&bytes) {
         Ok(snapshot) if snapshot.through != through => {
             Err(format!("it contains the log up to {}, and its name says otherwise", snapshot.through))

@@ -88,19 +88,10 @@ pub(in crate::log) fn load(disk: &dyn Storage, name: impl Into<Name>) -> Result<
     Ok(Load { footer, is_rebuilt: true, reports })
 }
 
-/// Reads bytes of a file; fewer at its end.
+/// Reads bytes of a file; fewer at its end. The length may be a damaged one: no more memory is taken than the file has.
 pub(in crate::log) fn read_up_to(file: &Arc<dyn File>, offset: u64, length: usize) -> std::io::Result<Vec<u8>> {
     let left = usize::try_from(file.length()?.saturating_sub(offset)).unwrap_or(usize::MAX);
-    let mut buffer = vec![0; length.min(left)];
-    let mut filled = 0;
-    while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
-        match file.read_at(rest, offset + filled as u64)? {
-            0 => break,
-            read => filled += read,
-        }
-    }
-    buffer.truncate(filled);
-    Ok(buffer)
+    file.read_at(offset, length.min(left))
 }
 
 /// Reads a chunk for what its records say of themselves. Those whose payloads would be in a file that is missing or ends before

@@ -132,7 +132,7 @@ impl WalFile {
         let file = disk.open(path)?;
         let length = file.length()?;
         let mut file = Self { sequence: 0, file, length, last: u64::MAX, damaged: false, is_reread: false, salt: None };
-        let block = |at| read_up_to(&*file.file, at, BATCH_HEADER);
+        let block = |at| file.file.read_at(at, BATCH_HEADER);
         let found = match FileHeader::read(&block(0)?) {
             header::Read::Valid(header) => Some((header.sequence, Some(header.salt))),
             header::Read::Newer(_) | header::Read::Foreign | header::Read::Damaged => {
@@ -366,20 +366,6 @@ fn fill(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
         at += piece.len() as u64;
     }
     Ok(())
-}
-
-/// Reads bytes of a file; fewer at its end.
-fn read_up_to(file: &dyn File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-    let mut buffer = vec![0; length];
-    let mut filled = 0;
-    while filled < length {
-        match file.read_at(&mut buffer[filled..], offset + filled as u64)? {
-            0 => break,
-            read => filled += read,
-        }
-    }
-    buffer.truncate(filled);
-    Ok(buffer)
 }
 
 /// Removes a file that could not be finished for want of space or the like.

@@ -322,19 +322,11 @@ impl<'a> Reader<'a> {
             return Ok(self.piece.slice(begin..end));
         }
         let left = usize::try_from(self.length.saturating_sub(at)).unwrap_or(usize::MAX);
-        // Mostly nobody has anything of the last piece any more: then its memory needs no zeros.
-        let mut buffer = std::mem::take(&mut self.piece).try_into_mut().unwrap_or_default();
-        buffer.resize(length.max(self.piece_length).min(left), 0);
-        let mut filled = 0;
-        while filled < buffer.len() {
-            let failed = |error| LogError::Io { path: path(self.sequence), action: "read", error };
-            match self.file.read_at(&mut buffer[filled..], at + filled as u64).map_err(failed)? {
-                0 => break,
-                read => filled += read,
-            }
-        }
-        buffer.truncate(filled);
-        (self.piece, self.start) = (buffer.freeze(), at);
-        Ok(self.piece.slice(..length.min(filled)))
+        // Mostly nobody has anything of the last piece any more, and the next one gets its memory.
+        self.piece = Bytes::new();
+        let read = self.file.read_at(at, length.max(self.piece_length).min(left));
+        let piece = read.map_err(|error| LogError::Io { path: path(self.sequence), action: "read", error })?;
+        (self.piece, self.start) = (piece.into(), at);
+        Ok(self.piece.slice(..length.min(self.piece.len())))
     }
 }

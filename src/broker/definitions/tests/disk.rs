@@ -144,13 +144,13 @@ impl Storage for MemoryDisk {
 }
 
 impl File for MemoryFile {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    fn read_into(&self, buffer: &mut Vec<u8>, offset: u64) -> io::Result<usize> {
         let state = self.disk.lock();
         let written = &state.contents[self.content].written;
         let rest = written.get(usize::try_from(offset).unwrap()..).unwrap_or_default();
         // Less than asked for, as a disk may do.
-        let count = rest.len().min(buffer.len()).min(100);
-        buffer[..count].copy_from_slice(&rest[..count]);
+        let count = rest.len().min(buffer.spare_capacity_mut().len()).min(100);
+        buffer.extend_from_slice(&rest[..count]);
         Ok(count)
     }
 
