@@ -574,3 +574,20 @@ def test_a_client_keeps_what_it_holds_when_its_node_has_to_greet_the_leader_agai
         assert cluster.leader() is c and not gate.unanswered
         channel.basic_ack(held.delivery_tag)
         eventually(lambda: get(c, "queues/%2F/orders")["messages"], 0)
+
+
+def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), followers(cluster)[0]
+        connections = [connect(node.amqp) for _ in range(2)]
+        channels = [connection.channel() for connection in connections]
+        assert ctl(leader, "set_vhost_limits", '{"max-connections": 1}').returncode == 0
+        assert ctl(leader, "set_user_limits", "guest", '{"max-connections": 1, "max-channels": 1}').returncode == 0
+        leader.end()
+        for channel in channels:
+            channel.queue_declare("", exclusive=True)
+        with pytest.raises(pika.exceptions.ProbableAccessDeniedError, match="connection limit"):
+            connect(node.amqp)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="user limit of 1"):
+            connections[0].channel()

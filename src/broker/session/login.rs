@@ -74,7 +74,8 @@ impl Session {
             .ok_or_else(|| Exception::not_allowed(format!("vhost {name} not found")));
         // Asked again once a service has answered, it is counted already.
         if self.counted.is_none() {
-            self.broker.count_connection(&user, &name, vhost.as_ref().ok().map(|vhost| vhost.limits))?;
+            let limits = vhost.as_ref().ok().map(|vhost| vhost.limits);
+            self.broker.count_connection(&user, &name, limits, self.is_returning)?;
             self.counted = Some(name.clone());
         }
         let vhost = vhost?;
@@ -159,30 +160,36 @@ pub(super) fn secret_refused() -> Event {
 }
 
 impl Broker {
-    /// Counts a connection, unless a limit of the node, the vhost or the user is reached. Of a vhost that does not exist
-    /// there are no limits; whoever wants it is refused for that.
-    fn count_connection(&self, user: &User, vhost: &VhostName, limits: Option<VhostLimits>) -> Result<(), Exception> {
+    /// Counts a connection, unless a limit of the node, the vhost or the user is reached and it is not one that was let in before. Of a
+    /// vhost that does not exist there are no limits; whoever wants it is refused for that.
+    fn count_connection(
+        &self,
+        user: &User,
+        vhost: &VhostName,
+        limits: Option<VhostLimits>,
+        was_let_in: bool,
+    ) -> Result<(), Exception> {
         if self.is_stopping() {
             return Err(Exception::new(ReplyCode::ConnectionForced, "broker is stopping"));
         }
-        let max = self.limits().connections;
+        let of_node = Some(self.limits().connections).filter(|max| *max != 0 && !was_let_in);
+        let in_vhost = limits.and_then(|limits| limits.max_connections).filter(|_| !was_let_in);
+        let of_user = limit_of(user.limits.max_connections, self.limits().connections_per_user).filter(|_| !was_let_in);
         let before = self.connections.fetch_add(1, Ordering::AcqRel);
-        if max != 0 && before >= max {
+        if let Some(max) = of_node.filter(|max| before >= *max) {
             self.connections.fetch_sub(1, Ordering::AcqRel);
             let text = format!("connection refused: node connection limit ({max}) is reached");
             return Err(Exception::not_allowed(text));
         }
         let outcome = self
-            .count_in_vhost(user, vhost, limits)
-            .and_then(|()| self.count_of_user(user).inspect_err(|_| self.uncount_in_vhost(vhost)));
+            .count_in_vhost(user, vhost, in_vhost)
+            .and_then(|()| self.count_of_user(user, of_user).inspect_err(|_| self.uncount_in_vhost(vhost)));
         outcome.inspect_err(|_| _ = self.connections.fetch_sub(1, Ordering::AcqRel))
     }
 
-    fn count_in_vhost(&self, user: &User, vhost: &VhostName, limits: Option<VhostLimits>) -> Result<(), Exception> {
+    fn count_in_vhost(&self, user: &User, vhost: &VhostName, max: Option<u64>) -> Result<(), Exception> {
         let mut count = self.per_vhost.entry(vhost.clone()).or_default();
-        if let Some(max) = limits.and_then(|limits| limits.max_connections)
-            && *count as u64 >= max
-        {
+        if let Some(max) = max.filter(|max| *count as u64 >= *max) {
             let text = format!(
                 "access to vhost '{vhost}' refused for user '{}': connection limit ({max}) is reached",
                 user.name
@@ -200,9 +207,8 @@ impl Broker {
         self.per_vhost.remove_if(vhost, |_, count| *count == 0);
     }
 
-    fn count_of_user(&self, user: &User) -> Result<(), Exception> {
+    fn count_of_user(&self, user: &User, max: Option<usize>) -> Result<(), Exception> {
         let mut counts = self.per_user.entry(user.name.clone()).or_default();
-        let max = limit_of(user.limits.max_connections, self.limits().connections_per_user);
         if max.is_some_and(|max| counts.connections >= max) {
             let (name, max) = (&user.name, max.unwrap_or_default());
             let text = format!("connection refused for user '{name}': user connection limit ({max}) is reached");

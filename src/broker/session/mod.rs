@@ -142,6 +142,8 @@ pub struct Session {
     syncing: Option<(usize, u64)>,
     /// It began when another node led.
     resumes: bool,
+    /// It says again what it had there. Limits refuse what is new, and none of that is.
+    is_returning: bool,
     /// Shards that have not ended this connection yet.
     closing: Option<usize>,
     /// The vhost in which the connection is counted.
@@ -187,6 +189,7 @@ impl Session {
             scratch: Vec::new(),
             syncing: None,
             resumes: false,
+            is_returning: false,
             closing: None,
             counted: None,
             record: Arc::default(),
@@ -220,7 +223,7 @@ impl Session {
 
     /// Goes on with a connection that another node had: what its client holds is known in all shards.
     pub fn resume_connection(&mut self, now: Timestamp) {
-        self.resumes = true;
+        (self.resumes, self.is_returning) = (true, true);
         // With the seed that it had before, its next queue would get the name of its first.
         self.random = Random::new(self.random.next_bits() ^ now.0);
         if !self.broker.returned(self.connection) {
@@ -327,6 +330,7 @@ impl Session {
                 self.close_connection(events);
             }
             Request::Sync { number: RESUMED } => {
+                self.is_returning = false;
                 self.broker.resumed(self.connection);
                 events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));
             }
@@ -412,7 +416,9 @@ impl Session {
 
     fn open_channel(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
         self.channels.insert(channel.serial, SessionChannel { number: channel.number, ..SessionChannel::default() });
-        if let Err(exception) = self.broker.count_channel(self.user.as_deref()) {
+        if let Err(exception) = self.broker.count_channel(self.user.as_deref())
+            && !self.is_returning
+        {
             // A hard error: the connection closes, and with it everything is uncounted.
             events.push(Event::Exception { channel: Some(channel), exception });
         }
