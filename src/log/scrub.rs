@@ -26,6 +26,14 @@ pub struct Scrub {
     current: Option<(LogId, u64)>,
 }
 
+impl Scrub {
+    /// The log that is being read, and the entry that is next: all before it was read, and all logs with a higher number.
+    #[must_use]
+    pub fn place(&self) -> Option<(LogId, u64)> {
+        self.current
+    }
+}
+
 /// What a step has read.
 #[derive(Debug, Default)]
 pub struct Scrubbed {
@@ -38,8 +46,18 @@ impl Log {
     #[must_use]
     pub fn begin_scrub(&self) -> Scrub {
         let index = &self.shared().state.lock().index;
-        let (segments, logs) = (index.segments.keys().copied().collect(), index.logs.keys().copied().collect());
-        Scrub { segments, logs, end: 0, current: None }
+        let mut logs: Vec<LogId> = index.logs.keys().copied().collect();
+        logs.sort_unstable();
+        Scrub { segments: index.segments.keys().copied().collect(), logs, end: 0, current: None }
+    }
+
+    /// Goes on at the [`Scrub::place`] of an earlier process. The start has read the footers.
+    #[must_use]
+    pub fn resume_scrub(&self, (log, next): (LogId, u64)) -> Scrub {
+        let mut logs = self.begin_scrub().logs;
+        logs.retain(|other| *other < log);
+        let end = self.shared().state.lock().index.logs.get(&log).map_or(0, |state| state.next_index);
+        Scrub { segments: Vec::new(), logs, end, current: Some((log, next)) }
     }
 
     /// Reads what comes next, from the disk and not from the system's cache of it, and checks it. None when all was read.

@@ -4,13 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
+use serde::{Deserialize, Serialize};
 
 use crate::config::Storage;
 use crate::log::storage::is_shortage;
-use crate::log::{Log, LogError, Report, Severity};
+use crate::log::{Log, LogError, LogId, Report, Scrub, Severity};
 use crate::management::ScrubFacts;
 
 use super::clock::wall_clock;
@@ -21,6 +22,8 @@ const FILE: &str = "scrub.json";
 const DAMAGE_MAX: usize = 10;
 /// Between two steps, at least.
 const PAUSE: Duration = Duration::from_millis(1);
+/// How often it is noted how far a round has come: one through a terabyte takes days, and a process may not last so long.
+const NOTING: Duration = Duration::from_secs(5);
 
 /// See the module's documentation.
 pub(super) struct Scrubber {
@@ -30,23 +33,31 @@ pub(super) struct Scrubber {
     log: OnceLock<Log>,
 }
 
+/// What the file has.
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
+    #[serde(flatten)]
     facts: ScrubFacts,
+    /// The log and the entry that are next in a round that nobody waits for.
+    place: Option<(u64, u64)>,
     /// Somebody waits for the round: it takes what the disk gives.
+    #[serde(skip)]
     is_awaited: bool,
 }
 
 impl Scrubber {
     pub(super) fn open(data_dir: &Path) -> Arc<Self> {
         let file = data_dir.join(FILE);
-        let facts = match std::fs::read(&file) {
+        let mut state = match std::fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
                 tracing::warn!(file = %file.display(), %error, "it is not known when the disk was checked: it is now");
-                ScrubFacts::default()
+                State::default()
             }),
-            Err(_) => ScrubFacts { since_ms: wall_clock().0, ..ScrubFacts::default() },
+            Err(_) => {
+                State { facts: ScrubFacts { since_ms: wall_clock().0, ..ScrubFacts::default() }, ..State::default() }
+            }
         };
-        let state = State { facts: ScrubFacts { is_running: false, ..facts }, is_awaited: false };
+        state.facts.is_running = false;
         Arc::new(Self { file, state: Mutex::new(state), asked: Condvar::new(), log: OnceLock::new() })
     }
 
@@ -72,11 +83,13 @@ impl Scrubber {
         ScrubFacts { repaired_entries, ..self.state.lock().facts.clone() }
     }
 
-    /// Has a round begin now, or the one that is under way hurry.
+    /// Has a round begin now, unless one that was asked for is under way. One that was due begins again: what it has read days ago
+    /// may be damaged by now.
     pub(super) fn ask(&self) -> ScrubFacts {
         let mut state = self.state.lock();
-        state.is_awaited = true;
-        begin(&mut state.facts);
+        if !std::mem::replace(&mut state.is_awaited, true) {
+            state.begin();
+        }
         self.asked.notify_one();
         state.facts.clone()
     }
@@ -85,6 +98,7 @@ impl Scrubber {
     pub(super) fn note_repair(&self) {
         let mut state = self.state.lock();
         (state.facts.repairs, state.facts.since_ms) = (state.facts.repairs + 1, wall_clock().0);
+        state.place = None;
         drop(state);
         self.store();
     }
@@ -94,42 +108,63 @@ impl Scrubber {
         let passed = Duration::from_millis(wall_clock().0.saturating_sub(state.facts.since_ms));
         let rests = |state: &mut State| !state.is_awaited;
         match interval {
+            Some(_) if state.place.is_some() => return state.facts.is_running = true,
             Some(interval) => _ = self.asked.wait_while_for(&mut state, rests, interval.saturating_sub(passed)),
             None => self.asked.wait_while(&mut state, rests),
         }
-        begin(&mut state.facts);
+        if !state.is_awaited {
+            state.begin();
+        }
     }
 
-    /// Reads everything once, so many bytes a second.
+    /// Reads everything once, or the rest of it; so many bytes a second while nobody waits.
     fn round(&self, log: &Log, rate: u64, lost: &impl Fn(&LogError)) {
-        let (mut scrub, before) = (log.begin_scrub(), self.facts().damaged);
-        while let Some(step) = log.scrub(&mut scrub).transpose() {
-            match step {
-                Ok(read) => {
-                    let damage = read.reports.into_iter().filter(|report| report.severity != Severity::Notice);
-                    damage.for_each(|report| self.note_damage(report));
-                    let mut state = self.state.lock();
-                    state.facts.bytes += read.bytes;
-                    let seconds = if state.is_awaited { 0.0 } else { read.bytes as f64 / rate as f64 };
-                    drop(state);
-                    thread::sleep(PAUSE.max(Duration::from_secs_f64(seconds)));
-                }
-                // That says nothing of the disk.
-                Err(LogError::Io { error, .. }) if is_shortage(&error) => thread::sleep(Duration::from_secs(1)),
-                Err(error) => {
-                    self.note_damage(Report { severity: Severity::Loss, text: error.to_string() });
-                    // The process may begin anew.
-                    self.store();
-                    lost(&error);
-                    thread::sleep(Duration::from_secs(1));
-                }
+        let State { facts: before, place, is_awaited } = self.state.lock().clone();
+        let mut scrub = place.map_or_else(|| log.begin_scrub(), |(id, next)| log.resume_scrub((LogId(id), next)));
+        let mut noted = Instant::now();
+        loop {
+            let bytes = self.step(log, &mut scrub, lost);
+            let mut state = self.state.lock();
+            if state.is_awaited != is_awaited {
+                return;
+            }
+            let Some(bytes) = bytes else { return state.end(before.damaged) };
+            state.facts.bytes += bytes;
+            if is_awaited {
+                drop(state);
+                thread::sleep(PAUSE);
+                continue;
+            }
+            state.place = scrub.place().map(|(log, next)| (log.0, next)).or(state.place);
+            let pause = PAUSE.max(Duration::from_secs_f64(bytes as f64 / rate as f64));
+            self.asked.wait_while_for(&mut state, |state| !state.is_awaited, pause);
+            drop(state);
+            if noted.elapsed() >= NOTING {
+                self.store();
+                noted = Instant::now();
             }
         }
-        let State { facts, is_awaited } = &mut *self.state.lock();
-        (facts.is_running, facts.rounds, facts.since_ms, *is_awaited) =
-            (false, facts.rounds + 1, wall_clock().0, false);
-        let (mib, damaged) = (facts.bytes >> 20, facts.damaged - before);
-        tracing::info!(mib, damaged, "everything on the disk was read and checked");
+    }
+
+    /// Bytes that were read; none when nothing was left.
+    fn step(&self, log: &Log, scrub: &mut Scrub, lost: &impl Fn(&LogError)) -> Option<u64> {
+        match log.scrub(scrub).transpose()? {
+            Ok(read) => {
+                let damage = read.reports.into_iter().filter(|report| report.severity != Severity::Notice);
+                damage.for_each(|report| self.note_damage(report));
+                return Some(read.bytes);
+            }
+            // That says nothing of the disk.
+            Err(LogError::Io { error, .. }) if is_shortage(&error) => {}
+            Err(error) => {
+                self.note_damage(Report { severity: Severity::Loss, text: error.to_string() });
+                // The process may begin anew.
+                self.store();
+                lost(&error);
+            }
+        }
+        thread::sleep(Duration::from_secs(1));
+        Some(0)
     }
 
     fn note_damage(&self, Report { severity, text }: Report) {
@@ -146,7 +181,7 @@ impl Scrubber {
     }
 
     fn store(&self) {
-        let (text, new) = (serde_json::json!(self.facts()).to_string(), self.file.with_extension("new"));
+        let (text, new) = (serde_json::json!(*self.state.lock()).to_string(), self.file.with_extension("new"));
         let written = std::fs::write(&new, text).and_then(|()| std::fs::File::open(&new)?.sync_data());
         if let Err(error) = written.and_then(|()| std::fs::rename(&new, &self.file)) {
             tracing::info!(file = %self.file.display(), %error, "it cannot be noted when the disk was checked");
@@ -154,8 +189,17 @@ impl Scrubber {
     }
 }
 
-fn begin(facts: &mut ScrubFacts) {
-    if !std::mem::replace(&mut facts.is_running, true) {
-        (facts.bytes, facts.damage) = (0, Vec::new());
+impl State {
+    fn begin(&mut self) {
+        (self.facts.is_running, self.facts.bytes, self.facts.damage, self.place) = (true, 0, Vec::new(), None);
+    }
+
+    /// So many places of damage were known before.
+    fn end(&mut self, damaged_before: u64) {
+        let facts = &mut self.facts;
+        (facts.is_running, facts.rounds, facts.since_ms) = (false, facts.rounds + 1, wall_clock().0);
+        (self.place, self.is_awaited) = (None, false);
+        let (mib, damaged) = (facts.bytes >> 20, facts.damaged - damaged_before);
+        tracing::info!(mib, damaged, "everything on the disk was read and checked");
     }
 }

@@ -119,6 +119,55 @@ def test_a_running_node_is_verified_and_mended():
         assert verify(follower).returncode == 0
 
 
+def scrub(node: Node) -> dict:
+    try:
+        return get(node, "warren/scrub")
+    except OSError:
+        return {"bytes": 0}
+
+
+def checks_slowly(cluster: Cluster) -> Node:
+    """A broker alone that has checked the first 3 MiB of some 18, one in a second."""
+    node = cluster.nodes["a"]
+    node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB"}
+    node.start(None)
+    eventually(lambda: scrub(node).get("rounds"), 0)
+    with connect(node.amqp) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("many", durable=True)
+        for number in range(100):
+            channel.basic_publish("", "many", body(number), PERSISTENT)
+    eventually(lambda: megabytes(node) > 15, True)
+    node.end(signal.SIGTERM)
+    node.environment |= {"WARREN_STORAGE__SCRUB_RATE": "1MiB", "WARREN_STORAGE__SCRUB_INTERVAL": "1s"}
+    node.start(None)
+    eventually(lambda: scrub(node)["bytes"] > 3 << 20, True)
+    return node
+
+
+def test_what_a_slow_round_has_behind_it_is_verified_too():
+    with Cluster("a", begins=False) as cluster:
+        node = checks_slowly(cluster)
+        segment = rot(node, 1)
+        done = verify(node)
+        assert done.returncode == 1 and segment.name in done.stderr, done
+
+
+def test_a_slow_round_goes_on_after_a_restart_and_leaves_nothing_out():
+    with Cluster("a", begins=False) as cluster:
+        node = checks_slowly(cluster)
+        eventually(lambda: scrub(node)["bytes"] > 9 << 20, True, seconds=30)
+        node.end()
+        behind, ahead = rot(node, 1), rot(node, 65)
+        node.environment["WARREN_STORAGE__SCRUB_RATE"] = "1GiB"
+        node.environment["WARREN_STORAGE__SCRUB_INTERVAL"] = "7d"
+        node.start(None)
+        eventually(lambda: scrub(node).get("rounds"), 1)
+        (damage,) = scrub(node)["damage"]
+        assert ahead.stem in damage and behind.stem not in damage
+
+
 def test_nothing_is_lost_when_every_disk_has_rotten_somewhere_else():
     with with_small_files() as cluster:
         filled(cluster)
