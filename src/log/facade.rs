@@ -484,9 +484,22 @@ impl Shared {
         if chosen.is_empty() {
             return Ok(None);
         }
-        let number = maintenance.next_segment;
-        maintenance.next_segment += 1;
-        let reports = merge::merge(self, number, &chosen)?;
+        let mut attempt = |inputs: &[u64]| {
+            maintenance.next_segment += 1;
+            merge::merge(self, maintenance.next_segment - 1, inputs)
+        };
+        let finds_no_room = |merged: &_| matches!(merged, Err(CommitError::NoSpace { error, .. }) if is_full(error));
+        let mut merged = attempt(&chosen);
+        // Or one message that lives would keep a whole segment of a deleted queue on a disk that is full.
+        if finds_no_room(&merged)
+            && let Some(cheapest) = merge::choose_cheapest(&candidates, self.options.wal_file_bytes)
+        {
+            merged = attempt(&[cheapest]);
+            while finds_no_room(&merged) && self.disk.spend_reserve() {
+                merged = attempt(&[cheapest]);
+            }
+        }
+        let reports = merged?;
         Ok(Some(Maintained { worked: true, flushed: Vec::new(), reports }))
     }
 }

@@ -55,6 +55,13 @@ pub(super) fn choose(candidates: &[Candidate], segment_bytes: u64) -> Vec<u64> {
     numbers
 }
 
+/// Chooses for a disk that is full: the segment that takes least to copy, of those that give back more and take at most so many bytes.
+pub(super) fn choose_cheapest(candidates: &[Candidate], bytes_max: u64) -> Option<u64> {
+    let is_worth = |it: &&Candidate| !it.damaged && it.copied <= bytes_max && it.copied.saturating_mul(2) < it.length;
+    let large = candidates.iter().filter(|candidate| candidate.length >= bytes_max / 32);
+    large.filter(is_worth).min_by_key(|candidate| (candidate.copied, candidate.number)).map(|cheapest| cheapest.number)
+}
+
 /// Merges segments into the segment `number`, and removes them. Damaged ones are kept apart, unless other nodes have made
 /// up for what is lost in them.
 pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<Report>, CommitError> {

@@ -81,22 +81,32 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
         shared.state.lock().wal.begin(first.clone());
         Writer::new(shared.clone(), WalWriter::new(first, next_batch).grouping(options.keeping.stretch_min))
     };
+    // To be prepared again: when a sync of its header has failed, what is read here may never get to the disk.
+    replay.spare.extend(replay.files.extract_if(.., |file| file.is_prepared()));
     let mut begun = None;
-    if !uncommitted.is_empty() {
-        // Before the files go that have them.
-        shared.state.lock().wal.found(replay.spare.pop().into_iter().collect());
-        let mut writer = begin(&shared, first_file(&shared)?);
-        writer.commit(&[&uncommitted]).map_err(plain)?;
-        writer.sync()?;
-        begun = Some(writer);
+    if uncommitted.is_empty() {
+        flush_all(&shared, replay, touched, changed, &mut adopted.summaries).map_err(plain)?;
+    } else {
+        // Before the files go that have them. Their flush may need all the space there is.
+        let spare = replay.spare.pop();
+        let bytes = if spare.is_some() { options.wal_file_bytes } else { options.wal_file_bytes.min(FIRST_FILE_MIN) };
+        shared.state.lock().wal.found(spare.into_iter().collect());
+        let (first, flushed) = (first_file(&shared, bytes)?, shared.state.lock().index.flushed);
+        let writer = begun.insert(begin(&shared, first.clone()));
+        let written = writer.commit(&[&uncommitted]).and_then(|_| Ok(writer.sync()?));
+        let done = written.and_then(|()| flush_all(&shared, replay, touched, changed, &mut adopted.summaries));
+        if matches!(done, Err(CommitError::NoSpace { .. })) && shared.state.lock().index.flushed == flushed {
+            // The others still have all that it has. With each attempt one more would take what space is made.
+            remove(&shared, &first)?;
+        }
+        done.map_err(plain)?;
     }
-    flush_all(&shared, replay, touched, changed, &mut adopted.summaries)?;
     let mut ids: Vec<LogId> = shared.state.lock().index.logs.keys().copied().collect();
     ids.sort_unstable();
     let logs = chunks::recovered(&shared, &ids, adopted.summaries, &mut reports)?;
     let writer = match begun {
         Some(writer) => writer,
-        None => begin(&shared, first_file(&shared)?),
+        None => begin(&shared, first_file(&shared, options.wal_file_bytes)?),
     };
     Ok(Recovered { shared, writer, logs, reports })
 }
@@ -200,15 +210,10 @@ fn flush_all(
     mut touched: Touched,
     mut changed: IdMap<LogId, u64>,
     summaries: &mut Summaries,
-) -> Result<(), LogError> {
+) -> Result<(), CommitError> {
     let mut maintenance = shared.maintenance.lock();
     let mut spare = replay.spare;
     for file in replay.files {
-        if file.is_prepared() {
-            // To be prepared again: when a sync of its header has failed, what is read here may never get to the disk.
-            spare.push(file);
-            continue;
-        }
         let mut touched = touched.remove(&file.sequence).unwrap_or_default();
         for (log, last) in std::mem::take(&mut changed) {
             touched.entry(log).or_insert(last);
@@ -218,7 +223,7 @@ fn flush_all(
                 Ok(done) => break done,
                 // On a full disk the files whose content is not needed any more are the space there is.
                 Err(CommitError::NoSpace { .. }) if give_up_spare(shared, &mut spare)? => {}
-                Err(error) => return Err(plain(error)),
+                Err(error) => return Err(error),
             }
         };
         maintenance.next_segment += 1;
@@ -230,7 +235,7 @@ fn flush_all(
         }
     }
     if !changed.is_empty() {
-        flush::flush(shared, maintenance.next_segment, None, &changed).map_err(plain)?;
+        flush::flush(shared, maintenance.next_segment, None, &changed)?;
         maintenance.next_segment += 1;
     }
     let mut state = shared.state.lock();
@@ -240,21 +245,22 @@ fn flush_all(
 
 /// Removes a WAL file whose content is not needed. Whether there was one.
 fn give_up_spare(shared: &Shared, spare: &mut Vec<WalFile>) -> Result<bool, LogError> {
-    let Some(file) = spare.pop() else { return Ok(false) };
-    let path = wal::path(file.sequence);
-    let removed = shared.disk.remove(&path).and_then(|()| shared.disk.sync_directory(wal::DIRECTORY));
-    removed.map_err(|error| LogError::Io { path, action: "remove", error })?;
-    Ok(true)
+    spare.pop().map_or(Ok(false), |file| remove(shared, &file).map(|()| true))
 }
 
-/// The file that the writer begins with.
-fn first_file(shared: &Shared) -> Result<WalFile, LogError> {
+fn remove(shared: &Shared, file: &WalFile) -> Result<(), LogError> {
+    let path = wal::path(file.sequence);
+    let removed = shared.disk.remove(&path).and_then(|()| shared.disk.sync_directory(wal::DIRECTORY));
+    removed.map_err(|error| LogError::Io { path, action: "remove", error })
+}
+
+/// The file that the writer begins with, of so many bytes if there is space.
+fn first_file(shared: &Shared, mut bytes: u64) -> Result<WalFile, LogError> {
     let (prepared, spare) = shared.state.lock().wal.take_any();
     if let Some(file) = prepared {
         return Ok(file);
     }
     let mut maintenance = shared.maintenance.lock();
-    let mut bytes = shared.options.wal_file_bytes;
     let mut spare = spare;
     loop {
         let sequence = maintenance.next_sequence;

@@ -1,5 +1,6 @@
 """Machines, networks and disks that fail without a word. Other than a process that is killed, they end no connection."""
 
+import contextlib
 import multiprocessing
 import select
 import shutil
@@ -108,6 +109,40 @@ def a_stream_is_deleted_from_a_disk_that_is_full(cluster: Cluster, leader: Node,
         eventually(lambda: shutil.disk_usage(node.data).free > 50 << 20, True)
 
 
+def fill_two_queues(leader: Node):
+    """`large` with `work` in between. The last file of the write-ahead log is mostly full then, so a start has much to flush."""
+    channel = channel_at(leader)
+    channel.queue_declare("large", durable=True)
+    for _ in range(275):
+        channel.basic_publish("", "work", bytes(1 << 15), PERSISTENT)
+        channel.basic_publish("", "large", bytes(7 << 15), PERSISTENT)
+    time.sleep(2)
+    return channel
+
+
+def a_queue_that_shares_its_files_is_deleted_from_a_disk_that_is_full(_cluster: Cluster, leader: Node, node: Node) -> None:
+    channel = fill_two_queues(leader)
+    with network.full(node):
+        channel.queue_delete("large")
+        eventually(lambda: shutil.disk_usage(node.data).free > 30 << 20, True)
+
+
+def all_start_on_disks_that_are_full(cluster: Cluster, leader: Node, _node: Node) -> None:
+    fill_two_queues(leader)
+    with contextlib.ExitStack() as disks:
+        for node in cluster.running():
+            node.freeze()
+        for node in cluster.running():
+            node.end()
+            disks.enter_context(network.full(node))
+        for name in cluster.nodes:
+            cluster.start(name)
+        eventually(lambda: ctl(leader, "delete_queue", "large").returncode, 0, seconds=30)
+        for node in cluster.running():
+            eventually(lambda node=node: shutil.disk_usage(node.data).free > 10 << 20, True)
+    eventually(lambda: get(cluster.leader(), "queues/%2F/work")["messages"], 275)
+
+
 def many_consumers_come_back_over_a_long_way(cluster: Cluster, leader: Node, _node: Node) -> None:
     """That takes longer than their queues, which end with their last consumer, wait for one that does not come."""
     node, heir = (node for node in cluster.running() if node is not leader)
@@ -138,6 +173,8 @@ FAULTS = [
     a_message_finds_no_room_where_a_node_leads,
     a_node_that_follows_has_no_room_and_no_limit,
     a_stream_is_deleted_from_a_disk_that_is_full,
+    a_queue_that_shares_its_files_is_deleted_from_a_disk_that_is_full,
+    all_start_on_disks_that_are_full,
     strangers_hold_connections_open,
 ]
 
