@@ -208,8 +208,9 @@ impl Consumers {
             self.activate(slot);
         } else {
             self.line_up(slot);
-            self.look_for_heir();
         }
+        // Also for one that has come back: others may have lined up before it.
+        self.look_for_heir();
         Ok(())
     }
 
@@ -490,9 +491,6 @@ impl Consumers {
         let Some(id) = done.map(|holder| holder.id) else { return };
         self.by_id.remove(&id);
         self.slots[slot as usize] = None;
-        if self.returning.take_if(|returning| *returning == id).is_some() {
-            self.promote();
-        }
         if self.by_id.is_empty() {
             // Nobody uses the queue: it costs no memory.
             let (next_order, returning) = (self.next_order, self.returning);

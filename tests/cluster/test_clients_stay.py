@@ -201,7 +201,8 @@ def test_the_exclusive_queue_of_a_client_that_is_not_let_in_again_is_deleted():
         node = followers(cluster)[0]
         connection = connect(node.amqp)
         connection.channel().queue_declare("own", exclusive=True)
-        assert ctl(node, "set_vhost_limits", '{"max-connections": 0}').returncode == 0
+        assert ctl(node, "clear_permissions", "guest").returncode == 0
+        connection.sleep(0.2)
         cluster.leader().end()
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
             connection.sleep(15)
@@ -284,6 +285,35 @@ def test_the_single_active_consumer_stays_the_same():
         channel.basic_publish("", "alone", b"3", PERSISTENT)
         wait_for(came, 5, [second])
         assert came[-1] == "second"
+
+
+@pytest.mark.parametrize("priority", [0, 5])
+def test_an_acknowledgement_while_none_leads_changes_the_single_active_consumer_as_any_other(priority):
+    """Whoever waits gets its turn by a higher priority, and not otherwise."""
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, came = cluster.leader(), []
+        # So the one that waits is the first to be back.
+        connection = connect(followers(cluster)[0].amqp)
+        second, first = connection.channel(), connection.channel()
+        first.queue_declare("alone", durable=True, arguments={"x-queue-type": "quorum", "x-single-active-consumer": True})
+        first.confirm_delivery()
+        for body in (b"1", b"2"):
+            first.basic_publish("", "alone", body, PERSISTENT)
+        for name, channel, arguments in [("first", first, {}), ("second", second, {"x-priority": priority})]:
+            channel.basic_qos(prefetch_count=1)
+            channel.basic_consume("alone", lambda *_, name=name: came.append(name), arguments=arguments)
+            wait_for(came, 1, [connection])
+        leader.freeze()
+        if not priority:
+            first.basic_ack(1)
+            connection.sleep(0.1)
+        leader.end()
+        if priority:
+            first.queue_declare("alone", passive=True)
+            first.basic_ack(1)
+        wait_for(came, 2, [connection])
+        assert came == ["first", "second" if priority else "first"]
 
 
 def wait_for(came: list, count: int, connections: list) -> None:
