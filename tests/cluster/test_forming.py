@@ -82,6 +82,23 @@ def test_force_boot_is_void_when_the_others_are_back():
         assert "goes on alone" not in cluster.says(last.name)
 
 
+def test_force_boot_is_void_beside_a_node_that_has_more():
+    with Cluster("abcde") as cluster:
+        cluster.wait_for_voters(5)
+        leader = cluster.leader()
+        stale, later, *others = (node for node in cluster.running() if node is not leader)
+        stale.end()
+        # Without it the others are no majority: so it has what is confirmed.
+        others.pop().end()
+        assert ctl(leader, "add_vhost", "late").returncode == 0
+        for node in (*others, leader):
+            node.end()
+        assert ctl(stale, "force_boot").returncode == 0
+        cluster.start(stale.name)
+        eventually(lambda: f"force_boot is cancelled: {later.name} is there and has a later log" in cluster.says(stale.name), True)
+        assert "goes on alone" not in cluster.says(stale.name)
+
+
 def test_a_broker_that_was_alone_is_a_node_like_others():
     """Damage of that time is no reason to give up its data, and it gets them back when its disk is lost."""
     with Cluster(begins=False) as cluster:

@@ -48,9 +48,19 @@ impl Cluster {
     /// What this node would go on with, for its introduction.
     pub(super) fn forced_at(&self) -> Option<(bool, u64, u64)> {
         self.is_forced.load(Ordering::Relaxed).then(|| {
-            let group = self.log.group(ALL).unwrap_or_default();
-            (data::is_whole(&self.log), group.term_of(group.last).unwrap_or(0), group.last)
+            let (term, index) = self.last_entry();
+            (data::is_whole(&self.log), term, index)
         })
+    }
+
+    /// What others would give up by going on without this node.
+    pub(super) fn whole_at(&self) -> Option<(u64, u64)> {
+        data::is_whole(&self.log).then(|| self.last_entry())
+    }
+
+    fn last_entry(&self) -> (u64, u64) {
+        let group = self.log.group(ALL).unwrap_or_default();
+        (group.term_of(group.last).unwrap_or(0), group.last)
     }
 
     /// Why this node is not to go on alone. The others are asked: they may not reach it yet, or have nothing to say to it any more.
@@ -83,7 +93,8 @@ impl Cluster {
     }
 }
 
-/// Of two that are to go on alone, one that has lost nothing does, and then the one with the later log.
+/// Of two that are to go on alone, one that has lost nothing does, and then the one with the later log. Nor does one
+/// go on beside a node that could, and has more.
 fn objection_of(other: &Introduction, own: &Introduction) -> Option<String> {
     let name = &other.name;
     if other.has_leader {
@@ -92,6 +103,11 @@ fn objection_of(other: &Introduction, own: &Introduction) -> Option<String> {
         ))
     } else if (other.forced_at, name) > (own.forced_at, &own.name) {
         Some(format!("{name} was told so as well, and has no less"))
+    } else if other.cluster == own.cluster && other.whole_at > own.forced_at.map(|(_, term, index)| (term, index)) {
+        Some(format!(
+            "{name} is there and has a later log, perhaps with confirmed messages: say force_boot there; if its data is not \
+             wanted, stop it and say force_boot again"
+        ))
     } else {
         None
     }

@@ -74,6 +74,9 @@ pub(super) struct Introduction {
     /// If it is about to go on alone: whether it has lost nothing, and the term and index of the last entry of its log.
     #[serde(default)]
     pub(super) forced_at: Option<(bool, u64, u64)>,
+    /// That term and index in any case, if it has lost nothing.
+    #[serde(default)]
+    pub(super) whole_at: Option<(u64, u64)>,
 }
 
 impl Introduction {
@@ -267,6 +270,7 @@ mod tests {
             time_ms: Some(100_000),
             has_leader: false,
             forced_at: None,
+            whole_at: None,
         }
     }
 

@@ -384,6 +384,7 @@ impl Cluster {
             time_ms: Some(self.now_ms()),
             has_leader: self.standing().borrow().1.is_some(),
             forced_at: self.forced_at(),
+            whole_at: self.whole_at(),
         }
     }
 
@@ -427,7 +428,8 @@ impl Cluster {
         }
         if !is_empty && self.has_taken_out(node) {
             return Err(format!(
-                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir, or reset it and have it join"
+                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir, or reset it and have it join. \
+                 If it was not, but had another node.name before, give it that again"
             ));
         }
         if self.is_joining() {
