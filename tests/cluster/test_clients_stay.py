@@ -620,4 +620,5 @@ def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
         with pytest.raises(pika.exceptions.ProbableAccessDeniedError, match="connection limit"):
             connect(node.amqp)
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="user limit of 1"):
-            connections[0].channel()
+            # Its node opens the channel without asking the leader, whose refusal comes before any answer.
+            connections[0].channel().exchange_declare("amq.direct", passive=True)
