@@ -6,6 +6,7 @@ use std::io::{self, IoSlice, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
@@ -44,6 +45,8 @@ pub struct Disk {
     lock: Arc<File>,
     /// Directories that were synced, kept open: a sync is not to fail because too many files are open.
     directories: Mutex<BTreeMap<String, Arc<File>>>,
+    /// Bytes that the reserve had before some of it was spent; 0 when it has them again.
+    whole_reserve: AtomicU64,
 }
 
 /// What a data directory is opened for.
@@ -73,7 +76,7 @@ impl Disk {
             .and_then(|()| lock.write_all(owner.as_bytes()))
             .and_then(|()| lock.set_len(owner.len() as u64));
         let (lock, directories) = (Arc::new(lock), Mutex::default());
-        Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories })
+        Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories, whole_reserve: AtomicU64::new(0) })
     }
 
     /// Opens what is there, to read it alone, while no broker uses it. Nothing is changed.
@@ -90,7 +93,7 @@ impl Disk {
         let lock = File::open(path.join(LOCK)).or_else(|_| File::open(path)).map_err(failed("lock"))?;
         held(lock.try_lock_shared(), &lock, path)?;
         let (lock, directories) = (Arc::new(lock), Mutex::default());
-        Ok(Self { path: path.to_owned(), purpose: Purpose::Look, lock, directories })
+        Ok(Self { path: path.to_owned(), purpose: Purpose::Look, lock, directories, whole_reserve: AtomicU64::new(0) })
     }
 
     /// Keeps so many bytes of the disk for a start that finds it full: what is in the write-ahead log has to be written
@@ -180,7 +183,23 @@ impl storage::Storage for Disk {
         let Ok(file) = OpenOptions::new().write(true).open(self.path.join(RESERVE)) else { return false };
         let kept = file.metadata().map_or(0, |found| found.len());
         // A file system may give nobody the space before it has noted that it is free.
-        kept > 0 && file.set_len(kept.saturating_sub(RESERVE_STEP)).and_then(|()| file.sync_all()).is_ok()
+        let is_spent =
+            kept > 0 && file.set_len(kept.saturating_sub(RESERVE_STEP)).and_then(|()| file.sync_all()).is_ok();
+        self.whole_reserve.fetch_max(kept, Ordering::Relaxed);
+        is_spent
+    }
+
+    fn restore_reserve(&self) {
+        let whole = self.whole_reserve.load(Ordering::Relaxed);
+        if whole == 0 {
+            return;
+        }
+        let kept = fs::metadata(self.path.join(RESERVE)).map_or(0, |found| found.len());
+        let mut sizes =
+            (1..=whole.saturating_sub(kept).div_ceil(RESERVE_STEP)).map(|steps| kept + steps * RESERVE_STEP);
+        if sizes.all(|size| self.keep_reserve(size.min(whole)).is_ok()) {
+            self.whole_reserve.store(0, Ordering::Relaxed);
+        }
     }
 
     fn remove_directory(&self, directory: &str) {
@@ -574,6 +593,10 @@ mod tests {
         assert!(found.len() == 1 << 20 && found.blocks() * 512 >= 1 << 20);
         // One of another configuration is made larger.
         disk.keep_reserve(1 << 21).unwrap();
+        assert_eq!(fs::metadata(directory.0.join("reserve")).unwrap().len(), 1 << 21);
+        assert!(disk.spend_reserve() && disk.spend_reserve());
+        assert_eq!(fs::metadata(directory.0.join("reserve")).unwrap().len(), (1 << 21) - 2 * RESERVE_STEP);
+        disk.restore_reserve();
         assert_eq!(fs::metadata(directory.0.join("reserve")).unwrap().len(), 1 << 21);
         assert!(disk.release_reserve() && !directory.0.join("reserve").exists());
         assert!(disk.keep_reserve(1 << 60).is_err() && !directory.0.join("reserve").exists());

@@ -184,7 +184,10 @@ impl Log {
         ];
         let mut no_space = None;
         for step in steps {
-            match step(&self.shared, &mut maintenance) {
+            let outcome = step(&self.shared, &mut maintenance);
+            // Before another step takes the space for new entries: without the reserve a start may not be possible.
+            self.shared.disk.restore_reserve();
+            match outcome {
                 Ok(Some(done)) => {
                     self.shared.check(&done.reports)?;
                     return Ok(Maintained { worked: true, ..done });

@@ -58,6 +58,8 @@ pub trait Storage: fmt::Debug + Send + Sync {
     fn spend_reserve(&self) -> bool {
         false
     }
+    /// Sets apart again what was spent so, as far as there is space.
+    fn restore_reserve(&self) {}
 }
 
 /// An open file. A removed file can be read until its last handle is dropped.
