@@ -482,6 +482,9 @@ impl Fifo {
     }
 
     fn cancel(&mut self, now: Timestamp, consumer: ConsumerId, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
+        if self.consumers.await_no_more(|returning| returning == consumer) {
+            self.checkout(now, gate, effects);
+        }
         let Some(slot) = self.consumers.find(consumer) else { return };
         if !self.consumers.leave(slot) {
             return;

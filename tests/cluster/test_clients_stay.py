@@ -316,6 +316,29 @@ def test_an_acknowledgement_while_none_leads_changes_the_single_active_consumer_
         assert came == ["first", "second" if priority else "first"]
 
 
+def test_a_single_active_consumer_that_may_not_come_back_leaves_its_place():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node, came = cluster.leader(), followers(cluster)[0], []
+        assert ctl(leader, "add_user", "first", "a long secret").returncode == 0
+        assert ctl(leader, "set_permissions", "first", ".*", ".*", ".*").returncode == 0
+        login = pika.PlainCredentials("first", "a long secret")
+        connections = [pika.BlockingConnection(pika.ConnectionParameters(port=node.amqp, credentials=login)), connect(node.amqp)]
+        first, second = (connection.channel() for connection in connections)
+        first.queue_declare("alone", durable=True, arguments={"x-queue-type": "quorum", "x-single-active-consumer": True})
+        first.confirm_delivery()
+        for body in (b"1", b"2"):
+            first.basic_publish("", "alone", body, PERSISTENT)
+        for name, channel in [("first", first), ("second", second)]:
+            channel.basic_qos(prefetch_count=1)
+            channel.basic_consume("alone", lambda *_, name=name: came.append(name))
+            wait_for(came, 1, connections)
+        assert ctl(leader, "set_permissions", "first", ".*", ".*", "").returncode == 0
+        leader.end()
+        wait_for(came, 2, connections)
+        assert came == ["first", "second"] and first.is_open
+
+
 def wait_for(came: list, count: int, connections: list) -> None:
     end = time.monotonic() + 10
     while len(came) < count:

@@ -7,7 +7,7 @@ use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConsumerId};
 use crate::model::names::{ConsumerTag, QueueName, REPLY_TO};
 use crate::model::random::Random;
-use crate::model::request::{Answer, ConsumeRequest};
+use crate::model::request::{Answer, ConsumeRequest, Event};
 use crate::model::stream::OffsetSpec;
 use crate::model::table::{FieldTable, FieldValue};
 use crate::queue::stream::OFFSET;
@@ -55,6 +55,30 @@ impl Session {
             arguments: request.arguments,
         };
         self.command(channel, queue.id, Command::Subscribe(subscription), AskKind::Consume)
+    }
+
+    /// A consumer that another node had goes on, or is cancelled: its client has asked nothing that could be refused.
+    pub(super) fn resume_consumer(
+        &mut self,
+        channel: ChannelRef,
+        request: ConsumeRequest,
+        events: &mut Vec<Event>,
+    ) -> Result<Option<Answer>, Exception> {
+        self.broker.consumer_returned();
+        let (consumer, tag, name) = (request.consumer, request.tag.clone(), request.queue.clone());
+        self.consume(channel, request).or_else(|exception| {
+            if self.has_question() {
+                return Err(exception);
+            }
+            tracing::info!(%exception, "a consumer has ended with the node that led");
+            // The queue may keep the place of its single active consumer for this one.
+            if let Ok(queue) = self.usable_queue(&name) {
+                let envelope = Envelope::Command { queue: queue.id, command: Command::Cancel(consumer), ask: None };
+                self.send(self.shard_of(queue.id), envelope);
+            }
+            events.push(Event::ConsumerCancelled { consumer, tag });
+            Ok(Some(Answer::Done))
+        })
     }
 
     /// Who reads a stream says how much at once, and acknowledges.

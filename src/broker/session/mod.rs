@@ -452,18 +452,7 @@ impl Session {
             Ask::CheckAccess { reads, writes } => self.check_access(&reads, writes.as_ref()),
             Ask::Bind(request) => self.bind(channel, request),
             Ask::Unbind(request) => self.unbind(channel, request),
-            Ask::Consume(request) if request.resumes => {
-                self.broker.consumer_returned();
-                let event = Event::ConsumerCancelled { consumer: request.consumer, tag: request.tag.clone() };
-                self.consume(channel, request).or_else(|exception| {
-                    if self.has_question() {
-                        return Err(exception);
-                    }
-                    tracing::info!(%exception, "a consumer has ended with the node that led");
-                    events.push(event);
-                    Ok(Some(Answer::Done))
-                })
-            }
+            Ask::Consume(request) if request.resumes => self.resume_consumer(channel, request, events),
             Ask::Consume(request) => self.consume(channel, request),
             Ask::Cancel { consumer, .. } => self.cancel(channel, consumer),
             Ask::Get { queue, no_ack, holder } => self.get(channel, &queue, no_ack, holder),
