@@ -1,6 +1,9 @@
-//! The broker's time: milliseconds since the epoch that never go back, whatever happens to the system's clock.
+//! The broker's time: milliseconds since the epoch that never go back, whatever happens to the system's clock. They go on
+//! while the machine is suspended, as they do for the other nodes: a lease must not outlast that.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::model::ids::Timestamp;
 
@@ -9,33 +12,51 @@ const AHEAD_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
+    /// As the runtime counts, which leaves out the time of a suspension.
     started: Instant,
+    /// The same moment since the machine's start, with that time.
+    booted: Duration,
     epoch_ms: u64,
 }
 
 impl Clock {
     pub(super) fn start() -> Self {
-        let (now, epoch) = (Instant::now(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+        let (now, booted) = (Instant::now(), uptime());
+        let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         // Its milliseconds begin with the system's: who notes the time and publishes finds the message under that time.
         let fraction = Duration::from_nanos((epoch.subsec_nanos() % 1_000_000).into());
-        Self { started: now.checked_sub(fraction).unwrap_or(now), epoch_ms: millis(epoch) }
+        Self {
+            started: now.checked_sub(fraction).unwrap_or(now),
+            booted: booted.saturating_sub(fraction),
+            epoch_ms: millis(epoch),
+        }
     }
 
     pub(super) fn now(self) -> Timestamp {
-        Timestamp(self.epoch_ms + millis(self.started.elapsed()))
+        Timestamp(self.epoch_ms + millis(self.elapsed()))
+    }
+
+    fn elapsed(self) -> Duration {
+        uptime().saturating_sub(self.booted)
     }
 
     /// The runtime's instant of a timestamp, not before now.
     pub(super) fn instant(self, at: Timestamp) -> tokio::time::Instant {
+        let (elapsed, awake) = (self.elapsed(), self.started.elapsed());
+        let suspended_ms = millis(elapsed.saturating_sub(awake));
         // One more, since the timestamp has lost its fraction.
-        let ms = at.0.saturating_sub(self.epoch_ms).saturating_add(1);
-        tokio::time::Instant::from_std(self.started + Duration::from_millis(ms).min(self.started.elapsed() + AHEAD_MAX))
+        let ms = at.0.saturating_sub(self.epoch_ms + suspended_ms).saturating_add(1);
+        tokio::time::Instant::from_std(self.started + Duration::from_millis(ms).min(awake + AHEAD_MAX))
     }
 }
 
 /// The world's time, by which tokens are issued; it may go back.
 pub(super) fn wall_clock() -> Timestamp {
     Timestamp(millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
+}
+
+fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).expect("the machine has started in the past")
 }
 
 fn millis(duration: Duration) -> u64 {
@@ -48,10 +69,19 @@ mod tests {
 
     #[test]
     fn timers_lie_ahead_however_long_the_broker_has_run() {
-        let started = Instant::now().checked_sub(Duration::from_secs(500 * 24 * 3600)).unwrap();
-        let clock = Clock { started, epoch_ms: 7 };
-        for at in [clock.now().plus(600_000), Timestamp(u64::MAX)] {
+        let ran = Duration::from_secs(500 * 24 * 3600);
+        let clock = Clock { started: Instant::now().checked_sub(ran).unwrap(), booted: uptime(), epoch_ms: 7 };
+        for at in [Timestamp(millis(ran) + 600_000), Timestamp(u64::MAX)] {
             assert!(clock.instant(at) > tokio::time::Instant::now());
         }
+    }
+
+    #[test]
+    fn the_time_of_a_suspension_has_passed_and_delays_no_timer() {
+        let (before, slept) = (Clock::start(), uptime() / 2);
+        let after = Clock { booted: before.booted.saturating_sub(slept), ..before };
+        assert!(after.now() >= Timestamp(before.epoch_ms + millis(slept)));
+        let due = after.instant(after.now());
+        assert!(due <= tokio::time::Instant::now() + Duration::from_millis(2));
     }
 }
