@@ -35,7 +35,7 @@ pub(super) async fn connect(path: &Path, absent_since: &Cell<Option<Instant>>) -
 }
 
 /// Trying the lock would tell for sure, and might keep a broker from starting.
-fn has_process(socket: &Path) -> bool {
+pub(super) fn has_process(socket: &Path) -> bool {
     let owner = std::fs::read_to_string(socket.with_file_name(LOCK)).ok().and_then(|text| text.trim().parse().ok());
     owner.filter(|owner| *owner != std::process::id()).is_some_and(is_running)
 }

@@ -147,6 +147,11 @@ impl Target {
     /// What to try when nobody answers.
     pub(crate) fn advice(&self) -> String {
         match &self.place {
+            TargetPlace::Unix(path) if super::socket::has_process(path) => {
+                "Is it running? The process that has had this data directory last seems to be there, and does not listen: it may read its data, \
+                 or wait for space on the disk. Its log says so."
+                    .to_owned()
+            }
             TargetPlace::Unix(_) => "Is it running? Start it with `warren serve --data-dir DIR`, name its directory with --data-dir, \
                  or another broker with --uri http://user:password@host:15672 (or WARREN_URI)."
                 .to_owned(),

@@ -58,7 +58,7 @@ def test_ctl_waits_once_for_a_process_that_only_has_the_number_of_the_broker(tmp
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(node.data / "warren.sock"))
     began = time.monotonic()
-    assert "Is it running?" in ctl(node, "ping").stderr
+    assert "Is it running? The process that has had this data directory last seems to be there" in ctl(node, "ping").stderr
     assert time.monotonic() - began < 19
 
 
