@@ -17,6 +17,7 @@ mod logins;
 mod machine;
 mod nearest;
 mod network;
+mod node_name;
 mod origin;
 mod quantity;
 mod rabbitmq;
@@ -39,6 +40,7 @@ use std::path::PathBuf;
 pub use document::{default_file, key_help, show};
 pub use logins::Login;
 pub use machine::machine_memory;
+pub use node_name::{NAME_FILE, name_note, noted_name};
 pub use origin::{ConfigError, Origin};
 pub use rabbitmq::convert;
 pub use reference::reference;
@@ -63,6 +65,8 @@ use raw::{Raw, RawValue};
 pub struct Loaded {
     pub config: Config,
     pub origins: Origins,
+    /// Where other nodes reach this one if nothing else says it: `node.name` where that is set, or else the host's name.
+    pub host: String,
     /// What is worth a warning: risky values, and what of RabbitMQ's files and variables was not taken over.
     pub warnings: Vec<String>,
     /// The variables of RabbitMQ that were taken over.
@@ -125,7 +129,7 @@ impl Origins {
 
 impl Config {
     /// Reads and checks the configuration. Nothing is touched but the files that `sources` or a
-    /// `password_file` name, and the host name.
+    /// `password_file` name, the host name, and the name in the data directory.
     ///
     /// # Errors
     /// All that is wrong, in the order of the file, then environment, then flags.
@@ -158,9 +162,11 @@ impl Config {
             (key.set)(&mut config, &raw, &mut problems);
             origins.set(key.path, &raw);
         }
-        rules::complete(&mut config, &mut origins, &mut problems);
+        let host = if config.node.name.is_empty() { machine::host_name() } else { config.node.name.clone() };
+        rules::complete(&mut config, &host, &mut origins, &mut problems);
         warnings.extend(rules::warnings(&config));
-        let loaded = Loaded { config, origins, warnings, taken_over, files: read.files, sources: sources.clone() };
+        let loaded =
+            Loaded { config, origins, host, warnings, taken_over, files: read.files, sources: sources.clone() };
         (loaded, problems.into_errors())
     }
 

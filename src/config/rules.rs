@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::Origins;
 use super::logins;
-use super::machine::host_name;
+use super::node_name::noted_name;
 use super::origin::{Origin, Problems};
 use super::rabbitmq::is_rabbitmq;
 use super::raw::Raw;
@@ -17,9 +17,11 @@ use super::types::{Mechanism, Secret, TlsVerify};
 const NO_LOGIN: &str = ": nobody can log in with an empty password";
 
 /// Puts in what is worked out from other values and checks them against each other.
-pub(crate) fn complete(config: &mut Config, origins: &mut Origins, problems: &mut Problems) {
+pub(crate) fn complete(config: &mut Config, host: &str, origins: &mut Origins, problems: &mut Problems) {
     if config.node.name.is_empty() {
-        config.node.name = host_name();
+        // A start says what is wrong with the file.
+        let noted = config.cluster.listen.first().and_then(|_| noted_name(&config.node.data_dir).ok()?);
+        config.node.name = noted.unwrap_or_else(|| host.to_owned());
     }
     default_password(config, origins, problems);
     user_passwords(config, origins, problems);

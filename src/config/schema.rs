@@ -174,7 +174,8 @@ const CREDIT: Size<u64> = Size::between(4 * KIB, GIB);
 schema! {
     /// This broker.
     node: Node {
-        /// Its name: in the API and in logs the node is `rabbit@<name>`. Empty: the host name.
+        /// Its name: in the API and in logs the node is `rabbit@<name>`. Empty: the name that its data directory has in a
+        /// cluster, or else the host name.
         name: String = "", Text::NAME_OR_EMPTY;
 
         /// The cluster_name that clients and the API tell, until another one is set by an operator. Empty: the node's.

@@ -49,10 +49,12 @@ class Node:
         self.options: list[str] = []
         self.environment: dict[str, str] = {}
         self.binary = BINARY
+        self.is_named = True
 
     def start(self, peers: str | None, secret: str = "test") -> None:
         """Without peers it is a broker that is alone."""
-        command = [*self.within, self.binary, "serve", "--node-name", self.name, "--data-dir", self.data]
+        command = [*self.within, self.binary, "serve", "--data-dir", self.data]
+        command += ["--node-name", self.name] if self.is_named else []
         command += ["--amqp-port", self.amqp, *self.options]
         if peers:
             command += ["--cluster-listen", f"{self.host}:{self.port}", "--cluster-peers", peers]

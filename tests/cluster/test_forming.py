@@ -4,10 +4,11 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 
 import pytest
 
-from nodes import Cluster, free_ports
+from nodes import Cluster, Node, free_ports
 from test_operation import Authority, check, ctl, eventually, one_that
 from traffic import connect
 
@@ -177,3 +178,74 @@ def test_a_copy_of_a_node_does_not_keep_the_real_one_out():
         eventually(lambda: 'another node is there node="b"' in cluster.says("c")[said:], True)
         b.signal(signal.SIGCONT)
         eventually(lambda: "one is a copy" in cluster.says("c"), True, seconds=30)
+
+
+def start_on_host(node: Node, host: str, peers: str) -> None:
+    """Without a name of its own."""
+    node.within = ["unshare", "--uts", "sh", "-c", f'echo {host} >/proc/sys/kernel/hostname && exec "$0" "$@"']
+    node.is_named = False
+    node.start(peers)
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can give a process a host name of its own")
+def test_a_node_stays_the_same_when_its_host_is_renamed():
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            start_on_host(node, name, cluster.peers)
+        cluster.wait_for_voters(3)
+        connect(cluster.leader().amqp).channel().queue_declare("kept", durable=True)
+        for name, node in cluster.nodes.items():
+            eventually((node.data / "name").exists, True)
+            node.end()
+            start_on_host(node, f"not-{name}", cluster.peers)
+            cluster.wait_for_voters(3)
+        assert sorted(cluster.parts()) == ["a", "b", "c"]
+        connect(cluster.leader().amqp).channel().queue_declare("kept", passive=True)
+
+
+def test_a_node_does_not_start_with_the_data_of_another():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        a, b, _ = nodes = cluster.running()
+        for node in nodes:
+            eventually((node.data / "name").exists, True)
+        for node in nodes:
+            node.end()
+        b.data = a.data
+        cluster.start("b")
+        assert b.process.wait(10) == 1 and "has the data of the node a, and node.name is b" in cluster.says("b")
+        assert ctl(b, "force_boot").returncode == 0
+        cluster.start("b")
+        assert cluster.leader() is b
+        eventually(lambda: (b.data / "name").exists() and (b.data / "name").read_text()[:2], "b ")
+
+        b.end()
+        (b.data / "name").write_text("c" + (b.data / "name").read_text()[1:])
+        cluster.start("b")
+        assert cluster.leader() is b and "name: it is damaged" in cluster.says("b")
+        eventually(lambda: (b.data / "name").read_text()[:2], "b ")
+
+
+def test_a_node_at_the_address_of_one_that_is_away_is_not_taken_for_it():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        away, moved = (node for node in cluster.running() if node is not leader)
+        away.end()
+        moved.end()
+        moved.port = away.port
+        moved.log.write_text("")
+        moved.start(f"{leader.name}=127.0.0.1:{leader.port},{moved.name}=127.0.0.1:{moved.port}")
+        cluster.wait_for_voters(2)
+        eventually(lambda: f"is a node with another name: {moved.name}" in cluster.says(leader.name), True)
+        time.sleep(1.5)
+        assert cluster.says(moved.name).count("another node is there") <= 3
+
+
+def test_a_node_that_waits_says_that_the_others_have_another_secret():
+    with Cluster(begins=False) as cluster:
+        a, b, _ = cluster.nodes.values()
+        a.start(cluster.peers)
+        b.start(cluster.peers, secret="another")
+        said = lambda done: done.stdout + done.stderr
+        eventually(lambda: "its cluster.secret is not that of this node" in said(ctl(a, "cluster_status")), True)

@@ -245,8 +245,8 @@ def test_pods_of_rabbitmqs_operator_are_one_cluster():
         (folder / ".erlang.cookie").write_text(os.urandom(16).hex())
         for number, node in enumerate(cluster.nodes.values(), 2):
             # Neither a name nor a secret but those of RabbitMQ's.
-            hide = f'mount --bind {folder}/hosts /etc/hosts && unset WARREN_CLUSTER__SECRET && exec "$0" "$1" "${{@:4}}"'
-            node.within = ["unshare", "--mount", "bash", "-c", hide]
+            hide = f'mount --bind {folder}/hosts /etc/hosts && unset WARREN_CLUSTER__SECRET && exec "$0" "$@"'
+            node.within, node.is_named = ["unshare", "--mount", "bash", "-c", hide], False
             node.options = ["--cluster-listen", f"127.0.0.{number}:{port}"]
             node.environment = {
                 "HOME": str(folder),

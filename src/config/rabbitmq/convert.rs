@@ -45,7 +45,7 @@ pub fn convert(paths: &[PathBuf], environment: &[(String, String)]) -> Result<St
         origins.set(key.path, raw);
         said.insert(key.path, raw.origin.clone());
     }
-    rules::complete(&mut config.clone(), &mut origins, &mut problems);
+    rules::complete(&mut config.clone(), &super::super::machine::host_name(), &mut origins, &mut problems);
     if !problems.is_empty() {
         return Err(problems.into_errors());
     }

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::config::{NAME_FILE, name_note, noted_name};
 use crate::disk::Disk;
 use crate::log::storage::is_shortage;
 use crate::log::{
@@ -81,6 +82,48 @@ pub(super) fn open_log(
         tracing::warn!("this node had not got all that others have: it begins with that again as soon as one leads");
     }
     Ok((log, writer, is_damaged || is_unfinished))
+}
+
+/// Sees to it that the data are those of the node with this name, unless an operator has it go on alone with them.
+///
+/// # Errors
+///
+/// Whose they are.
+pub(super) fn check_name(data_dir: &Path, name: &str) -> Result<(), String> {
+    let path = data_dir.join(NAME_FILE);
+    let noted = match noted_name(data_dir) {
+        Ok(Some(noted)) if noted != name => noted,
+        Ok(_) => return Ok(()),
+        Err(error) => {
+            tracing::warn!(
+                "{}: {error}; it is written anew if this node belongs to its cluster as {name}",
+                path.display()
+            );
+            return Ok(());
+        }
+    };
+    if is_force_boot_wanted(data_dir) || data_dir.join(FORCED).exists() {
+        return forget_name(data_dir).map_err(|error| format!("{}: {error}", path.display()));
+    }
+    Err(format!(
+        "{} has the data of the node {noted}, and node.name is {name}. If this is that node, set node.name to {noted} or leave it \
+         out. If it is a copy, start with an empty node.data_dir. If no other node is left, force_boot goes on with it as {name}",
+        data_dir.display()
+    ))
+}
+
+pub(super) fn note_name(data_dir: &Path, name: &str) -> io::Result<()> {
+    if noted_name(data_dir).is_ok_and(|noted| noted.as_deref() == Some(name)) {
+        return Ok(());
+    }
+    write_whole(data_dir, NAME_FILE, &name_note(name))
+}
+
+fn forget_name(data_dir: &Path) -> io::Result<()> {
+    match std::fs::remove_file(data_dir.join(NAME_FILE)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => std::fs::File::open(data_dir)?.sync_all(),
+    }
 }
 
 /// Makes this node the only one of a cluster with all that it has, if it has enough.
@@ -164,7 +207,8 @@ pub(super) fn remove_all(data_dir: &Path) -> io::Result<()> {
 /// When the disk refuses.
 pub(in crate::server) fn note_departure(data_dir: &Path, departure: &Departure) -> io::Result<()> {
     match departure {
-        Departure::Reset => write_note(data_dir, RESET, &[]),
+        // Now: the next start has its name before it gives up the rest.
+        Departure::Reset => write_note(data_dir, RESET, &[]).and_then(|()| forget_name(data_dir)),
         Departure::Join(nodes) => write_note(data_dir, JOIN, nodes),
     }
 }
@@ -174,11 +218,16 @@ pub(super) fn remember(data_dir: &Path, others: &[(String, String)]) -> io::Resu
     write_note(data_dir, REMEMBERED, others)
 }
 
-/// Durably, and as a whole or not at all.
 fn write_note(data_dir: &Path, name: &str, nodes: &[(String, String)]) -> io::Result<()> {
+    let lines: String = nodes.iter().map(|(name, address)| super::label(name, address) + "\n").collect();
+    write_whole(data_dir, name, &lines)
+}
+
+/// Durably, and as a whole or not at all.
+fn write_whole(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
     let unfinished = data_dir.join(name).with_extension("new");
     let mut file = std::fs::File::create(&unfinished)?;
-    nodes.iter().try_for_each(|(name, address)| writeln!(file, "{}", super::label(name, address)))?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
     std::fs::rename(unfinished, data_dir.join(name))?;
     std::fs::File::open(data_dir)?.sync_all()

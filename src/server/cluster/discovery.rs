@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
-use crate::config::Config;
+use crate::config::Loaded;
 
 use super::hello::{Greeting, HelloError, Purpose, Reply};
 use super::{Cluster, NODES_MAX, links};
@@ -18,12 +18,12 @@ use super::{Cluster, NODES_MAX, links};
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Where the others reach this node; none if it is alone. Waits until the name has an address of this machine.
-pub(super) async fn own_address(config: &Config) -> Option<String> {
+pub(super) async fn own_address(Loaded { config, host, .. }: &Loaded) -> Option<String> {
     let (name, listen) = (&config.cluster.dns, config.cluster.listen.first()?);
     if name.is_empty() {
         let named = config.cluster.peers.get(&config.node.name).cloned();
         let is_anywhere = listen.ip().is_unspecified();
-        let own = if is_anywhere { format!("{}:{}", config.node.name, listen.port()) } else { listen.to_string() };
+        let own = if is_anywhere { format!("{host}:{}", listen.port()) } else { listen.to_string() };
         return Some(named.unwrap_or(own));
     }
     let is_own = |address: &&SocketAddr| {

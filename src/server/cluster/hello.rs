@@ -120,6 +120,9 @@ pub(super) struct Greeting {
     pub(super) purpose: Purpose,
     pub(super) from: Introduction,
     pub(super) guest: Option<Guest>,
+    /// The number of the node that is meant, if that is known: its address may be that of another one by now.
+    #[serde(default)]
+    pub(super) to: Option<u16>,
 }
 
 /// What the other one answers.
@@ -153,7 +156,11 @@ pub(super) enum HelloError {
 
 impl Greeting {
     pub(super) fn new(from: Introduction, purpose: Purpose, guest: Option<Guest>) -> Self {
-        Self { oldest: OLDEST, newest: NEWEST, purpose, from, guest }
+        Self { oldest: OLDEST, newest: NEWEST, purpose, from, guest, to: None }
+    }
+
+    pub(super) fn meant_for(self, node: u16) -> Self {
+        Self { to: Some(node), ..self }
     }
 
     /// The newest version that both may speak.

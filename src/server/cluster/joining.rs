@@ -88,6 +88,19 @@ impl Cluster {
             && (*founders > 1 || beats >= ALONE_BEATS)
     }
 
+    /// Notes its name in the data directory once this node belongs to a cluster: until then any other one would do as well.
+    pub(super) async fn note_name(self: Arc<Self>) {
+        let own = Node(number_of(&self.own.0));
+        let mut members = self.journal.members();
+        if members.wait_for(|members| members.of(own).is_some()).await.is_err() {
+            return;
+        }
+        let noted = tokio::task::spawn_blocking(move || data::note_name(&self.data_dir, &self.own.0)).await;
+        if let Ok(Err(error)) = noted {
+            tracing::warn!(%error, "the name of this node is not noted in node.data_dir: the next start tries again");
+        }
+    }
+
     /// Connects to nodes that others have taken in, and forgets those that were taken out and are not there.
     pub(super) fn look_at(&self, members: &Members) {
         for (_, _, label) in members.labels() {

@@ -199,8 +199,8 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
         let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
         match &opened {
             Err(HelloError::Refused(_)) if cluster.forget_if_left(node) => break,
-            Err(HelloError::Refused(why)) => cluster.refusals.lock().insert(node, why.clone()),
-            Ok(_) | Err(_) => cluster.refusals.lock().remove(&node),
+            Ok(_) | Err(HelloError::Io(_) | HelloError::TimedOut) => cluster.refusals.lock().remove(&node),
+            Err(why) => cluster.refusals.lock().insert(node, why.to_string()),
         };
         match opened {
             Ok((stream, reply)) => {
@@ -242,30 +242,27 @@ pub(super) async fn open(
     cluster: &Cluster,
     node: u16,
     attempt: usize,
-    way: (Purpose, Option<Guest>),
+    (purpose, guest): (Purpose, Option<Guest>),
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let gone = || HelloError::Refused("the node was taken out of the cluster".to_owned());
     // Clients of this node speak with it in the same way when it leads itself.
     let is_own = node == number_of(&cluster.own.0);
     let address = if is_own { Some(cluster.own.1.clone()) } else { cluster.links.address_of(node, attempt) };
     let address = address.ok_or_else(gone)?;
-    let (stream, reply) = open_at(cluster, &address, way).await?;
-    if number_of(&reply.from.name) == node {
-        return Ok((stream, reply));
+    let greeting = || Greeting::new(cluster.introduction(), purpose, guest).meant_for(node);
+    let (stream, reply) = greet_at(cluster, &address, greeting).await?;
+    // A node of an earlier release does not look at who is meant.
+    if number_of(&reply.from.name) != node {
+        return Err(HelloError::Refused(other_name(&address, &reply.from.name)));
     }
-    Err(HelloError::Refused(format!("at {address} is a node with another name: {}", reply.from.name)))
+    Ok((stream, reply))
 }
 
-/// The same to whoever is at an address.
-async fn open_at(
-    cluster: &Cluster,
-    address: &str,
-    (purpose, guest): (Purpose, Option<Guest>),
-) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
-    greet_at(cluster, address, || Greeting::new(cluster.introduction(), purpose, guest)).await
+pub(super) fn other_name(address: &str, name: &str) -> String {
+    format!("at {address} is a node with another name: {name}")
 }
 
-/// The same with any greeting, which is made when it is said: it tells the time.
+/// The same to whoever is at an address, with any greeting, which is made when it is said: it tells the time.
 pub(super) async fn greet_at(
     cluster: &Cluster,
     address: &str,

@@ -219,10 +219,11 @@ impl Cluster {
     ) -> Result<Option<Arc<Self>>, ServerError> {
         let (name, data_dir) = (&config.node.name, &config.node.data_dir);
         let is_reset = data::give_up_as_ordered(data_dir).map_err(|error| failed(config, error))?;
-        let Some(address) = discovery::own_address(config).await else {
+        let Some(address) = discovery::own_address(&observer.as_read()).await else {
             let ended = if is_reset { data::end_reset(data_dir) } else { Ok(()) };
             return ended.map(|()| None).map_err(|error| failed(config, error));
         };
+        data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
         let acquaintances = Acquaintances::of(config, &address).map_err(|error| failed(config, error))?;
         let process = getrandom::u64().map_err(ServerError::Random)?;
         let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
@@ -337,6 +338,7 @@ impl Cluster {
             self.others.spawn(keys::renew(Arc::clone(self), config.cluster.clone()));
         }
         self.others.spawn(Arc::clone(self).force_boot());
+        self.others.spawn(Arc::clone(self).note_name());
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
         Ok(())
@@ -410,6 +412,9 @@ impl Cluster {
         }
         if *process == self.process {
             return Err("that is this node itself: its address is known under another name, by cluster.peers or as node.name has changed".to_owned());
+        }
+        if greeting.to.is_some_and(|meant| meant != number_of(&self.own.0)) {
+            return Err(links::other_name(&self.own.1, &self.own.0));
         }
         if *name == self.own.0 {
             return Err(format!("both nodes have the name {name}: node.name has to be another one"));
