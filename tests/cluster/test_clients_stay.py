@@ -612,21 +612,29 @@ def test_a_new_leader_does_not_wait_for_the_claims_of_a_node_that_has_just_begun
 @pytest.mark.parametrize("attempts", [1, 4])
 def test_a_client_keeps_what_it_holds_when_its_node_has_to_greet_the_leader_again_and_again(attempts):
     """Each attempt takes three seconds, and four are more than a client waits while nobody leads."""
+    # By its name c is the next to lead, but b wins if c is held up for a moment: then nothing is shown.
+    assert any(holds_through_greetings(attempts) for _ in range(4))
+
+
+def holds_through_greetings(attempts: int) -> bool:
+    """Whether the node behind the gate has come to lead. The client keeps what it holds either way."""
     with Cluster(begins=False) as cluster:
         (a, b, c), gate = cluster.nodes.values(), begin_with_gate(cluster, behind="c")
         channel = connect(b.amqp).channel()
         channel.confirm_delivery()
         channel.basic_publish("", "orders", b"held", PERSISTENT)
         held, _, _ = channel.basic_get("orders")
-        # So that c has no less than b: by its name it is the next to lead then.
+        # So that c has no less than b.
         time.sleep(0.5)
         # The first two say what the clients of b and c hold.
         gate.unanswered = [False, False] + [True] * attempts
         a.end()
         assert channel.queue_declare("orders", passive=True).method.message_count == 0
-        assert cluster.leader() is c and not gate.unanswered
+        leader, were_all_tried = cluster.leader(), not gate.unanswered
         channel.basic_ack(held.delivery_tag)
-        eventually(lambda: get(c, "queues/%2F/orders")["messages"], 0)
+        eventually(lambda: get(leader, "queues/%2F/orders")["messages"], 0)
+        assert were_all_tried or leader is not c
+        return leader is c
 
 
 def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
