@@ -18,6 +18,16 @@ impl Group {
         self.campaign_in(0, work);
     }
 
+    /// The node that led is gone. Whoever has found that out a moment earlier has been refused, and would lose its turn by it.
+    pub(super) fn lose_leader(&mut self, work: &mut Work) {
+        self.leader = None;
+        self.campaign_later(work);
+        if let Some(poll) = self.early_poll.take() {
+            let (from, term, last) = *poll;
+            self.on_poll(from, term, last, work);
+        }
+    }
+
     /// Leads at once: nobody else belongs to the group, so nobody has seen of it what this disk does not have.
     pub(super) fn lead_alone(&mut self, work: &mut Work) {
         self.vote_for_itself(work);
@@ -103,6 +113,7 @@ impl Group {
             return self.greet(from, work);
         }
         let is_led = self.leader.is_some_and(|leader| !work.gone.contains(&leader.node));
+        self.early_poll = (is_new && is_led).then(|| Box::new((from, term, last)));
         let granted = is_new && !is_led && last >= self.last();
         let mut letter = self.letter(from, Message::Polled { granted });
         if granted {

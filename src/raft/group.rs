@@ -48,6 +48,8 @@ pub(super) struct Group {
     pub(super) last_piece: u64,
     /// The beat at which to ask for votes; 0 is never.
     pub(super) campaign_at: u64,
+    /// Who has asked last whether it would get a vote while this member had a leader: in which term, and what it has.
+    pub(super) early_poll: Option<Box<(Member, u64, Position)>>,
 }
 
 impl Group {
@@ -70,6 +72,7 @@ impl Group {
             wanted: None,
             last_piece: 0,
             campaign_at: 0,
+            early_poll: None,
         }
     }
 

@@ -168,8 +168,7 @@ impl Groups {
         self.work.gone.insert(node);
         for group in self.groups.values_mut() {
             if group.leader.is_some_and(|leader| leader.node == node) {
-                group.leader = None;
-                group.campaign_later(&mut self.work);
+                group.lose_leader(&mut self.work);
             } else if matches!(group.part, Part::Leader(_))
                 && !group.members().most(|voter| !self.work.gone.contains(&voter.node))
             {

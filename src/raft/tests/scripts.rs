@@ -357,6 +357,18 @@ fn a_leader_hands_over() {
     assert!(matches!(cluster.0[0].events.last(), Some(Event::Follows { .. })));
 }
 
+#[test]
+fn who_misses_the_leader_first_keeps_its_turn() {
+    let mut cluster = led(3, 3, OPTIONS);
+    cluster.run_only(&[2, 3]);
+    cluster.0[1].groups.gone(Node(1));
+    cluster.beats(1);
+    assert_eq!(cluster.0[2].groups.leader(LOADED), Some(Node(1)));
+    cluster.0[2].groups.gone(Node(1));
+    cluster.settle();
+    assert!(cluster.awake().all(|member| member.groups.leader(LOADED) == Some(Node(2))));
+}
+
 /// A leader whose proposals are on its disk alone, and a member that lacks them.
 struct Filling {
     group: Group,
