@@ -23,7 +23,7 @@ use crate::protocol::streams;
 use crate::relay::RemoteClient;
 
 use super::admission::Place;
-use super::cluster::Guest;
+use super::cluster::{Guest, Stay};
 use super::opening::{Link, Opened, Opening};
 use super::stream::Stream;
 use super::{Shared, advertising};
@@ -43,6 +43,8 @@ const OUTPUT_LOW: usize = 64 * 1024;
 const LAST_READS: Duration = Duration::from_secs(1);
 /// After such a silence, all of it has been taken.
 const LAST_SILENCE: Duration = Duration::from_millis(20);
+/// How long a client of another node keeps what it has once its link is reset: that node finds out, and then waits for a leader.
+const RELEASING: Duration = Duration::from_secs(20);
 const DISPLACED: &str = "connection closed before its login: others need its place";
 /// Lists that grew longer than this are given back after a while.
 const LIST_KEEP: usize = 256;
@@ -134,7 +136,7 @@ pub(super) async fn serve(
 /// Speaks with another node on behalf of one of its clients.
 pub(super) async fn converse(
     shared: Arc<Shared>,
-    (guest, node): (Guest, Arc<str>),
+    (guest, node, stay): (Guest, Arc<str>, Stay),
     mut stream: Stream,
     mut place: Place,
 ) {
@@ -160,7 +162,7 @@ pub(super) async fn converse(
         place.log_in();
         session.resume_connection(shared.clock.now());
     }
-    Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), place)).await;
+    Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, Some(stay)))).await;
 }
 
 /// Speaks the stream protocol with a client of another node, which passes on bytes.
@@ -221,7 +223,7 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
         protocol.offer_external(user);
     }
     let session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), seed.rotate_left(32)).with_record(&record);
-    drive(shared, (stream, link), (protocol, session), (record, outbox), place).await;
+    drive(shared, (stream, link), (protocol, session), (record, outbox), (place, None)).await;
 }
 
 /// The same with a client of the stream protocol, which may be one of another node.
@@ -251,7 +253,7 @@ async fn stream_since(
         protocol.offer_external(user);
     }
     let session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), seed).with_record(&record);
-    drive(shared, (stream, link), (protocol, session), (record, outbox), place).await;
+    drive(shared, (stream, link), (protocol, session), (record, outbox), (place, None)).await;
 }
 
 async fn drive(
@@ -259,7 +261,7 @@ async fn drive(
     (stream, link): (Stream, Link),
     (mut protocol, session): (impl FrontEnd, Session),
     (record, outbox): (Arc<ConnectionRecord>, Arc<Outbox>),
-    place: Place,
+    (place, stay): (Place, Option<Stay>),
 ) {
     protocol.set_requests_max(REQUESTS_MAX);
     let id = session.connection();
@@ -283,7 +285,15 @@ async fn drive(
         shared,
     });
     let outcome = driver.run().await;
+    if let Some(stay) = stay.filter(|_| outcome.as_ref().is_err_and(is_reset)) {
+        Box::pin(driver.await_release(stay)).await;
+    }
     driver.finish(id, outcome).await;
+}
+
+/// Whether a socket has ended without the other end having closed it before.
+fn is_reset(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted)
 }
 
 fn tell_accepted(id: ConnectionId, link: &Link) {
@@ -623,6 +633,23 @@ impl<P: FrontEnd> Driver<P> {
         }
         if self.protocol.deadline().is_some_and(|deadline| deadline <= now) {
             self.protocol.tick(now);
+        }
+    }
+
+    /// Leaves a client of another node what it has while it may still be there, as if its link were silent and not reset.
+    async fn await_release(&mut self, stay: Stay) {
+        let until = Instant::now() + RELEASING;
+        while self.protocol.departure() == Departure::NodeLost && self.protocol.status() != Status::Closed {
+            if let Some((event, _)) = self.farewell.take() {
+                return self.protocol.take_leave(event, self.shared.clock.now(), &mut self.requests);
+            }
+            self.arm();
+            tokio::select! {
+                () = stay.released() => return,
+                () = tokio::time::sleep_until(until) => return,
+                () = self.outbox.changed() => self.work(self.shared.clock.now()),
+                () = &mut self.timer, if self.armed.is_some() => self.tick(),
+            }
         }
     }
 

@@ -58,6 +58,7 @@ use crate::log::{self, LogError, SyncMode};
 use crate::logging::Logging;
 use crate::management::{Management, RequestOrigin, Scope};
 use crate::model::claim::Claims;
+use crate::model::ids::ConnectionId;
 use crate::model::request::Event;
 use crate::model::statistics::Protocol;
 use crate::protocol::amqp091;
@@ -68,7 +69,7 @@ use admission::{Accepting, Admission};
 use alarms::{Alarms, Cause};
 pub use check::check;
 use clock::Clock;
-use cluster::{Cluster, Door, House, Observer, Purpose};
+use cluster::{Cluster, Door, Guest, House, Loss, Observer, Purpose};
 use listening::Sockets;
 use ports::Ports;
 use process::Process;
@@ -628,13 +629,21 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
 fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) -> Door {
     let http = Admission::new("http", settings::http_places(config));
     let (cluster, shared, management) = (Arc::clone(cluster), Arc::clone(shared), Arc::clone(management));
-    Box::new(move |purpose, guest, node, stream| {
+    Box::new(move |purpose, guest, (node, process), stream| {
         let source = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
         let named = format!("rabbit@{node}").into();
         match (purpose, guest) {
+            (Purpose::Amqp, Some(Guest { connection, loss: Some(loss), .. })) => {
+                let id = ConnectionId(connection);
+                cluster.guests.release(id);
+                if let (Loss::Link, Some(connection)) = (loss, shared.broker.registry.get(id)) {
+                    connection.close("its node has lost the connection to this one");
+                }
+            }
             (Purpose::Amqp, Some(guest)) => {
                 if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    tokio::spawn(connection::converse(Arc::clone(&shared), (guest, named), stream, place));
+                    let stay = cluster.guests.enter(ConnectionId(guest.connection), process);
+                    tokio::spawn(connection::converse(Arc::clone(&shared), (guest, named, stay), stream, place));
                 }
             }
             (Purpose::Stream, Some(guest)) => {

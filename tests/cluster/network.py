@@ -111,19 +111,25 @@ def _disk(node: Node) -> pathlib.Path:
 
 
 @contextlib.contextmanager
-def _dropping(node: Node, *rules: str) -> Iterator[None]:
+def _dropping(node: Node, *rules: str, target: str = "DROP") -> Iterator[None]:
     """Packets that fit the rules are lost on their way into the node, or out of it."""
     iptables = f"ip netns exec {node.name} iptables --wait"
     with contextlib.ExitStack() as stack:
         for rule in rules:
-            run(f"{iptables} --append {rule} --jump DROP")
-            stack.callback(run, f"{iptables} --delete {rule} --jump DROP")
+            run(f"{iptables} --append {rule} --jump {target}")
+            stack.callback(run, f"{iptables} --delete {rule} --jump {target}")
         yield
 
 
 def partitioned(node: Node):
     """No other node reaches it, and it reaches none."""
     return _dropping(node, f"INPUT --source {NODES}", f"OUTPUT --destination {NODES}")
+
+
+def resetting(node: Node):
+    """The same, by a firewall that answers each packet with a reset, as the system does where no process listens."""
+    rules = (f"{way} {NODES} --protocol tcp ! --tcp-flags RST RST" for way in ("INPUT --source", "OUTPUT --destination"))
+    return _dropping(node, *rules, target="REJECT --reject-with tcp-reset")
 
 
 @contextlib.contextmanager

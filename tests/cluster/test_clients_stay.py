@@ -400,6 +400,26 @@ def test_a_consumer_whose_node_is_lost_keeps_its_messages_for_a_while(lost):
         assert lost == "client" or time.monotonic() - since >= 2.99
 
 
+@pytest.mark.parametrize("lost", ["node", "client"])
+def test_what_a_consumer_held_is_free_at_once_although_its_link_ends_by_a_reset(lost):
+    """As a socket does that is closed with much unread."""
+    with Cluster() as cluster:
+        leader, node = cluster.leader(), followers(cluster)[0]
+        holder, other = connect(node.amqp).channel(), connect(leader.amqp).channel()
+        other.queue_declare("large", durable=True)
+        other.confirm_delivery()
+        holder.basic_consume("large", print)
+        if lost == "node":
+            node.freeze()
+        for _ in range(40):
+            other.basic_publish("", "large", bytes(1 << 20))
+        if lost == "node":
+            node.end()
+        else:
+            socket_of(holder.connection).close()
+        eventually(lambda: other.queue_declare("large", passive=True).method.message_count, 40, seconds=10)
+
+
 @pytest.mark.parametrize("timeout", [100, 4_000], ids=["before", "after"])
 def test_a_consumer_that_times_out_has_nothing_with_the_next_leader(timeout):
     with Cluster() as cluster:

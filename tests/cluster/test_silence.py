@@ -48,6 +48,45 @@ def a_node_that_follows_is_cut_off(_cluster: Cluster, _leader: Node, node: Node)
         channel.basic_publish("", "work", b"", PERSISTENT)
 
 
+@contextlib.contextmanager
+def holding_behind_resets(leader: Node, node: Node):
+    """A channel at each. The one at `node` holds a message and an auto-delete queue, and the leader has found its link reset."""
+    holding, other = channel_at(node), channel_at(leader)
+    holding.basic_publish("", "work", b"held", PERSISTENT)
+    assert holding.basic_get("work")[2] == b"held"
+    holding.queue_declare("own", durable=True, auto_delete=True)
+    holding.basic_consume("own", lambda *_: None)
+    with network.resetting(node):
+        other.basic_publish("", "own", b"", PERSISTENT)
+        time.sleep(1)
+        assert other.basic_get("work")[2] is None
+        yield holding, other
+
+
+def a_firewall_resets_connections_for_a_moment(_cluster: Cluster, leader: Node, node: Node) -> None:
+    with holding_behind_resets(leader, node) as (holding, other):
+        pass
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
+        holding.queue_declare("work", passive=True)
+    # Well before the leader gives up by itself.
+    assert next(other.consume("work", inactivity_timeout=8))[2] == b"held"
+
+
+def a_firewall_resets_connections_for_long(cluster: Cluster, leader: Node, node: Node) -> None:
+    with holding_behind_resets(leader, node) as (holding, other):
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*no node of the cluster leads"):
+            holding.queue_declare("work", passive=True)
+        assert next(other.consume("work", inactivity_timeout=30))[2] == b"held"
+    assert "another node has ended" not in "".join(map(cluster.says, cluster.nodes))
+
+
+def the_leader_ends_while_a_firewall_resets_connections(_cluster: Cluster, leader: Node, node: Node) -> None:
+    with holding_behind_resets(leader, node) as (holding, _):
+        leader.end()
+    assert holding.queue_declare("own", passive=True).method.consumer_count == 1
+    assert holding.queue_declare("work", passive=True).method.message_count == 0
+
+
 def the_disk_hangs_where_a_node_leads(cluster: Cluster, leader: Node, node: Node) -> None:
     channel = channel_at(node)
     network.run(f"fsfreeze --freeze {leader.data.parent}")
@@ -167,6 +206,9 @@ def strangers_hold_connections_open(_cluster: Cluster, leader: Node, _node: Node
 FAULTS = [
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,
+    a_firewall_resets_connections_for_a_moment,
+    a_firewall_resets_connections_for_long,
+    the_leader_ends_while_a_firewall_resets_connections,
     the_disk_hangs_where_a_node_leads,
     many_consumers_come_back_over_a_long_way,
     a_message_takes_seconds_to_cross,

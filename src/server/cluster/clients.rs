@@ -34,7 +34,7 @@ use super::super::clock::Clock;
 use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::stream::Stream;
-use super::hello::{Guest, HelloError, Purpose};
+use super::hello::{Guest, HelloError, Loss, Purpose};
 use super::large::{Budget, Room};
 use super::readers::Readers;
 use super::{Cluster, links};
@@ -59,7 +59,10 @@ const NEWS: Duration = Duration::from_secs(1);
 const OUTPUT_LOW: usize = 64 * 1024;
 /// With so many the node that leads is not heard: what it has once for many channels would be here for each.
 const OUTPUT_MAX: usize = 8 * 1024 * 1024;
+/// Before a node is told of a broken link, and between attempts. Mostly it has ended, which is known by then.
+const REPORTING: Duration = Duration::from_millis(250);
 const NOBODY: &str = "no node of the cluster leads";
+const BROKEN: &str = "the connection between this node and the one that leads was broken";
 
 /// Who leads, as clients have to know it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -255,6 +258,10 @@ struct Client {
     /// To the node that leads.
     link: Option<Stream>,
     finding: Option<Finding>,
+    /// As the client has heard it last.
+    era: Era,
+    /// Its link has ended within that era. What is found then is that the same node leads, where it cannot go on.
+    is_broken_off: bool,
     /// That node knows what the client has.
     is_known: bool,
     /// The term of the one that the client has spoken with last.
@@ -309,6 +316,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         has_replica: true,
         advertised: None,
         leader: None,
+        loss: None,
     };
     let client = Box::new(Client {
         clock,
@@ -323,6 +331,8 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         place,
         link: None,
         finding: None,
+        era: Era::Between,
+        is_broken_off: false,
         is_known: false,
         term: 0,
         patience: Some(Instant::now() + PATIENCE),
@@ -347,8 +357,14 @@ impl Client {
         // Before it is waited for: writing may find that the link has ended, which is counted once.
         let link = self.link.take();
         self.cluster.clients.leave(id, link.is_some());
-        if let Some(link) = link {
-            self.end_link(link).await;
+        let is_untold = match link {
+            Some(link) => !self.end_link(link).await,
+            None => self.is_broken_off,
+        };
+        if is_untold && let Era::Of { node, process } = self.era {
+            let loss = if self.is_broken_off { Loss::Link } else { Loss::Client };
+            let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
+            tokio::spawn(async move { report(&cluster, (node, process), guest, loss).await });
         }
         let peer = self.guest.peer;
         match (self.protocol.take_reason(), &outcome) {
@@ -363,17 +379,18 @@ impl Client {
         }
     }
 
-    /// Sees to it that the node that leads gets what the client has said.
-    async fn end_link(&mut self, mut link: Stream) {
+    /// Sees to it that the node that leads gets what the client has said. Whether that one has ended the link, too.
+    async fn end_link(&mut self, mut link: Stream) -> bool {
         while !self.session.output().is_empty() {
             let is_writable = matches!(tokio::time::timeout(LEAVING, link.socket().writable()).await, Ok(Ok(())));
             if !is_writable
                 || unless_blocked(self.session.output().drain(|slices| link.try_write_vectored(slices))).is_err()
             {
-                return;
+                return false;
             }
         }
         link.close().await;
+        matches!(link.socket().try_read(&mut [0]), Ok(0))
     }
 
     async fn run(&mut self) -> io::Result<()> {
@@ -520,7 +537,7 @@ impl Client {
                 self.session.output().drain(|slices| link.try_write_vectored(slices))
             };
             if unless_blocked(outcome).is_err() {
-                return self.part();
+                return self.break_off();
             }
             if self.protocol.is_ending() && self.session.output().len() < before {
                 self.patience = Some(Instant::now() + CLOSING);
@@ -561,9 +578,25 @@ impl Client {
             Err(_) => None,
         });
         if is_open.is_none() {
-            self.part();
+            self.break_off();
         }
         is_open.unwrap_or_default()
+    }
+
+    /// The link has ended. The client waits for the next node that leads, unless the same one turns out to go on.
+    fn break_off(&mut self) {
+        self.part();
+        let Era::Of { node, process } = self.era else { return };
+        let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
+        self.is_broken_off = true;
+        self.finding = Some(Box::pin(async move {
+            loop {
+                tokio::time::sleep(REPORTING).await;
+                if let Some(stream) = report(&cluster, (node, process), guest.clone(), Loss::Link).await {
+                    return stream;
+                }
+            }
+        }));
     }
 
     /// The node that led is gone, or its connection is: says what the client has.
@@ -627,10 +660,16 @@ impl Client {
                 }));
             }
         }
+        (self.era, self.is_broken_off) = (era, false);
     }
 
     fn go_on_with(&mut self, mut stream: Stream) {
         (self.finding, self.patience, self.renewals_left) = (None, None, RENEWALS);
+        if std::mem::take(&mut self.is_broken_off) {
+            // That node would not know which publishes it has had already.
+            self.give_up();
+            return self.events.push(Event::ForceClose { text: BROKEN.to_owned() });
+        }
         let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
         if self.guest.resumes && !self.is_known && has_something {
             // All of it is back in its queues: what the client says of it would mean nothing.
@@ -658,7 +697,8 @@ impl Client {
     /// Whether a node leads that has not begun yet, or to which a way is looked for. None is when only its own link has broken.
     fn is_about_to_be_let_in(&self) -> bool {
         let is_between = matches!(*self.cluster.clients.era.borrow(), Era::Between);
-        self.link.is_none() && (is_between || self.finding.is_some()) && self.cluster.standing().borrow().1.is_some()
+        let is_looking = self.finding.is_some() && !self.is_broken_off;
+        self.link.is_none() && (is_between || is_looking) && self.cluster.standing().borrow().1.is_some()
     }
 
     fn tick(&mut self) {
@@ -675,7 +715,9 @@ impl Client {
             self.patience = None;
             self.is_unheard |= self.protocol.is_ending();
             self.give_up();
-            self.events.push(Event::ForceClose { text: NOBODY.to_owned() });
+            let is_led = self.cluster.standing().borrow().1.is_some();
+            let text = if self.is_broken_off && is_led { BROKEN } else { NOBODY };
+            self.events.push(Event::ForceClose { text: text.to_owned() });
         }
         if self.protocol.deadline().is_some_and(|deadline| deadline <= now) {
             self.protocol.tick(now);
@@ -738,6 +780,15 @@ impl Client {
             () = std::future::ready(()), if has_referral => Ok(Wake::Time),
         }
     }
+}
+
+/// Tells a process of a node that a client does not go on there. None unless it still leads, and has heard that.
+async fn report(cluster: &Cluster, (node, process): (u16, u64), guest: Guest, loss: Loss) -> Option<Stream> {
+    let _turn = cluster.clients.opening.acquire().await;
+    cluster.standing().borrow().1.filter(|leader| leader.0 == node)?;
+    let guest = Guest { leader: Some(process), loss: Some(loss), ..guest };
+    let (tunnel, reply) = links::open(cluster, node, 0, (Purpose::Amqp, Some(guest))).await.ok()?;
+    (reply.from.process == process).then(|| Stream::of_client(tunnel))
 }
 
 /// Waits until a socket can be read or written, as far as that is wanted. Whether it can be read.

@@ -110,6 +110,18 @@ pub(in crate::server) struct Guest {
     /// The process that its node has moved its clients to, if it matters: no other one is to let it in.
     #[serde(default)]
     pub(in crate::server) leader: Option<u64>,
+    /// It is not to be let in: its node only says what has become of it. Nodes of earlier releases take that for an attempt in vain.
+    #[serde(default)]
+    pub(in crate::server) loss: Option<Loss>,
+}
+
+/// What a node has lost, and could not say on the link of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(in crate::server) enum Loss {
+    /// Its other end may not know that. The client is closed.
+    Link,
+    /// What it has sent may still be on its way.
+    Client,
 }
 
 /// What the node says that connects.

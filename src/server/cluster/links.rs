@@ -17,6 +17,7 @@ use rustix::net::sockopt;
 use socket2::SockRef;
 use tokio::io::{BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
@@ -49,6 +50,10 @@ const ENDINGS: usize = 50;
 const CALLING_BACK: Duration = Duration::from_secs(2);
 /// A node that takes nothing for so long is connected to anew.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Why a process is refused while the connection of another one of its node lasts.
+pub(super) const IS_THERE: &str = "is there, or was a moment ago";
+/// Longer than the connection of a process lasts that has ended behind a broken network.
+const A_MOMENT: Duration = Duration::from_secs(8);
 /// When the system asks whether the other end of an idle connection is there, and how often in vain before it is ended.
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
@@ -193,7 +198,7 @@ impl Links {
 
 /// Keeps a connection to a node, and sends on it what there is, until the node is forgotten.
 pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiting) {
-    let (mut told, mut attempt) = (String::new(), 0);
+    let (mut told, mut attempt, mut second_since) = (String::new(), 0, None);
     // A node that was forgotten and met again has another task.
     while let Some(name) = cluster.links.name_of(node).filter(|_| !waiting.is_closed()) {
         let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
@@ -202,7 +207,11 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
             Ok(_) | Err(HelloError::Io(_) | HelloError::TimedOut) => cluster.refusals.lock().remove(&node),
             Err(why) => cluster.refusals.lock().insert(node, why.to_string()),
         };
+        let is_second = matches!(&opened, Err(HelloError::Refused(why)) if why.ends_with(IS_THERE));
+        second_since = is_second.then(|| second_since.unwrap_or_else(Instant::now));
         match opened {
+            // The other one is most likely the last process of this very node.
+            Err(_) if second_since.is_some_and(|since| since.elapsed() < A_MOMENT) => attempt += 1,
             Ok((stream, reply)) => {
                 cluster.links.note_reached(node, stream.get_ref().0.peer_addr().ok());
                 // Beats never fill the socket, and the system would try them for a quarter of an hour, ever more rarely.
@@ -369,7 +378,7 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
             if purpose == Purpose::Order {
                 tokio::spawn(orders::obey(Arc::clone(cluster), stream));
             } else if let Some(house) = cluster.house.get() {
-                (house.door)(purpose, greeting.guest, &greeting.from.name, stream);
+                (house.door)(purpose, greeting.guest, (&greeting.from.name, greeting.from.process), stream);
             }
         }
     }
@@ -400,12 +409,13 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
         );
     }
     cluster.forget_report(node);
+    cluster.guests.release_all(node, |process| process != other.process);
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
     let mut incoming = Incoming::new(BufReader::with_capacity(BUFFER, stream));
-    let (mut is_silent, mut astray) = (false, 0);
+    let (mut is_closed, mut astray) = (false, 0);
     while let Ok((kind, body)) =
-        incoming.next().await.inspect_err(|error| is_silent = error.kind() == ErrorKind::TimedOut)
+        incoming.next().await.inspect_err(|error| is_closed = error.kind() == ErrorKind::UnexpectedEof)
     {
         match kind {
             // Groups speak to the other one. If this one lives, it connects again.
@@ -443,9 +453,13 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
         }
     }
     cluster.detector.lock().disconnected(node, other.process);
-    // Whoever is there still may lead, and is not to be taken for gone before it knows that.
-    if !is_silent
-        && is_refused(&other.address).await
+    // A process that ends closes this connection in order, having nothing unread on it. A reset may be that of a firewall, which
+    // refuses new connections as well: whoever is behind it may still lead, and is not to be taken for gone before it knows that.
+    if !is_closed {
+        return;
+    }
+    cluster.guests.release_all(node, |process| process == other.process);
+    if is_refused(&other.address).await
         && let Some(change) = cluster.detector.lock().ended(node, other.process)
     {
         tracing::warn!(node = other.name, "another node has ended");

@@ -19,6 +19,7 @@ mod excerpts;
 mod following;
 mod forcing;
 mod frames;
+mod guests;
 mod hello;
 mod joining;
 mod keys;
@@ -64,11 +65,13 @@ use clients::Clients;
 use data::open_log;
 pub(super) use data::{note_damage, note_departure};
 use detector::{Change, Detector};
+use guests::Guests;
+pub(super) use guests::Stay;
 use hello::{Greeting, Introduction};
-pub(super) use hello::{Guest, Purpose};
+pub(super) use hello::{Guest, Loss, Purpose};
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
-use links::{Beat, Links};
+use links::{Beat, IS_THERE, Links};
 pub(super) use observer::Observer;
 pub(super) use orders::target;
 
@@ -97,8 +100,8 @@ const FORGETTING_BEATS: u64 = 100;
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
 
-/// Takes a client of the node with that name.
-pub(super) type Door = Box<dyn Fn(Purpose, Option<Guest>, &str, Stream) + Send + Sync>;
+/// Takes a client of the node with that name, and of that process.
+pub(super) type Door = Box<dyn Fn(Purpose, Option<Guest>, (&str, u64), Stream) + Send + Sync>;
 
 /// Takes all nodes as they are now.
 type Advertise = Box<dyn Fn(&[ClusterNode]) + Send + Sync>;
@@ -152,6 +155,7 @@ pub(super) struct Cluster {
     is_unwritable: AtomicBool,
     links: Links,
     clients: Clients,
+    pub(super) guests: Guests,
     reading: readers::Reading,
     /// What clients of all nodes have, until this node leads.
     claims: Mutex<BTreeMap<u16, Arc<Claims>>>,
@@ -257,6 +261,7 @@ impl Cluster {
                 is_unwritable: AtomicBool::new(false),
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now())),
+                guests: Guests::default(),
                 reading: readers::Reading::new(super::settings::watermark(config)),
                 claims: Mutex::default(),
                 taken: Mutex::default(),
@@ -448,7 +453,7 @@ impl Cluster {
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
         if self.detector.lock().has_other(node, *process) {
-            return Err(format!("another process with the name {name} is there, or was a moment ago"));
+            return Err(format!("another process with the name {name} {IS_THERE}"));
         }
         Ok(())
     }
