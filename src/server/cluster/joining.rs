@@ -333,6 +333,7 @@ impl Cluster {
     }
 
     fn depart(&self, departure: Departure) {
+        self.is_departing.store(true, Ordering::Relaxed);
         self.observer.adjustments.lock().departure = Some(departure);
         let begins_anew = self.begins_anew.clone();
         self.others.spawn(async move {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -210,6 +211,8 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
         let is_second = matches!(&opened, Err(HelloError::Refused(why)) if why.ends_with(IS_THERE));
         second_since = is_second.then(|| second_since.unwrap_or_else(Instant::now));
         match opened {
+            // To be refused is what it has asked for.
+            Err(_) if cluster.is_departing.load(Ordering::Relaxed) => attempt += 1,
             // The other one is most likely the last process of this very node.
             Err(_) if second_since.is_some_and(|since| since.elapsed() < A_MOMENT) => attempt += 1,
             Ok((stream, reply)) => {

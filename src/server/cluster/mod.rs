@@ -189,6 +189,8 @@ pub(super) struct Cluster {
     are_all_found: AtomicBool,
     /// It is about to join another cluster, and takes nobody into its own.
     is_joining: AtomicBool,
+    /// It was ordered to leave this cluster, and begins anew in a moment.
+    is_departing: AtomicBool,
     /// Nodes are taken out for their resets one after the other.
     releasing: Semaphore,
     /// The process is to begin anew.
@@ -281,6 +283,7 @@ impl Cluster {
                 is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
                 are_all_found: AtomicBool::new(config.cluster.dns.is_empty()),
                 is_joining: AtomicBool::new(false),
+                is_departing: AtomicBool::new(false),
                 releasing: Semaphore::new(1),
                 begins_anew: watch::Sender::default(),
             }
