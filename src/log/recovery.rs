@@ -266,7 +266,11 @@ fn first_file(shared: &Shared, mut bytes: u64) -> Result<WalFile, LogError> {
         let sequence = maintenance.next_sequence;
         maintenance.next_sequence += 1;
         let file = match spare.take() {
-            Some(file) => file.recycle(&*shared.disk, sequence, bytes),
+            // Not to more than it has: one that finds no space is removed, and a log without any looks as if they were lost.
+            Some(file) => {
+                let bytes = bytes.min(file.length.max(FIRST_FILE_MIN));
+                file.recycle(&*shared.disk, sequence, bytes)
+            }
             None => WalFile::make(&*shared.disk, sequence, bytes, Fresh::Zeroed),
         };
         match file {

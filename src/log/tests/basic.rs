@@ -81,6 +81,24 @@ fn too_many_open_files_are_waited_out_like_a_full_disk() {
 }
 
 #[test]
+fn a_start_on_a_full_disk_never_gives_up_the_last_wal_file() {
+    let with =
+        |disk: &MemoryDisk, wal_file_bytes| Log::open(Arc::new(disk.clone()), Options { wal_file_bytes, ..OPTIONS });
+    for created in 0..3 {
+        let disk = MemoryDisk::new();
+        append(&mut with(&disk, 64 * 1024).expect("there is space").writer, 7, 1..4, 100);
+        disk.kill();
+        disk.set_capacity(Some(256 * 1024));
+        // The start ends there, as it would by a crash.
+        disk.fail_next(Operation::Create, std::io::ErrorKind::Other, created);
+        drop(with(&disk, 1024 * 1024));
+        disk.kill();
+        assert!(crate::log::missing_wal(&disk).is_none(), "after {created} new files");
+        assert_eq!(indexes(&with(&disk, 1024 * 1024).expect("a small file will do"), 7), [1, 2, 3]);
+    }
+}
+
+#[test]
 fn payloads_are_shared_in_the_wal_and_in_segments() {
     let disk = MemoryDisk::new();
     let Opened { log, mut writer, .. } = open(&disk);
