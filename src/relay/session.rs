@@ -383,6 +383,8 @@ impl RemoteSession {
         let step = |is_done: bool| if is_done { Step::Ask } else { Step::Tell };
         let login = self.login.clone().map(|mechanism| step(self.is_logged_in)(Request::Login { mechanism }));
         let vhost = self.vhost.clone().map(|vhost| step(self.is_open)(Request::OpenVhost(vhost)));
+        // Limits refuse nothing that a client says it had. What it has only asked for comes once the others are counted.
+        let (vhost, wanted) = if self.is_open || !self.channels.is_empty() { (vhost, None) } else { (None, vhost) };
         let secret = self.secret.clone().map(|secret| Step::Tell(Request::UpdateSecret(secret)));
         self.steps.extend(login.into_iter().chain(vhost).chain(secret));
         let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
@@ -396,6 +398,7 @@ impl RemoteSession {
             self.steps.extend(prefetch.into_iter().chain(consumers));
         }
         self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
+        self.steps.extend(wanted);
         for Channel { reference, publishes, unasked, asked, is_closing, .. } in self.channels.values() {
             // Who asks for confirms does so from some publish on.
             let publishes = unasked.iter().chain(publishes.iter()).cloned();

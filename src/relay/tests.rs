@@ -12,7 +12,7 @@ use crate::model::front_end::FrontEnd;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::message::{Envelope, Properties};
 use crate::model::names::UserName;
-use crate::model::request::{Ask, Mechanism, SettleOutcome};
+use crate::model::request::{Ask, Mechanism, RESUMED, SettleOutcome};
 
 proptest! {
     #[test]
@@ -73,7 +73,7 @@ fn no_more_waits_for_another_node_than_from_a_client() {
     session.meet(Timestamp(1), &mut Vec::new());
     assert!(session.output().len() < BODY, "nothing is published before everybody has its consumers again");
     let mut answer = Output::default();
-    append(&mut answer, &Event::Synced { number: crate::model::request::RESUMED }, None);
+    append(&mut answer, &Event::Synced { number: RESUMED }, None);
     answer
         .drain(|slices| session.receive(&slices[0], Timestamp(1), &mut Vec::new()).map(|()| slices[0].len()))
         .unwrap();
@@ -91,6 +91,23 @@ fn no_more_waits_for_another_node_than_from_a_client() {
     }
     assert!(all > 100 * BODY && pieces > 5, "{all} bytes in {pieces} pieces");
     assert!(session.takes_requests());
+}
+
+#[test]
+fn a_vhost_that_was_only_asked_for_is_not_among_what_a_client_had() {
+    let mut session = RemoteSession::new(ConnectionId(1));
+    session.meet(Timestamp(0), &mut Vec::new());
+    session.submit(&mut vec![Request::OpenVhost(crate::model::names::VhostName::new("/"))], Timestamp(0));
+    session.part(&mut Vec::new());
+    session.meet(Timestamp(1), &mut Vec::new());
+    let mut answer = Output::default();
+    append(&mut answer, &Event::Synced { number: RESUMED }, None);
+    session.receive(&answer.take_piece().unwrap(), Timestamp(1), &mut Vec::new()).unwrap();
+    let (mut leader, mut requests) = (RemoteClient::new(&std::sync::Arc::default()), Vec::new());
+    while let Some(piece) = session.output().take_piece() {
+        leader.receive(&piece, Timestamp(1), &mut requests);
+    }
+    assert!(matches!(requests[..], [Request::Sync { number: RESUMED }, Request::OpenVhost(_)]), "{requests:?}");
 }
 
 /// What nodes tell each other in the versions that `server/cluster/hello.rs` names, as types.
@@ -129,7 +146,7 @@ fn nodes_of_two_releases_understand_each_other() {
 mod transactions {
     use super::*;
     use crate::model::ids::ChannelRef;
-    use crate::model::request::{Answer, PublishRequest, RESUMED};
+    use crate::model::request::{Answer, PublishRequest};
 
     const CHANNEL: ChannelRef = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
 
