@@ -412,7 +412,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
         );
     }
     cluster.forget_report(node);
-    cluster.guests.release_all(node, |process| process != other.process);
+    let serial = cluster.guests.connected(node, other.process);
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
     let mut incoming = Incoming::new(BufReader::with_capacity(BUFFER, stream));
@@ -461,7 +461,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     if !is_closed {
         return;
     }
-    cluster.guests.release_all(node, |process| process == other.process);
+    cluster.guests.closed(node, serial);
     if is_refused(&other.address).await
         && let Some(change) = cluster.detector.lock().ended(node, other.process)
     {
