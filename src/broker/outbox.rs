@@ -131,8 +131,10 @@ pub struct Outbox {
     is_held_back: AtomicBool,
     /// Bytes of deliveries that the connection has not sent; may exceed its share by one message a shard.
     delivering: AtomicI64,
-    /// The most of each, in bytes, whatever the share is.
-    given: [i64; 2],
+    /// The most credit to publish, in bytes, whatever the share is.
+    publish_max: i64,
+    /// The same for deliveries; 0 once they cannot reach the client any more.
+    delivery_max: AtomicI64,
     /// Some shard has refused this connection a delivery for want of credit.
     starved: AtomicBool,
     /// Bytes of direct replies in `events`.
@@ -144,16 +146,18 @@ impl Outbox {
     #[must_use]
     pub fn new(publish_credit: u64, delivery_credit: u64) -> Self {
         // As configured, and that may be any number.
-        let given = [publish_credit, delivery_credit].map(|credit| i64::try_from(credit).unwrap_or(i64::MAX));
+        let [publish_max, delivery_max] =
+            [publish_credit, delivery_credit].map(|credit| i64::try_from(credit).unwrap_or(i64::MAX));
         Self {
             events: Mutex::default(),
             notify: Notify::new(),
-            publish_credit: AtomicI64::new(given[0]),
+            publish_credit: AtomicI64::new(publish_max),
             searching: AtomicUsize::new(0),
             pool: Arc::default(),
             is_held_back: AtomicBool::new(false),
             delivering: AtomicI64::new(0),
-            given,
+            publish_max,
+            delivery_max: AtomicI64::new(delivery_max),
             starved: AtomicBool::new(false),
             replies: AtomicUsize::new(0),
             has_replica: false,
@@ -238,7 +242,8 @@ impl Outbox {
     /// Publish and delivery credit left, in bytes.
     #[cfg(test)]
     pub(super) fn credits(&self) -> (i64, i64) {
-        (self.publish_credit.load(Ordering::SeqCst), self.given[1] - self.delivering.load(Ordering::SeqCst))
+        let delivery = self.delivery_max.load(Ordering::SeqCst) - self.delivering.load(Ordering::SeqCst);
+        (self.publish_credit.load(Ordering::SeqCst), delivery)
     }
 
     /// Whether the connection may publish more, having published `gathered` bytes that are not spent yet. After a refusal
@@ -256,15 +261,15 @@ impl Outbox {
     /// Bytes of credit to publish, `gathered` bytes being not spent yet.
     pub(super) fn publish_credit_left(&self, gathered: usize) -> i64 {
         let gathered = signed(gathered);
-        let share = self.pool.share().min(self.given[0]);
-        let spent = self.given[0] - self.publish_credit.load(Ordering::SeqCst);
+        let share = self.pool.share().min(self.publish_max);
+        let spent = self.publish_max - self.publish_credit.load(Ordering::SeqCst);
         share.saturating_sub(spent).saturating_sub(gathered)
     }
 
     pub(super) fn spend_publish_credit(&self, bytes: usize) {
         let bytes = signed(bytes);
         let before = self.publish_credit.fetch_sub(bytes, Ordering::SeqCst);
-        if before == self.given[0] && bytes > 0 {
+        if before == self.publish_max && bytes > 0 {
             self.pool.change(1);
         }
     }
@@ -272,8 +277,8 @@ impl Outbox {
     pub(super) fn return_publish_credit(&self, bytes: usize) {
         let bytes = signed(bytes);
         let credit = self.publish_credit.fetch_add(bytes, Ordering::SeqCst) + bytes;
-        assert!(credit <= self.given[0], "only credit that was spent returns");
-        if credit == self.given[0] && bytes > 0 {
+        assert!(credit <= self.publish_max, "only credit that was spent returns");
+        if credit == self.publish_max && bytes > 0 {
             self.pool.change(-1);
         }
         if self.is_held_back.load(Ordering::SeqCst) && self.is_held_back.swap(false, Ordering::SeqCst) {
@@ -300,6 +305,11 @@ impl Outbox {
         self.pool.is_memory_short.load(Ordering::Relaxed)
     }
 
+    /// Takes all delivery credit away for good: the connection's consumers keep their places and what they hold, and get no more.
+    pub fn end_deliveries(&self) {
+        self.delivery_max.store(0, Ordering::SeqCst);
+    }
+
     /// Whether there is credit left beyond so many bytes. Nothing is noted.
     pub(super) fn has_delivery_credit_beyond(&self, bytes: usize) -> bool {
         self.delivering.load(Ordering::SeqCst) + signed(bytes) < self.delivery_share()
@@ -317,7 +327,7 @@ impl Outbox {
 
     /// Bytes of deliveries that may be on their way to the connection.
     fn delivery_share(&self) -> i64 {
-        self.pool.delivery_share.load(Ordering::Relaxed).min(self.given[1])
+        self.pool.delivery_share.load(Ordering::Relaxed).min(self.delivery_max.load(Ordering::Relaxed))
     }
 
     pub(super) fn spend_delivery_credit(&self, bytes: usize) {

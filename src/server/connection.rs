@@ -638,6 +638,8 @@ impl<P: FrontEnd> Driver<P> {
 
     /// Leaves a client of another node what it has while it may still be there, as if its link were silent and not reset.
     async fn await_release(&mut self, stay: Stay) {
+        // Nothing reaches it from here any more, and what needs no acknowledgement would be lost.
+        self.outbox.end_deliveries();
         let until = Instant::now() + RELEASING;
         while self.protocol.departure() == Departure::NodeLost && self.protocol.status() != Status::Closed {
             if let Some((event, _)) = self.farewell.take() {

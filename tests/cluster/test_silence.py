@@ -80,6 +80,19 @@ def a_firewall_resets_connections_for_long(cluster: Cluster, leader: Node, node:
     assert "another node has ended" not in "".join(map(cluster.says, cluster.nodes))
 
 
+def a_consumer_behind_resets_is_sent_nothing_more(_cluster: Cluster, leader: Node, node: Node) -> None:
+    """It acknowledges nothing, so all that it is sent would be lost."""
+    unreachable, other = channel_at(node), channel_at(leader)
+    unreachable.basic_consume("work", print, auto_ack=True)
+    with network.resetting(node):
+        # By this one the leader finds out.
+        other.basic_publish("", "work", b"", PERSISTENT)
+        time.sleep(1)
+        for _ in range(10):
+            other.basic_publish("", "work", b"", PERSISTENT)
+        assert other.queue_declare("work", passive=True).method.message_count >= 10
+
+
 def the_leader_ends_while_a_firewall_resets_connections(_cluster: Cluster, leader: Node, node: Node) -> None:
     with holding_behind_resets(leader, node) as (holding, _):
         leader.end()
@@ -208,6 +221,7 @@ FAULTS = [
     a_node_that_follows_is_cut_off,
     a_firewall_resets_connections_for_a_moment,
     a_firewall_resets_connections_for_long,
+    a_consumer_behind_resets_is_sent_nothing_more,
     the_leader_ends_while_a_firewall_resets_connections,
     the_disk_hangs_where_a_node_leads,
     many_consumers_come_back_over_a_long_way,
