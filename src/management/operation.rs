@@ -214,13 +214,12 @@ impl Operation {
                     event => self.events.push(event),
                 }
             }
-            match self.session.take_pending() {
-                Some(Pending::Answer(answer)) => {
-                    let verdict = answer.await;
-                    self.session.resume(verdict, &mut self.events, self.now);
-                }
-                Some(Pending::Pause { then, .. }) => self.session.resume(then, &mut self.events, self.now),
-                None => {}
+            while let Some(pending) = self.session.take_pending() {
+                let verdict = match pending {
+                    Pending::Answer(answer) => answer.await,
+                    Pending::Pause { then, .. } | Pending::Turn(then) => then,
+                };
+                self.session.resume(verdict, &mut self.events, self.now);
             }
             if !self.events.is_empty() {
                 return std::mem::take(&mut self.events);

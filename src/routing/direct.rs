@@ -40,7 +40,7 @@ impl Direct {
 
     pub(super) fn route<'t>(&'t self, visit: &mut Visit<'t, '_>) {
         for key in visit.keys {
-            if let Some(destinations) = self.0.get(*key) {
+            if let Some(destinations) = self.0.get(*key).filter(|_| !visit.is_given_up()) {
                 destinations.lead(visit);
             }
         }

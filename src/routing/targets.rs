@@ -23,13 +23,22 @@ pub struct Targets {
     /// Whether the result depends on the exchange and the routing keys alone, so that it may be kept and used for later
     /// messages while the table is the same one.
     pub cacheable: bool,
-    /// What finding them has taken, in comparisons of words and headers: some nanoseconds each.
+    /// What finding them has taken, in comparisons of keys, words, headers and destinations: some nanoseconds each.
     pub comparisons: usize,
+    /// With more than so many the route is given up. There is no such limit unless it is set after [`Self::clear`].
+    pub comparisons_max: usize,
 }
 
 impl Default for Targets {
     fn default() -> Self {
-        Self { queues: Vec::new(), seen: Seen::default(), histories: Vec::new(), cacheable: true, comparisons: 0 }
+        Self {
+            queues: Vec::new(),
+            seen: Seen::default(),
+            histories: Vec::new(),
+            cacheable: true,
+            comparisons: 0,
+            comparisons_max: usize::MAX,
+        }
     }
 }
 
@@ -40,7 +49,13 @@ impl Targets {
         self.seen.clear();
         self.histories.clear();
         self.cacheable = true;
-        self.comparisons = 0;
+        (self.comparisons, self.comparisons_max) = (0, usize::MAX);
+    }
+
+    /// Whether the route took too long: queues may be missing.
+    #[must_use]
+    pub fn is_given_up(&self) -> bool {
+        self.comparisons > self.comparisons_max
     }
 
     /// The queues in the order they were found.

@@ -119,6 +119,9 @@ impl<'t> Walk<'t, '_, '_, '_> {
     /// Goes on from `node` when the words before `position` are used up.
     fn enter(&mut self, node: &'t Node, position: usize, below_any: bool) {
         self.visit.count(1);
+        if self.visit.is_given_up() {
+            return;
+        }
         match self.words.get(position) {
             None => node.destinations.lead(self.visit),
             Some(word) => {

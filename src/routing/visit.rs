@@ -10,6 +10,9 @@ use crate::model::entity::Destination;
 use crate::model::message::Properties;
 use crate::model::names::ExchangeName;
 
+/// Bytes of a key that are read in the time of a comparison.
+const BYTES_OF_COMPARISON: usize = 8;
+
 /// What routing may need of a message besides its keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Facts<'a> {
@@ -74,7 +77,10 @@ impl<'t, 'm> Visit<'t, 'm> {
     /// Routes through `first` and all that follows from it.
     pub(super) fn run(mut self, first: &'t ExchangeEntry) {
         self.entered.push(first);
-        while let Some(entry) = self.entered.get(self.done).copied() {
+        // Each exchange may read all keys.
+        let of_keys = self.keys.iter().map(|key| 1 + key.len() / BYTES_OF_COMPARISON).sum();
+        while let Some(entry) = self.entered.get(self.done).copied().filter(|_| !self.is_given_up()) {
+            self.count(of_keys);
             self.done += 1;
             self.led = false;
             self.pass(entry);
@@ -118,9 +124,16 @@ impl<'t, 'm> Visit<'t, 'm> {
         self.targets.comparisons += comparisons;
     }
 
+    /// Whether nothing more is to be compared.
+    #[inline]
+    pub(super) fn is_given_up(&self) -> bool {
+        self.targets.is_given_up()
+    }
+
     /// A binding matched: its destination is part of the route.
     pub(super) fn lead(&mut self, destination: &'t Destination, queue: Option<QueueTarget>) {
         self.led = true;
+        self.count(1);
         match queue.or_else(|| self.late(destination)) {
             Some(target) => self.targets.push(target),
             None => self.enter_destination(destination),

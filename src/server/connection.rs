@@ -408,6 +408,13 @@ impl<P: FrontEnd> Driver<P> {
                     then
                 }));
             }
+            Some(Pending::Turn(then)) => {
+                self.pending = Some(Box::pin(async move {
+                    // Not `let_others_run`: threads that always have a task look at the sockets only after dozens of turns.
+                    tokio::task::yield_now().await;
+                    then
+                }));
+            }
             None => {}
         }
     }
@@ -655,10 +662,14 @@ impl<P: FrontEnd> Driver<P> {
         }
     }
 
-    /// What began to be sent is sent whole, although nobody is there any more to be told.
+    /// What began to be sent is sent whole, and what only waits for its turn gets it, although nobody is there any more to be told.
     async fn end_sending(&mut self) {
-        while self.session.is_sending() {
-            if self.session.has_credit() {
+        while self.session.is_sending() || self.session.awaits_turn() {
+            self.take_pending();
+            if let Some(turn) = self.pending.take_if(|_| self.session.awaits_turn()) {
+                let verdict = turn.await;
+                self.resume(verdict);
+            } else if self.session.has_credit() {
                 let_others_run().await;
             } else {
                 self.outbox.changed().await;

@@ -531,3 +531,23 @@ fn patterns_that_many_keys_nearly_match_hold_nobody_up() {
     client.message_count(1, "q");
     routed_slowly(&broker, "t", |number| words(&["a", "b", "c"], number, 127), &none());
 }
+
+#[test]
+fn one_message_with_keys_that_take_long_to_route_is_refused() {
+    let Some(broker) = own_broker("") else { return };
+    let mut client = broker.connect();
+    for name in queues_at(&mut client, "amq.direct", QUEUES) {
+        client.call(1, &queue::bind(&name, "amq.direct", "a", 0, &none()));
+    }
+    client.call(1, &queue::bind("q0", "amq.topic", &"#.a.".repeat(63), 0, &none()));
+    for (source, words, keys) in [("amq.topic", 127, 450), ("amq.topic", 60_000, 1), ("amq.direct", 1, 20_000)] {
+        let key = Value::from(vec!["a"; words].join(".").as_str());
+        let properties = Properties::with_headers([("CC", Value::Array(vec![key; keys]))]);
+        let mut publisher = broker.connect();
+        publisher.send_bytes(&publisher.message_bytes(1, &basic::publish(source, "", 0), &properties, b""));
+        let text = "PRECONDITION_FAILED - invalid message: the keys in CC and BCC take too long to route, publish it with fewer \
+                    or shorter ones";
+        publisher.expect_channel_close(1, 406, text, (60, 40));
+    }
+    assert_eq!(client.message_count(1, "q0"), 0);
+}

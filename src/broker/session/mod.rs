@@ -54,9 +54,6 @@ pub use waiting::{Pending, Verdict};
 /// A publish that costs more than this many bytes of credit is costly.
 const COSTLY: usize = 8 * 1024;
 
-/// Comparisons made for a connection's publishes before others have a turn: about a millisecond.
-const COMPARISONS_MAX: usize = 32 * 1024;
-
 /// A logged-in user in a vhost.
 struct Login {
     user: Arc<User>,
@@ -129,9 +126,9 @@ pub struct Session {
     gathered: usize,
     /// Bytes of orders for streams that have cost none yet.
     unpaid: usize,
-    /// Comparisons made since the last push to find out where publishes go.
+    /// Comparisons made to find out where publishes go, since others had a turn.
     comparisons: usize,
-    /// About the most that one of the last publishes cost, in bytes of credit or in comparisons.
+    /// About the most that one of the last publishes cost, in bytes of credit.
     costliest: usize,
     /// Requests were handled since the last push.
     has_gathered: bool,
@@ -245,11 +242,10 @@ impl Session {
         self.user.as_ref().map(|user| &user.name)
     }
 
-    /// Whether the connection may read more publishes from its socket. Credit for comparisons is there again with the next
-    /// `submit`, before which others have a turn.
+    /// Whether the connection may read more publishes from its socket.
     #[must_use]
     pub fn has_credit(&self) -> bool {
-        self.comparisons < COMPARISONS_MAX && self.outbox.has_publish_credit(self.gathered)
+        self.outbox.has_publish_credit(self.gathered)
     }
 
     /// Whether some of the credit is spent by searches (see `batch`): that returns whatever becomes of the log.
@@ -654,7 +650,6 @@ impl Session {
             }
         }
         self.gathered = 0;
-        self.comparisons = 0;
     }
 
     /// Pushes what was gathered and lets the shards work on it. What is gathered later is still to be flushed.

@@ -37,6 +37,10 @@ const COMMIT_BYTES: usize = 1024 * 1024;
 /// Publish credit, in bytes, for each queue but the first that a message goes to: its place in the queue, and its record.
 const RECIPIENT_COST: usize = 128;
 
+/// Comparisons for one message with CC or BCC: about a tenth of a second. A frame has room for thousands of keys, each of which may
+/// cost what a message does, and a route is not interrupted.
+const MORE_KEYS_COMPARISONS_MAX: usize = 4 * 1024 * 1024;
+
 /// A publish of an open transaction: routed when it was published, sent when it commits.
 pub(super) struct HeldPublish {
     route: Route,
@@ -304,6 +308,9 @@ impl Session {
     ) -> Result<Routed, Exception> {
         let mut targets = std::mem::take(&mut self.targets);
         targets.clear();
+        if !more_keys.is_empty() {
+            targets.comparisons_max = MORE_KEYS_COMPARISONS_MAX;
+        }
         let mut keys: SmallVec<[&[u8]; 4]> = smallvec![message.routing_key()];
         keys.extend(more_keys.iter().map(Vec::as_slice));
         let properties = message.properties();
@@ -313,9 +320,12 @@ impl Session {
             let name = String::from_utf8_lossy(message.exchange());
             return Err(Exception::no_exchange(name, &self.login()?.vhost));
         }
-        self.comparisons += targets.comparisons;
-        // One that takes long is the last before somebody looks whether others want to do something.
-        self.costliest = self.costliest.max(targets.comparisons);
+        self.count_comparisons(targets.comparisons);
+        if targets.is_given_up() {
+            return Err(Exception::precondition_failed(
+                "invalid message: the keys in CC and BCC take too long to route, publish it with fewer or shorter ones",
+            ));
+        }
         let queues = targets.queues();
         let exchange =
             Arc::clone(self.cache.checked(message.exchange()).expect("it is checked before it is routed to"));

@@ -1,4 +1,5 @@
-//! Requests that have to wait for somebody else's answer: logins and permissions that a service decides.
+//! Requests that have to wait for somebody else's answer: logins and permissions that a service decides. Or for the turn of
+//! other connections, after routes that took long.
 //!
 //! The driver takes what there is to wait for with `take_pending`, waits, and comes back with `resume`. Meanwhile no request
 //! of the connection is handled, so that their order stays; the driver does not read the socket.
@@ -20,6 +21,9 @@ use super::{Session, Timestamp};
 /// As the counts of logins call it.
 const PROTOCOL: &str = "amqp091";
 
+/// Comparisons made for a connection's publishes before others have a turn: about a millisecond.
+const COMPARISONS_MAX: usize = 64 * 1024;
+
 /// What the driver waits for.
 pub enum Pending {
     Answer(Eventually<Verdict>),
@@ -28,6 +32,8 @@ pub enum Pending {
         ms: u64,
         then: Verdict,
     },
+    /// Until all others have had a turn, also those of whose input nobody knows yet.
+    Turn(Verdict),
 }
 
 /// What came of it; for `Session::resume`.
@@ -40,6 +46,7 @@ enum VerdictKind {
     /// The vhost is the connection's; whether the user of the new secret may still be there.
     Renewed(Identity, bool),
     Access(Question, bool),
+    Turn,
 }
 
 /// What a session keeps while it waits.
@@ -67,6 +74,12 @@ impl Session {
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.waiting.is_waiting || self.is_sending()
+    }
+
+    /// Whether that is for [`Pending::Turn`].
+    #[must_use]
+    pub fn awaits_turn(&self) -> bool {
+        self.comparisons >= COMPARISONS_MAX
     }
 
     /// When the credentials end; from then on the connection must not go on.
@@ -99,6 +112,7 @@ impl Session {
             VerdictKind::Secret(outcome) => self.new_secret(outcome, events),
             VerdictKind::Renewed(identity, may_stay) => events.push(self.renew(identity, may_stay)),
             VerdictKind::Access(question, allowed) => _ = self.waiting.answers.insert(question, allowed),
+            VerdictKind::Turn => self.comparisons = 0,
         }
         self.handle_held(events);
         self.flush(now);
@@ -158,6 +172,14 @@ impl Session {
         match self.broker.login_attempts.pause_ms(self.peer) {
             0 => events.push(Event::LoginRefused),
             ms => self.begin(Pending::Pause { ms, then: Verdict(VerdictKind::Refused) }),
+        }
+    }
+
+    /// Counts what a route has taken. After much of that it is the last one of this turn, however many requests came with it.
+    pub(super) fn count_comparisons(&mut self, comparisons: usize) {
+        self.comparisons += comparisons;
+        if self.awaits_turn() {
+            self.begin(Pending::Turn(Verdict(VerdictKind::Turn)));
         }
     }
 

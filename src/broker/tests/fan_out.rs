@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::envelope::Envelope;
-use super::super::{Broker, CreditPool, Limits, Outbox};
+use super::super::{Broker, CreditPool, Limits, Outbox, Pending};
 use super::client::{Client, Mode, Oracle};
 use super::{NOW, broker};
 use crate::model::entity::Destination;
@@ -419,6 +419,29 @@ fn a_commit_waits_for_credit_and_requests_for_the_commit() {
     let is_joined = |event: &Event| matches!(event, Event::Internal(Internal::Joined { .. }));
     let is_confirm = |event: &Event| matches!(event, Event::Confirm { .. });
     assert!(told.iter().any(is_joined) && told.iter().any(is_confirm), "{told:?}");
+}
+
+#[test]
+fn a_route_that_takes_long_is_the_last_of_its_turn() {
+    let mut bench = Bench::new(1);
+    bench.declare("q", false, &[]);
+    for stars in 0..50 {
+        bench.ask(Ask::Bind(BindingRequest {
+            source: "amq.topic".into(),
+            destination: Destination::Queue("q".into()),
+            key: RoutingKey::new(format!("{}{}#", "*.".repeat(stars), "#.a.".repeat(30)).as_bytes()),
+            arguments: FieldTable::default(),
+        }));
+    }
+    let keys = (0..3).map(|number| format!("{}{number}", "a.".repeat(120)));
+    let mut requests = keys.map(|key| bench.request("amq.topic", &key, NO_PROPERTIES)).collect();
+    for routed in 1..=3 {
+        bench.client.session.submit(&mut requests, &mut Vec::new(), NOW);
+        assert_eq!(bench.ready("q"), routed);
+        let Some(Pending::Turn(turn)) = bench.client.session.take_pending() else { panic!("others have no turn") };
+        bench.client.session.resume(turn, &mut Vec::new(), NOW);
+    }
+    assert!(!bench.client.session.is_waiting());
 }
 
 #[test]

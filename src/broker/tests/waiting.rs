@@ -128,6 +128,7 @@ impl Client {
                 self.now = self.now.plus(ms);
                 then
             }
+            Pending::Turn(then) => then,
         };
         let mut events = Vec::new();
         self.session.resume(verdict, &mut events, self.now);
