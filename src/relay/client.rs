@@ -167,7 +167,7 @@ impl FrontEnd for RemoteClient {
             }
             Event::Blocked { .. } => self.is_alarmed = true,
             Event::Unblocked => self.is_alarmed = false,
-            Event::Shutdown { .. } | Event::ForceClose { .. } => self.deadline = Some(now.plus(PARTING_MS)),
+            Event::Shutdown { .. } | Event::ForceClose { .. } => _ = self.deadline.get_or_insert(now.plus(PARTING_MS)),
             Event::LoggedIn
             | Event::LoginRefused
             | Event::KnownByName

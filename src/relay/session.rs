@@ -128,6 +128,7 @@ pub struct RemoteSession {
     waiting: Vec<Request>,
     steps: VecDeque<Step>,
     awaited: Option<Awaited>,
+    may_own_queues: bool,
     is_closing: bool,
 }
 
@@ -160,6 +161,7 @@ impl RemoteSession {
             waiting: Vec::new(),
             steps: VecDeque::new(),
             awaited: None,
+            may_own_queues: false,
             is_closing: false,
         }
     }
@@ -185,6 +187,12 @@ impl RemoteSession {
     #[must_use]
     pub fn has_settled(&self) -> bool {
         !self.settled.is_empty() || self.waiting_settlements().next().is_some()
+    }
+
+    /// Whether the client has ever declared an exclusive queue. A node that begins to lead without knowing of the client deletes those.
+    #[must_use]
+    pub fn may_own_queues(&self) -> bool {
+        self.may_own_queues
     }
 
     /// Whether the client may be heard.
@@ -495,6 +503,7 @@ impl RemoteSession {
                 } else if matches!(ask, Ask::Commit { .. }) {
                     channel.publishes.note_sent(now);
                 }
+                self.may_own_queues |= matches!(ask, Ask::DeclareQueue(queue) if queue.exclusive && !queue.passive);
                 channel.asked = Some(ask.clone());
             }
             Request::CloseChannel(reference) => {

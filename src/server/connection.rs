@@ -168,7 +168,7 @@ pub(super) async fn converse(
 /// Speaks the stream protocol with a client of another node, which passes on bytes.
 pub(super) async fn converse_of_streams(
     shared: Arc<Shared>,
-    (guest, node): (Guest, Arc<str>),
+    (guest, node, _stay): (Guest, Arc<str>, Stay),
     stream: Stream,
     place: Place,
 ) {
@@ -285,15 +285,16 @@ async fn drive(
         shared,
     });
     let outcome = driver.run().await;
-    if let Some(stay) = stay.filter(|_| outcome.as_ref().is_err_and(is_reset)) {
+    if let Some(stay) = stay.filter(|_| outcome.as_ref().is_err_and(has_failed)) {
         Box::pin(driver.await_release(stay)).await;
     }
     driver.finish(id, outcome).await;
 }
 
 /// Whether a socket has ended without the other end having closed it before.
-fn is_reset(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted)
+fn has_failed(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionAborted, ConnectionReset, HostUnreachable, NetworkUnreachable, TimedOut};
+    matches!(error.kind(), ConnectionReset | ConnectionAborted | TimedOut | HostUnreachable | NetworkUnreachable)
 }
 
 fn tell_accepted(id: ConnectionId, link: &Link) {
@@ -647,6 +648,7 @@ impl<P: FrontEnd> Driver<P> {
     async fn await_release(&mut self, stay: Stay) {
         // Nothing reaches it from here any more, and what needs no acknowledgement would be lost.
         self.outbox.end_deliveries();
+        stay.note_loss();
         let until = Instant::now() + RELEASING;
         while self.protocol.departure() == Departure::NodeLost && self.protocol.status() != Status::Closed {
             if let Some((event, _)) = self.farewell.take() {

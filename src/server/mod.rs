@@ -616,10 +616,9 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
             let nodes = advertising::nodes(&advertising::own(streams, &listening.open()), nodes);
             streams.nodes.iter().for_each(|told| told.store(Arc::new(nodes.clone())));
         }),
-        forget: Box::new(move |node| {
-            let text = "the node of the client is gone";
-            for connection in left.broker.registry.all().iter().filter(|connection| connection.id.node() == node) {
-                connection.close(text);
+        forget: Box::new(move |id| {
+            if let Some(connection) = left.broker.registry.get(id) {
+                connection.close("the node of the client is gone");
             }
         }),
     }
@@ -635,7 +634,7 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
         match (purpose, guest) {
             (Purpose::Amqp, Some(Guest { connection, loss: Some(loss), .. })) => {
                 let id = ConnectionId(connection);
-                cluster.guests.release(id);
+                cluster.guests.release(id, process);
                 if let (Loss::Link, Some(connection)) = (loss, shared.broker.registry.get(id)) {
                     connection.close("its node has lost the connection to this one");
                 }
@@ -648,7 +647,9 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
             }
             (Purpose::Stream, Some(guest)) => {
                 if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    tokio::spawn(connection::converse_of_streams(Arc::clone(&shared), (guest, named), stream, place));
+                    let stay = cluster.guests.enter(ConnectionId(guest.connection), process);
+                    let guest = (guest, named, stay);
+                    tokio::spawn(connection::converse_of_streams(Arc::clone(&shared), guest, stream, place));
                 }
             }
             (Purpose::Http | Purpose::Local, _) => {

@@ -11,6 +11,7 @@ import os
 import pathlib
 import random
 import signal
+import socket
 import struct
 import subprocess
 import sys
@@ -130,6 +131,28 @@ def resetting(node: Node):
     """The same, by a firewall that answers each packet with a reset, as the system does where no process listens."""
     rules = (f"{way} {NODES} --protocol tcp ! --tcp-flags RST RST" for way in ("INPUT --source", "OUTPUT --destination"))
     return _dropping(node, *rules, target="REJECT --reject-with tcp-reset")
+
+
+@contextlib.contextmanager
+def torn(node: Node, port: int) -> Iterator[None]:
+    """The connection from that port ends at this node, and its other end hears nothing more of it."""
+    with _dropping(node, f"OUTPUT --protocol tcp --sport {port}", f"OUTPUT --protocol tcp --dport {port}"):
+        run(f"ip netns exec {node.name} ss --kill --tcp sport = {port} or dport = {port}")
+        yield
+
+
+def ports_towards(node: Node, other: Node) -> set[int]:
+    """Those from which a node has connections to another one."""
+    command = [*node.within, "ss", "-Htn", "state", "established", "dst", f"{other.host}:{other.port}"]
+    lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+    return {int(line.split()[2].rpartition(":")[2]) for line in lines}
+
+
+def can_tear() -> bool:
+    """Not every kernel ends connections on request."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        subprocess.run(f"ss --kill --tcp dst 127.0.0.1:{server.getsockname()[1]}".split(), capture_output=True)
+        return client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) != 0
 
 
 @contextlib.contextmanager

@@ -10,13 +10,14 @@ import signal
 import statistics
 import subprocess
 import time
+import urllib.request
 
 import pika
 import pytest
 from pika.exceptions import AMQPError
 
 from nodes import BINARY, Cluster, Node, get
-from test_operation import eventually
+from test_operation import ctl, eventually
 from traffic import PERSISTENT, Publisher, check, connect
 
 KILLS = int(os.environ.get("KILLS", "10"))
@@ -433,16 +434,22 @@ def test_a_node_is_taken_out_and_joins_again():
 
         refused = forget()
         assert refused.returncode != 0 and "is running: stop it first" in refused.stderr, refused
+        (third,) = (node for node in cluster.running() if node not in (leader, other))
+        third.end()
+        eventually(lambda: f"could not go on without rabbit@{other.name}" in forget().stderr, True)
+        cluster.start(third.name)
+        cluster.wait_for_voters(3)
         other.end()
         end = time.monotonic() + 10
         while (forgotten := forget()).returncode != 0:
             assert time.monotonic() < end, forgotten
             time.sleep(0.1)
         assert other.name not in {node["name"].removeprefix("rabbit@") for node in get(leader, "nodes")}
+        with urllib.request.urlopen(f"http://{leader.host}:{leader.metrics}/metrics", timeout=5) as metrics:
+            assert f'node="rabbit@{other.name}"' not in metrics.read().decode()
         cluster.start(other.name)
-        while "was taken out of the cluster" not in cluster.says(other.name):
-            assert time.monotonic() < end + 10, cluster.says(other.name)
-            time.sleep(0.1)
+        eventually(lambda: "was taken out of the cluster" in cluster.says(other.name), True)
+        assert f"rabbit@{other.name}: outside" in ctl(other, "cluster_status").stdout
         other.end()
         shutil.rmtree(other.data)
         cluster.start(other.name)

@@ -12,7 +12,7 @@ import pika
 import pytest
 
 import network
-from nodes import Cluster, Node, get
+from nodes import Cluster, Node, free_ports, get
 from test_operation import ctl, eventually
 from traffic import PERSISTENT
 
@@ -98,6 +98,82 @@ def the_leader_ends_while_a_firewall_resets_connections(_cluster: Cluster, leade
         leader.end()
     assert holding.queue_declare("own", passive=True).method.consumer_count == 1
     assert holding.queue_declare("work", passive=True).method.message_count == 0
+
+
+def a_client_that_says_nothing_is_behind_resets(_cluster: Cluster, _leader: Node, node: Node) -> None:
+    """The system finds its link reset after ten idle seconds, which is no reason to wait as long again."""
+    channel = channel_at(node)
+    time.sleep(2)
+    with network.resetting(node), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+        channel.connection.sleep(17)
+
+
+def holder_with_port(leader: Node, node: Node):
+    """A channel at `node` that holds a message, and the port of its link."""
+    # Once one client is served, the node opens nothing more by itself.
+    first = channel_at(node)
+    first.basic_publish("", "work", b"held", PERSISTENT)
+    before, holding = network.ports_towards(node, leader), channel_at(node)
+    assert holding.basic_get("work")[2] == b"held"
+    (port,) = network.ports_towards(node, leader) - before
+    return holding, port
+
+
+def only_the_leader_sees_a_link_fail(_cluster: Cluster, leader: Node, node: Node) -> None:
+    holding, port = holder_with_port(leader, node)
+    with network.torn(leader, port):
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
+            holding.connection.sleep(15)
+        assert next(channel_at(leader).consume("work", inactivity_timeout=8))[2] == b"held"
+
+
+def a_client_ends_while_the_leader_cannot_be_told(_cluster: Cluster, leader: Node, node: Node) -> None:
+    holding, _ = holder_with_port(leader, node)
+    # Until nothing of that is on its way any more.
+    time.sleep(2)
+    with network.resetting(node):
+        holding.connection._impl._transport._sock.shutdown(socket.SHUT_RDWR)
+        time.sleep(3)
+    # The leader finds the link reset after ten idle seconds, and does not wait twenty more.
+    assert next(channel_at(leader).consume("work", inactivity_timeout=18))[2] == b"held"
+
+
+def the_owner_of_a_queue_is_late_for_the_next_leader(cluster: Cluster, leader: Node, node: Node) -> None:
+    owner = channel_at(node)
+    owner.queue_declare("own", exclusive=True)
+    with network.partitioned(node):
+        with network.killed(cluster, leader):
+            pass
+        eventually(lambda: ctl(leader, "check_running").returncode, 0, seconds=30)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+        owner.connection.sleep(20)
+
+
+def only_the_way_to_the_leader_is_cut(cluster: Cluster, leader: Node, node: Node) -> None:
+    with network.split([node], [leader]):
+        eventually(lambda: f"others follow rabbit@{leader.name}, so look at the network" in cluster.says(node.name), True, 20)
+
+
+def a_node_that_stands_still_is_replaced_and_goes_on(cluster: Cluster, leader: Node, old: Node) -> None:
+    holding, _ = holder_with_port(leader, old)
+    new = Node(old.data.parent, old.name, *free_ports(1))
+    new.host, new.within, new.options = old.host, old.within, [*old.options, "--set", "stream.port=-1"]
+    cluster.peers = cluster.peers.replace(f"{old.host}:{old.port}", f"{new.host}:{new.port}")
+    cluster.nodes[new.name] = new
+    try:
+        with network.frozen(old):
+            cluster.start(new.name)
+            assert next(channel_at(leader).consume("work", inactivity_timeout=35))[2] == b"held"
+            cluster.wait_for_voters(3)
+            new.end()
+        eventually(lambda: "one with an empty disk took its name and its place" in old.log.read_text(), True, 20)
+        cluster.start(new.name)
+        cluster.wait_for_voters(3)
+        channel_at(new).basic_publish("", "work", b"", PERSISTENT)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+            holding.connection.sleep(20)
+    finally:
+        old.end()
 
 
 def the_disk_hangs_where_a_node_leads(cluster: Cluster, leader: Node, node: Node) -> None:
@@ -217,6 +293,12 @@ def strangers_hold_connections_open(_cluster: Cluster, leader: Node, _node: Node
 
 
 FAULTS = [
+    a_node_that_stands_still_is_replaced_and_goes_on,
+    a_client_that_says_nothing_is_behind_resets,
+    only_the_leader_sees_a_link_fail,
+    a_client_ends_while_the_leader_cannot_be_told,
+    the_owner_of_a_queue_is_late_for_the_next_leader,
+    only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,
     a_firewall_resets_connections_for_a_moment,
@@ -248,12 +330,15 @@ def try_fault(fault) -> None:
 
 
 @pytest.fixture(scope="module")
-def outcomes():
+def outcomes(request):
     """Side by side: they mostly wait."""
+    chosen = [item.callspec.params["fault"] for item in request.session.items if item.module is request.module]
     with multiprocessing.get_context("spawn").Pool(4) as pool:
-        yield {fault: pool.apply_async(try_fault, [fault]) for fault in FAULTS}
+        yield {fault: pool.apply_async(try_fault, [fault]) for fault in chosen}
 
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_others_go_on(outcomes, fault):
+    if fault is only_the_leader_sees_a_link_fail and not network.can_tear():
+        pytest.skip("this kernel ends no connections on request")
     outcomes[fault].get(timeout=90)

@@ -343,8 +343,11 @@ pub(super) fn cluster_of(nodes: &[ClusterNode], text: &mut Text) {
     if nodes.is_empty() {
         return;
     }
+    // One that was forgotten is still known by cluster.peers, and would be reported as away for ever.
+    let has_members = nodes.iter().any(|node| node.part != Part::Outside);
+    let nodes = nodes.iter().filter(|node| node.is_running || node.part != Part::Outside || !has_members);
     text.family("cluster_node_running", Gauge, "Whether anything is heard of a node of the cluster");
-    for node in nodes {
+    for node in nodes.clone() {
         text.sample(&[("node", &node.name), ("part", node.part.name())], node.is_running);
     }
     text.family("cluster_node_entries_behind", Gauge, "Entries of the common log that a node lacks");

@@ -61,6 +61,8 @@ const OUTPUT_LOW: usize = 64 * 1024;
 const OUTPUT_MAX: usize = 8 * 1024 * 1024;
 /// Before a node is told of a broken link, and between attempts. Mostly it has ended, which is known by then.
 const REPORTING: Duration = Duration::from_millis(250);
+/// How long that is tried for a client that has ended. By then the other node has found out by itself.
+const REPORTING_MAX: Duration = Duration::from_secs(30);
 const NOBODY: &str = "no node of the cluster leads";
 const BROKEN: &str = "the connection between this node and the one that leads was broken";
 
@@ -75,6 +77,16 @@ enum Era {
     Of { node: u16, process: u64 },
 }
 
+/// Which links lead nowhere, although they have not ended here.
+#[derive(Clone, Default)]
+enum Outage {
+    /// This node has known of no leader for so long that clients are to try another one.
+    #[default]
+    CutOff,
+    /// Those of these clients to that process, by its word.
+    Lost(u64, Arc<BTreeSet<ConnectionId>>),
+}
+
 /// See the module's documentation.
 pub(super) struct Clients {
     numbers: ConnectionNumbers,
@@ -84,8 +96,8 @@ pub(super) struct Clients {
     /// A client was turned away by the node of the era: that may be another process by now, and lead again.
     doubted: Notify,
     is_ending: watch::Sender<bool>,
-    /// Changes when this node has known of no leader for so long that clients are to try another one.
-    cut_off: watch::Sender<()>,
+    /// Holds at the moment at which it is sent, which is repeated while it lasts.
+    outage: watch::Sender<Outage>,
     /// What is kept for all of them.
     kept: KeptPool,
     opening: Semaphore,
@@ -111,7 +123,7 @@ impl Clients {
             parted: Notify::new(),
             doubted: Notify::new(),
             is_ending: watch::Sender::default(),
-            cut_off: watch::Sender::default(),
+            outage: watch::Sender::default(),
             kept: KeptPool::default(),
             opening: Semaphore::new(OPENING_MAX),
         }
@@ -136,7 +148,7 @@ impl Clients {
             let Some(leader) = leader else {
                 // One that is cut off, or has no power, has ended none of their connections.
                 if tokio::time::timeout(PATIENCE, standing.wait_for(|(_, now)| now.is_some())).await.is_err() {
-                    cluster.clients.cut_off.send_replace(());
+                    cluster.clients.outage.send_replace(Outage::CutOff);
                 }
                 attempt = 0;
                 continue;
@@ -196,6 +208,14 @@ impl Clients {
         drop(state);
         self.era.send_replace(Era::Of { node, process });
         Ok(())
+    }
+
+    /// A process that leads has lost the links of these clients.
+    pub(super) fn note_lost(&self, process: u64, clients: impl IntoIterator<Item = ConnectionId>) {
+        let clients = BTreeSet::from_iter(clients);
+        if !clients.is_empty() {
+            self.outage.send_replace(Outage::Lost(process, Arc::new(clients)));
+        }
     }
 
     /// Closes all connections: this node stops.
@@ -285,7 +305,7 @@ enum Wake {
     Found(Stream),
     Era,
     Ending,
-    CutOff,
+    Outage,
     Displaced,
     Time,
 }
@@ -364,7 +384,13 @@ impl Client {
         if is_untold && let Era::Of { node, process } = self.era {
             let loss = if self.is_broken_off { Loss::Link } else { Loss::Client };
             let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
-            tokio::spawn(async move { report(&cluster, (node, process), guest, loss).await });
+            let (mut era, past) = (cluster.clients.era.subscribe(), self.era);
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = tokio::time::timeout(REPORTING_MAX, report(cluster, (node, process), guest, loss)) => {}
+                    _ = era.wait_for(|now| *now != past) => {}
+                }
+            });
         }
         let peer = self.guest.peer;
         match (self.protocol.take_reason(), &outcome) {
@@ -396,7 +422,7 @@ impl Client {
     async fn run(&mut self) -> io::Result<()> {
         let mut era = self.cluster.clients.era.subscribe();
         let mut ending = self.cluster.clients.is_ending.subscribe();
-        let mut cut_off = self.cluster.clients.cut_off.subscribe();
+        let mut outage = self.cluster.clients.outage.subscribe();
         era.mark_changed();
         loop {
             if self.has_referral() {
@@ -424,7 +450,7 @@ impl Client {
                 let_others_run().await;
                 continue;
             }
-            let wake = self.wait(&mut era, &mut ending, &mut cut_off).await?;
+            let wake = self.wait(&mut era, &mut ending, &mut outage).await?;
             match wake {
                 Wake::Client | Wake::Link => {
                     let length = if matches!(wake, Wake::Client) { self.read()? } else { self.read_from_link() };
@@ -442,7 +468,10 @@ impl Client {
                     let text = "broker forced connection closure with reason 'shutdown'".to_owned();
                     self.events.push(Event::Shutdown { text });
                 }
-                Wake::CutOff => self.part_for_good(),
+                Wake::Outage => {
+                    let outage = outage.borrow_and_update().clone();
+                    self.heed(&outage);
+                }
                 Wake::Displaced => {
                     return Err(io::Error::other("connection closed before its login: others need its place"));
                 }
@@ -590,12 +619,8 @@ impl Client {
         let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
         self.is_broken_off = true;
         self.finding = Some(Box::pin(async move {
-            loop {
-                tokio::time::sleep(REPORTING).await;
-                if let Some(stream) = report(&cluster, (node, process), guest.clone(), Loss::Link).await {
-                    return stream;
-                }
-            }
+            tokio::time::sleep(REPORTING).await;
+            report(cluster, (node, process), guest, Loss::Link).await
         }));
     }
 
@@ -614,9 +639,21 @@ impl Client {
         self.patience = Some(Instant::now() + PATIENCE);
     }
 
+    fn heed(&mut self, outage: &Outage) {
+        match outage {
+            Outage::CutOff => self.part_for_good(),
+            Outage::Lost(by, clients) => {
+                let is_linked = self.link.is_some() && matches!(self.era, Era::Of { process, .. } if process == *by);
+                if is_linked && clients.contains(&ConnectionId(self.guest.connection)) {
+                    self.break_off();
+                }
+            }
+        }
+    }
+
     /// The client has waited long enough for the node that led. One that looks for a node has its own patience.
     fn part_for_good(&mut self) {
-        if self.link.is_some() {
+        if self.link.is_some() || self.is_broken_off {
             self.part();
             (self.patience, self.renewals_left) = (Some(Instant::now()), 0);
             self.tick();
@@ -671,8 +708,8 @@ impl Client {
             return self.events.push(Event::ForceClose { text: BROKEN.to_owned() });
         }
         let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
-        if self.guest.resumes && !self.is_known && has_something {
-            // All of it is back in its queues: what the client says of it would mean nothing.
+        if self.guest.resumes && !self.is_known && (has_something || self.session.may_own_queues()) {
+            // All of it is back in its queues, or deleted: what the client says of it would mean nothing.
             let text = "another node leads, which had begun before it knew what this connection has".to_owned();
             self.give_up();
             // A connection counts there from its first byte, and so its end does. If that is lost, the client is waited for in vain.
@@ -728,7 +765,7 @@ impl Client {
         &mut self,
         era: &mut watch::Receiver<Era>,
         ending: &mut watch::Receiver<bool>,
-        cut_off: &mut watch::Receiver<()>,
+        outage: &mut watch::Receiver<Outage>,
     ) -> io::Result<Wake> {
         if self.protocol.is_ending() {
             // Its end waits for the log, and it has no heartbeats any more.
@@ -767,7 +804,7 @@ impl Client {
             biased;
             changed = era.changed() => Ok(if changed.is_ok() { Wake::Era } else { Wake::Ending }),
             _ = ending.changed() => Ok(Wake::Ending),
-            _ = cut_off.changed() => Ok(Wake::CutOff),
+            _ = outage.changed() => Ok(Wake::Outage),
             () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
             () = self.room.take(incoming), if !has_room => Ok(Wake::Time),
             stream = finding => Ok(Wake::Found(stream)),
@@ -782,8 +819,17 @@ impl Client {
     }
 }
 
-/// Tells a process of a node that a client does not go on there. None unless it still leads, and has heard that.
-async fn report(cluster: &Cluster, (node, process): (u16, u64), guest: Guest, loss: Loss) -> Option<Stream> {
+/// Tells a process of a node that a client does not go on there, until it has heard that and still leads.
+async fn report(cluster: Arc<Cluster>, leader: (u16, u64), guest: Guest, loss: Loss) -> Stream {
+    loop {
+        if let Some(stream) = Box::pin(try_to_report(&cluster, leader, guest.clone(), loss)).await {
+            return stream;
+        }
+        tokio::time::sleep(REPORTING).await;
+    }
+}
+
+async fn try_to_report(cluster: &Cluster, (node, process): (u16, u64), guest: Guest, loss: Loss) -> Option<Stream> {
     let _turn = cluster.clients.opening.acquire().await;
     cluster.standing().borrow().1.filter(|leader| leader.0 == node)?;
     let guest = Guest { leader: Some(process), loss: Some(loss), ..guest };

@@ -29,6 +29,8 @@ struct Peer {
     /// Since it is there.
     past: Option<u8>,
     leads: bool,
+    /// Whom it follows; 0 is nobody.
+    leader: u16,
     /// No client of this process has spoken with a leader yet.
     is_fresh: bool,
 }
@@ -37,6 +39,8 @@ struct Peer {
 #[derive(Debug, Default)]
 pub(super) struct Detector {
     peers: BTreeMap<u16, Peer>,
+    /// The last look at which this node did not lead.
+    followed_until_ms: u64,
 }
 
 /// What became of a node.
@@ -129,6 +133,23 @@ impl Detector {
         self.peers.get(&node).map_or(0, |peer| peer.sent_ms)
     }
 
+    /// The process of a node that is there.
+    pub(super) fn process_of(&self, node: u16) -> Option<u64> {
+        self.peers.get(&node).filter(|peer| peer.is_there).map(|peer| peer.process)
+    }
+
+    pub(super) fn note_leader(&mut self, node: u16, leader: u16) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.leader = leader;
+        }
+    }
+
+    /// A node that is not there for this one, `own`, and that one follows which is.
+    pub(super) fn unheard_leader(&self, own: u16) -> Option<u16> {
+        let mut leaders = self.peers.values().filter(|peer| peer.is_there).map(|peer| peer.leader);
+        leaders.find(|leader| ![0, own].contains(leader) && self.process_of(*leader).is_none())
+    }
+
     /// Who is there.
     pub(super) fn alive(&self) -> impl Iterator<Item = u16> {
         self.peers.iter().filter(|(_, peer)| peer.is_there).map(|(node, _)| *node)
@@ -164,8 +185,12 @@ impl Detector {
     /// Looks at the time.
     pub(super) fn tick(&mut self, is_leading: bool, now_ms: u64) -> Vec<Change> {
         let mut changes = Vec::new();
+        if !is_leading {
+            self.followed_until_ms = now_ms;
+        }
         for (node, peer) in &mut self.peers {
-            let has_lease = !is_leading || now_ms < peer.echoed_ms + LEASE_MS;
+            // On a way that has just healed a vote is back before the echo of a beat. Clients hear nothing until that is: see `lease`.
+            let has_lease = now_ms < peer.echoed_ms.max(self.followed_until_ms) + LEASE_MS;
             let is_heard = peer.process != 0 && now_ms < peer.heard_ms + SILENCE_MS && has_lease;
             if is_heard != peer.is_there {
                 // It comes back with a connection, or with a beat after a silence.
@@ -242,6 +267,8 @@ mod tests {
         detector.connected(2, 9, 0);
         (0..20).for_each(|beat| detector.heard(2, (beat, 0, 0), true, beat * 100));
         assert!(detector.tick(false, 1_900).is_empty() && detector.has_nothing(2));
-        assert_eq!(detector.tick(true, 1_900), [Change::Gone(Node(2))]);
+        assert_eq!(detector.tick(true, 2_000), [], "it has just been elected");
+        assert!(detector.lease(1, |_| true, 2_000) < 2_000);
+        assert_eq!(detector.tick(true, 1_900 + LEASE_MS), [Change::Gone(Node(2))]);
     }
 }

@@ -19,6 +19,7 @@ pub(super) const GROUPS: u8 = 1;
 pub(super) const REPORT: u8 = 2;
 /// Its first four bytes say how many follow it in later frames.
 const PART: u8 = 3;
+pub(super) const LOST: u8 = 4;
 /// Bytes of a part: a twentieth of a second at 10 Mbit/s.
 const PART_BYTES: usize = 64 * 1024;
 /// Frames of each sort that wait for a connection. What is more is lost, and sent again later.
@@ -54,7 +55,7 @@ impl Outgoing {
         let _ = self.frames.try_send(pieces);
     }
 
-    /// Sends a beat or a report, or loses it.
+    /// Sends what is said again and again, or loses it.
     pub(super) fn send_ahead(&self, kind: u8, body: Vec<u8>) {
         let _ = self.ahead.try_send((kind, body));
     }

@@ -1,7 +1,10 @@
-//! Clients of other nodes whose links were reset. That is what the end of a process looks like, and what a firewall does: then the
-//! client is still at work on what it holds. So it keeps that until its node says that it is over, or has ended.
+//! Clients of other nodes, and when they have ended although their links do not say so.
+//!
+//! A link that is reset is what the end of a process looks like, and what a firewall does: then the client is still at work on what it
+//! holds. So it keeps that until its node says that it is over, or has ended; and its node is told, which may have noticed nothing.
+//! The links of a process that stands still do not end at all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -9,12 +12,25 @@ use tokio::sync::{Notify, watch};
 
 use crate::model::ids::ConnectionId;
 
+/// Beats without a word from a process until its clients are gone, too.
+const FORGETTING_BEATS: u64 = 100;
+
 /// All clients of other nodes that this one serves, and what is known of the processes that they belong to.
 #[derive(Clone, Default)]
 pub(in crate::server) struct Guests {
-    stays: Arc<Mutex<BTreeMap<ConnectionId, Arc<Notify>>>>,
+    /// By node and process: another one may have a node's name while the clients of the first are still here.
+    parties: Arc<Mutex<BTreeMap<(u16, u64), Party>>>,
     /// By node.
     hosts: watch::Sender<BTreeMap<u16, Host>>,
+}
+
+/// The clients of one process; at least one.
+#[derive(Default)]
+struct Party {
+    stays: BTreeMap<ConnectionId, Arc<Notify>>,
+    /// Those whose links have failed.
+    lost: BTreeSet<ConnectionId>,
+    silent_beats: u64,
 }
 
 /// The latest connection on which a node sends its beats.
@@ -36,15 +52,39 @@ pub(in crate::server) struct Stay {
 impl Guests {
     pub(in crate::server) fn enter(&self, connection: ConnectionId, process: u64) -> Stay {
         let released = Arc::new(Notify::new());
-        self.stays.lock().insert(connection, Arc::clone(&released));
+        let mut parties = self.parties.lock();
+        let party = parties.entry((connection.node(), process)).or_default();
+        party.stays.insert(connection, Arc::clone(&released));
+        party.lost.remove(&connection);
         Stay { guests: self.clone(), connection, process, released }
     }
 
     /// A client has ended, by the word of its node.
-    pub(in crate::server) fn release(&self, connection: ConnectionId) {
-        if let Some(released) = self.stays.lock().get(&connection) {
+    pub(in crate::server) fn release(&self, connection: ConnectionId, process: u64) {
+        if let Some(party) = self.parties.lock().get(&(connection.node(), process))
+            && let Some(released) = party.stays.get(&connection)
+        {
             released.notify_one();
         }
+    }
+
+    /// The clients of a node whose links have failed, and that it has not released.
+    pub(super) fn lost(&self, node: u16) -> Vec<ConnectionId> {
+        self.parties.lock().range((node, 0)..=(node, u64::MAX)).flat_map(|(_, party)| &party.lost).copied().collect()
+    }
+
+    /// To be called with each beat. The clients of processes that have not been there for long.
+    pub(super) fn abandoned(&self, is_there: impl Fn(u16, u64) -> bool) -> Vec<ConnectionId> {
+        let mut abandoned = Vec::new();
+        for (&(node, process), party) in &mut *self.parties.lock() {
+            party.silent_beats = if is_there(node, process) { 0 } else { party.silent_beats + 1 };
+            if party.silent_beats == FORGETTING_BEATS {
+                abandoned.extend(party.stays.keys());
+                // Some may be let in later, on a way that beats do not take.
+                party.silent_beats = 0;
+            }
+        }
+        abandoned
     }
 
     /// A process of a node has connected: it lives, and no other one of that node does. The serial of that connection.
@@ -69,6 +109,24 @@ impl Guests {
 }
 
 impl Stay {
+    /// Its link has failed.
+    pub(in crate::server) fn note_loss(&self) {
+        self.change_party(|party| _ = party.lost.insert(self.connection));
+    }
+
+    /// Unless the client has another stay by now: a link that its node has given up may end after the next one has begun.
+    fn change_party(&self, change: impl FnOnce(&mut Party)) {
+        let (mut parties, key) = (self.guests.parties.lock(), (self.connection.node(), self.process));
+        if let Some(party) = parties.get_mut(&key)
+            && party.stays.get(&self.connection).is_some_and(|released| Arc::ptr_eq(released, &self.released))
+        {
+            change(party);
+            if party.stays.is_empty() {
+                parties.remove(&key);
+            }
+        }
+    }
+
     /// Returns once the client is known to have ended, also if that was before.
     pub(in crate::server) async fn released(&self) {
         let has_ended = |host: &Host| host.process != Some(self.process);
@@ -82,11 +140,10 @@ impl Stay {
 
 impl Drop for Stay {
     fn drop(&mut self) {
-        let mut stays = self.guests.stays.lock();
-        // A link that its node has given up may end after the next one has begun.
-        if stays.get(&self.connection).is_some_and(|released| Arc::ptr_eq(released, &self.released)) {
-            stays.remove(&self.connection);
-        }
+        self.change_party(|party| {
+            party.stays.remove(&self.connection);
+            party.lost.remove(&self.connection);
+        });
     }
 }
 
@@ -99,6 +156,30 @@ mod tests {
 
     fn is_released(stay: &Stay) -> bool {
         pin!(stay.released()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn clients_end_with_their_process_whoever_has_its_name() {
+        let guests = Guests::default();
+        let _stays = [guests.enter(ConnectionId(1), 7), guests.enter(ConnectionId(2), 8)];
+        let silence = |beats| (0..beats).flat_map(|_| guests.abandoned(|_, process| process == 8)).collect::<Vec<_>>();
+        assert_eq!(silence(FORGETTING_BEATS - 1), []);
+        assert_eq!(guests.abandoned(|_, _| true), []);
+        assert_eq!(silence(FORGETTING_BEATS - 1), []);
+        assert_eq!(silence(1), [ConnectionId(1)]);
+    }
+
+    #[test]
+    fn only_the_latest_link_of_a_client_can_be_lost() {
+        let (guests, client) = (Guests::default(), ConnectionId(1));
+        let (first, second) = (guests.enter(client, 7), guests.enter(client, 7));
+        first.note_loss();
+        assert_eq!(guests.lost(0), []);
+        drop(first);
+        second.note_loss();
+        assert_eq!((guests.lost(0), guests.lost(1)), (vec![client], vec![]));
+        drop(second);
+        assert!(guests.parties.lock().is_empty());
     }
 
     #[test]

@@ -77,6 +77,9 @@ pub(super) struct Introduction {
     /// That term and index in any case, if it has lost nothing.
     #[serde(default)]
     pub(super) whole_at: Option<(u64, u64)>,
+    /// The proposal that took it in: what tells it from others that had its name.
+    #[serde(default)]
+    pub(super) since: Option<u64>,
 }
 
 impl Introduction {
@@ -162,6 +165,8 @@ pub(super) enum HelloError {
     Certificate(String),
     #[error("it is no node of a cluster: {0}")]
     Foreign(String),
+    #[error("another node has taken the place of the one that answers at {0}")]
+    Replaced(String),
     #[error("{0}")]
     Refused(String),
 }
@@ -290,6 +295,7 @@ mod tests {
             has_leader: false,
             forced_at: None,
             whole_at: None,
+            since: None,
         }
     }
 

@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::broker::Letter;
 use crate::config::Config;
 use crate::log::LogError;
-use crate::management::{Part, ServiceState};
-use crate::raft::{ALL, Members, Node, Past};
+use crate::management::{ClusterNode, Part, ServiceState};
+use crate::raft::{ALL, Members, Node, Past, Role};
 
 use super::super::ANSWERING;
 use super::super::adjustments::Departure;
@@ -70,7 +70,52 @@ fn address_of(node: &str, usual_port: u16) -> String {
     if has_port { host.to_owned() } else { format!("{host}:{usual_port}") }
 }
 
+/// Whether the other voters could go on without a node.
+///
+/// # Errors
+///
+/// Why not.
+fn check_others(nodes: &[ClusterNode], name: &str) -> Result<(), String> {
+    let voters = || nodes.iter().filter(|node| node.name != name && matches!(node.part, Part::Leads | Part::Votes));
+    let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
+    if voters().next().is_none() {
+        return Err(format!(
+            "{name} is the only node that counts: reset the others first, or forget_cluster_node those that are gone"
+        ));
+    }
+    if 2 * away.len() >= voters().count() {
+        return Err(format!("the others could not go on without {name}, since these are away: {}", away.join(", ")));
+    }
+    Ok(())
+}
+
+/// Whether a node has the data of the member with its name, as far as that can be told.
+///
+/// # Errors
+///
+/// Another disk has taken its place. A voter has had its admission; a learner may not have heard of its latest one.
+pub(super) fn check_successor(members: &Members, node: &Introduction) -> Result<(), String> {
+    let Introduction { name, cluster, since, .. } = node;
+    match (members.of(Node(number_of(name))), since) {
+        (Some((member, Role::Voter)), Some(since)) if *cluster == members.id() && *since < member.since => {
+            Err(format!(
+                "the {name} at {} {TAKEN_OUT} when one with an empty disk took its name and its place: stop it. If that one is gone \
+             too, start it with an empty node.data_dir",
+                node.address
+            ))
+        }
+        (Some(_) | None, _) => Ok(()),
+    }
+}
+
 impl Cluster {
+    /// The proposal that took this node in. None if it does not know, or is about to give up what it has.
+    pub(super) fn since(&self) -> Option<u64> {
+        let group = self.log.group(ALL).filter(|_| !self.is_damaged)?;
+        let (member, _) = Members::of_group(&group).of(Node(number_of(&self.own.0)))?;
+        Some(member.since.max(group.promise.admission))
+    }
+
     /// Whether this is the first of the nodes that are to begin, and all others are there and know of no cluster. Whoever is to be
     /// the only one waits for others who know it: its disk may be a new one.
     pub(super) fn is_first(&self, beats: u64) -> bool {
@@ -105,7 +150,7 @@ impl Cluster {
     pub(super) fn look_at(&self, members: &Members) {
         for (_, _, label) in members.labels() {
             if let Some((name, address)) = label.split_once('=') {
-                self.meet(name, address);
+                self.hear_of(name, address);
             }
         }
         for node in self.links.nodes() {
@@ -164,6 +209,7 @@ impl Cluster {
             return Err(format!("{name} leads: drain it first, and leave it running until it is taken out"));
         }
         if !is_needed && (name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0)) {
+            check_others(&self.nodes(), &format!("rabbit@{name}"))?;
             return Err(format!("{name} is running: stop it first (shutdown; stop_app leaves its process running)"));
         }
         self.take_out(name).await
@@ -189,19 +235,7 @@ impl Cluster {
                  forget_cluster_node, and empty its node.data_dir"
             ));
         }
-        let voters = || nodes.iter().filter(|node| node.name != name && matches!(node.part, Part::Leads | Part::Votes));
-        let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
-        if voters().next().is_none() {
-            return Err(format!(
-                "{name} is the only node that counts: reset the others first, or forget_cluster_node those that are gone"
-            ));
-        }
-        if 2 * away.len() >= voters().count() {
-            return Err(format!(
-                "the others could not go on without {name}, since these are away: {}",
-                away.join(", ")
-            ));
-        }
+        check_others(&nodes, name)?;
         if is_own {
             return Err(format!("{name} leads: another node has to, before this one can leave"));
         }
@@ -245,8 +279,12 @@ impl Cluster {
 
     /// Whether this node can be reset without a word from one that leads: it was taken out, or has nothing and waits to be taken in.
     pub(super) fn is_outside(&self) -> bool {
-        let was_taken_out = self.refusals.lock().values().any(|why| why.contains(TAKEN_OUT));
-        self.acquaintances.names_nobody && (was_taken_out || self.awaited().is_some())
+        self.acquaintances.names_nobody && (self.is_taken_out() || self.awaited().is_some())
+    }
+
+    /// By the word of another node.
+    pub(super) fn is_taken_out(&self) -> bool {
+        self.refusals.lock().values().any(|why| why.contains(TAKEN_OUT))
     }
 
     /// Who is to take this node in, if it has given up its data for theirs.

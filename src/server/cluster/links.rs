@@ -4,6 +4,7 @@
 //! beat:   when it was sent u64, the latest one heard of the other u64; milliseconds of who sent it; its past u8, with the
 //!         highest bit if it leads; whom it follows u16; from version 5 on, u8, 1 while none of its clients has spoken with a leader
 //! report: what the node says of itself, in JSON
+//! lost:   clients of the other node whose links have failed here, u64 each
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,20 +19,22 @@ use rustix::net::sockopt;
 use socket2::SockRef;
 use tokio::io::{BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
+use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
 use crate::raft::{Frame, Past};
 
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
 use super::detector::LEADS;
-use super::frames::{self, BEAT, GROUPS, Incoming, Outgoing, REPORT, Waiting};
+use super::frames::{self, BEAT, GROUPS, Incoming, LOST, Outgoing, REPORT, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
 use super::strangers::Strangers;
-use super::{Cluster, excerpts, number_of, orders};
+use super::{Cluster, excerpts, joining, number_of, orders};
 
 const BUFFER: usize = 64 * 1024;
 /// Bytes that the system holds and has not sent yet, about: a beat waits behind them.
@@ -83,6 +86,8 @@ struct Link {
     reached: Option<SocketAddr>,
     /// That the last connection went to.
     process: u64,
+    /// That connection ends when this is dropped.
+    kept: Option<oneshot::Sender<()>>,
     /// The newest that both speak; 0 until it has said that.
     version: u32,
     outgoing: Outgoing,
@@ -106,6 +111,7 @@ impl Links {
             addresses: vec![address.to_owned()],
             reached: None,
             process: 0,
+            kept: None,
             version: 0,
             outgoing,
         };
@@ -162,11 +168,21 @@ impl Links {
         }
     }
 
-    /// A connection to a process of a node begins. What waits was for one that is not there any more.
-    fn begin(&self, node: u16, process: u64, waiting: &mut Waiting) {
+    /// A connection to a process of a node begins. What waits was for one that is not there any more. The receiver tells
+    /// when it is to end.
+    fn begin(&self, node: u16, process: u64, waiting: &mut Waiting) -> oneshot::Receiver<()> {
+        let (kept, ended) = oneshot::channel();
         if let Some(link) = self.0.lock().get_mut(&node) {
-            link.process = process;
+            (link.process, link.kept) = (process, Some(kept));
             waiting.clear();
+        }
+        ended
+    }
+
+    /// Ends a connection to another process of a node than this one: the system of one that stands still takes beats for minutes.
+    fn turn_to(&self, node: u16, process: u64) {
+        if let Some(link) = self.0.lock().get_mut(&node).filter(|link| link.process != process) {
+            link.kept = None;
         }
     }
 
@@ -190,6 +206,12 @@ impl Links {
         self.put(node, REPORT, text.to_vec());
     }
 
+    pub(super) fn tell_lost(&self, node: u16, clients: &[ConnectionId]) {
+        if !clients.is_empty() {
+            self.put(node, LOST, clients.iter().flat_map(|client| client.0.to_le_bytes()).collect());
+        }
+    }
+
     fn put(&self, node: u16, kind: u8, body: Vec<u8>) {
         if let Some(link) = self.0.lock().get(&node) {
             link.outgoing.send_ahead(kind, body);
@@ -205,7 +227,9 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
         let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
         match &opened {
             Err(HelloError::Refused(_)) if cluster.forget_if_left(node) => break,
-            Ok(_) | Err(HelloError::Io(_) | HelloError::TimedOut) => cluster.refusals.lock().remove(&node),
+            Ok(_) | Err(HelloError::Io(_) | HelloError::TimedOut | HelloError::Replaced(_)) => {
+                cluster.refusals.lock().remove(&node)
+            }
             Err(why) => cluster.refusals.lock().insert(node, why.to_string()),
         };
         let is_second = matches!(&opened, Err(HelloError::Refused(why)) if why.ends_with(IS_THERE));
@@ -225,11 +249,14 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
                 let _ = SockRef::from(stream.get_ref().0).set_tcp_notsent_lowat(UNSENT_MAX);
                 let mut stream = BufWriter::with_capacity(BUFFER, Impatient::new(stream, WRITE_TIMEOUT));
                 told.clear();
-                reply.others.iter().for_each(|(name, address)| cluster.meet(name, address));
-                cluster.links.begin(node, reply.from.process, &mut waiting);
+                reply.others.iter().for_each(|(name, address)| cluster.hear_of(name, address));
+                let ended = cluster.links.begin(node, reply.from.process, &mut waiting);
                 cluster.report();
-                // Whatever ends it, the next attempt tells why.
-                let _ = waiting.write_to(&mut stream, reply.version >= hello::PARTS).await;
+                tokio::select! {
+                    // Whatever ends it, the next attempt tells why.
+                    _ = waiting.write_to(&mut stream, reply.version >= hello::PARTS) => {}
+                    _ = ended => attempt = 0,
+                }
                 cluster.links.note_reached(node, None);
             }
             Err(error) => {
@@ -267,6 +294,7 @@ pub(super) async fn open(
     if number_of(&reply.from.name) != node {
         return Err(HelloError::Refused(other_name(&address, &reply.from.name)));
     }
+    joining::check_successor(&cluster.members(), &reply.from).map_err(|_| HelloError::Replaced(address))?;
     Ok((stream, reply))
 }
 
@@ -403,6 +431,7 @@ async fn call_back(Introduction { name, address, .. }: &Introduction) -> Result<
 async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     let (other, node) = (&greeting.from, number_of(&greeting.from.name));
     cluster.meet(&other.name, &other.address);
+    cluster.links.turn_to(node, other.process);
     cluster.links.note_version(node, greeting.version());
     if let Some(seconds) = other.clock_ahead(cluster.now_ms()) {
         tracing::warn!(
@@ -432,16 +461,13 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
             }
             BEAT if body.len() >= 19 => {
                 astray = if cluster.links.reaches_other(node, other.process) { astray + 1 } else { 0 };
-                let number = |from: usize| body[from..from + 8].try_into().map_or(0, u64::from_le_bytes);
-                let follows = u16::from_le_bytes([body[17], body[18]]) == number_of(&cluster.own.0);
-                let now = cluster.now_ms();
-                cluster.detector.lock().heard(node, (number(0), number(8), body[16]), follows, now);
-                cluster.renew_lease();
-                if cluster.detector.lock().note_fresh(node, body.get(19) == Some(&1)) {
-                    cluster.claimed.notify_one();
-                }
+                hear_beat(cluster, node, &body);
             }
             GROUPS => cluster.journal.tell(Letter::Frame(body)),
+            LOST => {
+                let clients = body.as_chunks().0.iter().map(|client| ConnectionId(u64::from_le_bytes(*client)));
+                cluster.clients.note_lost(other.process, clients);
+            }
             REPORT => {
                 let has_data = cluster.detector.lock().has_data(node);
                 if has_data && cluster.has_taken_out(node) {
@@ -467,6 +493,20 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     {
         tracing::warn!(node = other.name, "another node has ended");
         cluster.tell(change);
+    }
+}
+
+/// Of 19 bytes at least.
+fn hear_beat(cluster: &Cluster, node: u16, body: &[u8]) {
+    let number = |from: usize| body[from..from + 8].try_into().map_or(0, u64::from_le_bytes);
+    let leader = u16::from_le_bytes([body[17], body[18]]);
+    cluster.detector.lock().note_leader(node, leader);
+    let follows = leader == number_of(&cluster.own.0);
+    let now = cluster.now_ms();
+    cluster.detector.lock().heard(node, (number(0), number(8), body[16]), follows, now);
+    cluster.renew_lease();
+    if cluster.detector.lock().note_fresh(node, body.get(19) == Some(&1)) {
+        cluster.claimed.notify_one();
     }
 }
 

@@ -95,8 +95,6 @@ const HAND_OVER: Duration = Duration::from_secs(3);
 const CLAIMS_MAX: u64 = 1 << 30;
 /// How long nodes have to say what their clients have.
 const CLAIMING: Duration = Duration::from_secs(2);
-/// Beats without a word from a node until its clients are gone, too.
-const FORGETTING_BEATS: u64 = 100;
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
 
@@ -124,8 +122,8 @@ pub(super) struct House {
     pub(super) dismiss: Box<dyn Fn() + Send + Sync>,
     /// Has clients of the stream protocol told of these nodes.
     pub(super) advertise: Advertise,
-    /// Ends what the clients of a node have that is gone.
-    pub(super) forget: Box<dyn Fn(u16) + Send + Sync>,
+    /// Ends what a client has whose node is gone.
+    pub(super) forget: Box<dyn Fn(ConnectionId) + Send + Sync>,
 }
 
 #[derive(Clone)]
@@ -381,6 +379,13 @@ impl Cluster {
         }
     }
 
+    /// The same by what others say, or the log: that may be older than the word of a node that is there.
+    fn hear_of(&self, name: &str, address: &str) {
+        if self.detector.lock().process_of(number_of(name)).is_none() {
+            self.meet(name, address);
+        }
+    }
+
     /// How this node introduces itself.
     fn introduction(&self) -> Introduction {
         let (name, address) = self.own.clone();
@@ -395,6 +400,7 @@ impl Cluster {
             has_leader: self.standing().borrow().1.is_some(),
             forced_at: self.forced_at(),
             whole_at: self.whole_at(),
+            since: self.since(),
         }
     }
 
@@ -445,6 +451,7 @@ impl Cluster {
                  If it was not, but had another node.name before, give it that again"
             ));
         }
+        joining::check_successor(&members, &greeting.from)?;
         if self.is_joining() {
             return Err(format!("{} is about to join another cluster itself", self.own.0));
         }
@@ -576,7 +583,7 @@ impl Cluster {
         // Some may be known from the log already.
         members.mark_changed();
         let (mut leaderless, mut told) = (0, Members::default());
-        let (mut gone, mut stall) = (BTreeMap::<u16, u64>::new(), stall::Stall::default());
+        let mut stall = stall::Stall::default();
         for count in 0_u64.. {
             while tokio::select! {
                 _ = ticks.tick() => false,
@@ -593,19 +600,9 @@ impl Cluster {
                 if let Change::Gone(node) = change {
                     tracing::warn!(node = self.name_of(node), "nothing is heard of another node");
                 }
-                match change {
-                    Change::Gone(node) => _ = gone.insert(node.0, count + FORGETTING_BEATS),
-                    Change::Back(node, _) => _ = gone.remove(&node.0),
-                }
                 self.tell(change);
             }
-            if let (Some(house), Some((&node, _))) = (self.house.get(), gone.iter().find(|(_, due)| **due <= count)) {
-                gone.remove(&node);
-                // It may be back by a new connection.
-                if !self.detector.lock().alive().any(|other| other == node) {
-                    (house.forget)(node);
-                }
-            }
+            self.look_after_guests(count);
             self.beat(&stall);
             self.renew_lease();
             // As the log has them: the journal names no members before its first turn.
@@ -632,6 +629,18 @@ impl Cluster {
                 self.log.resume_repair();
             }
             self.journal.tell(Letter::Beat);
+        }
+    }
+
+    /// Ends clients whose process is gone, and tells nodes of links that have failed here, until they answer.
+    fn look_after_guests(&self, beats: u64) {
+        let Some(house) = self.house.get() else { return };
+        let is_there =
+            |node, process| process == self.process || self.detector.lock().process_of(node) == Some(process);
+        self.guests.abandoned(is_there).into_iter().for_each(&house.forget);
+        if beats.is_multiple_of(REPORT_BEATS) {
+            self.links.nodes().into_iter().for_each(|node| self.links.tell_lost(node, &self.guests.lost(node)));
+            self.clients.note_lost(self.process, self.guests.lost(number_of(&self.own.0)));
         }
     }
 
@@ -662,6 +671,8 @@ impl Cluster {
         let refused = |(node, why): (&u16, &String)| format!("; {} refuses it: {why}", self.name_of(Node(*node)));
         let refusals: String = self.refusals.lock().iter().map(refused).collect();
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
+        let unheard =
+            self.detector.lock().unheard_leader(number_of(&self.own.0)).and_then(|node| self.links.name_of(node));
         let why = if self.is_damaged {
             "no node leads, and this one has not got all that the others had: it waits for them".to_owned()
         } else if let Some(awaited) = self.awaited() {
@@ -672,6 +683,10 @@ impl Cluster {
             "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers, or \
              cluster.size and every address of cluster.dns. If it has, and this node has lost its disk, it waits for the others"
                 .to_owned()
+        } else if let Some(leader) = unheard {
+            format!(
+                "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two"
+            )
         } else {
             membership::who_is_needed(&self.members())
         };
@@ -806,6 +821,7 @@ impl Cluster {
             let detector = self.detector.lock();
             (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
         };
+        let is_taken_out = leader.is_none() && self.is_taken_out();
         let reports = self.reports.lock();
         let mut places = self.links.places();
         places.push(self.own.clone());
@@ -816,6 +832,8 @@ impl Cluster {
                 reports.get(&node).cloned().map_or((None, 0), |(report, behind)| (Some(report), behind));
             let part = match members.of(Node(node)) {
                 _ if leader == Some(Node(node)) => Part::Leads,
+                // Its own log is not told that.
+                _ if is_own && is_taken_out => Part::Outside,
                 Some((_, Role::Voter)) => Part::Votes,
                 Some((_, Role::Learner)) => Part::Learns,
                 None => Part::Outside,
