@@ -17,7 +17,11 @@ BINARY = pathlib.Path(os.environ.get("WARREN_BIN", pathlib.Path(__file__).parent
 
 
 # Below those that the system gives to connections: a node that is started again is to find its ports free.
-PORTS = iter(range(10_000 + os.getpid() % 1_000 * 20, 32_000))
+# Tests that run side by side take every fourth, each other ones.
+LANES, LANE = 4, int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+assert LANE < LANES
+PORTS = (port for port in range(10_000 + os.getpid() % 100 * 20 + LANE, 32_000, LANES) if not 550 <= port % 5_000 < 700)
+"""Without the usual ones, which examples take."""
 
 
 def fetch(name: str) -> str:
