@@ -41,6 +41,9 @@ const RECIPIENT_COST: usize = 128;
 /// cost what a message does, and a route is not interrupted.
 const MORE_KEYS_COMPARISONS_MAX: usize = 4 * 1024 * 1024;
 
+/// What the check of a key against a topic permission counts as: a pattern does not tell what it has taken.
+const COMPARISONS_OF_CHECK: usize = 1024;
+
 /// A publish of an open transaction: routed when it was published, sent when it commits.
 pub(super) struct HeldPublish {
     route: Route,
@@ -320,7 +323,8 @@ impl Session {
             let name = String::from_utf8_lossy(message.exchange());
             return Err(Exception::no_exchange(name, &self.login()?.vhost));
         }
-        self.count_comparisons(targets.comparisons);
+        let checks = if self.checks_topics()? { keys.len() } else { 0 };
+        self.count_comparisons(targets.comparisons + checks * COMPARISONS_OF_CHECK);
         if targets.is_given_up() {
             return Err(Exception::precondition_failed(
                 "invalid message: the keys in CC and BCC take too long to route, publish it with fewer or shorter ones",
