@@ -106,6 +106,8 @@ pub struct NodeReport {
     pub cluster: Option<(String, String)>,
     /// Its configuration names no other node: after a reset it stays alone.
     pub can_leave: bool,
+    /// The entry of the common log that took it in, if it knows.
+    pub since: Option<u64>,
 }
 
 /// What a node is in its cluster.

@@ -154,12 +154,35 @@ def only_the_way_to_the_leader_is_cut(cluster: Cluster, leader: Node, node: Node
         eventually(lambda: f"others follow rabbit@{leader.name}, so look at the network" in cluster.says(node.name), True, 20)
 
 
-def a_node_that_stands_still_is_replaced_and_goes_on(cluster: Cluster, leader: Node, old: Node) -> None:
-    holding, _ = holder_with_port(leader, old)
+def successor(cluster: Cluster, old: Node) -> Node:
+    """One with its name, no data and other ports; not started yet."""
     new = Node(old.data.parent, old.name, *free_ports(1))
     new.host, new.within, new.options = old.host, old.within, [*old.options, "--set", "stream.port=-1"]
     cluster.peers = cluster.peers.replace(f"{old.host}:{old.port}", f"{new.host}:{new.port}")
     cluster.nodes[new.name] = new
+    return new
+
+
+def a_node_is_replaced_that_only_the_leader_misses(cluster: Cluster, leader: Node, old: Node) -> None:
+    (third,) = (node for node in cluster.running() if node not in (leader, old))
+    new = successor(cluster, old)
+    new.host, new.within, new.options = third.host, third.within, [*third.options, "--set", "stream.port=-1"]
+    cluster.peers = cluster.peers.replace(f"{old.host}:{new.port}", f"{new.host}:{new.port}")
+    try:
+        with network.split([old], [leader]):
+            cluster.start(new.name)
+            eventually(lambda: ctl(new, "check_running").returncode, 0, seconds=30)
+            cluster.wait_for_voters(3)
+            eventually(lambda: "took its name and its place" in cluster.says(third.name), True)
+        leader.end()
+        channel_at(third).basic_publish("", "work", b"", PERSISTENT)
+    finally:
+        old.end()
+
+
+def a_node_that_stands_still_is_replaced_and_goes_on(cluster: Cluster, leader: Node, old: Node) -> None:
+    holding, _ = holder_with_port(leader, old)
+    new = successor(cluster, old)
     try:
         with network.frozen(old):
             cluster.start(new.name)
@@ -294,6 +317,7 @@ def strangers_hold_connections_open(_cluster: Cluster, leader: Node, _node: Node
 
 FAULTS = [
     a_node_that_stands_still_is_replaced_and_goes_on,
+    a_node_is_replaced_that_only_the_leader_misses,
     a_client_that_says_nothing_is_behind_resets,
     only_the_leader_sees_a_link_fail,
     a_client_ends_while_the_leader_cannot_be_told,

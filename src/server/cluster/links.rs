@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
+use crate::management::NodeReport;
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
 use crate::raft::{Frame, Past};
@@ -451,7 +453,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     {
         match kind {
             // Groups speak to the other one. If this one lives, it connects again.
-            BEAT if cluster.detector.lock().is_replaced(node, other.process) => break,
+            _ if cluster.detector.lock().is_replaced(node, other.process) => break,
             BEAT if astray > ASTRAY_BEATS => {
                 tracing::error!(
                     node = other.name,
@@ -469,13 +471,8 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                 cluster.clients.note_lost(other.process, clients);
             }
             REPORT => {
-                let has_data = cluster.detector.lock().has_data(node);
-                if has_data && cluster.has_taken_out(node) {
-                    // It connects again, and is told.
+                if hear_report(cluster, other, &body).is_break() {
                     break;
-                }
-                if let Ok(report) = serde_json::from_slice(&body) {
-                    cluster.note_report(node, report);
                 }
             }
             kind => tracing::debug!(kind, "a frame of a later version"),
@@ -494,6 +491,24 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
         tracing::warn!(node = other.name, "another node has ended");
         cluster.tell(change);
     }
+}
+
+/// Breaks for a node that has lost its place since it connected: it connects again, and is told.
+fn hear_report(cluster: &Cluster, other: &Introduction, body: &[u8]) -> ControlFlow<()> {
+    let (node, members) = (number_of(&other.name), cluster.members());
+    let has_data = cluster.detector.lock().has_data(node);
+    if has_data && cluster.has_taken_out(node) {
+        return ControlFlow::Break(());
+    }
+    if let Ok(report) = serde_json::from_slice::<NodeReport>(body) {
+        // It may have had nothing when it greeted.
+        let by_now = Introduction { cluster: members.id(), since: report.since, ..other.clone() };
+        if joining::check_successor(&members, &by_now).is_err() {
+            return ControlFlow::Break(());
+        }
+        cluster.note_report(node, report);
+    }
+    ControlFlow::Continue(())
 }
 
 /// Of 19 bytes at least.

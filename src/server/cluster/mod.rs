@@ -462,7 +462,10 @@ impl Cluster {
             Purpose::Claims | Purpose::Order | Purpose::Excerpts => return Ok(()),
             Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
-        if self.detector.lock().has_other(node, *process) {
+        // One that was taken in later has the place, although the log here may not say so yet.
+        let other_since = self.reports.lock().get(&node).and_then(|(report, _)| report.since);
+        let is_successor = other_since.is_some() && greeting.from.since > other_since;
+        if !is_successor && self.detector.lock().has_other(node, *process) {
             return Err(format!("another process with the name {name} {IS_THERE}"));
         }
         Ok(())
@@ -791,7 +794,7 @@ impl Cluster {
         let cluster = self.house.get().map(|house| (house.names)());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed);
-        NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, ..report }
+        NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
     }
 
     /// Another process of a node is there: what the one before had may be gone.

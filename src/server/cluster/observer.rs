@@ -144,6 +144,7 @@ impl Observer {
             position: 0,
             cluster: None,
             can_leave: false,
+            since: None,
         }
     }
 
