@@ -17,6 +17,11 @@ const WAITING_MAX: usize = 1024 * 1024;
 const REPLIES_MAX: usize = 4 * 1024 * 1024;
 /// How long the client's node has for the end of a connection that this one wants closed.
 const PARTING_MS: u64 = 10_000;
+/// So often the client's node hears something at least. The system does not probe a connection with bytes under way: it sends them again
+/// for a quarter of an hour.
+pub const PULSE_MS: u64 = 7_000;
+/// The answer to what nobody has asked, which nodes of all releases pass over.
+const PULSE: Event = Event::Synced { number: u64::MAX };
 
 /// See the module's documentation.
 #[derive(Debug)]
@@ -35,6 +40,7 @@ pub struct RemoteClient {
     departure: Departure,
     is_closed: bool,
     deadline: Option<Timestamp>,
+    next_pulse: Option<Timestamp>,
     reason: Option<String>,
 }
 
@@ -54,6 +60,7 @@ impl RemoteClient {
             departure: Departure::NodeLost,
             is_closed: false,
             deadline: None,
+            next_pulse: None,
             reason: None,
         }
     }
@@ -167,7 +174,9 @@ impl FrontEnd for RemoteClient {
             }
             Event::Blocked { .. } => self.is_alarmed = true,
             Event::Unblocked => self.is_alarmed = false,
-            Event::Shutdown { .. } | Event::ForceClose { .. } => _ = self.deadline.get_or_insert(now.plus(PARTING_MS)),
+            Event::Shutdown { .. } | Event::ForceClose { .. } => {
+                _ = self.deadline.get_or_insert_with(|| now.plus(PARTING_MS))
+            }
             Event::LoggedIn
             | Event::LoginRefused
             | Event::KnownByName
@@ -192,7 +201,9 @@ impl FrontEnd for RemoteClient {
         (self.departure, self.is_closed) = (Departure::Elsewhere, true);
     }
 
-    fn flush(&mut self, _: Timestamp, _: &mut Vec<Request>) {}
+    fn flush(&mut self, now: Timestamp, _: &mut Vec<Request>) {
+        self.next_pulse.get_or_insert_with(|| now.plus(PULSE_MS));
+    }
 
     fn output(&mut self) -> &mut Output {
         &mut self.output
@@ -221,10 +232,13 @@ impl FrontEnd for RemoteClient {
     fn note_deaf(&mut self) {}
 
     fn deadline(&self) -> Option<Timestamp> {
-        self.deadline
+        self.deadline.into_iter().chain(self.next_pulse).min()
     }
 
     fn tick(&mut self, now: Timestamp) {
+        if self.next_pulse.take_if(|due| *due <= now).is_some() && self.output.is_empty() {
+            self.send(&PULSE);
+        }
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.is_closed = true;
         }

@@ -28,7 +28,7 @@ use crate::model::request::{Answer, Event, Request};
 use crate::model::statistics::{ChannelNumber, ConnectionRecord, ConnectionState, TrafficNumber};
 use crate::model::table::FieldTable;
 
-pub use client::RemoteClient;
+pub use client::{PULSE_MS, RemoteClient};
 pub use kept::KeptPool;
 pub use session::RemoteSession;
 

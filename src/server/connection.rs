@@ -136,7 +136,7 @@ pub(super) async fn serve(
 /// Speaks with another node on behalf of one of its clients.
 pub(super) async fn converse(
     shared: Arc<Shared>,
-    (guest, node, stay): (Guest, Arc<str>, Stay),
+    (guest, node, enter): (Guest, Arc<str>, impl FnOnce(ConnectionId) -> Stay),
     mut stream: Stream,
     mut place: Place,
 ) {
@@ -162,7 +162,7 @@ pub(super) async fn converse(
         place.log_in();
         session.resume_connection(shared.clock.now());
     }
-    Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, Some(stay)))).await;
+    Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, Some(enter(id))))).await;
 }
 
 /// Speaks the stream protocol with a client of another node, which passes on bytes.

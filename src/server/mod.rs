@@ -69,7 +69,7 @@ use admission::{Accepting, Admission};
 use alarms::{Alarms, Cause};
 pub use check::check;
 use clock::Clock;
-use cluster::{Cluster, Door, Guest, House, Loss, Observer, Purpose};
+use cluster::{Cluster, Door, Guest, House, Observer, Purpose};
 use listening::Sockets;
 use ports::Ports;
 use process::Process;
@@ -632,17 +632,18 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
         let source = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
         let named = format!("rabbit@{node}").into();
         match (purpose, guest) {
-            (Purpose::Amqp, Some(Guest { connection, loss: Some(loss), .. })) => {
+            (Purpose::Amqp, Some(Guest { connection, is_lost: true, .. })) => {
                 let id = ConnectionId(connection);
                 cluster.guests.release(id, process);
-                if let (Loss::Link, Some(connection)) = (loss, shared.broker.registry.get(id)) {
+                if let Some(connection) = shared.broker.registry.get(id) {
                     connection.close("its node has lost the connection to this one");
                 }
             }
             (Purpose::Amqp, Some(guest)) => {
                 if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    let stay = cluster.guests.enter(ConnectionId(guest.connection), process);
-                    tokio::spawn(connection::converse(Arc::clone(&shared), (guest, named, stay), stream, place));
+                    let guests = cluster.guests.clone();
+                    let enter = move |id| guests.enter(id, process);
+                    tokio::spawn(connection::converse(Arc::clone(&shared), (guest, named, enter), stream, place));
                 }
             }
             (Purpose::Stream, Some(guest)) => {

@@ -133,10 +133,15 @@ def resetting(node: Node):
     return _dropping(node, *rules, target="REJECT --reject-with tcp-reset")
 
 
+def swallowing(node: Node, port: int):
+    """Nothing passes on the connection from that port."""
+    return _dropping(node, *(f"{way} --protocol tcp --{end} {port}" for way in ("INPUT", "OUTPUT") for end in ("sport", "dport")))
+
+
 @contextlib.contextmanager
 def torn(node: Node, port: int) -> Iterator[None]:
     """The connection from that port ends at this node, and its other end hears nothing more of it."""
-    with _dropping(node, f"OUTPUT --protocol tcp --sport {port}", f"OUTPUT --protocol tcp --dport {port}"):
+    with swallowing(node, port):
         run(f"ip netns exec {node.name} ss --kill --tcp sport = {port} or dport = {port}")
         yield
 

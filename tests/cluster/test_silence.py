@@ -127,6 +127,32 @@ def only_the_leader_sees_a_link_fail(_cluster: Cluster, leader: Node, node: Node
         assert next(channel_at(leader).consume("work", inactivity_timeout=8))[2] == b"held"
 
 
+def one_link_falls_silent_with_bytes_under_way(_cluster: Cluster, leader: Node, node: Node) -> None:
+    idle, other = channel_at(node), channel_at(leader)
+    holding, port = holder_with_port(leader, node)
+    holding.queue_declare("own", exclusive=True)
+    holding.basic_consume("own", print)
+    unconfirmed = holding.connection.channel()
+    with network.swallowing(leader, port):
+        other.basic_publish("", "own", b"")
+        unconfirmed.basic_publish("", "own", b"")
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
+            holding.connection.sleep(35)
+        assert next(other.consume("work", inactivity_timeout=20))[2] == b"held"
+    idle.queue_declare("work", passive=True)
+
+
+def a_publisher_is_gone_long_before_the_leader_has_all(_cluster: Cluster, leader: Node, node: Node) -> None:
+    holding, port = holder_with_port(leader, node)
+    publisher, other = holding.connection.channel(), channel_at(leader)
+    with network.swallowing(leader, port):
+        for _ in range(400):
+            publisher.basic_publish("", "work", bytes(1000))
+        publisher.connection._impl._transport._sock.shutdown(socket.SHUT_WR)
+        time.sleep(4)
+    eventually(lambda: other.queue_declare("work", passive=True).method.message_count, 401)
+
+
 def a_client_ends_while_the_leader_cannot_be_told(_cluster: Cluster, leader: Node, node: Node) -> None:
     holding, _ = holder_with_port(leader, node)
     # Until nothing of that is on its way any more.
@@ -134,7 +160,7 @@ def a_client_ends_while_the_leader_cannot_be_told(_cluster: Cluster, leader: Nod
     with network.resetting(node):
         holding.connection._impl._transport._sock.shutdown(socket.SHUT_RDWR)
         time.sleep(3)
-    # The leader finds the link reset after ten idle seconds, and does not wait twenty more.
+    # Not twenty seconds after the leader has found the link reset.
     assert next(channel_at(leader).consume("work", inactivity_timeout=18))[2] == b"held"
 
 
@@ -319,6 +345,8 @@ FAULTS = [
     a_node_that_stands_still_is_replaced_and_goes_on,
     a_node_is_replaced_that_only_the_leader_misses,
     a_client_that_says_nothing_is_behind_resets,
+    one_link_falls_silent_with_bytes_under_way,
+    a_publisher_is_gone_long_before_the_leader_has_all,
     only_the_leader_sees_a_link_fail,
     a_client_ends_while_the_leader_cannot_be_told,
     the_owner_of_a_queue_is_late_for_the_next_leader,

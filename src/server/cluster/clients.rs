@@ -23,18 +23,19 @@ use tokio_rustls::client::TlsStream as Tunnel;
 use crate::model::claim::{Claim, Claims};
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConnectionNumbers, Timestamp};
+use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionRecord, TrafficNumber};
 use crate::protocol::amqp091::Connection;
 use crate::queue::stream::messages_for;
-use crate::relay::{KeptPool, RemoteSession};
+use crate::relay::{KeptPool, PULSE_MS, RemoteSession};
 
 use super::super::admission::Place;
 use super::super::clock::Clock;
 use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::stream::Stream;
-use super::hello::{Guest, HelloError, Loss, Purpose};
+use super::hello::{Guest, HelloError, PULSES, Purpose};
 use super::large::{Budget, Room};
 use super::readers::Readers;
 use super::{Cluster, links};
@@ -45,7 +46,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const RENEWALS: u8 = 5;
 /// Connections to the node that leads that are being made. All at once, none would be done in time on a slow network.
 const OPENING_MAX: usize = 64;
-/// How long one waits for close-ok, once nothing more of it crosses.
+/// How long one waits for close-ok, once nothing more of it crosses; and how long its last words may take when it is gone.
 const CLOSING: Duration = Duration::from_secs(30);
 /// How long all clients together have to say what they have.
 const PARTING: Duration = Duration::from_secs(1);
@@ -63,6 +64,8 @@ const OUTPUT_MAX: usize = 8 * 1024 * 1024;
 const REPORTING: Duration = Duration::from_millis(250);
 /// How long that is tried for a client that has ended. By then the other node has found out by itself.
 const REPORTING_MAX: Duration = Duration::from_secs(30);
+/// A link on which nothing comes for so long is broken.
+const SILENCE_MS: u64 = 3 * PULSE_MS;
 const NOBODY: &str = "no node of the cluster leads";
 const BROKEN: &str = "the connection between this node and the one that leads was broken";
 
@@ -277,6 +280,10 @@ struct Client {
     place: Place,
     /// To the node that leads.
     link: Option<Stream>,
+    /// That node sends pulses on it.
+    has_pulses: bool,
+    /// When the link counts as broken unless something comes; none while it is not read.
+    link_deadline: Option<Timestamp>,
     finding: Option<Finding>,
     /// As the client has heard it last.
     era: Era,
@@ -336,7 +343,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         has_replica: true,
         advertised: None,
         leader: None,
-        loss: None,
+        is_lost: false,
     };
     let client = Box::new(Client {
         clock,
@@ -350,6 +357,8 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         record,
         place,
         link: None,
+        has_pulses: false,
+        link_deadline: None,
         finding: None,
         era: Era::Between,
         is_broken_off: false,
@@ -377,46 +386,33 @@ impl Client {
         // Before it is waited for: writing may find that the link has ended, which is counted once.
         let link = self.link.take();
         self.cluster.clients.leave(id, link.is_some());
-        let is_untold = match link {
-            Some(link) => !self.end_link(link).await,
-            None => self.is_broken_off,
-        };
-        if is_untold && let Era::Of { node, process } = self.era {
-            let loss = if self.is_broken_off { Loss::Link } else { Loss::Client };
-            let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
-            let (mut era, past) = (cluster.clients.era.subscribe(), self.era);
-            tokio::spawn(async move {
-                tokio::select! {
-                    _ = tokio::time::timeout(REPORTING_MAX, report(cluster, (node, process), guest, loss)) => {}
-                    _ = era.wait_for(|now| *now != past) => {}
-                }
-            });
-        }
         let peer = self.guest.peer;
         match (self.protocol.take_reason(), &outcome) {
             (Some(reason), _) => tracing::warn!(connection = id.0, %peer, reason, "connection closed"),
             (None, Err(error)) => tracing::warn!(connection = id.0, %peer, %error, "connection lost"),
             (None, Ok(())) => tracing::debug!(connection = id.0, %peer, "connection closed"),
         }
-        match (&outcome, self.end_of_input) {
-            (Ok(()), false) => self.stream.close().await,
-            (Ok(()), true) => self.stream.answer_close(),
-            (Err(_), _) => {}
-        }
-    }
-
-    /// Sees to it that the node that leads gets what the client has said. Whether that one has ended the link, too.
-    async fn end_link(&mut self, mut link: Stream) -> bool {
-        while !self.session.output().is_empty() {
-            let is_writable = matches!(tokio::time::timeout(LEAVING, link.socket().writable()).await, Ok(Ok(())));
-            if !is_writable
-                || unless_blocked(self.session.output().drain(|slices| link.try_write_vectored(slices))).is_err()
-            {
-                return false;
+        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
+        let closed = async move {
+            match (outcome, end_of_input) {
+                (Ok(()), false) => stream.close().await,
+                (Ok(()), true) => stream.answer_close(),
+                (Err(_), _) => {}
             }
-        }
-        link.close().await;
-        matches!(link.socket().try_read(&mut [0]), Ok(0))
+        };
+        let told = async {
+            let is_untold = match link {
+                Some(link) => {
+                    !matches!(tokio::time::timeout(CLOSING, end_link(link, session.output())).await, Ok(Ok(())))
+                }
+                None => is_broken_off,
+            };
+            if is_untold && let Era::Of { node, process } = era {
+                let reported = report(Arc::clone(&cluster), (node, process), guest);
+                tokio::spawn(within(Arc::clone(&cluster), era, tokio::time::timeout(REPORTING_MAX, reported)));
+            }
+        };
+        tokio::join!(Box::pin(closed), Box::pin(within(Arc::clone(&cluster), era, told)));
     }
 
     async fn run(&mut self) -> io::Result<()> {
@@ -606,8 +602,10 @@ impl Client {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
             Err(_) => None,
         });
-        if is_open.is_none() {
-            self.break_off();
+        match is_open {
+            None => self.break_off(),
+            Some(0) => {}
+            Some(_) => self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS)),
         }
         is_open.unwrap_or_default()
     }
@@ -620,7 +618,7 @@ impl Client {
         self.is_broken_off = true;
         self.finding = Some(Box::pin(async move {
             tokio::time::sleep(REPORTING).await;
-            report(cluster, (node, process), guest, Loss::Link).await
+            report(cluster, (node, process), guest).await
         }));
     }
 
@@ -717,6 +715,8 @@ impl Client {
             return self.events.push(Event::ForceClose { text });
         }
         self.link = Some(stream);
+        self.has_pulses =
+            matches!(self.era, Era::Of { node, .. } if self.cluster.links.speaking(PULSES).contains(&node));
         self.term = self.cluster.clients.link(ConnectionId(self.guest.connection));
         self.session.meet(self.clock.now(), &mut self.events);
         self.session.tell_news(&self.record);
@@ -741,6 +741,9 @@ impl Client {
     fn tick(&mut self) {
         let (now, instant) = (self.clock.now(), Instant::now());
         self.readers.tick(instant);
+        if self.link.is_some() && self.link_deadline.is_some_and(|deadline| deadline <= now) {
+            self.break_off();
+        }
         if self.news.is_some_and(|news| news <= instant) {
             self.news = None;
             self.session.tell_news(&self.record);
@@ -783,8 +786,11 @@ impl Client {
         if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
         }
-        let deadline = self.protocol.deadline().map(|deadline| self.clock.instant(deadline));
-        let deadline = deadline.into_iter().chain(self.news).chain(self.patience);
+        self.link_deadline = (has_room && self.has_pulses && self.link.is_some())
+            .then(|| self.link_deadline.unwrap_or_else(|| self.clock.now().plus(SILENCE_MS)));
+        let deadline =
+            self.protocol.deadline().into_iter().chain(self.link_deadline).map(|deadline| self.clock.instant(deadline));
+        let deadline = deadline.chain(self.news).chain(self.patience);
         let deadline = deadline.chain(self.readers.deadline()).chain(self.room.deadline()).min();
         if let Some(deadline) = deadline
             && (deadline < self.timer.deadline() || self.timer.is_elapsed())
@@ -819,20 +825,40 @@ impl Client {
     }
 }
 
+/// Does something, unless another node comes to lead first.
+async fn within(cluster: Arc<Cluster>, era: Era, work: impl Future) {
+    let mut eras = cluster.clients.era.subscribe();
+    tokio::select! {
+        _ = work => {}
+        _ = eras.wait_for(|now| *now != era) => {}
+    }
+}
+
+/// Sees to it that the node that leads gets what a client has said last. That ends the link when it has read all; if this one did
+/// before, its next answer would meet a reset, and it would read no more.
+async fn end_link(mut link: Stream, output: &mut Output) -> io::Result<()> {
+    while !output.is_empty() {
+        link.socket().writable().await?;
+        unless_blocked(output.drain(|slices| link.try_write_vectored(slices)))?;
+    }
+    link.shutdown().await?;
+    tokio::io::copy(&mut link, &mut tokio::io::sink()).await.map(drop)
+}
+
 /// Tells a process of a node that a client does not go on there, until it has heard that and still leads.
-async fn report(cluster: Arc<Cluster>, leader: (u16, u64), guest: Guest, loss: Loss) -> Stream {
+async fn report(cluster: Arc<Cluster>, leader: (u16, u64), guest: Guest) -> Stream {
     loop {
-        if let Some(stream) = Box::pin(try_to_report(&cluster, leader, guest.clone(), loss)).await {
+        if let Some(stream) = Box::pin(try_to_report(&cluster, leader, guest.clone())).await {
             return stream;
         }
         tokio::time::sleep(REPORTING).await;
     }
 }
 
-async fn try_to_report(cluster: &Cluster, (node, process): (u16, u64), guest: Guest, loss: Loss) -> Option<Stream> {
+async fn try_to_report(cluster: &Cluster, (node, process): (u16, u64), guest: Guest) -> Option<Stream> {
     let _turn = cluster.clients.opening.acquire().await;
     cluster.standing().borrow().1.filter(|leader| leader.0 == node)?;
-    let guest = Guest { leader: Some(process), loss: Some(loss), ..guest };
+    let guest = Guest { leader: Some(process), is_lost: true, ..guest };
     let (tunnel, reply) = links::open(cluster, node, 0, (Purpose::Amqp, Some(guest))).await.ok()?;
     (reply.from.process == process).then(|| Stream::of_client(tunnel))
 }

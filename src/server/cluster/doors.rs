@@ -183,7 +183,7 @@ impl Entrance {
             has_replica: true,
             advertised,
             leader: None,
-            loss: None,
+            is_lost: false,
         };
         let (let_in, is_above) = (Notify::new(), place.is_overflow());
         // As where the node leads: who has not logged in makes room for others, and over HTTP nobody does for longer than a request.

@@ -21,13 +21,15 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 6;
+const NEWEST: u32 = 7;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
 pub(super) const EXCERPTS: u32 = 5;
 /// From this one on long frames come in parts.
 pub(super) const PARTS: u32 = 6;
+/// From this one on the link of a client is never silent for long.
+pub(super) const PULSES: u32 = 7;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -113,18 +115,9 @@ pub(in crate::server) struct Guest {
     /// The process that its node has moved its clients to, if it matters: no other one is to let it in.
     #[serde(default)]
     pub(in crate::server) leader: Option<u64>,
-    /// It is not to be let in: its node only says what has become of it. Nodes of earlier releases take that for an attempt in vain.
+    /// It is not to be let in: its node only says that its link is lost. Nodes of earlier releases take that for an attempt in vain.
     #[serde(default)]
-    pub(in crate::server) loss: Option<Loss>,
-}
-
-/// What a node has lost, and could not say on the link of its client.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(in crate::server) enum Loss {
-    /// Its other end may not know that. The client is closed.
-    Link,
-    /// What it has sent may still be on its way.
-    Client,
+    pub(in crate::server) is_lost: bool,
 }
 
 /// What the node says that connects.
@@ -343,6 +336,6 @@ mod tests {
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (7, 8)"));
+        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (8, 9)"));
     }
 }

@@ -68,7 +68,7 @@ use detector::{Change, Detector};
 use guests::Guests;
 pub(super) use guests::Stay;
 use hello::{Greeting, Introduction};
-pub(super) use hello::{Guest, Loss, Purpose};
+pub(super) use hello::{Guest, Purpose};
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
 use links::{Beat, IS_THERE, Links};
