@@ -9,7 +9,7 @@ use crate::{
     client::{Client, Handshake, NoFrame, PATIENCE, close_arguments},
     consuming::wait_until_absent,
     harness::{Names, broker, own_broker},
-    methods::{basic, channel, confirm, connection, exchange, queue},
+    methods::{basic, channel, confirm, connection, exchange, queue, tx},
     wire::{HEARTBEAT, Properties, Table, Value, frame, table},
 };
 
@@ -152,6 +152,33 @@ fn publishes_before_a_close_are_kept() {
     client.send_bytes(&bytes);
     client.expect(0, connection::CLOSE_OK);
     observer.wait_for_count(1, &name, 300);
+}
+
+#[test]
+fn a_close_does_not_overtake_what_waits_for_an_answer() {
+    let mut names = Names::new();
+    let (name, mut client) = (names.queue("q"), broker().connect());
+    client.declare_queue(1, &name, queue::DURABLE, &none());
+    client.publish(1, "", &name, "acknowledged");
+    client.wait_for_message(1, &name, 0);
+    let declare = queue::declare(&names.queue("other"), queue::DURABLE | queue::NOWAIT, &none()).frame(1);
+    let publish = client.message_bytes(1, &basic::publish("", &name, 0), &Properties::default(), b"kept");
+    let (ack, close) = (basic::ack(1, 0).frame(1), connection::close().frame(0));
+    client.send_bytes(&[declare, publish.repeat(100), ack, close, publish].concat());
+    client.expect(0, connection::CLOSE_OK);
+    assert_eq!(broker().connect().drain_queue(1, &name), ["kept"; 100]);
+}
+
+#[test]
+fn a_close_does_not_overtake_a_commit() {
+    let Some(broker) = own_broker("") else { return };
+    let mut client = broker.connect();
+    client.declare_queue(1, "q", queue::DURABLE, &none());
+    client.call(1, &tx::select());
+    client.publish(1, "", "q", "committed");
+    client.send_bytes(&[tx::commit().frame(1), connection::close().frame(0)].concat());
+    client.expect(1, tx::commit().reply_ids());
+    client.expect(0, connection::CLOSE_OK);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! One AMQP connection: handshake, heartbeats, the channel table, and closing from either side.
 
+mod ending;
 mod kept;
 
 use std::borrow::Cow;
@@ -56,6 +57,8 @@ enum State {
     Opening,
     OpeningVhost,
     Running,
+    /// The client asked to close; what it had sent before, and channels have kept, is handled first.
+    Draining,
     /// The client asked; the broker is cleaning up before close-ok.
     Ending,
     /// close-ok is sent; the client closes the socket, or the deadline does.
@@ -244,6 +247,7 @@ impl Connection {
                 | State::Tuning
                 | State::Opening
                 | State::Running
+                | State::Draining
                 | State::Ending
                 | State::Closing => {
                     if requests.len() >= self.requests_max {
@@ -339,7 +343,7 @@ impl Connection {
             State::Tuning | State::Opening | State::Running => {
                 self.fail(unexpected_frame(format!("type {kind}, {octets}")), (0, 0), now, requests);
             }
-            State::Closing | State::Ending => {}
+            State::Closing | State::Draining | State::Ending => {}
             State::Header
             | State::Starting
             | State::LoggingIn
@@ -482,7 +486,7 @@ impl Connection {
 
     /// Closes the connection with an exception and waits for close-ok.
     fn fail(&mut self, exception: Exception, ids: (u16, u16), now: Timestamp, requests: &mut Vec<Request>) {
-        // A client that closed by itself awaits close-ok and nothing else.
+        // A client that closed by itself awaits close-ok and nothing else, unless that would hide what was not handled.
         if matches!(self.state, State::Closing | State::Ending | State::Ended | State::Silent | State::Closed) {
             return;
         }
@@ -528,6 +532,7 @@ impl Connection {
             | State::Starting
             | State::LoggingIn
             | State::OpeningVhost
+            | State::Draining
             | State::Ending
             | State::Ended
             | State::Closing
@@ -548,7 +553,7 @@ impl Connection {
             }
         };
         match self.state {
-            State::Closing | State::Ending | State::Starting => self.close_silently(text, now),
+            State::Closing | State::Draining | State::Ending | State::Starting => self.close_silently(text, now),
             State::Header
             | State::LoggingIn
             | State::Tuning
@@ -571,7 +576,7 @@ impl Connection {
         match (self.state, ids) {
             (State::Closing, (10, 51)) => return self.state = State::Closed,
             (State::Closing, (10, 50)) => return self.send(0, &connection_close_ok()),
-            (State::Closing | State::Ending, _) => return,
+            (State::Closing | State::Draining | State::Ending, _) => return,
             (
                 State::Header
                 | State::Starting
@@ -624,9 +629,8 @@ impl Connection {
                 requests.push(Request::UpdateSecret(update.new_secret.as_bytes().to_vec()));
             }
             (State::Tuning | State::Opening | State::Running, connection::AMQPMethod::Close(_)) => {
-                self.state = State::Ending;
-                self.drop_channels();
-                requests.push(Request::CloseConnection);
+                self.state = State::Draining;
+                self.end_if_drained(requests);
             }
             _ => self.out_of_place(ids, now, requests),
         }
@@ -729,6 +733,7 @@ impl Connection {
             self.replay(number, now, requests);
         }
         self.confirming = confirming;
+        self.end_if_drained(requests);
     }
 
     /// Call when `output` is (nearly) written: returns the credit of the deliveries that were in it, once it is worth a
@@ -860,14 +865,6 @@ impl Connection {
         requests.extend(self.consumers.all().map(requests_of));
     }
 
-    fn on_closed(&mut self, now: Timestamp) {
-        if self.state == State::Ending {
-            self.send(0, &connection_close_ok());
-            self.state = State::Ended;
-            self.deadline = Some(now.plus(SILENCE_MS));
-        }
-    }
-
     /// Whether the client is past its login, and nobody has closed the connection.
     #[must_use]
     pub fn is_running(&self) -> bool {
@@ -937,7 +934,7 @@ impl Connection {
     }
 
     fn beats(&self) -> bool {
-        matches!(self.state, State::Running | State::Opening)
+        matches!(self.state, State::Running | State::Draining | State::Opening)
     }
 
     /// Time has passed: sends heartbeats, gives up on peers that are silent, ends waits.

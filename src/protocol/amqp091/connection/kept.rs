@@ -95,7 +95,7 @@ pub(super) fn keeps(channel: &Channel, frame: &Frame<'_>, blocked: bool) -> bool
 }
 
 impl Kept {
-    fn is_publish(&self) -> bool {
+    pub(super) fn is_publish(&self) -> bool {
         matches!(self, Self::Method(payload) if method::ids(payload) == (60, 40))
     }
 

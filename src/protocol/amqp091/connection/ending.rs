@@ -1,0 +1,40 @@
+//! The end that a client asks for. It overtakes nothing that was sent before it, but what an alarm holds back: that may last for hours,
+//! and a client has to be able to leave.
+
+use super::super::channel::{Channel, Kept, Pending};
+use super::{Connection, Phase, SILENCE_MS, State, connection_close_ok};
+use crate::model::ids::Timestamp;
+use crate::model::request::Request;
+
+impl Connection {
+    /// Has the broker end the connection, if its client has asked for that and nothing has to come first.
+    pub(super) fn end_if_drained(&mut self, requests: &mut Vec<Request>) {
+        let open = || self.channels.values().filter(|channel| channel.phase == Phase::Open);
+        if self.state != State::Draining || open().any(|channel| self.comes_first(channel)) {
+            return;
+        }
+        let dropped = open().flat_map(|channel| &channel.kept).filter(|kept| kept.is_publish()).count();
+        if dropped > 0 {
+            self.reason =
+                Some(format!("closed by its client during an alarm; publishes that waited and are dropped: {dropped}"));
+        }
+        self.state = State::Ending;
+        self.drop_channels();
+        requests.push(Request::CloseConnection);
+    }
+
+    fn comes_first(&self, channel: &Channel) -> bool {
+        let is_handled_soon = |kept: &Kept| !(self.blocked && kept.is_publish());
+        let commits = matches!(channel.pending, Some(Pending::Commit | Pending::Committed));
+        channel.kept.front().map_or(commits && !self.blocked, is_handled_soon)
+    }
+
+    /// The broker has ended it.
+    pub(super) fn on_closed(&mut self, now: Timestamp) {
+        if self.state == State::Ending {
+            self.send(0, &connection_close_ok());
+            self.state = State::Ended;
+            self.deadline = Some(now.plus(SILENCE_MS));
+        }
+    }
+}
