@@ -588,10 +588,12 @@ impl<P: FrontEnd> Driver<P> {
             (false, true) => Some(Interest::WRITABLE),
             (false, false) => None,
         };
-        let stream = self.stream.socket();
+        let (stream, is_blocked) = (&self.stream, self.protocol.is_alarmed() && !self.protocol.wants_input());
         let socket = async {
             match interest {
-                Some(interest) => stream.ready(interest).await,
+                Some(interest) => stream.socket().ready(interest).await,
+                // What the client holds may be what has to be consumed for the alarm to end.
+                None if is_blocked => Err(stream.reset().await),
                 None => std::future::pending().await,
             }
         };

@@ -142,6 +142,11 @@ impl Stream {
         }
     }
 
+    /// Waits until the peer has reset the connection, for whoever neither reads nor writes it and would not find out.
+    pub(super) async fn reset(&self) -> io::Error {
+        self.socket().ready(Interest::ERROR).await.err().unwrap_or_else(|| io::ErrorKind::ConnectionReset.into())
+    }
+
     /// Says that nothing more comes, and sees to it that the peer gets what was written before: at most for [`LINGER`].
     pub(super) async fn close(&mut self) {
         let closed = async {

@@ -210,3 +210,20 @@ fn a_blocked_client_hears_heartbeats_and_is_not_dropped_for_silence() {
     publisher.expect(0, UNBLOCKED);
     publisher.call(1, &basic::qos(0, 1, 0));
 }
+
+#[test]
+fn a_blocked_client_that_is_gone_keeps_nothing() {
+    let Some(broker) = own_broker("[storage]\ndisk_free_limit = \"1000000GiB\"\n") else { return };
+    let mut client = broker.connect();
+    queue_named(&mut client, "q");
+    client.publish(1, "", "q", "held");
+    client.expect(0, BLOCKED);
+    // It never reads the answer, so the end of its socket is a reset.
+    client.send(1, &basic::get("q", 0));
+    let bytes = client.message_bytes(1, &basic::publish("", "q", 0), &Properties::default(), &vec![7; 1 << 20]);
+    while client.try_send_bytes(&bytes, Duration::from_millis(500)) {}
+    let mut other = broker.connect();
+    other.wait_for_count(1, "q", 0);
+    drop(client);
+    other.wait_for_count(1, "q", 1);
+}

@@ -819,6 +819,7 @@ impl Client {
                 Ok(if ready.is_ok_and(|is_readable| !is_readable) { Wake::Time } else { Wake::Link })
             }
             ready = ready(Some(&self.stream), is_heard, is_writing) => Ok(if ready? { Wake::Client } else { Wake::Time }),
+            error = self.stream.reset(), if self.protocol.is_alarmed() && !is_heard => Err(error),
             () = &mut self.timer, if deadline.is_some() => Ok(Wake::Time),
             () = std::future::ready(()), if has_referral => Ok(Wake::Time),
         }
