@@ -97,6 +97,8 @@ pub struct RemoteSession {
     output: Output,
     /// There is a node that leads.
     is_linked: bool,
+    /// It has said something.
+    has_heard: bool,
     /// There was another one before.
     resumes: bool,
     /// It knows all, and hears what comes.
@@ -140,6 +142,7 @@ impl RemoteSession {
             frames: Frames::default(),
             output: Output::default(),
             is_linked: false,
+            has_heard: false,
             resumes: false,
             is_current: false,
             login: None,
@@ -380,9 +383,7 @@ impl RemoteSession {
 
     /// There is a node that leads: tells it all that it has to know.
     pub fn meet(&mut self, now: Timestamp, events: &mut Vec<Event>) {
-        self.is_linked = true;
-        // If that is not so, it is said.
-        events.push(Event::Unblocked);
+        (self.is_linked, self.has_heard) = (true, false);
         let oldest = self.channels.values().filter_map(Channel::oldest).min();
         if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
             let text = "no node led for too long to say what became of the last publishes".to_owned();
@@ -536,6 +537,10 @@ impl RemoteSession {
     }
 
     fn hear(&mut self, event: Event, now: Timestamp, events: &mut Vec<Event>) {
+        // A node with an alarm says so first of all. Until then that of the one before holds.
+        if !mem::replace(&mut self.has_heard, true) && !matches!(event, Event::Blocked { .. }) {
+            events.push(Event::Unblocked);
+        }
         if self.is_awaited(&event) {
             return self.hear_awaited(event, now, events);
         }

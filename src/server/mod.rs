@@ -516,6 +516,7 @@ async fn follow(cluster: &Arc<Cluster>, config: &Config) -> Result<Followed, Ser
 async fn begin_term(shared: &Arc<Shared>, cluster: &Cluster) {
     // Until most nodes know that this one leads, another one could give clients what others have got from here.
     shared.broker.wait_until_durable().await;
+    heed(shared, cluster.other_alarms());
     cluster.note_begin(shared.broker.term(), shared.broker.awaited());
 }
 
@@ -598,14 +599,7 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
             serving.listening.state().drained
                 && serving.broker.registry.all().iter().all(|connection| connection.id.node() != own)
         }),
-        heed: Box::new(move |alarms| {
-            for (cause, holds) in [(Cause::OtherMemory, alarms.memory), (Cause::OtherDisks, alarms.disk)] {
-                if blocked.alarms.holds(cause) != holds {
-                    tracing::warn!(?cause, blocks_publishers = holds, "an alarm of the cluster has changed");
-                    blocked.alarms.set(cause, holds, &blocked.broker);
-                }
-            }
-        }),
+        heed: Box::new(move |alarms| heed(&blocked, alarms)),
         dismiss: Box::new(move || {
             for connection in dismissing.registry.all().iter().filter(|connection| connection.id.node() == own) {
                 connection.close("another node is to lead: connect again");
@@ -621,6 +615,16 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
                 connection.close("the node of the client is gone");
             }
         }),
+    }
+}
+
+/// Blocks publishers for the sake of other nodes, or ends that.
+fn heed(shared: &Shared, alarms: cluster::OtherAlarms) {
+    for (cause, holds) in [(Cause::OtherMemory, alarms.memory), (Cause::OtherDisks, alarms.disk)] {
+        if shared.alarms.holds(cause) != holds {
+            tracing::warn!(?cause, blocks_publishers = holds, "an alarm of the cluster has changed");
+            shared.alarms.set(cause, holds, &shared.broker);
+        }
     }
 }
 

@@ -260,6 +260,28 @@ def test_alarms_of_following_nodes_block_publishers(cluster, count, command, sho
     connection.close()
 
 
+def test_the_next_node_that_leads_heeds_alarms_from_its_first_moment():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        alarmed, heir = (node for node in cluster.running() if node is not leader)
+        channel = connect(alarmed.amqp).channel()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        assert ctl(alarmed, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0
+        eventually(lambda: "the alarms of another node have changed" in cluster.says(heir.name), True)
+        eventually(lambda: "an alarm of the cluster has changed" in cluster.says(leader.name), True)
+        channel.queue_declare("q", passive=True)
+        for _ in range(100):
+            channel.basic_publish("", "q", b"", pika.BasicProperties(delivery_mode=2))
+        moved = ctl(leader, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues")
+        assert moved.returncode == 0, moved.stderr
+        eventually(lambda: "an alarm of the cluster has changed" in cluster.says(heir.name), True)
+        count = lambda: connect(heir.amqp).channel().queue_declare("q", passive=True).method.message_count  # noqa: E731
+        assert count() == 1
+        assert ctl(alarmed, "set_vm_memory_high_watermark", "0.6").returncode == 0
+        eventually(count, 100)
+
+
 def test_a_node_has_its_own_listeners(cluster, follower):
     assert check(follower, f"port-listener/{follower.amqp}") == 200
     assert ctl(follower, "check_port_listener", str(follower.amqp)).returncode == 0

@@ -74,6 +74,7 @@ use keys::Keys;
 use links::{Beat, IS_THERE, Links};
 pub(super) use observer::Observer;
 pub(super) use orders::target;
+pub(super) use relief::OtherAlarms;
 
 /// How often nodes tell each other that they are there.
 const BEAT: Duration = Duration::from_millis(100);
@@ -117,7 +118,7 @@ pub(super) struct House {
     /// Whether this node is under maintenance, and its own clients are gone.
     pub(super) is_drained: Box<dyn Fn() -> bool + Send + Sync>,
     /// Blocks publishers for the sake of other nodes, or ends that.
-    pub(super) heed: Box<dyn Fn(relief::OtherAlarms) + Send + Sync>,
+    pub(super) heed: Box<dyn Fn(OtherAlarms) + Send + Sync>,
     /// Closes the connections of this node's own clients, with a word.
     pub(super) dismiss: Box<dyn Fn() + Send + Sync>,
     /// Has clients of the stream protocol told of these nodes.

@@ -45,6 +45,11 @@ fn others_can_elect(nodes: &[ClusterNode]) -> bool {
 }
 
 impl Cluster {
+    /// The alarms of other nodes that block publishers here, if this one leads.
+    pub(in crate::server) fn other_alarms(&self) -> OtherAlarms {
+        alarms(&self.nodes())
+    }
+
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>) {
         let Some(house) = self.house.get() else { return };
