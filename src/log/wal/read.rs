@@ -150,6 +150,7 @@ pub(super) fn survey(file: &WalFile) -> Result<Survey, LogError> {
     let (mut survey, mut salt, mut at) = (Survey::default(), file.salt, BLOCK);
     while at < length {
         let bytes = reader.bytes(at, BATCH_HEADER)?;
+        reader.piece_length = PIECE;
         let (mut next, mut remnant) = (at.saturating_add(BLOCK), false);
         match BatchHeader::read(&bytes, at, file.sequence, salt) {
             Read::Valid(header) => {
@@ -160,6 +161,8 @@ pub(super) fn survey(file: &WalFile) -> Result<Survey, LogError> {
                 if follows {
                     let found = Found { offset: at, header };
                     next = found.end();
+                    // Where batches are long, little but their headers is read.
+                    reader.piece_length = if next - at > SPARSE_PIECE as u64 { BATCH_HEADER } else { PIECE };
                     survey.found.push(found);
                     survey.remnant = None;
                     // Where the file's own header is damaged, its first batch tells the salt.
