@@ -115,6 +115,11 @@ pub(super) enum Envelope {
         queue: QueueId,
         found: Found,
     },
+    /// What a queue of that shard wants from the log, once it has passed all shards behind their dead letters.
+    Load {
+        request: Box<LoadRequest>,
+        from: u16,
+    },
     /// What a queue asked the log for.
     Loaded {
         queue: QueueId,

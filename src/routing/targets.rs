@@ -6,6 +6,10 @@ use super::map::FixedState;
 use crate::model::ids::QueueId;
 use crate::model::names::ExchangeName;
 
+/// Comparisons for one message with CC or BCC: about a tenth of a second. A frame has room for thousands of keys, each of which may
+/// cost what a message does, and a route is not interrupted.
+const MORE_KEYS_COMPARISONS_MAX: usize = 4 * 1024 * 1024;
+
 /// A queue as the publishing side sees it: its number and the shard that owns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct QueueTarget {
@@ -50,6 +54,14 @@ impl Targets {
         self.histories.clear();
         self.cacheable = true;
         (self.comparisons, self.comparisons_max) = (0, usize::MAX);
+    }
+
+    /// The same before the route of a message with so many keys, which is given up if several take too long.
+    pub fn clear_for(&mut self, keys: usize) {
+        self.clear();
+        if keys > 1 {
+            self.comparisons_max = MORE_KEYS_COMPARISONS_MAX;
+        }
     }
 
     /// Whether the route took too long: queues may be missing.

@@ -513,23 +513,81 @@ fn headers_that_many_bindings_compare_hold_nobody_up() {
     routed_slowly(&broker, "h", |_| String::new(), &headers);
 }
 
+/// A key of so many words, which follow from a number.
+fn words(of: &[&str], mut number: usize, count: usize) -> String {
+    let word = |_| {
+        number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        of[(number >> 33) % of.len()]
+    };
+    (0..count).map(word).collect::<Vec<_>>().join(".")
+}
+
+/// Binds the queue `q` to `amq.topic` so that long keys take milliseconds to route.
+fn bind_patterns(client: &mut Client) {
+    client.declare_queue(1, "q", 0, &none());
+    let pattern = |number| queue::bind("q", "amq.topic", &words(&["#", "*", "a", "b"], number, 100), 1, &none());
+    client.send_bytes(&(0..2000).flat_map(|number| pattern(number).frame(1)).collect::<Vec<u8>>());
+    client.message_count(1, "q");
+}
+
 #[test]
 fn patterns_that_many_keys_nearly_match_hold_nobody_up() {
     let Some(broker) = own_broker("") else { return };
+    bind_patterns(&mut broker.connect());
+    routed_slowly(&broker, "amq.topic", |number| words(&["a", "b", "c"], number, 127), &none());
+}
+
+#[test]
+fn dead_letters_that_take_long_to_route_hold_nobody_up() {
+    let Some(broker) = own_broker("") else { return };
     let mut client = broker.connect();
-    client.call(1, &exchange::declare("t", "topic", 0, &none()));
-    client.declare_queue(1, "q", 0, &none());
-    let words = |of: &[&str], mut number: usize, count: usize| {
-        let word = |_| {
-            number = number.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            of[(number >> 33) % of.len()]
-        };
-        (0..count).map(word).collect::<Vec<_>>().join(".")
-    };
-    let pattern = |number| queue::bind("q", "t", &words(&["#", "*", "a", "b"], number, 100), 1, &none());
-    client.send_bytes(&(0..2000).flat_map(|number| pattern(number).frame(1)).collect::<Vec<u8>>());
-    client.message_count(1, "q");
-    routed_slowly(&broker, "t", |number| words(&["a", "b", "c"], number, 127), &none());
+    bind_patterns(&mut client);
+    client.call(1, &queue::bind("q", "amq.topic", "#", 0, &none()));
+    let key = Value::from(words(&["a", "b", "c"], 0, 127).as_str());
+    let dying = table([("x-dead-letter-exchange", Value::from("amq.topic")), ("x-dead-letter-routing-key", key)]);
+    client.declare_queue(1, "dying", 0, &dying);
+    for number in 0..1000 {
+        client.publish(1, "", "dying", number.to_string());
+        client.wait_for_message(1, "dying", 0);
+    }
+    bounded(&broker, HELD_GROWTH, || {
+        client.send(1, &basic::nack(0, 1));
+        for number in 0..20 {
+            assert_eq!(client.wait_for_message(1, "q", 1).text(), number.to_string());
+        }
+        assert!(client.message_count(1, "q") < 900, "it is answered before all are routed");
+    });
+}
+
+#[test]
+fn a_dead_letter_with_keys_that_take_long_to_route_goes_by_its_own_or_stays() {
+    let Some(broker) = own_broker("") else { return };
+    let mut client = broker.connect();
+    let (costly, names) = ("#.a.".repeat(63), queues_at(&mut client, "amq.topic", 2));
+    for key in [costly.as_str(), "at-most-once", "at-least-once"] {
+        client.call(1, &queue::bind(&names[0], "amq.topic", key, 0, &none()));
+    }
+    let mut keys = vec![Value::from(["a"; 127].join(".").as_str()); 200];
+    keys.extend([Value::from(["a"; 20_000].join(".").as_str()), Value::from("copy")]);
+    client.call(1, &queue::bind(&names[1], "amq.topic", "copy", 0, &none()));
+    let properties = Properties::with_headers([("BCC", Value::Array(keys))]);
+    for strategy in ["at-least-once", "at-most-once"] {
+        let dying = [
+            ("x-queue-type", "quorum"),
+            ("x-overflow", "reject-publish"),
+            ("x-dead-letter-exchange", "amq.topic"),
+            ("x-dead-letter-strategy", strategy),
+        ];
+        client.declare_queue(1, strategy, queue::DURABLE, &table(dying.map(|(key, value)| (key, Value::from(value)))));
+        client.send_bytes(&client.message_bytes(1, &basic::publish("", strategy, 0), &properties, strategy.as_bytes()));
+        client.wait_for_message(1, strategy, 0);
+        client.send(1, &basic::nack(0, 1));
+    }
+    assert_eq!(client.wait_for_message(1, &names[0], 1).text(), "at-most-once");
+    client.call(1, &queue::unbind(&names[0], "amq.topic", &costly, &none()));
+    for name in &names {
+        assert_eq!(client.wait_for_message(1, name, 1).text(), "at-least-once");
+    }
 }
 
 #[test]

@@ -37,10 +37,6 @@ const COMMIT_BYTES: usize = 1024 * 1024;
 /// Publish credit, in bytes, for each queue but the first that a message goes to: its place in the queue, and its record.
 const RECIPIENT_COST: usize = 128;
 
-/// Comparisons for one message with CC or BCC: about a tenth of a second. A frame has room for thousands of keys, each of which may
-/// cost what a message does, and a route is not interrupted.
-const MORE_KEYS_COMPARISONS_MAX: usize = 4 * 1024 * 1024;
-
 /// What the check of a key against a topic permission counts as: a pattern does not tell what it has taken.
 const COMPARISONS_OF_CHECK: usize = 1024;
 
@@ -310,10 +306,7 @@ impl Session {
         lot: u64,
     ) -> Result<Routed, Exception> {
         let mut targets = std::mem::take(&mut self.targets);
-        targets.clear();
-        if !more_keys.is_empty() {
-            targets.comparisons_max = MORE_KEYS_COMPARISONS_MAX;
-        }
+        targets.clear_for(1 + more_keys.len());
         let mut keys: SmallVec<[&[u8]; 4]> = smallvec![message.routing_key()];
         keys.extend(more_keys.iter().map(Vec::as_slice));
         let properties = message.properties();

@@ -14,6 +14,7 @@ use super::super::journal::Held;
 use super::super::link::Link;
 use super::super::topology::Topology;
 use super::Shard;
+use super::letters::Dead;
 use super::marks::TurnMark;
 use super::tickets::Waits;
 
@@ -36,6 +37,7 @@ impl Shard {
             return;
         }
         let mut effects = mem::take(&mut self.effects);
+        let mut loads_wait = false;
         for effect in effects.drain(..) {
             match effect {
                 Effect::Deliver(delivery) => {
@@ -45,11 +47,20 @@ impl Shard {
                     self.deliver(queue, delivery);
                 }
                 Effect::DeadLetter { message, reason, deaths, record } => {
-                    let letters = self.letters_of(queue, &message, deaths.as_deref(), (reason, record), now, topology);
-                    self.send_letters(queue, record, waits.as_deref_mut(), letters, now);
+                    let owned = self.queues.get_mut(&queue).expect("a message dies in a queue that is there");
+                    owned.has_new_letters = true;
+                    let queue = Arc::clone(&owned.definition);
+                    self.died(Dead { queue, message, deaths, reason, record }, waits.as_deref_mut(), now, topology);
                 }
                 Effect::Load { first, last, .. } => {
-                    self.output.loads.push(LoadRequest::Messages { queue, first, last });
+                    let request = LoadRequest::Messages { queue, first, last };
+                    loads_wait |=
+                        self.queues.get_mut(&queue).is_some_and(|owned| mem::take(&mut owned.has_new_letters));
+                    if loads_wait || self.unrouted.has_line(queue) {
+                        self.load_behind_letters(queue, request)
+                    } else {
+                        self.output.loads.push(request)
+                    }
                 }
                 Effect::Lost { count } => self.output.lost.push((queue, count)),
                 Effect::ConsumerCancelled { consumer, tag } => {

@@ -47,6 +47,7 @@ impl Shard {
     #[inline(always)]
     pub(super) fn put(&mut self, queue: QueueId, publish: Publish, now: Timestamp) -> Put {
         let Some(owned) = self.queues.get_mut(&queue) else { return self.put_into_stream(queue, publish) };
+        self.unrouted.note_arrival(queue);
         let origin = publish.origin;
         if let Some(publishers) = &owned.publishers
             && let Some(channel) = origin.channel().filter(|channel| !publishers.is_last(*channel))

@@ -13,10 +13,11 @@
 use std::mem;
 use std::sync::Arc;
 
+use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::queue::{DeathHistory, Publish, PublishOrigin, Reason, Recorded, Verdict, dead_letter};
-use crate::routing::Facts;
+use crate::routing::{Facts, Targets};
 
 use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
 use super::super::topology::Topology;
@@ -25,9 +26,28 @@ use super::{Leaving, OwnedQueue, Shard};
 
 /// Comparisons for where a letter goes that take as long as an envelope.
 const COMPARISONS_OF_WORK: usize = 16;
+/// Likewise bytes of properties, which are decoded and written anew.
+const BYTES_OF_WORK: usize = 256;
+
+/// A message that has died.
+pub(super) struct Dead {
+    /// Its queue, with the policies of that moment.
+    pub(super) queue: Arc<Queue>,
+    pub(super) message: Message,
+    pub(super) deaths: Option<Arc<DeathHistory>>,
+    pub(super) reason: Reason,
+    pub(super) record: Recorded,
+}
+
+impl Dead {
+    /// Bytes.
+    pub(super) fn memory(&self) -> u64 {
+        (size_of::<Self>() + self.message.cost()) as u64 + self.deaths.as_ref().map_or(0, |deaths| deaths.memory())
+    }
+}
 
 /// A dead letter, and where it goes.
-pub(super) struct Addressed {
+struct Addressed {
     publish: Publish,
     recipients: ByShard,
     /// Queues that do not get it yet, and count as having refused it: earlier letters wait until they have room.
@@ -48,38 +68,67 @@ impl OwnedQueue {
         }
         stays
     }
+
+    /// The keys in CC and BCC of a letter take too long to route. Whether it goes without them: one that is to arrive stays.
+    fn does_without_copies(&self) -> bool {
+        let goes = !self.machine.keeps_letters();
+        if goes || !self.machine.has_stuck_letters() {
+            tracing::warn!(
+                vhost = self.definition.vhost.as_str(),
+                queue = self.definition.name.as_str(),
+                "the keys in CC and BCC of a dead letter take too long to route: {}",
+                if goes {
+                    "it goes by its routing key alone"
+                } else {
+                    "it waits for other bindings, or a dead-letter-routing-key"
+                }
+            );
+        }
+        goes
+    }
 }
 
 impl Shard {
-    /// The letter that becomes of a message, and the queues that get it; none when there is no place for it.
-    pub(super) fn letters_of(
+    /// Makes the letters of a message and sends them on their way; how much work that was.
+    pub(super) fn route_letters(
         &mut self,
-        queue: QueueId,
-        message: &Message,
-        deaths: Option<&DeathHistory>,
-        (reason, record): (Reason, Recorded),
+        dead: &Dead,
+        waits: Option<&mut Waits>,
         now: Timestamp,
         topology: &Topology,
-    ) -> Option<Addressed> {
-        self.work += 1;
+    ) -> usize {
+        let mut work = 1;
+        let letters = self.letters_of(dead, &mut work, now, topology);
+        self.send_letters(dead.queue.id, dead.record, waits, letters, now);
+        work
+    }
+
+    /// The letter that becomes of a message, and the queues that get it; none when there is no place for it.
+    fn letters_of(&mut self, dead: &Dead, work: &mut usize, now: Timestamp, topology: &Topology) -> Option<Addressed> {
+        let &Dead { queue: ref definition, ref message, reason, record, .. } = dead;
+        let (queue, deaths) = (definition.id, dead.deaths.as_deref());
         let refused_by = match record {
             Recorded::As(index) => self.letters.refused.remove(&(queue, index)).unwrap_or_default(),
             Recorded::No | Recorded::NotYet => Arc::default(),
         };
-        let definition = Arc::clone(&self.queues.get(&queue)?.definition);
         let target = definition.options.dead_letter.as_ref()?;
         let vhost = topology.vhost(&definition.vhost)?;
         let letter = dead_letter::rewrite(&mut self.scratch, message, deaths, reason, &definition.name, target, now);
         let keys: Vec<&[u8]> = letter.routing_keys.iter().map(|key| key.as_bytes()).collect();
         let mut targets = mem::take(&mut self.targets);
-        targets.clear();
         let random = now.0.rotate_left(17) ^ queue.0;
         let properties = letter.message.properties();
         let facts = Facts::new(&properties, random);
-        let routed = vhost.routing.route(target.exchange.as_str().as_bytes(), &keys, &facts, &mut targets);
-        self.work += targets.comparisons / COMPARISONS_OF_WORK;
+        let mut route = |keys: &[&[u8]], targets: &mut Targets| {
+            targets.clear_for(keys.len());
+            let routed = vhost.routing.route(target.exchange.as_str().as_bytes(), keys, &facts, targets);
+            *work += targets.comparisons / COMPARISONS_OF_WORK + properties.raw.len() / BYTES_OF_WORK;
+            routed.is_ok() && !targets.is_given_up()
+        };
+        let is_routed = route(&keys, &mut targets)
+            || targets.is_given_up() && self.queues[&queue].does_without_copies() && route(&keys[..1], &mut targets);
         let mut held_back = Vec::new();
-        let recipients = routed.ok().map(|_| {
+        let recipients = is_routed.then(|| {
             targets.retain(|target| {
                 let name = vhost.names.get(&target.id);
                 !name.is_some_and(|name| dead_letter::is_cycle(&letter.deaths, name, reason))
@@ -106,7 +155,7 @@ impl Shard {
     }
 
     /// Sends letters on their way, and notes what waits for them.
-    pub(super) fn send_letters(
+    fn send_letters(
         &mut self,
         queue: QueueId,
         record: Recorded,
@@ -267,6 +316,12 @@ impl Shard {
         } else if owned.letters_refused(now, index, &refused_by) {
             self.letters.note_refused((queue, index), refused_by);
         }
+        self.end_dying(queue, now, topology);
+    }
+
+    /// There is one thing less that the end of a queue would have to wait for.
+    pub(super) fn end_dying(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) {
+        let owned = self.queues.get_mut(&queue).expect("a queue stays until nothing in it is dying");
         owned.dying = owned.dying.checked_sub(1).expect("a message that died for good was dying");
         let leaving = if owned.dying == 0 { owned.leaving.take() } else { None };
         let definition = Arc::clone(&owned.definition);

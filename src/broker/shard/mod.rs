@@ -26,6 +26,7 @@ mod replays;
 mod streams;
 mod tickets;
 mod turn;
+mod unrouted;
 mod watch;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -58,6 +59,7 @@ use publishers::{Publishers, Publishing};
 use queues::Leaving;
 use streams::OwnedStream;
 use tickets::Letters;
+use unrouted::Unrouted;
 
 struct OwnedQueue {
     definition: Arc<Queue>,
@@ -88,8 +90,10 @@ struct OwnedQueue {
     turn: u64,
     /// Its part in the shard's `held`.
     held: u64,
-    /// Messages that died and have their records until their letters are in their queues.
+    /// Messages that died and have their records until their letters are in their queues; one more while any wait to be routed.
     dying: u64,
+    /// It has made dead letters since it last wanted something from the log.
+    has_new_letters: bool,
     /// It is deleted or gone, and removed once nothing is dying any more.
     leaving: Option<Box<Leaving>>,
 }
@@ -169,6 +173,7 @@ pub(super) struct Shard {
     targets: Targets,
     scratch: Vec<u8>,
     letters: Letters,
+    unrouted: Unrouted,
 }
 
 impl Shard {
@@ -218,6 +223,7 @@ impl Shard {
             targets: Targets::default(),
             scratch: Vec::new(),
             letters: Letters::default(),
+            unrouted: Unrouted::new(),
         }
     }
 
@@ -230,13 +236,14 @@ impl Shard {
     pub(super) fn has_work(&self) -> bool {
         !self.unfinished.is_empty()
             || !self.own.is_empty()
+            || !self.unrouted.is_empty()
             || !self.inbox.is_empty()
             || !self.touched_streams.is_empty()
     }
 
     /// Bytes of memory that the messages in queues and histories take; one in several queues counts in each.
     pub(super) fn held(&self) -> u64 {
-        self.held
+        self.held + self.unrouted.memory()
     }
 
     /// When the next turn is due although nothing arrives.
@@ -248,6 +255,12 @@ impl Shard {
     #[cfg(test)]
     pub(super) fn forget_origins(&mut self) {
         self.common.known = None;
+    }
+
+    /// Routes so few letters in a turn that others have to wait.
+    #[cfg(test)]
+    pub(super) fn route_at_most(&mut self, work: usize) {
+        self.unrouted.routing_max = work;
     }
 
     /// Envelopes that the shard made itself, or left unfinished.

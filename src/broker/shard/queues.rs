@@ -72,6 +72,7 @@ impl Shard {
             turn: 0,
             held: 0,
             dying: 0,
+            has_new_letters: false,
             leaving: None,
             definition: queue,
             machine,
@@ -152,6 +153,14 @@ impl Shard {
         if deleted {
             self.remove(queue, self.asker(ask));
         }
+    }
+
+    /// Gives a queue what was read for it, and goes on with what has waited for that.
+    pub(super) fn loaded(&mut self, queue: QueueId, loaded: Command, now: Timestamp, topology: &Topology) {
+        self.command(queue, loaded, None, now, topology);
+        self.ask_again(queue, now, topology);
+        self.move_again(queue, now, topology);
+        self.pageable.insert(queue);
     }
 
     /// Asks a queue again what had to wait for a part of the log.

@@ -13,6 +13,7 @@ use super::super::envelope::Envelope;
 use super::super::link::{Link, LinkGate};
 use super::super::outbox::Spent;
 use super::super::topology::Topology;
+use super::unrouted::Source;
 use super::{Shard, Turns};
 
 /// Envelopes handled in one turn, a message for many queues counting once for each; the rest waits for the next.
@@ -41,6 +42,7 @@ impl Shard {
         self.output.at = now;
         self.common.known.take_if(|known| known.until <= now);
         self.turns = Turns { current: self.turns.current + 1, durable: self.durable.load(Ordering::Acquire) };
+        let routed = self.route_waiting(now, topology);
         self.expire(now, topology);
         while !self.has_done_enough() {
             let Some(envelope) = self.next() else { break };
@@ -53,6 +55,7 @@ impl Shard {
         self.resumed.extend(mem::take(&mut self.postponed));
         self.resume_limited(usize::MAX, now, topology);
         self.end_streams(now, topology);
+        self.work += routed + self.unrouted.spent;
         self.sent_in_turn = 0;
         if self.own_change != 0 {
             self.common.credit_pool.change_own(mem::take(&mut self.own_change));
@@ -72,14 +75,20 @@ impl Shard {
         }
         let is_their_turn = self.work >= TURN_MAX / 2 || self.logged_bytes() > TURN_LOG_BYTES / 2;
         if is_their_turn {
-            self.inbox.pop_front().or_else(|| self.next_own())
+            self.next_of_inbox().or_else(|| self.next_own())
         } else {
-            self.next_own().or_else(|| self.inbox.pop_front())
+            self.next_own().or_else(|| self.next_of_inbox())
         }
+    }
+
+    fn next_of_inbox(&mut self) -> Option<Envelope> {
+        self.unrouted.source = Source::Inbox;
+        self.inbox.pop_front()
     }
 
     fn next_own(&mut self) -> Option<Envelope> {
         let own = self.own.pop_front()?;
+        self.unrouted.source = Source::Own;
         self.own_change -= 1;
         Some(own)
     }
@@ -140,12 +149,10 @@ impl Shard {
             Envelope::AdoptStream { queue, machine } => self.adopt_stream(queue, *machine),
             Envelope::Order { connection, queue, order } => self.order(connection, queue, *order, now, topology),
             Envelope::Found { queue, found } => self.found(queue, found),
+            Envelope::Load { request, from } => self.pass_load(request, from),
             Envelope::Loaded { queue, first, last, entries } => {
                 self.output.loaded += 1;
-                self.command(queue, Command::Loaded { first, last, entries }, None, now, topology);
-                self.ask_again(queue, now, topology);
-                self.move_again(queue, now, topology);
-                self.pageable.insert(queue);
+                self.loaded(queue, Command::Loaded { first, last, entries }, now, topology);
             }
             Envelope::RevokeConsumer { consumer, tag } => self.revoke(consumer, tag, now, topology),
             Envelope::LettersKept(numbers) => {
@@ -173,16 +180,20 @@ impl Shard {
     /// What this credit paid for is done here. It returns once that is in the log, since what is on its way there takes
     /// memory; and done in the shards that got letters of it.
     fn taken(&mut self, spent: Spent) {
-        if !self.own.is_empty() {
+        if !self.own.is_empty() || self.unrouted.wants_credit() {
             // Behind what came of it.
-            self.own_change += 1;
-            self.own.push_back(Envelope::Followed { spent: Arc::new(spent), passed: 0 });
+            let spent = Arc::new(spent);
+            self.unrouted.hold_credit(&spent, 0);
+            self.forward(self.index, Envelope::Followed { spent, passed: 0 });
         } else if self.has_sent || self.logged_bytes() > 0 || self.cut_short {
             self.follow(Arc::new(spent), 0);
         }
     }
 
     fn follow(&mut self, spent: Arc<Spent>, passed: u8) {
+        if passed < PASSED_MAX {
+            self.unrouted.hold_credit(&spent, passed + 1);
+        }
         if mem::take(&mut self.has_sent) {
             for (sent, remote) in self.sent.iter_mut().zip(&mut self.output.remote) {
                 if mem::take(sent) && passed < PASSED_MAX {
@@ -203,7 +214,7 @@ impl Shard {
             }
             // What expires waits in its queue rather than on the way to others, whichever shard they are in.
             let made = self.common.credit_pool.own() + self.own_change + self.sent_in_turn;
-            if made >= OWN_MAX {
+            if made >= OWN_MAX || self.has_too_many_unrouted() {
                 self.expiry_after = now.plus(EXPIRY_PAUSE_MS);
                 return;
             }

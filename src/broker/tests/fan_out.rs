@@ -305,6 +305,56 @@ fn what_expires_waits_for_letters_in_other_shards() {
 }
 
 #[test]
+fn a_deep_queue_that_expires_is_read_no_faster_than_its_letters_arrive() {
+    const COUNT: u64 = 60_000;
+    for properties in [NO_PROPERTIES, PERSISTENT] {
+        let mut bench = Bench::new(2);
+        let dying =
+            [("x-message-ttl", FieldValue::I32(1000)), ("x-dead-letter-exchange", FieldValue::string("amq.fanout"))];
+        bench.declare("dying", true, &dying);
+        bench.queues(2);
+        let (broker, home, later) = (Arc::clone(&bench.broker), bench.shard_of("dying"), NOW.plus(2000));
+        assert_ne!(bench.shard_of("q0"), bench.shard_of("q1"));
+        for _ in 0..COUNT / 100 {
+            (0..100).for_each(|_| _ = bench.publish("", "dying", properties));
+            bench.write();
+        }
+        let run = |rounds| {
+            for round in 0..rounds {
+                (0..2).for_each(|shard| broker.drive(shard, later.plus(round)));
+                bench.write();
+                while broker.serve_load(Duration::ZERO).unwrap() {}
+            }
+        };
+        let busy = broker.shards[usize::from(1 - home)].state.lock();
+        run(1000);
+        let under_way = COUNT - bench.ready("dying");
+        assert!((1..=8192).contains(&under_way), "{under_way} letters wait for a shard");
+        drop(busy);
+        run(2000);
+        assert_eq!((bench.ready("q0"), bench.ready("q1")), (COUNT, COUNT));
+    }
+}
+
+#[test]
+fn letters_that_wait_for_their_routes_hold_the_credit_of_their_publishers_alone() {
+    let mut bench = Bench::new(1);
+    bench.queues(1);
+    let dead = [("x-message-ttl", FieldValue::I32(0)), ("x-dead-letter-exchange", FieldValue::string("amq.fanout"))];
+    bench.declare("dead", false, &dead);
+    let (broker, whole) = (Arc::clone(&bench.broker), bench.client.outbox.credits().0);
+    broker.shards[0].state.lock().route_at_most(0);
+    let mut requests = (0..100).map(|_| bench.request("", "dead", NO_PROPERTIES)).collect();
+    bench.client.session.submit(&mut requests, &mut Vec::new(), NOW);
+    let left = bench.client.outbox.credits().0;
+    bench.publish("", "q0", NO_PROPERTIES);
+    assert!(bench.ready("q0") < 50 && left < whole);
+    assert_eq!(bench.client.outbox.credits().0, left, "what went to another queue is paid back");
+    while broker.finish_turns(NOW) {}
+    assert_eq!((bench.ready("q0"), bench.client.outbox.credits().0), (101, whole));
+}
+
+#[test]
 fn publishers_wait_while_shards_are_behind_with_what_they_made_themselves() {
     let bench = Bench::new(1);
     let pool = Arc::clone(bench.broker.credit_pool());

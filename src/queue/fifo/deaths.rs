@@ -43,7 +43,8 @@ impl Fifo {
     }
 
     /// Whether dead letters are to arrive, and stay until then.
-    pub(super) fn keeps_letters(&self) -> bool {
+    #[must_use]
+    pub fn keeps_letters(&self) -> bool {
         let strategy = self.options.quorum.map(|rules| rules.dead_letter_strategy);
         strategy == Some(DeadLetterStrategy::AtLeastOnce) && self.options.dead_letter.is_some()
     }

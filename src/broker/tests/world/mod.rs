@@ -98,6 +98,10 @@ fn run(seed: u64, shards: u16, mutation: Mutation) {
     let mut world = World::new(seed, mutation);
     for life in 0..LIVES {
         let broker = open(&world.disk, shards, world.clock.now());
+        // With a third of the seeds most dead letters wait for a later turn, or all of them.
+        if seed.is_multiple_of(3) {
+            broker.shards.iter().for_each(|cell| cell.state.lock().route_at_most(life));
+        }
         live(&mut world, &broker, life);
     }
     take_stock(&mut world, shards);

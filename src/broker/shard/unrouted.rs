@@ -1,0 +1,208 @@
+//! Messages that have died, and for whose letters the turn had no time: one command may reject a million, and one route may take
+//! milliseconds. They wait in a line for each queue, and the lines take turns.
+//!
+//! What would bring more messages into that queue's memory waits in its line, too: the credit of its publishers, and what it
+//! wants from the log. So a line is no longer than what the queue had in memory and its publishers on their way, and holds up nobody else.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem;
+use std::sync::Arc;
+
+use crate::model::hash::IdMap;
+use crate::model::ids::{QueueId, Timestamp};
+use crate::queue::Recorded;
+
+use super::super::envelope::{Arrival, Envelope, LoadRequest};
+use super::super::outbox::Spent;
+use super::super::topology::Topology;
+use super::Shard;
+use super::letters::Dead;
+use super::tickets::Waits;
+
+/// Work, as a turn counts it, for letters that are routed as their messages die; and as much again for those that have waited.
+const ROUTING_MAX: usize = 16 * 1024;
+
+/// Where the envelope comes from that a shard handles. The credit that has paid for it follows on the same way.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    Inbox,
+    Own,
+}
+
+enum Waiting {
+    /// With the number under which it is waited for, if it died as it came.
+    Dead(Dead, Option<u64>),
+    /// Credit or a load, which goes on behind the letters.
+    Behind(Box<Envelope>),
+}
+
+/// See the module's documentation.
+pub(super) struct Unrouted {
+    lines: IdMap<QueueId, VecDeque<Waiting>>,
+    /// The same queues; the first is next.
+    order: VecDeque<QueueId>,
+    /// Bytes of the messages in all lines.
+    memory: u64,
+    /// What this turn has spent on routing at once.
+    pub(super) spent: usize,
+    pub(super) routing_max: usize,
+    pub(super) source: Source,
+    /// For each source, the queues with lines that have got messages from it since its last credit.
+    fed: [BTreeSet<QueueId>; 2],
+}
+
+impl Unrouted {
+    pub(super) fn new() -> Self {
+        Self {
+            lines: IdMap::default(),
+            order: VecDeque::new(),
+            memory: 0,
+            spent: 0,
+            routing_max: ROUTING_MAX,
+            source: Source::Inbox,
+            fed: Default::default(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lines.is_empty()
+    }
+
+    #[inline]
+    pub(super) fn has_line(&self, queue: QueueId) -> bool {
+        !self.is_empty() && self.lines.contains_key(&queue)
+    }
+
+    /// Bytes of the messages that wait.
+    pub(super) fn memory(&self) -> u64 {
+        self.memory
+    }
+
+    /// A message comes to a queue.
+    #[inline]
+    pub(super) fn note_arrival(&mut self, queue: QueueId) {
+        if self.has_line(queue) {
+            self.fed[self.source as usize].insert(queue);
+        }
+    }
+
+    /// Whether the credit that comes next has to wait in some line.
+    pub(super) fn wants_credit(&self) -> bool {
+        !self.fed[self.source as usize].is_empty()
+    }
+
+    /// Has credit wait in the lines of the queues that got what it paid for.
+    pub(super) fn hold_credit(&mut self, spent: &Arc<Spent>, passed: u8) {
+        for queue in mem::take(&mut self.fed[self.source as usize]) {
+            let credit = Envelope::Followed { spent: Arc::clone(spent), passed };
+            self.line(queue).push_back(Waiting::Behind(Box::new(credit)));
+        }
+    }
+
+    fn line(&mut self, queue: QueueId) -> &mut VecDeque<Waiting> {
+        self.lines.get_mut(&queue).expect("a queue is forgotten here with its line")
+    }
+}
+
+impl Shard {
+    /// Sends the letters of a message on their way, now or in a later turn. Of one that died as it came, `waits` says who waits for them.
+    pub(super) fn died(&mut self, dead: Dead, waits: Option<&mut Waits>, now: Timestamp, topology: &Topology) {
+        self.work += 1;
+        let (queue, unrouted) = (dead.queue.id, &mut self.unrouted);
+        if unrouted.spent < unrouted.routing_max && !unrouted.has_line(queue) {
+            self.unrouted.spent += self.route_letters(&dead, waits, now, topology);
+            return;
+        }
+        let number = waits.filter(|waits| waits.is_awaited && matches!(dead.record, Recorded::NotYet)).map(|waits| {
+            let number = waits.arrival.number(&mut self.letters);
+            self.letters.add(number, 1);
+            number
+        });
+        let line = unrouted.lines.entry(queue).or_insert_with(|| {
+            self.queues.get_mut(&queue).expect("a message dies in a queue that is there").dying += 1;
+            unrouted.order.push_back(queue);
+            VecDeque::new()
+        });
+        unrouted.memory += dead.memory();
+        line.push_back(Waiting::Dead(dead, number));
+    }
+
+    /// Has something read for a queue whose messages die, once the letters that are under way have arrived: a deep queue that expires
+    /// would come into memory whole otherwise, if it is read faster than they do. The request goes through all shards, behind what each has.
+    pub(super) fn load_behind_letters(&mut self, queue: QueueId, request: LoadRequest) {
+        let envelope = Envelope::Load { request: Box::new(request), from: self.index };
+        self.send_behind_line(Some(queue), envelope);
+    }
+
+    /// Such a request has had its turn here.
+    pub(super) fn pass_load(&mut self, request: Box<LoadRequest>, from: u16) {
+        let next = if usize::from(self.index) + 1 < self.output.remote.len() { self.index + 1 } else { 0 };
+        if self.has_too_many_unrouted() {
+            // It may be letters of its queue that die again here.
+            let Unrouted { order, lines, .. } = &self.unrouted;
+            let longest = order.iter().copied().max_by_key(|queue| lines[queue].len());
+            self.send_behind_line(longest, Envelope::Load { request, from });
+        } else if next == from {
+            self.output.loads.push(*request);
+        } else {
+            self.forward(next, Envelope::Load { request, from });
+        }
+    }
+
+    /// Whether the lines have as much as all queues may: then nothing more is to die for which no credit waits.
+    pub(super) fn has_too_many_unrouted(&self) -> bool {
+        self.unrouted.memory > self.memory_budget
+    }
+
+    fn send_behind_line(&mut self, queue: Option<QueueId>, envelope: Envelope) {
+        match queue.and_then(|queue| self.unrouted.lines.get_mut(&queue)) {
+            Some(line) => line.push_back(Waiting::Behind(Box::new(envelope))),
+            None => self.forward(self.index, envelope),
+        }
+    }
+
+    /// Goes on with the lines as a turn begins; how much work their routes were. The rest of the turn has no less for that.
+    pub(super) fn route_waiting(&mut self, now: Timestamp, topology: &Topology) -> usize {
+        self.unrouted.spent = 0;
+        let mut work = 0;
+        while let Some(queue) = self.unrouted.order.front().copied() {
+            let Some(waiting) = self.unrouted.line(queue).pop_front() else {
+                self.end_line(queue, now, topology);
+                continue;
+            };
+            work += self.go_on_with(queue, waiting, now, topology);
+            if work >= self.unrouted.routing_max {
+                self.unrouted.order.rotate_left(1);
+                break;
+            }
+        }
+        work
+    }
+
+    /// How much work it was.
+    fn go_on_with(&mut self, queue: QueueId, waiting: Waiting, now: Timestamp, topology: &Topology) -> usize {
+        match waiting {
+            Waiting::Dead(dead, number) => {
+                self.unrouted.memory -= dead.memory();
+                let arrival = number.map_or(Arrival::None, Arrival::Waits);
+                let mut waits = Waits { arrival, ticket: None, is_awaited: number.is_some() };
+                let work = self.route_letters(&dead, Some(&mut waits), now, topology);
+                // One that has no place to go is settled, or is to be tried again.
+                self.dirty_unless_last(queue);
+                if let Some(number) = number {
+                    self.letter_kept(number, now, topology);
+                }
+                return work;
+            }
+            Waiting::Behind(envelope) => self.forward(self.index, *envelope),
+        }
+        1
+    }
+
+    fn end_line(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) {
+        self.unrouted.order.pop_front();
+        self.unrouted.lines.remove(&queue);
+        self.unrouted.fed.iter_mut().for_each(|fed| _ = fed.remove(&queue));
+        self.end_dying(queue, now, topology);
+    }
+}
