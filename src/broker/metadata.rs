@@ -135,6 +135,9 @@ impl Metadata {
                 Ok(self.remove_exchange(&vhost, &exchange))
             }
             Operation::AddQueue { queue, asker, bounds } => self.add_queue(queue, asker, bounds),
+            Operation::AddSuperStream { vhost, exchange, partitions, bounds } => {
+                self.add_super_stream(&vhost, exchange, partitions, bounds)
+            }
             Operation::RemoveQueue { vhost, queue, id } => Ok(self.remove_queue(&vhost, &queue, id)),
             Operation::Bind { vhost, binding } => self.bind(&vhost, binding),
             Operation::Unbind { vhost, binding } => Ok(self.unbind(&vhost, &binding)),
@@ -197,6 +200,30 @@ impl Metadata {
         }
         self.note(|| described::queue_created(&queue));
         self.post(id, Envelope::Create { queue, ask: asker });
+        Ok(Existed::No)
+    }
+
+    fn add_super_stream(
+        &mut self,
+        vhost: &VhostName,
+        exchange: Exchange,
+        partitions: Vec<(NewQueue, Binding)>,
+        [of_exchanges, of_queues]: [Bounds; 2],
+    ) -> Outcome {
+        let VhostTopology { exchanges, queues, limits, .. } = &**self.topology.vhost(vhost).ok_or(Refusal::NoVhost)?;
+        if exchanges.contains_key(&exchange.name)
+            || partitions.iter().any(|(queue, _)| queues.contains_key(&queue.name))
+        {
+            return Ok(Existed::Yes);
+        }
+        if let Some(others) = partitions.len().checked_sub(1) {
+            of_queues.check(|| self.topology.queue_count() + others, queues.size() + others, limits.max_queues)?;
+        }
+        self.add_exchange(vhost, exchange, of_exchanges)?;
+        for (queue, binding) in partitions {
+            self.add_queue(queue, None, Bounds::default()).expect("there is room for all");
+            self.bind(vhost, binding).expect("both ends were just made");
+        }
         Ok(Existed::No)
     }
 

@@ -90,3 +90,33 @@ fn messages_whose_queue_is_lost_stay_until_somebody_lets_them_go() {
     assert!(disk.lose("damaged/log-16"));
     assert_eq!(kept_by_a_start(), 0);
 }
+
+#[test]
+fn nobody_finds_a_part_of_a_super_stream() {
+    use crate::model::names::{QueueName, RoutingKey};
+    use crate::model::request::Request;
+    use crate::model::stream::StreamAsk;
+    let broker = broker(2, Limits { queues_per_vhost: 500, ..Limits::default() });
+    let create = |numbers: Vec<usize>| {
+        let partitions = numbers.iter().map(|number| (QueueName::new(&format!("s-{number}")), RoutingKey::new(b"")));
+        let ask = StreamAsk::CreateSuper {
+            name: "s".into(),
+            partitions: partitions.collect(),
+            arguments: Default::default(),
+        };
+        let mut requests = vec![Request::AskOfStreams { number: 1, ask: Box::new(ask) }];
+        client::Client::new(&broker).session.submit(&mut requests, &mut Vec::new(), NOW);
+    };
+    let found = || {
+        let vhost = Arc::clone(broker.topology().vhost(&"/".into()).unwrap());
+        (vhost.exchanges.contains_key("s"), vhost.queues.size())
+    };
+    std::thread::scope(|scope| {
+        // One too many, one twice, and as many as there may be.
+        let creating = scope.spawn(|| [(0..501).collect(), vec![1, 1], (0..500).collect()].map(create));
+        while !creating.is_finished() {
+            assert!(matches!(found(), (false, 0) | (true, 500)));
+        }
+    });
+    assert_eq!((found(), broker.bindings_from(&"/".into(), Some(&"s".into())).len()), ((true, 500), 500));
+}

@@ -93,6 +93,14 @@ pub(in crate::broker) enum Operation {
         asker: Option<ChannelRef>,
         bounds: Bounds,
     },
+    /// Adds an exchange and queues, each with a binding between the two: all of it, or nothing if one of the names is taken. The bounds are
+    /// those of exchanges and of queues.
+    AddSuperStream {
+        vhost: VhostName,
+        exchange: Exchange,
+        partitions: Vec<(NewQueue, Binding)>,
+        bounds: [Bounds; 2],
+    },
     /// Removes a queue with its bindings, unless the name means another one by now.
     RemoveQueue {
         vhost: VhostName,

@@ -31,8 +31,8 @@ impl Session {
         if exists { Ok(Some(Answer::Done)) } else { Err(Exception::no_exchange(name, vhost)) }
     }
 
-    /// Makes an exchange, unless the same is there. Of several that do so at once, one is told that it was not.
-    pub(super) fn add_exchange(&mut self, declare: &DeclareExchange) -> Result<Existed, Exception> {
+    /// Makes an exchange, unless the same is there.
+    fn add_exchange(&mut self, declare: &DeclareExchange) -> Result<(), Exception> {
         let name = declare.exchange.clone();
         let vhost = self.login()?.vhost.clone();
         let kind = ExchangeKind::from_name(&declare.kind)
@@ -42,7 +42,7 @@ impl Session {
         let arguments = super::bindings::sorted(declare.arguments.clone());
         if let Some(existing) = self.vhost()?.exchanges.get(&name) {
             equivalent(existing, kind, declare, &vhost)?;
-            return Ok(Existed::Yes);
+            return Ok(());
         }
         if name.as_str().starts_with("amq.") {
             let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
@@ -76,7 +76,7 @@ impl Session {
         let existed = self.broker.apply(operation).map_err(refused)?;
         self.refresh();
         match existed {
-            Existed::No => Ok(existed),
+            Existed::No => Ok(()),
             // Somebody has declared it since the snapshot was taken.
             Existed::Yes => self.add_exchange(declare),
         }

@@ -163,7 +163,12 @@ impl Session {
     }
 
     /// Checks everything about a new queue.
-    fn check_new(&self, declare: &DeclareQueue, queue_type: QueueType, vhost: &VhostName) -> Result<(), Exception> {
+    pub(super) fn check_new(
+        &self,
+        declare: &DeclareQueue,
+        queue_type: QueueType,
+        vhost: &VhostName,
+    ) -> Result<(), Exception> {
         let (name, settings) = (&declare.queue, &self.broker.settings);
         check_queue_arguments(queue_type, &declare.arguments)
             .map_err(|error| Exception::precondition_failed(error.text(name, vhost)))?;
@@ -186,27 +191,35 @@ impl Session {
         (0..self.broker.shard_count()).for_each(|shard| self.attach(shard));
         // Driven as well, not only pushed: the batches are empty afterwards, and nobody else would wake those shards.
         self.flush(self.now);
-        let queue = NewQueue {
-            vhost: vhost.clone(),
-            name: declare.queue.clone(),
-            durable: declare.durable,
-            exclusive: declare.exclusive.then_some(self.connection),
-            auto_delete: declare.auto_delete,
-            arguments: sorted(declare.arguments.clone()),
-        };
+        let queue = self.new_queue(&declare, &vhost);
         let bounds = Bounds { all: limits.queues, vhost: limits.queues_per_vhost };
         let outcome = self.broker.apply(Operation::AddQueue { queue, asker: Some(channel), bounds });
         self.refresh();
         match outcome {
             Ok(Existed::No) => {
-                self.broker.registry.churn.add_shared(ChurnNumber::QueuesDeclared, 1);
-                self.broker.registry.churn.add_shared(ChurnNumber::QueuesCreated, 1);
+                self.count_created(1);
                 Ok(None)
             }
             // Somebody has declared it since the snapshot was taken.
             Ok(Existed::Yes) => self.declare_queue(channel, declare),
             Err(refusal) => Err(refused(refusal, ResourceKind::Queue, declare.queue.as_str(), &vhost)),
         }
+    }
+
+    pub(super) fn new_queue(&self, declare: &DeclareQueue, vhost: &VhostName) -> NewQueue {
+        NewQueue {
+            vhost: vhost.clone(),
+            name: declare.queue.clone(),
+            durable: declare.durable,
+            exclusive: declare.exclusive.then_some(self.connection),
+            auto_delete: declare.auto_delete,
+            arguments: sorted(declare.arguments.clone()),
+        }
+    }
+
+    pub(super) fn count_created(&self, queues: u64) {
+        self.broker.registry.churn.add_shared(ChurnNumber::QueuesDeclared, queues);
+        self.broker.registry.churn.add_shared(ChurnNumber::QueuesCreated, queues);
     }
 
     /// Introduces the session to a shard.

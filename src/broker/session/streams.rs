@@ -1,12 +1,15 @@
 //! What clients of the stream protocol ask for by names: streams, super streams, publishers, readers.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use crate::model::entity::{Comparison, Destination, ExchangeKind, Queue, QueueType, queue_arguments_difference};
+use crate::model::entity::{
+    Binding, Comparison, Destination, Exchange, ExchangeKind, Queue, QueueType, queue_arguments_difference,
+};
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConsumerId, QueueId};
-use crate::model::names::{ExchangeName, QueueName, RoutingKey};
-use crate::model::request::{Answer, BindingRequest, DeclareExchange, DeclareQueue, Event};
+use crate::model::names::{ExchangeName, QueueName, RoutingKey, VhostName};
+use crate::model::request::{Answer, DeclareQueue, Event};
 use crate::model::statistics::StreamTotal;
 use crate::model::stream::{Progress, StreamAnswer, StreamAsk, StreamEvent, StreamOrder, StreamRefusal};
 use crate::model::table::{FieldTable, FieldValue};
@@ -14,7 +17,7 @@ use crate::model::table::{FieldTable, FieldValue};
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
 use super::super::journal::{Held, Submission};
-use super::super::metadata::Existed;
+use super::super::metadata::{Bounds, Existed, NewQueue, Operation, Refusal};
 use super::super::topology::VhostTopology;
 use super::{Session, SessionChannel};
 
@@ -187,29 +190,22 @@ impl Session {
     }
 
     fn add_stream(&mut self, stream: &QueueName, arguments: &FieldTable) -> Result<(), StreamRefusal> {
-        let mut arguments = arguments.clone();
-        arguments.push("x-queue-type", FieldValue::string(QueueType::Stream.name()));
+        let declare = declaration(stream, arguments);
         self.check_new_name(stream.as_str())?;
         let existing = self.vhost().ok().and_then(|vhost| vhost.queues.get(stream).cloned());
         if let Some(existing) = existing {
-            let difference = queue_arguments_difference(Comparison::Full, &existing.arguments, &arguments);
+            let difference = queue_arguments_difference(Comparison::Full, &existing.arguments, &declare.arguments);
             let Some((argument, difference)) = difference else { return Err(StreamRefusal::Exists) };
             self.explain(stream.as_str(), &format!("it is there with another {argument}: {difference}"));
             return Err(StreamRefusal::Precondition);
         }
-        let declare = DeclareQueue {
-            queue: stream.clone(),
-            passive: false,
-            durable: true,
-            exclusive: false,
-            auto_delete: false,
-            arguments,
-        };
         let nobody = self.nobody();
-        self.declare_queue(nobody, declare).map(|_| ()).map_err(|exception| {
-            self.explain(stream.as_str(), &exception.to_string());
-            refusal_of(&exception)
-        })
+        self.declare_queue(nobody, declare).map(|_| ()).map_err(|exception| self.refuse_stream(stream, &exception))
+    }
+
+    fn refuse_stream(&self, stream: &QueueName, exception: &Exception) -> StreamRefusal {
+        self.explain(stream.as_str(), &exception.to_string());
+        refusal_of(exception)
     }
 
     fn check_new_name(&self, name: &str) -> Result<(), StreamRefusal> {
@@ -256,7 +252,9 @@ impl Session {
             self.may(Access::Write, ResourceKind::Queue, stream.as_str())?;
         }
         let vhost = Arc::clone(self.vhost().map_err(|exception| refusal_of(&exception))?);
-        let is_there = |(stream, _): &(QueueName, RoutingKey)| vhost.queues.contains_key(stream);
+        let mut names = HashSet::new();
+        let is_there =
+            |(stream, _): &(QueueName, RoutingKey)| vhost.queues.contains_key(stream) || !names.insert(stream.clone());
         if vhost.exchanges.contains_key(name) || partitions.iter().any(is_there) {
             return Err(StreamRefusal::Exists);
         }
@@ -270,51 +268,75 @@ impl Session {
             );
             return Err(StreamRefusal::Precondition);
         }
-        let declare = DeclareExchange {
-            exchange: name.clone(),
-            kind: ExchangeKind::Direct.name().to_owned(),
-            passive: false,
-            durable: true,
-            auto_delete: false,
-            internal: false,
-            arguments: FieldTable(vec![(SUPER_STREAM.into(), FieldValue::Bool(true))]),
-        };
-        // Instances of an application begin at once, and all make their super stream: it is for the one that has made the exchange.
-        if matches!(self.add_exchange(&declare).map_err(|exception| refusal_of(&exception))?, Existed::Yes) {
-            return Err(StreamRefusal::Exists);
-        }
-        let mut made = Vec::new();
-        if let Err(refusal) = self.add_partitions(name, partitions, arguments, &mut made) {
-            // Nothing of it stays, and nothing goes that others have declared meanwhile.
-            let nobody = self.nobody();
-            let _ = self.delete_exchange(nobody, name, false);
-            made.into_iter().for_each(|stream| _ = self.delete_queue(nobody, stream, false, false));
-            return Err(refusal);
-        }
-        self.answer_durably(number, StreamAnswer::Done);
-        Ok(None)
-    }
-
-    fn add_partitions<'a>(
-        &mut self,
-        name: &ExchangeName,
-        partitions: &'a [(QueueName, RoutingKey)],
-        arguments: &FieldTable,
-        made: &mut Vec<&'a QueueName>,
-    ) -> Result<(), StreamRefusal> {
-        let nobody = self.nobody();
-        for (order, (stream, key)) in (0i64..).zip(partitions) {
-            self.add_stream(stream, arguments)?;
-            made.push(stream);
-            let request = BindingRequest {
+        let vhost = self.login().map_err(|exception| refusal_of(&exception))?.vhost.clone();
+        let partition = |(order, (stream, key)): (i64, &(QueueName, RoutingKey))| {
+            let binding = Binding {
                 source: name.clone(),
                 destination: Destination::Queue(stream.clone()),
                 key: key.clone(),
                 arguments: FieldTable(vec![(PARTITION_ORDER.into(), FieldValue::I64(order))]),
             };
-            self.bind(nobody, request).map_err(|exception| refusal_of(&exception))?;
+            Ok((self.new_partition(stream, arguments, &vhost)?, binding))
+        };
+        let partitions = (0..).zip(partitions).map(partition).collect::<Result<_, _>>()?;
+        self.add_super_stream(vhost, name, partitions)?;
+        self.answer_durably(number, StreamAnswer::Done);
+        Ok(None)
+    }
+
+    /// Checks a stream that is to be made with others.
+    fn new_partition(
+        &self,
+        stream: &QueueName,
+        arguments: &FieldTable,
+        vhost: &VhostName,
+    ) -> Result<NewQueue, StreamRefusal> {
+        self.check_new_name(stream.as_str())?;
+        let declare = declaration(stream, arguments);
+        self.check_new(&declare, QueueType::Stream, vhost)
+            .map_err(|exception| self.refuse_stream(stream, &exception))?;
+        Ok(self.new_queue(&declare, vhost))
+    }
+
+    /// With one change of the definitions: clients spread their messages by the number of partitions, so neither they nor a crash are to
+    /// find some of them.
+    fn add_super_stream(
+        &mut self,
+        vhost: VhostName,
+        name: &ExchangeName,
+        partitions: Vec<(NewQueue, Binding)>,
+    ) -> Result<(), StreamRefusal> {
+        let exchange = Exchange {
+            name: name.clone(),
+            kind: ExchangeKind::Direct,
+            durable: true,
+            auto_delete: false,
+            internal: false,
+            arguments: FieldTable(vec![(SUPER_STREAM.into(), FieldValue::Bool(true))]),
+            alternate: None,
+        };
+        let (limits, count) = (self.broker.limits(), partitions.len() as u64);
+        let bounds = [
+            Bounds { all: limits.exchanges, vhost: limits.exchanges_per_vhost },
+            Bounds { all: limits.queues, vhost: limits.queues_per_vhost },
+        ];
+        let outcome = self.broker.apply(Operation::AddSuperStream { vhost, exchange, partitions, bounds });
+        self.refresh();
+        match outcome {
+            Ok(Existed::No) => {
+                self.count_created(count);
+                Ok(())
+            }
+            Ok(Existed::Yes) => Err(StreamRefusal::Exists),
+            Err(Refusal::LimitOfAll(max) | Refusal::LimitOfVhost(max)) => {
+                self.explain(
+                    name.as_str(),
+                    &format!("with it there would be more than {max} queues or exchanges, which is the limit"),
+                );
+                Err(StreamRefusal::Precondition)
+            }
+            Err(_) => Err(StreamRefusal::NoStream),
         }
-        Ok(())
     }
 
     fn delete_super_stream(&mut self, number: u32, name: &ExchangeName) -> Outcome {
@@ -362,6 +384,20 @@ impl Session {
         let names: Vec<&QueueName> = names.filter(|name| self.stream(name).is_ok()).collect();
         names.iter().try_for_each(|name| self.may(Access::Write, ResourceKind::Queue, name.as_str()))?;
         Ok(Some(StreamAnswer::Names(names.into_iter().map(QueueName::to_string).collect())))
+    }
+}
+
+fn declaration(stream: &QueueName, arguments: &FieldTable) -> DeclareQueue {
+    let mut arguments = arguments.clone();
+    arguments.0.retain(|(key, _)| &**key != "x-queue-type");
+    arguments.push("x-queue-type", FieldValue::string(QueueType::Stream.name()));
+    DeclareQueue {
+        queue: stream.clone(),
+        passive: false,
+        durable: true,
+        exclusive: false,
+        auto_delete: false,
+        arguments,
     }
 }
 
