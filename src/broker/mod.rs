@@ -459,12 +459,12 @@ impl Broker {
     /// there was any.
     fn dispatch(&self, shard: u16, output: &mut TurnOutput) -> bool {
         if !output.removed.is_empty() {
-            if output.submission.batch.is_empty() {
+            if output.submission.batch.is_empty() && output.origins.is_empty() {
                 self.remove_queues(&mut output.removed, &mut output.submission.batch);
             } else {
                 // What was done before a queue ended precedes its end in the log, and nobody hears of anything before that.
                 let batch = mem::replace(&mut output.submission.batch, self.journal.spare());
-                self.submit(Submission { batch, ..Submission::default() });
+                self.submit_with_origins(Submission { batch, ..Submission::default() }, output);
             }
             return true;
         }
@@ -488,15 +488,8 @@ impl Broker {
         }
         if !output.submission.is_empty() {
             let next = Submission { batch: self.journal.spare_like(&output.submission.batch), ..Submission::default() };
-            let mut submission = mem::replace(&mut output.submission, next);
-            if output.origins.is_empty() {
-                self.submit(submission);
-            } else {
-                let mut origins = self.origins.lock();
-                origins.append(&mut submission.batch, &mut output.origins, output.at);
-                // Under the lock: their order is that of their numbers.
-                self.submit(submission);
-            }
+            let submission = mem::replace(&mut output.submission, next);
+            self.submit_with_origins(submission, output);
             return true;
         }
         if !output.loads.is_empty() {
@@ -516,6 +509,18 @@ impl Broker {
             }
         }
         false
+    }
+
+    /// Submits records of a turn in one batch with the entry that says whose publishes they are.
+    fn submit_with_origins(&self, mut submission: Submission, output: &mut TurnOutput) {
+        if output.origins.is_empty() {
+            self.submit(submission);
+        } else {
+            let mut origins = self.origins.lock();
+            origins.append(&mut submission.batch, &mut output.origins, output.at);
+            // Under the lock: their order is that of their numbers.
+            self.submit(submission);
+        }
     }
 
     fn tell_loss(&self, id: QueueId, count: u64) {

@@ -11,13 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::log::{Batch, Head, Log, LogError, LogId, Range, RecoveredLog};
-use crate::model::ids::{ChannelRef, ConnectionId, QueueId, Timestamp};
+use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::narrow::narrow;
 
 /// The log of origins.
 pub(super) const ORIGINS: LogId = LogId(2);
 const RUNS: u8 = 1;
 const BEGINS: u8 = 2;
+const NO_QUEUE: QueueId = QueueId(0);
 /// How long it is known where a publish came from: longer than anybody publishes it again.
 const LIFETIME_MS: u64 = 60_000;
 /// How long the next node that leads keeps that: what is published again may take minutes to cross a slow network.
@@ -54,6 +55,16 @@ pub(super) fn note_leaving(runs: &mut Vec<Run>, connection: ConnectionId, queue:
     if runs.is_empty() {
         runs.push(Run { connection, channel: 0, queue, first: 0, last: 0 });
     }
+}
+
+/// A consumer of another node ends with its queue. Should that node not hear of it, the consumer is not to go on in a later queue of the
+/// same name: a run of no channel and no queue.
+pub(super) fn note_cancelled(runs: &mut Vec<Run>, consumer: ConsumerId) {
+    note(runs, no_channel(consumer.connection), NO_QUEUE, consumer.serial.into());
+}
+
+fn no_channel(connection: ConnectionId) -> ChannelRef {
+    ChannelRef { connection, serial: 0, number: 0 }
 }
 
 /// The log of origins while this node writes it.
@@ -163,6 +174,11 @@ impl Known {
         }
         runs.values_mut().for_each(|runs| runs.sort_unstable());
         Ok(((!runs.is_empty()).then(|| Self { runs, until: now.plus(KNOWN_MS) }), led))
+    }
+
+    /// Whether a consumer has ended with its queue.
+    pub(super) fn is_cancelled(&self, consumer: ConsumerId) -> bool {
+        self.has(no_channel(consumer.connection), NO_QUEUE, consumer.serial.into())
     }
 
     /// Whether a queue has got a publish.

@@ -384,9 +384,7 @@ impl RemoteSession {
     /// There is a node that leads: tells it all that it has to know.
     pub fn meet(&mut self, now: Timestamp, events: &mut Vec<Event>) {
         (self.is_linked, self.has_heard) = (true, false);
-        let oldest = self.channels.values().filter_map(Channel::oldest).min();
-        if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
-            let text = "no node led for too long to say what became of the last publishes".to_owned();
+        if let Some(text) = self.why_not_again(now) {
             return events.push(Event::ForceClose { text });
         }
         let step = |is_done: bool| if is_done { Step::Ask } else { Step::Tell };
@@ -418,6 +416,16 @@ impl RemoteSession {
         }
         self.steps.extend(self.is_closing.then_some(Step::Tell(Request::CloseConnection)));
         self.go_on(now);
+    }
+
+    /// Why what is under way cannot be told to another node: it might happen twice.
+    fn why_not_again(&self, now: Timestamp) -> Option<String> {
+        let oldest = self.channels.values().filter_map(Channel::oldest).min();
+        if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
+            return Some("no node led for too long to say what became of the last publishes".to_owned());
+        }
+        let removal = self.channels.values().find_map(|channel| removal_of(channel.asked.as_ref()?))?;
+        Some(format!("another node leads, and it is not known whether the one before has {removal}"))
     }
 
     /// Whether there is more to tell to a node that begins to lead, and room for it.
@@ -696,6 +704,28 @@ impl RemoteSession {
             self.offsets.remove(&consumer.serial);
         }
         Some(channel)
+    }
+}
+
+/// What a request takes away, if anything. Done twice, it would take what others have put there on seeing it done.
+fn removal_of(ask: &Ask) -> Option<String> {
+    match ask {
+        Ask::PurgeQueue { queue } => Some(format!("purged queue '{queue}'")),
+        Ask::DeleteQueue { queue, .. } => Some(format!("deleted queue '{queue}'")),
+        Ask::DeleteExchange { exchange, .. } => Some(format!("deleted exchange '{exchange}'")),
+        Ask::Unbind(binding) => Some(format!("removed a binding of exchange '{}'", binding.source)),
+        Ask::DeclareExchange(_)
+        | Ask::DeclareQueue(_)
+        | Ask::CheckAccess { .. }
+        | Ask::Bind(_)
+        | Ask::Consume(_)
+        | Ask::Cancel { .. }
+        | Ask::Get { .. }
+        | Ask::ChannelPrefetch { .. }
+        | Ask::Recover { .. }
+        | Ask::Commit { .. }
+        | Ask::Rollback
+        | Ask::Proceed => None,
     }
 }
 

@@ -133,6 +133,11 @@ def resetting(node: Node):
     return _dropping(node, *rules, target="REJECT --reject-with tcp-reset")
 
 
+def unanswered(node: Node, port: int):
+    """What it sends from that port arrives, and no bytes come back."""
+    return _dropping(node, f"INPUT {CONTENT} --dport {port}")
+
+
 def swallowing(node: Node, port: int):
     """Nothing passes on the connection from that port."""
     return _dropping(node, *(f"{way} --protocol tcp --{end} {port}" for way in ("INPUT", "OUTPUT") for end in ("sport", "dport")))

@@ -7,6 +7,7 @@ import shutil
 import socket
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -117,6 +118,70 @@ def holder_with_port(leader: Node, node: Node):
     assert holding.basic_get("work")[2] == b"held"
     (port,) = network.ports_towards(node, leader) - before
     return holding, port
+
+
+@contextlib.contextmanager
+def last_words_lost(leader: Node, node: Node, port: int):
+    """The leader hears the client with the link from that port, is not heard by it, and at last dies."""
+    with network.unanswered(node, port):
+        yield
+        leader.end()
+        # Its system goes on sending what was not heard.
+        eventually(lambda: port in network.ports_towards(node, leader), False)
+
+
+def count_at(channel, queue: str) -> int:
+    return channel.queue_declare(queue, passive=True).method.message_count
+
+
+def a_purge_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+    other.queue_declare("q", durable=True)
+    other.basic_publish("", "q", b"old", PERSISTENT)
+    with ThreadPoolExecutor() as beside, last_words_lost(leader, node, port):
+        purged = beside.submit(channel.queue_purge, "q")
+        eventually(lambda: count_at(other, "q"), 0)
+        other.basic_publish("", "q", b"new", PERSISTENT)
+    assert count_at(other, "q") == 1
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*has purged queue 'q'"):
+        purged.result()
+
+
+def a_reader_does_not_hear_that_its_stream_is_deleted(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+    told = []
+
+    def write(count: int) -> None:
+        other.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        for number in range(count):
+            other.basic_publish("", "s", b"%d" % number)
+
+    write(2)
+    channel.basic_qos(prefetch_count=10)
+    channel.add_on_cancel_callback(lambda _: told.append("cancelled"))
+    channel.basic_consume("s", lambda *delivery: told.append(delivery[-1]))
+    with last_words_lost(leader, node, port):
+        other.queue_delete("s")
+        write(3)
+    eventually(lambda: channel.connection.sleep(0.1) or told, ["cancelled"])
+
+
+def a_message_dies_at_once_and_its_confirm_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+    other.queue_declare("letters", durable=True)
+    for limit in ("x-message-ttl", "x-max-length"):
+        arguments = {limit: 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "letters"}
+        other.queue_declare(limit, durable=True, arguments=arguments)
+        other.queue_bind(limit, "amq.fanout")
+    unconfirmed = channel.connection.channel()
+    with ThreadPoolExecutor() as beside, last_words_lost(leader, node, port):
+        unconfirmed.basic_publish("", "x-message-ttl", b"", PERSISTENT)
+        confirmed = beside.submit(channel.basic_publish, "amq.fanout", "", b"", PERSISTENT)
+        eventually(lambda: count_at(other, "letters"), 3)
+        # Until other shards have heard that as well.
+        time.sleep(1)
+    confirmed.result()
+    assert count_at(channel, "letters") == 3
 
 
 def only_the_leader_sees_a_link_fail(_cluster: Cluster, leader: Node, node: Node) -> None:
@@ -348,6 +413,9 @@ FAULTS = [
     one_link_falls_silent_with_bytes_under_way,
     a_publisher_is_gone_long_before_the_leader_has_all,
     only_the_leader_sees_a_link_fail,
+    a_purge_is_done_and_its_answer_is_lost,
+    a_reader_does_not_hear_that_its_stream_is_deleted,
+    a_message_dies_at_once_and_its_confirm_is_lost,
     a_client_ends_while_the_leader_cannot_be_told,
     the_owner_of_a_queue_is_late_for_the_next_leader,
     only_the_way_to_the_leader_is_cut,

@@ -66,6 +66,10 @@ impl Session {
     ) -> Result<Option<Answer>, Exception> {
         self.broker.consumer_returned();
         let (consumer, tag, name) = (request.consumer, request.tag.clone(), request.queue.clone());
+        if self.broker.common.known.as_ref().is_some_and(|known| known.is_cancelled(consumer)) {
+            events.push(Event::ConsumerCancelled { consumer, tag });
+            return Ok(Some(Answer::Done));
+        }
         self.consume(channel, request).or_else(|exception| {
             if self.has_question() {
                 return Err(exception);

@@ -120,6 +120,9 @@ impl Shard {
             let mut waits = Waits { arrival: fan_out.arrival, ticket: None, is_awaited };
             self.after_arrival(queue, Some(&mut waits), now, topology);
             fan_out.arrival = waits.arrival;
+            if matches!(put, Put::Died) {
+                self.note_died_in(queue, fan_out.publish.origin, fan_out.arrival);
+            }
         }
         let verdict = if fan_out.rejected { Verdict::Rejected } else { Verdict::Confirmed };
         let origin = fan_out.publish.origin;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use crate::model::ids::ConnectionId;
+
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
 use super::super::stirred::StirredFlags;
@@ -22,6 +24,13 @@ pub(in crate::broker) struct Common {
     /// What clients of other nodes may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
+}
+
+impl Common {
+    /// Whether a client is one of another node, and so would go on with the next node that leads.
+    pub(super) fn is_guest(&self, connection: ConnectionId) -> bool {
+        self.is_shared && connection.node() != self.node
+    }
 }
 
 impl Default for Common {

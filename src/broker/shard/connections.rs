@@ -56,7 +56,7 @@ impl Shard {
         }
         while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
-            if self.common.is_shared && connection.node() != self.common.node {
+            if self.common.is_guest(connection) {
                 origins::note_leaving(&mut self.output.origins, connection, queue);
             }
             self.command(queue, Command::ConnectionDown(connection), None, now, topology);
@@ -71,7 +71,7 @@ impl Shard {
 
     /// Another node forgets then what it has kept for the next one that leads: so all that came before is to be committed.
     fn tell_end(&mut self, connection: ConnectionId, end: Internal) {
-        if self.common.is_shared && connection.node() != self.common.node {
+        if self.common.is_guest(connection) {
             self.tell_durably(connection, Event::Internal(end));
         } else {
             self.tell(connection, Event::Internal(end));

@@ -12,6 +12,7 @@ use crate::queue::{Effect, Verdict};
 use super::super::envelope::{Envelope, LoadRequest};
 use super::super::journal::Held;
 use super::super::link::Link;
+use super::super::origins;
 use super::super::topology::Topology;
 use super::Shard;
 use super::letters::Dead;
@@ -66,6 +67,9 @@ impl Shard {
                 Effect::ConsumerCancelled { consumer, tag } => {
                     if let Some(link) = self.links.get_mut(&consumer.connection) {
                         link.consumers.remove(&consumer);
+                    }
+                    if self.common.is_guest(consumer.connection) {
+                        origins::note_cancelled(&mut self.output.origins, consumer);
                     }
                     // Behind the answer to whoever deletes the queue, which may wait for the log.
                     if let Some(definition) = self.definition(queue).cloned() {

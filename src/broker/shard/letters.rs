@@ -20,8 +20,9 @@ use crate::queue::{DeathHistory, Publish, PublishOrigin, Reason, Recorded, Verdi
 use crate::routing::{Facts, Targets};
 
 use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
+use super::super::origins;
 use super::super::topology::Topology;
-use super::tickets::{Owed, Waits};
+use super::tickets::{Open, Owed, Waits};
 use super::{Leaving, OwnedQueue, Shard};
 
 /// Comparisons for where a letter goes that take as long as an envelope.
@@ -231,6 +232,7 @@ impl Shard {
         let is_awaited = ticket.is_some() || matches!(confirm, Some((.., Verdict::Confirmed)));
         let mut waits = Waits { arrival: Arrival::None, ticket, is_awaited };
         self.after_arrival(queue, Some(&mut waits), now, topology);
+        self.note_died_in(queue, origin, waits.arrival);
         match (waits.arrival, confirm) {
             (Arrival::Passed, _) => {}
             (Arrival::None, Some((channel, sequence, verdict))) => self.confirm(channel, sequence, verdict),
@@ -239,6 +241,15 @@ impl Shard {
                 self.owe(number, Some(Owed::Confirm(channel, sequence, verdict)), now, topology);
             }
             (Arrival::Waits(number), None) => self.owe(number, ticket.map(Owed::Letter), now, topology),
+        }
+    }
+
+    /// A queue has taken a publish that has no record there. Once its letters are kept, the next node that leads is not to take it again.
+    pub(super) fn note_died_in(&mut self, queue: QueueId, origin: PublishOrigin, arrival: Arrival) {
+        if let (PublishOrigin::Channel { channel, .. }, Arrival::Waits(number)) = (origin, arrival)
+            && self.common.is_guest(channel.connection)
+        {
+            self.letters.open.get_mut(&number).expect("it is waited for").died_in.push(queue);
         }
     }
 
@@ -268,17 +279,18 @@ impl Shard {
 
     /// A letter is in its queues for good: whatever this shard has for the log from here on comes after it.
     pub(super) fn letter_kept(&mut self, number: u64, now: Timestamp, topology: &Topology) {
-        match self.letters.kept(number) {
-            None => {}
-            Some((Owed::Record(queue, index), refused_by)) => {
-                self.died_for_good(queue, (index, refused_by), now, topology);
+        let Some(Open { owed: Some(owed), refused_by, died_in, .. }) = self.letters.kept(number) else { return };
+        match owed {
+            Owed::Record(queue, index) => self.died_for_good(queue, (index, refused_by), now, topology),
+            Owed::Confirm(channel, sequence, verdict) => {
+                died_in.into_iter().for_each(|queue| origins::note(&mut self.output.origins, channel, queue, sequence));
+                self.confirm_durably(channel, sequence, verdict);
             }
-            Some((Owed::Confirm(channel, sequence, verdict), _)) => self.confirm_durably(channel, sequence, verdict),
-            Some((Owed::Letter(ticket), refused_by)) => {
+            Owed::Letter(ticket) => {
                 refused_by.into_iter().for_each(|queue| self.refuse_letter(Some(ticket), queue));
                 self.keep_letter(Some(ticket), now, topology);
             }
-            Some((Owed::Move(outbox), _)) => self.tell_mover(&outbox),
+            Owed::Move(outbox) => self.tell_mover(&outbox),
         }
     }
 

@@ -43,6 +43,8 @@ pub(super) struct Open {
     pub(super) owed: Option<Owed>,
     /// Queues that refused it: they are full.
     pub(super) refused_by: Vec<QueueId>,
+    /// Queues that took the publish of a client of another node, and in which it died at once.
+    pub(super) died_in: Vec<QueueId>,
 }
 
 /// Who waits for the letters of a message that comes to a queue and dies at once.
@@ -61,7 +63,7 @@ impl Letters {
     /// Waits for this many letters; the number that they are to carry.
     pub(super) fn open(&mut self, left: u32, owed: Option<Owed>) -> u64 {
         self.last += 1;
-        self.open.insert(self.last, Open { left, owed, refused_by: Vec::new() });
+        self.open.insert(self.last, Open { left, owed, refused_by: Vec::new(), died_in: Vec::new() });
         self.last
     }
 
@@ -83,14 +85,13 @@ impl Letters {
     }
 
     /// A letter is in its queues for good, but those that refused it. If it was the last: what is owed, and who refused.
-    pub(super) fn kept(&mut self, number: u64) -> Option<(Owed, Vec<QueueId>)> {
+    pub(super) fn kept(&mut self, number: u64) -> Option<Open> {
         let open = self.open.get_mut(&number).expect("a letter is kept once");
         open.left -= 1;
         if open.left > 0 {
             return None;
         }
-        let open = self.open.remove(&number)?;
-        open.owed.map(|owed| (owed, open.refused_by))
+        self.open.remove(&number)
     }
 }
 
