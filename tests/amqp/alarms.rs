@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::{
     client::{Client, Handshake, PATIENCE},
     harness::{Broker, own_broker},
-    methods::{basic, channel, confirm, connection, queue},
+    methods::{basic, channel, confirm, connection, queue, tx},
     wire::{Properties, Reader, Table},
 };
 
@@ -122,6 +122,26 @@ fn acknowledgements_overtake_publishes_that_wait() {
     }
     both.expect(0, UNBLOCKED);
     both.wait_for_count(2, "after", 1);
+}
+
+#[test]
+fn acknowledgements_overtake_nothing_else() {
+    let Some(broker) = own_broker("[storage]\ndisk_free_limit = \"1000000GiB\"\n") else { return };
+    for (between, left) in [(Vec::new(), 0), (tx::select().frame(1), 1)] {
+        let mut client = broker.connect();
+        queue_named(&mut client, "q");
+        client.publish(1, "", "q", "first");
+        client.expect(0, BLOCKED);
+        client.wait_for_message(1, "q", 0);
+        client.publish(1, "", "q", "held");
+        client.send_bytes(&[between, basic::ack(1, 0).frame(1)].concat());
+        client.close();
+        assert_eq!(
+            broker.connect().message_count(1, "q"),
+            left,
+            "an acknowledgement in a transaction needs its commit"
+        );
+    }
 }
 
 #[test]

@@ -182,6 +182,35 @@ fn a_close_does_not_overtake_a_commit() {
 }
 
 #[test]
+fn who_closes_at_once_hears_what_is_returned_and_refused() {
+    for (number, close) in [(1, channel::close()), (0, connection::close())] {
+        for (exchange, told) in [("", (60, 50)), ("no such exchange", (20, 40))] {
+            let mut client = broker().connect();
+            let publish = client.message_bytes(1, &basic::publish(exchange, "nowhere", 1), &Properties::default(), b"");
+            client.send_bytes(&[publish, close.frame(number)].concat());
+            client.expect(1, told);
+            client.expect(number, close.reply_ids());
+        }
+    }
+}
+
+#[test]
+fn what_waited_behind_a_refusal_is_read_to_its_end() {
+    let refused = queue::purge("no such queue", 1).frame(1);
+    let mut client = broker().connect();
+    client.send_bytes(&[&refused[..], &channel::close().frame(1)].concat());
+    client.expect(1, (20, 40));
+    client.expect(1, (20, 41));
+
+    let mut client = broker().connect();
+    let publish = client.message_bytes(1, &basic::publish("", "", 0), &Properties::default(), &[7; 1000]);
+    client.send_bytes(&[&refused, &publish[..500]].concat());
+    client.expect(1, (20, 40));
+    client.send_bytes(&publish[500..]);
+    client.open_channel(2);
+}
+
+#[test]
 fn close_while_messages_flow() {
     let mut client = broker().connect();
     let name = client.exclusive_queue(1, &none());

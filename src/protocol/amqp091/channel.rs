@@ -88,6 +88,8 @@ pub(super) enum Pending {
         no_ack: bool,
     },
     AccessGranted,
+    /// The client closes the channel, and is to hear before what is returned or refused of its last publishes.
+    Close,
     Commit,
     /// The commit is submitted; its publishes' verdicts are awaited.
     Committed,
@@ -129,6 +131,10 @@ pub(super) struct Channel {
     pub(super) current: (u16, u16),
     pub(super) pending: Option<Pending>,
     pub(super) kept: VecDeque<Kept>,
+    /// Methods among those that are no publishes.
+    pub(super) kept_others: usize,
+    /// It has published since it last asked something.
+    pub(super) has_published: bool,
     assembly: Option<Assembly>,
     mode: Mode,
     pub(super) unacked: UnackedWindow,
@@ -147,6 +153,8 @@ impl Channel {
             current: (0, 0),
             pending: None,
             kept: VecDeque::new(),
+            kept_others: 0,
+            has_published: false,
             assembly: None,
             mode: Mode::Plain,
             unacked: UnackedWindow::default(),
@@ -335,7 +343,7 @@ impl Channel {
     }
 
     fn submit(&mut self, turn: &mut Turn<'_>, message: Message, mandatory: bool) {
-        *turn.published = true;
+        (*turn.published, self.has_published) = (true, true);
         let statistics = &self.record.statistics;
         statistics.add(ChannelNumber::Published, 1);
         statistics.count_size(message.body_length());
@@ -409,13 +417,22 @@ impl Channel {
 
     /// Makes the channel wait for the answer to `ask`.
     pub(super) fn ask(&mut self, turn: &mut Turn<'_>, ask: Ask, pending: Pending) {
-        self.pending = Some(pending);
+        (self.pending, self.has_published) = (Some(pending), false);
         turn.requests.push(Request::Ask { channel: self.reference, ask });
     }
 
     /// Replies to a method that needs nothing of the broker, once what was asked before is known to have succeeded.
     pub(super) fn proceed(&mut self, turn: &mut Turn<'_>, reply: Option<AMQPClass>) {
         self.ask(turn, Ask::Proceed, Pending::Reply(reply));
+    }
+
+    /// Begins the end that the client has asked for.
+    pub(super) fn close(&mut self, turn: &mut Turn<'_>) {
+        if self.has_published {
+            return self.ask(turn, Ask::Proceed, Pending::Close);
+        }
+        self.phase = Phase::Ending;
+        turn.requests.push(Request::CloseChannel(self.reference));
     }
 
     /// The queue a method names; empty means the one declared last on this channel.
@@ -525,6 +542,7 @@ impl Channel {
         match (self.pending.take(), answer) {
             (Some(Pending::Reply(Some(reply))), _) => turn.send(number, &reply),
             (Some(Pending::Reply(None)), _) => {}
+            (Some(Pending::Close), _) => self.close(turn),
             (Some(Pending::DeclareQueue { nowait }), Answer::QueueDeclared { queue: name, ready, consumers }) => {
                 if !nowait {
                     let reply = queue::DeclareOk {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use amq_protocol::protocol::{AMQPClass, basic, channel as channel_class, connection};
 
-use super::channel::{Channel, Kept, Phase, Turn, channel_close, no_method, take_off, unexpected_frame};
+use super::channel::{Channel, Kept, Pending, Phase, Turn, channel_close, no_method, take_off, unexpected_frame};
 use super::codec::{BODY, Decoded, Decoder, FRAME_END, Frame, FrameError, HEADER, HEARTBEAT, METHOD, Octets};
 use super::consumers::{Consumer, Consumers};
 use super::content::{PayloadMax, WholePublish};
@@ -369,6 +369,7 @@ impl Connection {
                     Frame::Heartbeat { .. } | Frame::Unknown { .. } => return,
                 };
                 self.kept += kept.cost();
+                channel.kept_others += usize::from(kept.is_other_method());
                 channel.kept.push_back(kept);
                 if blocked {
                     self.hold_back(number);
@@ -475,13 +476,15 @@ impl Connection {
         tracing::debug!(connection = self.id.0, channel = number, error = %exception, "channel error");
         take_off(&mut self.assembling, channel.refuse_publish());
         channel.phase = Phase::Closing;
-        channel.pending = None;
-        take_off(&mut self.kept, channel.kept.iter().map(Kept::cost).sum());
-        channel.kept.clear();
+        let has_closed_too = matches!(channel.pending.take(), Some(Pending::Close));
         channel.tags.values().for_each(|consumer| self.consumers.remove(*consumer));
         requests.push(Request::CloseChannel(channel.reference));
         let close = channel_close(&exception, ids);
         self.send(number, &close);
+        if has_closed_too {
+            self.send(number, &AMQPClass::Channel(close_ok()));
+        }
+        self.discard_kept(number, now, requests);
     }
 
     /// Closes the connection with an exception and waits for close-ok.
@@ -630,7 +633,7 @@ impl Connection {
             }
             (State::Tuning | State::Opening | State::Running, connection::AMQPMethod::Close(_)) => {
                 self.state = State::Draining;
-                self.end_if_drained(requests);
+                self.end_if_drained(now, requests);
             }
             _ => self.out_of_place(ids, now, requests),
         }
@@ -733,7 +736,7 @@ impl Connection {
             self.replay(number, now, requests);
         }
         self.confirming = confirming;
-        self.end_if_drained(requests);
+        self.end_if_drained(now, requests);
     }
 
     /// Call when `output` is (nearly) written: returns the credit of the deliveries that were in it, once it is worth a
@@ -874,7 +877,7 @@ impl Connection {
     /// Whether the client has closed it, and waits for close-ok.
     #[must_use]
     pub fn is_ending(&self) -> bool {
-        self.state == State::Ending
+        matches!(self.state, State::Draining | State::Ending)
     }
 
     /// Deliveries that the client has and has not settled, or not for good.

@@ -2,12 +2,12 @@
 
 use amq_protocol::protocol::{AMQPClass, access, basic, channel, confirm, exchange, queue, tx};
 
-use super::channel::{Channel, Pending, Phase, Turn, exchange_reply, queue_reply};
+use super::channel::{Channel, Pending, Turn, exchange_reply, queue_reply};
 use super::method::{Method, cannot_decode};
 use crate::model::entity::Destination;
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::names::{ConsumerTag, ExchangeName, QueueName, RoutingKey};
-use crate::model::request::{Ask, BindingRequest, ConsumeRequest, DeclareExchange, DeclareQueue, Request};
+use crate::model::request::{Ask, BindingRequest, ConsumeRequest, DeclareExchange, DeclareQueue};
 use crate::model::table::FieldTable;
 
 impl Channel {
@@ -37,8 +37,7 @@ impl Channel {
         match method {
             channel::AMQPMethod::Open(_) => Err(Exception::new(ReplyCode::ChannelError, "second 'channel.open' seen")),
             channel::AMQPMethod::Close(_) => {
-                self.phase = Phase::Ending;
-                turn.requests.push(Request::CloseChannel(self.reference));
+                self.close(turn);
                 Ok(())
             }
             channel::AMQPMethod::Flow(flow) if !flow.active => {

@@ -1,16 +1,20 @@
 //! The end that a client asks for. It overtakes nothing that was sent before it, but what an alarm holds back: that may last for hours,
 //! and a client has to be able to leave.
 
-use super::super::channel::{Channel, Kept, Pending};
+use super::super::channel::{Channel, Kept};
 use super::{Connection, Phase, SILENCE_MS, State, connection_close_ok};
 use crate::model::ids::Timestamp;
 use crate::model::request::Request;
 
 impl Connection {
     /// Has the broker end the connection, if its client has asked for that and nothing has to come first.
-    pub(super) fn end_if_drained(&mut self, requests: &mut Vec<Request>) {
+    pub(super) fn end_if_drained(&mut self, now: Timestamp, requests: &mut Vec<Request>) {
+        if self.state != State::Draining {
+            return;
+        }
+        self.ask_behind_publishes(now, requests);
         let open = || self.channels.values().filter(|channel| channel.phase == Phase::Open);
-        if self.state != State::Draining || open().any(|channel| self.comes_first(channel)) {
+        if open().any(|channel| self.comes_first(channel)) {
             return;
         }
         let dropped = open().flat_map(|channel| &channel.kept).filter(|kept| kept.is_publish()).count();
@@ -23,10 +27,21 @@ impl Connection {
         requests.push(Request::CloseConnection);
     }
 
+    /// So that the client hears what is returned or refused of them.
+    fn ask_behind_publishes(&mut self, now: Timestamp, requests: &mut Vec<Request>) {
+        let unasked = self.channels.values().filter(|channel| channel.has_published && channel.takes_publishes());
+        for number in unasked.map(|channel| channel.number()).collect::<Vec<_>>() {
+            self.with_channel(number, now, requests, |channel, turn| {
+                channel.proceed(turn, None);
+                Ok(())
+            });
+        }
+    }
+
     fn comes_first(&self, channel: &Channel) -> bool {
         let is_handled_soon = |kept: &Kept| !(self.blocked && kept.is_publish());
-        let commits = matches!(channel.pending, Some(Pending::Commit | Pending::Committed));
-        channel.kept.front().map_or(commits && !self.blocked, is_handled_soon)
+        // With a full disk the answer may never come.
+        channel.kept.front().map_or_else(|| channel.is_waiting() && !self.is_alarmed(), is_handled_soon)
     }
 
     /// The broker has ended it.

@@ -41,7 +41,10 @@ impl Connection {
     pub(super) fn replay(&mut self, number: u16, now: Timestamp, requests: &mut Vec<Request>) {
         loop {
             let Some(channel) = self.channels.get_mut(&number) else { return };
-            if channel.phase != Phase::Open || channel.is_waiting() {
+            if channel.phase != Phase::Open {
+                return self.discard_kept(number, now, requests);
+            }
+            if channel.is_waiting() {
                 return;
             }
             let is_publish = channel.kept.front().is_some_and(Kept::is_publish);
@@ -52,16 +55,18 @@ impl Connection {
             }
             let Some(kept) = channel.kept.pop_front() else { return };
             take_off(&mut self.kept, kept.cost());
-            let frame = match &kept {
-                Kept::Method(payload) => Frame::Method { channel: number, payload },
-                Kept::Header(payload) => Frame::Header { channel: number, payload },
-                Kept::Body { piece, left, end } => {
-                    let body = BodyPiece { piece, start: false, left: *left, end: *end };
-                    Frame::Body { channel: number, body }
-                }
-            };
-            self.with_channel(number, now, requests, |channel, turn| channel.frame(turn, &frame));
+            channel.kept_others -= usize::from(kept.is_other_method());
+            self.with_channel(number, now, requests, |channel, turn| channel.frame(turn, &kept.frame(number)));
         }
+    }
+
+    /// Takes what a channel that is closing has kept as if it came now: a close among it wants its answer, and a message may go on behind it.
+    pub(super) fn discard_kept(&mut self, number: u16, now: Timestamp, requests: &mut Vec<Request>) {
+        let Some(channel) = self.channels.get_mut(&number) else { return };
+        let all = mem::take(&mut channel.kept);
+        channel.kept_others = 0;
+        take_off(&mut self.kept, all.iter().map(Kept::cost).sum());
+        all.iter().for_each(|kept| self.on_closing_channel(number, &kept.frame(number), now, requests));
     }
 
     pub(super) fn hold_back(&mut self, number: u16) {
@@ -78,7 +83,7 @@ impl Connection {
 }
 
 /// Whether a channel that waits for no answer keeps the frame: behind others; of a blocked connection, publishes and what
-/// follows one on its channel. Acknowledgements overtake those, so that consumers go on.
+/// follows one on its channel. Acknowledgements overtake publishes, so that consumers go on; but no other method, such as a rollback.
 pub(super) fn keeps(channel: &Channel, frame: &Frame<'_>, blocked: bool) -> bool {
     if !blocked {
         return !channel.kept.is_empty();
@@ -86,7 +91,7 @@ pub(super) fn keeps(channel: &Channel, frame: &Frame<'_>, blocked: bool) -> bool
     const PUBLISH: (u16, u16) = (60, 40);
     const SETTLEMENTS: [(u16, u16); 3] = [(60, 80), (60, 90), (60, 120)];
     match *frame {
-        Frame::Method { payload, .. } if SETTLEMENTS.contains(&method::ids(payload)) => false,
+        Frame::Method { payload, .. } if SETTLEMENTS.contains(&method::ids(payload)) => channel.kept_others > 0,
         Frame::Method { payload, .. } => !channel.kept.is_empty() || method::ids(payload) == PUBLISH,
         Frame::Header { .. } | Frame::Body { .. } | Frame::Heartbeat { .. } | Frame::Unknown { .. } => {
             !channel.kept.is_empty()
@@ -97,6 +102,22 @@ pub(super) fn keeps(channel: &Channel, frame: &Frame<'_>, blocked: bool) -> bool
 impl Kept {
     pub(super) fn is_publish(&self) -> bool {
         matches!(self, Self::Method(payload) if method::ids(payload) == (60, 40))
+    }
+
+    /// Whether it is a method, and no publish.
+    pub(super) fn is_other_method(&self) -> bool {
+        matches!(self, Self::Method(_)) && !self.is_publish()
+    }
+
+    fn frame(&self, number: u16) -> Frame<'_> {
+        match self {
+            Self::Method(payload) => Frame::Method { channel: number, payload },
+            Self::Header(payload) => Frame::Header { channel: number, payload },
+            Self::Body { piece, left, end } => {
+                let body = BodyPiece { piece, start: false, left: *left, end: *end };
+                Frame::Body { channel: number, body }
+            }
+        }
     }
 
     pub(super) fn body(body: &BodyPiece<'_>) -> Self {
