@@ -71,6 +71,16 @@ impl Publishes {
         self.window.iter().flatten().map(|(_, publish)| publish)
     }
 
+    /// The number of the latest, unless all are confirmed.
+    pub(super) fn last(&self) -> Option<u64> {
+        self.window.len().checked_sub(1).map(|others| self.first + others as u64)
+    }
+
+    /// Whether one with this number or a lower one is not confirmed.
+    pub(super) fn has_up_to(&self, sequence: u64) -> bool {
+        !self.window.is_empty() && self.first <= sequence
+    }
+
     /// When the oldest was sent first.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         self.window.iter().flatten().map(|(at, _)| *at).next()

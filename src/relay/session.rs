@@ -46,6 +46,8 @@ struct Channel {
     next_unasked: u64,
     /// What waits for an answer.
     asked: Option<Ask>,
+    /// The numbers of the last publishes, with a confirm and without, that were under way when it last asked to take something away.
+    before_removal: [Option<u64>; 2],
     /// It was told of an error: what it has published since then is nowhere, and stays so.
     has_failed: bool,
     is_closing: bool,
@@ -62,6 +64,15 @@ impl Channel {
     /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
     fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
         self.consumers.iter().filter(|request| !self.is_closing || request.queue.as_str() == REPLY_TO)
+    }
+
+    /// What the node that led may or may not have done, and the next one cannot do in its place.
+    fn doubt(&self) -> Option<String> {
+        let mut all = [&self.publishes, &self.unasked].into_iter().zip(self.before_removal);
+        // Sent again, they would miss the binding or queue that they were meant for.
+        let are_overtaken = all.any(|(publishes, last)| last.is_some_and(|last| publishes.has_up_to(last)));
+        let overtaken = || are_overtaken.then(|| "kept what was published before the last removal".to_owned());
+        self.asked.as_ref().and_then(removal_of).or_else(overtaken)
     }
 
     /// When its oldest publish was sent of which it is not known whether its queues have it.
@@ -424,8 +435,8 @@ impl RemoteSession {
         if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
             return Some("no node led for too long to say what became of the last publishes".to_owned());
         }
-        let removal = self.channels.values().find_map(|channel| removal_of(channel.asked.as_ref()?))?;
-        Some(format!("another node leads, and it is not known whether the one before has {removal}"))
+        let doubt = self.channels.values().find_map(Channel::doubt)?;
+        Some(format!("another node leads, and it is not known whether the one before has {doubt}"))
     }
 
     /// Whether there is more to tell to a node that begins to lead, and room for it.
@@ -482,6 +493,7 @@ impl RemoteSession {
                     unasked: Publishes::default(),
                     next_unasked: UNASKED,
                     asked: None,
+                    before_removal: [None; 2],
                     has_failed: false,
                     is_closing: false,
                 };
@@ -513,6 +525,11 @@ impl RemoteSession {
                     channel.publishes.note_sent(now);
                 }
                 self.may_own_queues |= matches!(ask, Ask::DeclareQueue(queue) if queue.exclusive && !queue.passive);
+                if removal_of(ask).is_some() {
+                    // Those of an open transaction come behind it.
+                    let confirmed = channel.publishes.last().filter(|_| !channel.publishes.are_transactional());
+                    channel.before_removal = [confirmed, channel.unasked.last()];
+                }
                 channel.asked = Some(ask.clone());
             }
             Request::CloseChannel(reference) => {

@@ -94,6 +94,38 @@ fn no_more_waits_for_another_node_than_from_a_client() {
 }
 
 #[test]
+fn neither_a_removal_is_repeated_nor_a_publish_that_it_has_overtaken() {
+    use crate::model::request::{Answer, PublishRequest};
+    let channel = crate::model::ids::ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
+    let publish = |sequence| {
+        let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), b"");
+        Request::Publish(PublishRequest {
+            channel,
+            message,
+            mandatory: false,
+            sequence: Some(sequence),
+            transactional: false,
+        })
+    };
+    let answer = Event::Answer { channel, answer: Answer::Done };
+    let confirm = Event::Confirm { channel, first: 1, last: 1, confirmed: true };
+    for (heard, is_closed) in [(vec![&confirm], true), (vec![&answer], true), (vec![&answer, &confirm], false)] {
+        let (mut session, mut output, mut events) =
+            (RemoteSession::new(ConnectionId(1)), Output::default(), Vec::new());
+        session.meet(Timestamp(0), &mut events);
+        let ask = Ask::DeleteExchange { exchange: "x".into(), if_unused: false };
+        session
+            .submit(&mut vec![Request::OpenChannel(channel), publish(1), Request::Ask { channel, ask }], Timestamp(0));
+        heard.iter().for_each(|event| append(&mut output, *event, None));
+        session.receive(&output.take_piece().unwrap(), Timestamp(0), &mut events).unwrap();
+        session.submit(&mut vec![publish(2)], Timestamp(0));
+        session.part(&mut events);
+        session.meet(Timestamp(1), &mut events);
+        assert_eq!(matches!(events.last(), Some(Event::ForceClose { .. })), is_closed, "{heard:?}");
+    }
+}
+
+#[test]
 fn a_vhost_that_was_only_asked_for_is_not_among_what_a_client_had() {
     let mut session = RemoteSession::new(ConnectionId(1));
     session.meet(Timestamp(0), &mut Vec::new());
