@@ -120,6 +120,11 @@ pub(super) enum Envelope {
         request: Box<LoadRequest>,
         from: u16,
     },
+    /// More dead letters of a queue may be routed, once this has passed all shards behind the last ones; so many it has.
+    RouteOn {
+        queue: QueueId,
+        passed: usize,
+    },
     /// What a queue asked the log for.
     Loaded {
         queue: QueueId,

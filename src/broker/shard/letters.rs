@@ -149,6 +149,7 @@ impl Shard {
             }
             by_shard(targets.queues())
         });
+        *work += targets.queues().len().saturating_sub(1);
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };

@@ -236,7 +236,7 @@ impl Shard {
     pub(super) fn has_work(&self) -> bool {
         !self.unfinished.is_empty()
             || !self.own.is_empty()
-            || !self.unrouted.is_empty()
+            || self.unrouted.has_work()
             || !self.inbox.is_empty()
             || !self.touched_streams.is_empty()
     }
@@ -271,7 +271,7 @@ impl Shard {
 
     /// Whether dead letters are on their way that somebody in this shard waits for.
     pub(super) fn has_letters_under_way(&self) -> bool {
-        !self.letters.is_empty()
+        !self.letters.is_empty() || !self.unrouted.is_empty()
     }
 
     /// Ready, unacked and consumers of a queue.

@@ -150,6 +150,7 @@ impl Shard {
             Envelope::Order { connection, queue, order } => self.order(connection, queue, *order, now, topology),
             Envelope::Found { queue, found } => self.found(queue, found),
             Envelope::Load { request, from } => self.pass_load(request, from),
+            Envelope::RouteOn { queue, passed } => self.route_on(queue, passed),
             Envelope::Loaded { queue, first, last, entries } => {
                 self.output.loaded += 1;
                 self.loaded(queue, Command::Loaded { first, last, entries }, now, topology);

@@ -39,7 +39,7 @@ enum Waiting {
 /// See the module's documentation.
 pub(super) struct Unrouted {
     lines: IdMap<QueueId, VecDeque<Waiting>>,
-    /// The same queues; the first is next.
+    /// Those of these queues that do not wait for their last letters to arrive; the first is next.
     order: VecDeque<QueueId>,
     /// Bytes of the messages in all lines.
     memory: u64,
@@ -71,6 +71,11 @@ impl Unrouted {
     #[inline]
     pub(super) fn has_line(&self, queue: QueueId) -> bool {
         !self.is_empty() && self.lines.contains_key(&queue)
+    }
+
+    /// Whether some line can go on.
+    pub(super) fn has_work(&self) -> bool {
+        !self.order.is_empty()
     }
 
     /// Bytes of the messages that wait.
@@ -136,17 +141,29 @@ impl Shard {
 
     /// Such a request has had its turn here.
     pub(super) fn pass_load(&mut self, request: Box<LoadRequest>, from: u16) {
-        let next = if usize::from(self.index) + 1 < self.output.remote.len() { self.index + 1 } else { 0 };
+        let next = self.next_shard();
         if self.has_too_many_unrouted() {
             // It may be letters of its queue that die again here.
-            let Unrouted { order, lines, .. } = &self.unrouted;
-            let longest = order.iter().copied().max_by_key(|queue| lines[queue].len());
+            let longest = self.unrouted.lines.iter().max_by_key(|(_, line)| line.len()).map(|(queue, _)| *queue);
             self.send_behind_line(longest, Envelope::Load { request, from });
         } else if next == from {
             self.output.loads.push(*request);
         } else {
             self.forward(next, Envelope::Load { request, from });
         }
+    }
+
+    /// Has a line go on once the word for that is back from the same round.
+    pub(super) fn route_on(&mut self, queue: QueueId, passed: usize) {
+        if passed == self.output.remote.len() {
+            self.unrouted.order.push_back(queue);
+        } else {
+            self.forward(self.next_shard(), Envelope::RouteOn { queue, passed: passed + 1 });
+        }
+    }
+
+    fn next_shard(&self) -> u16 {
+        if usize::from(self.index) + 1 < self.output.remote.len() { self.index + 1 } else { 0 }
     }
 
     /// Whether the lines have as much as all queues may: then nothing more is to die for which no credit waits.
@@ -172,7 +189,9 @@ impl Shard {
             };
             work += self.go_on_with(queue, waiting, now, topology);
             if work >= self.unrouted.routing_max {
-                self.unrouted.order.rotate_left(1);
+                // Each of these letters may die again in many queues: no more are sent until that has happened.
+                self.unrouted.order.pop_front();
+                self.forward(self.index, Envelope::RouteOn { queue, passed: 0 });
                 break;
             }
         }

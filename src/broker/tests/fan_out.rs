@@ -337,6 +337,32 @@ fn a_deep_queue_that_expires_is_read_no_faster_than_its_letters_arrive() {
 }
 
 #[test]
+fn letters_that_die_again_in_many_queues_do_not_pile_up() {
+    let mut bench = Bench::new(1);
+    let dying = |ttl, exchange| {
+        [
+            ("x-message-ttl", FieldValue::I32(ttl)),
+            ("x-dead-letter-exchange", FieldValue::string(exchange)),
+            ("x-dead-letter-routing-key", FieldValue::string("end")),
+        ]
+    };
+    bench.declare("end", false, &[("x-max-length", FieldValue::I32(1))]);
+    bench.declare("first", false, &dying(1000, "amq.fanout"));
+    for name in (0..200).map(|number| format!("q{number}")) {
+        bench.declare(&name, false, &dying(0, ""));
+        bench.bind(&name);
+    }
+    (0..1000).for_each(|_| _ = bench.publish("", "first", NO_PROPERTIES));
+    let (broker, mut most) = (&bench.broker, 0);
+    broker.drive(0, NOW.plus(2000));
+    while broker.finish_turns(NOW.plus(2000)) {
+        most = most.max(broker.credit_pool().own());
+    }
+    assert!((1..60_000).contains(&most), "{most} of 200,000 letters were under way at once");
+    assert_eq!((bench.ready("first"), bench.ready("end"), broker.has_letters_under_way()), (0, 1, false));
+}
+
+#[test]
 fn letters_that_wait_for_their_routes_hold_the_credit_of_their_publishers_alone() {
     let mut bench = Bench::new(1);
     bench.queues(1);
