@@ -700,3 +700,25 @@ fn every_lane_of_a_recovered_queue_is_loaded() {
     }
     assert_eq!(got, 70);
 }
+
+#[test]
+fn what_has_expired_on_the_disk_dies_in_its_order_whichever_load_is_answered_first() {
+    let dead_letter = Some(DeadLetterTarget { exchange: "x".into(), routing_key: None });
+    let mut harness = Harness::new(QueueOptions { dead_letter, ..QueueOptions::default() }, Durability::Durable);
+    harness.step(Step::Publish {
+        count: 1000,
+        priority: 0,
+        size: 8000,
+        headers: 0,
+        expiration_ms: Some(10),
+        persistent: true,
+    });
+    harness.step(Step::Restart(64));
+    harness.now = 100;
+    harness.step(Step::Tick);
+    while let Some(which) = harness.loads.len().checked_sub(1) {
+        harness.step(Step::Answer { which, damaged: None });
+        assert!(harness.held.keys().rev().zip((1..=1000).rev()).all(|(held, index)| *held == index));
+    }
+    assert!(harness.held.is_empty());
+}

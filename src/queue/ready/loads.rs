@@ -14,9 +14,6 @@ use crate::model::narrow::narrow;
 /// Loads under way, at most.
 const LOADS_MAX: usize = 4;
 
-/// As long as this many loads are under way, none begins only to let messages expire.
-const LOADS_FOR_EXPIRY_MAX: usize = 2;
-
 #[derive(Debug, Default)]
 pub(super) struct Loads {
     /// Lane and indexes.
@@ -118,7 +115,8 @@ impl Ready {
             loads.under_way.push((number, range));
             load(range, memory);
         }
-        while loads.under_way.len() < LOADS_FOR_EXPIRY_MAX {
+        // One at a time: of two the later may be there first, and its dead letters would be, too.
+        while loads.under_way.is_empty() {
             let Some((number, first)) = loads.wanted.pop_front() else { break };
             let Some(lane) = lanes.get_mut(usize::from(number)) else { continue };
             let Some((range, memory)) = lane.backlog.request_wanted(first) else { continue };
