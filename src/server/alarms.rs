@@ -39,6 +39,8 @@ const OWN_DISK: u8 = !(MEMORY | Cause::OtherDisks as u8);
 
 /// The free space is measured at least this often when there is little left.
 const CHECK_MIN: Duration = Duration::from_millis(100);
+/// How often threads give back what is free during a memory alarm.
+const RELEASING: Duration = Duration::from_secs(1);
 /// As fast as disks are filled, in bytes a second.
 const FILLING_MAX: u64 = 1 << 30;
 
@@ -182,6 +184,29 @@ async fn watch_memory(shared: Arc<Shared>, interval: Duration) {
     loop {
         ticks.tick().await;
         check_memory(&shared);
+    }
+}
+
+/// Has the runtime that it runs on give back what is free, as long as this node has too little memory.
+pub(super) async fn keep_releasing(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(RELEASING).await;
+        if shared.alarms.holds(Cause::Memory) {
+            release_memory(&tokio::runtime::Handle::current());
+        }
+    }
+}
+
+/// Has each thread of a runtime give back what is free: the alarm leaves them nothing to do, and so would never end.
+pub(super) fn release_memory(runtime: &tokio::runtime::Handle) {
+    // The threads for what blocks take turns, and those that get none end.
+    runtime.spawn_blocking(warren_allocator::release);
+    for _ in 0..runtime.metrics().num_workers() {
+        runtime.spawn(async {
+            warren_allocator::release();
+            // The next task is for another thread.
+            std::thread::sleep(Duration::from_millis(1));
+        });
     }
 }
 

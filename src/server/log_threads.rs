@@ -107,6 +107,7 @@ fn maintain(shared: &Arc<Shared>, reserve: u64) -> Result<(), LogError> {
                     tracing::info!("the log is kept in order again");
                 }
                 if !worked {
+                    take_back_memory(shared);
                     shared.care.wait(WAIT);
                     ripening = Ripening::new(Instant::now());
                 }
@@ -126,11 +127,16 @@ fn maintain(shared: &Arc<Shared>, reserve: u64) -> Result<(), LogError> {
     Ok(())
 }
 
+/// What others have freed of this thread's memory; during an alarm it goes to the system.
+fn take_back_memory(shared: &Shared) {
+    if shared.alarms.holds(Cause::Memory) { warren_allocator::release() } else { warren_allocator::reclaim() }
+}
+
 fn read(shared: &Arc<Shared>) -> Result<(), LogError> {
     let (mut stalled, mut reclaimed) = (false, Instant::now());
     while !shared.stopping.load(Ordering::Acquire) {
         if reclaimed.elapsed() >= RECLAIMING {
-            warren_allocator::reclaim();
+            take_back_memory(shared);
             reclaimed = Instant::now();
         }
         match shared.broker.serve_load(WAIT) {

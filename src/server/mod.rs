@@ -404,6 +404,8 @@ async fn serve(
         // Nor while the disks are full. No client has been let in, and so none is promised anything.
         () = signals::overdue(config.shutdown.timeout) => return Ok(Ended::Stopped),
     };
+    tokio::spawn(alarms::keep_releasing(Arc::clone(&shared)));
+    http.spawn(alarms::keep_releasing(Arc::clone(&shared)));
     definitions::look_after(&shared.broker, loaded);
     listen(&shared, loaded, certificates.amqp.as_ref(), &stopped, &ports)?;
     management::start(&management, config, &process, &certificates, &stopped, ports, http)?;

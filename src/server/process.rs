@@ -272,6 +272,11 @@ pub(super) fn fetch(
 
 /// As [`Node::work`].
 pub(super) fn work(work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
+    let work = || {
+        // It may read messages for others, as did the work before it on this thread.
+        warren_allocator::reclaim();
+        work();
+    };
     Box::pin(async { spawn_blocking(work).await.map_err(|error| error.to_string()) })
 }
 

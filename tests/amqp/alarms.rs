@@ -47,6 +47,15 @@ fn publish_until_blocked(client: &mut Client, name: &str) {
     }
 }
 
+/// The first message of a connection is taken even now: some more keep the alarm from ending by a whim.
+fn deepen_alarm(broker: &Broker, name: &str) {
+    for _ in 0..160 {
+        let mut other = broker.connect();
+        other.publish(1, "", name, vec![7; BODY]);
+        other.expect(0, BLOCKED);
+    }
+}
+
 #[test]
 fn publishers_wait_and_consumers_go_on() {
     let Some(broker) = tight_broker(48 << 20) else { return };
@@ -55,12 +64,7 @@ fn publishers_wait_and_consumers_go_on() {
     queue_named(&mut consumer, "after");
     let mut publisher = broker.connect();
     publish_until_blocked(&mut publisher, "full");
-    // The first message of a connection is taken even now: some more keep the alarm from ending by a whim.
-    for _ in 0..40 {
-        let mut other = broker.connect();
-        other.publish(1, "", "full", vec![7; BODY]);
-        other.expect(0, BLOCKED);
-    }
+    deepen_alarm(&broker, "full");
     let published = consumer.message_count(1, "full");
     // It is not told before it publishes, and its other methods are served.
     let mut late = broker.connect();
@@ -109,6 +113,7 @@ fn acknowledgements_overtake_publishes_that_wait() {
     both.call(2, &basic::qos(0, 1, 0));
     both.call(1, &confirm::select(0));
     publish_until_blocked(&mut both, "full");
+    deepen_alarm(&broker, "full");
     while both.try_recv(1, Duration::from_millis(50)).is_ok() {}
     let published = both.message_count(2, "full");
     both.publish(1, "", "after", "held");
@@ -218,6 +223,7 @@ fn a_blocked_client_hears_heartbeats_and_is_not_dropped_for_silence() {
     queue_named(&mut operator, "full");
     let mut publisher = broker.connect_with(&Handshake { heartbeat: 1, ..Handshake::default() });
     publish_until_blocked(&mut publisher, "full");
+    deepen_alarm(&broker, "full");
     // A client that is not blocked would be dropped after at most three of its intervals.
     let end = Instant::now() + Duration::from_millis(4200);
     let before = publisher.heartbeats;

@@ -760,22 +760,11 @@ impl Cluster {
         if self.house.get().is_none() {
             self.observer.tell_alarms(&report);
             if report.facts.memory_alarm {
-                self.release_memory();
+                super::alarms::release_memory(&self.others);
             }
         }
         if let Ok(text) = serde_json::to_vec(&report) {
             self.links.nodes().into_iter().for_each(|node| self.links.report(node, &text));
-        }
-    }
-
-    /// Has each thread that works for clients give back what is free: the alarm leaves them nothing to do, and so would never end.
-    fn release_memory(&self) {
-        for _ in 0..self.others.metrics().num_workers() {
-            self.others.spawn(async {
-                warren_allocator::release();
-                // The next task is for another thread.
-                std::thread::sleep(Duration::from_millis(1));
-            });
         }
     }
 
