@@ -33,6 +33,8 @@ pub struct DeathHistory {
     blind_keys: Vec<RoutingKey>,
     /// A dead-letter routing key replaced the message's keys, so its CC header has lost its effect.
     keys_replaced: bool,
+    /// How often its letter has gone to several queues since a client last gave it back. The log does not have this.
+    fan_outs: u8,
 }
 
 /// Bytes of memory that a death takes besides what it points to, and that each of its keys takes besides its bytes.
@@ -150,6 +152,17 @@ impl DeathHistory {
         Self { blind_keys, ..Self::default() }
     }
 
+    /// The letter of its last death goes to so many queues.
+    pub fn note_recipients(&mut self, count: usize) {
+        self.fan_outs = self.fan_outs.saturating_add(u8::from(count > 1));
+    }
+
+    /// Whether it is a copy of a copy, both made of dead letters without a client's doing.
+    #[must_use]
+    pub fn has_multiplied(&self) -> bool {
+        self.fan_outs > 1
+    }
+
     /// Bytes of memory that it takes, whatever others share of it.
     #[must_use]
     pub fn memory(&self) -> u64 {
@@ -165,6 +178,9 @@ impl DeathHistory {
     /// The history with one more death, which is counted under the entry of its queue and reason if there is one.
     fn with(before: Option<&Self>, death: Death) -> Self {
         let mut history = before.cloned().unwrap_or_default();
+        if matches!(death.reason, Reason::Rejected | Reason::DeliveryLimit) {
+            history.fan_outs = 0;
+        }
         history.first.get_or_insert_with(|| FirstDeath {
             queue: death.queue.clone(),
             reason: death.reason,

@@ -45,6 +45,12 @@ impl Dead {
     pub(super) fn memory(&self) -> u64 {
         (size_of::<Self>() + self.message.cost()) as u64 + self.deaths.as_ref().map_or(0, |deaths| deaths.memory())
     }
+
+    /// Bytes that count for a storm: none, unless it has multiplied. Its copies share a large body.
+    pub(super) fn storm_memory(&self) -> u64 {
+        let has_multiplied = self.deaths.as_deref().is_some_and(DeathHistory::has_multiplied);
+        if has_multiplied { self.memory() - self.message.body_length() as u64 } else { 0 }
+    }
 }
 
 /// A dead letter, and where it goes.
@@ -104,6 +110,11 @@ impl Shard {
         work
     }
 
+    /// Has a message fare as one for whose letter no queue is bound.
+    pub(super) fn do_without_letters(&mut self, dead: &Dead, waits: Option<&mut Waits>, now: Timestamp) {
+        self.send_letters(dead.queue.id, dead.record, waits, None, now);
+    }
+
     /// The letter that becomes of a message, and the queues that get it; none when there is no place for it.
     fn letters_of(&mut self, dead: &Dead, work: &mut usize, now: Timestamp, topology: &Topology) -> Option<Addressed> {
         let &Dead { queue: ref definition, ref message, reason, record, .. } = dead;
@@ -114,7 +125,8 @@ impl Shard {
         };
         let target = definition.options.dead_letter.as_ref()?;
         let vhost = topology.vhost(&definition.vhost)?;
-        let letter = dead_letter::rewrite(&mut self.scratch, message, deaths, reason, &definition.name, target, now);
+        let mut letter =
+            dead_letter::rewrite(&mut self.scratch, message, deaths, reason, &definition.name, target, now);
         let keys: Vec<&[u8]> = letter.routing_keys.iter().map(|key| key.as_bytes()).collect();
         let mut targets = mem::take(&mut self.targets);
         let random = now.0.rotate_left(17) ^ queue.0;
@@ -150,6 +162,7 @@ impl Shard {
             by_shard(targets.queues())
         });
         *work += targets.queues().len().saturating_sub(1);
+        Arc::make_mut(&mut letter.deaths).note_recipients(targets.queues().len());
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };

@@ -3,14 +3,18 @@
 //!
 //! What would bring more messages into that queue's memory waits in its line, too: the credit of its publishers, and what it
 //! wants from the log. So a line is no longer than what the queue had in memory and its publishers on their way, and holds up nobody else.
+//!
+//! That does not hold for a storm: letters that die as they come, and multiply each time. Twelve queues that send theirs to each other
+//! make a billion of one message. Before they take the node's memory they are cut, as cycles are.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::model::hash::IdMap;
 use crate::model::ids::{QueueId, Timestamp};
-use crate::queue::Recorded;
+use crate::queue::{Reason, Recorded};
 
 use super::super::envelope::{Arrival, Envelope, LoadRequest};
 use super::super::outbox::Spent;
@@ -21,6 +25,8 @@ use super::tickets::Waits;
 
 /// Work, as a turn counts it, for letters that are routed as their messages die; and as much again for those that have waited.
 const ROUTING_MAX: usize = 16 * 1024;
+/// Bytes of multiplied letters in the lines, without their bodies, from which on they are a storm if memory is scarce.
+const STORM_MIN: u64 = 32 << 20;
 
 /// Where the envelope comes from that a shard handles. The credit that has paid for it follows on the same way.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +49,10 @@ pub(super) struct Unrouted {
     order: VecDeque<QueueId>,
     /// Bytes of the messages in all lines.
     memory: u64,
+    /// Those of them that count for a storm.
+    storm_memory: u64,
+    /// Letters of this storm that were cut.
+    cut: u64,
     /// What this turn has spent on routing at once.
     pub(super) spent: usize,
     pub(super) routing_max: usize,
@@ -57,6 +67,8 @@ impl Unrouted {
             lines: IdMap::default(),
             order: VecDeque::new(),
             memory: 0,
+            storm_memory: 0,
+            cut: 0,
             spent: 0,
             routing_max: ROUTING_MAX,
             source: Source::Inbox,
@@ -104,6 +116,15 @@ impl Unrouted {
         }
     }
 
+    fn note_leaving(&mut self, dead: &Dead) {
+        self.memory -= dead.memory();
+        self.storm_memory -= dead.storm_memory();
+        if self.storm_memory == 0 && self.cut > 0 {
+            let not_routed = mem::take(&mut self.cut);
+            tracing::warn!(not_routed, "the storm of dead letters is over");
+        }
+    }
+
     fn line(&mut self, queue: QueueId) -> &mut VecDeque<Waiting> {
         self.lines.get_mut(&queue).expect("a queue is forgotten here with its line")
     }
@@ -113,6 +134,9 @@ impl Shard {
     /// Sends the letters of a message on their way, now or in a later turn. Of one that died as it came, `waits` says who waits for them.
     pub(super) fn died(&mut self, dead: Dead, waits: Option<&mut Waits>, now: Timestamp, topology: &Topology) {
         self.work += 1;
+        if self.is_of_storm(&dead) && (waits.is_some() || dead.reason == Reason::MaxLength) {
+            return self.cut(&dead, waits, now);
+        }
         let (queue, unrouted) = (dead.queue.id, &mut self.unrouted);
         if unrouted.spent < unrouted.routing_max && !unrouted.has_line(queue) {
             self.unrouted.spent += self.route_letters(&dead, waits, now, topology);
@@ -129,7 +153,28 @@ impl Shard {
             VecDeque::new()
         });
         unrouted.memory += dead.memory();
+        unrouted.storm_memory += dead.storm_memory();
         line.push_back(Waiting::Dead(dead, number));
+    }
+
+    /// A storm that has been cut once is kept down to its end: it would bring the alarm back at once.
+    fn is_of_storm(&self, dead: &Dead) -> bool {
+        self.unrouted.storm_memory > STORM_MIN
+            && (self.unrouted.cut > 0 || self.common.memory_ceiling.load(Ordering::Relaxed) < u64::MAX)
+            && dead.deaths.as_ref().is_some_and(|deaths| deaths.has_multiplied())
+    }
+
+    fn cut(&mut self, dead: &Dead, waits: Option<&mut Waits>, now: Timestamp) {
+        if self.unrouted.cut == 0 {
+            tracing::error!(
+                vhost = dead.queue.vhost.as_str(),
+                queue = dead.queue.name.as_str(),
+                "a storm of dead letters fills the memory: they die as they come, and each goes to several queues again. \
+                 Further ones are not routed: look at the bindings of this queue's dead-letter exchange"
+            );
+        }
+        self.unrouted.cut += 1;
+        self.do_without_letters(dead, waits, now);
     }
 
     /// Has something read for a queue whose messages die, once the letters that are under way have arrived: a deep queue that expires
@@ -202,7 +247,7 @@ impl Shard {
     fn go_on_with(&mut self, queue: QueueId, waiting: Waiting, now: Timestamp, topology: &Topology) -> usize {
         match waiting {
             Waiting::Dead(dead, number) => {
-                self.unrouted.memory -= dead.memory();
+                self.unrouted.note_leaving(&dead);
                 let arrival = number.map_or(Arrival::None, Arrival::Waits);
                 let mut waits = Waits { arrival, ticket: None, is_awaited: number.is_some() };
                 let work = self.route_letters(&dead, Some(&mut waits), now, topology);

@@ -78,7 +78,7 @@ impl DeathHistory {
                 Death { queue, reason, count, time_seconds, exchange, routing_keys, original_expiration, encoded };
             deaths.push(Arc::new(death.encoded()));
         }
-        Ok(Self { deaths, first, blind_keys, keys_replaced })
+        Ok(Self { deaths, first, blind_keys, keys_replaced, fan_outs: 0 })
     }
 }
 
