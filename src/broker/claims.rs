@@ -11,8 +11,6 @@ use super::stored;
 
 /// Bytes of such messages that are brought back to memory. Who holds more gets the rest once more.
 const BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Entries between two that are wanted for which one read is better than two.
-const GAP_MAX: u64 = 64;
 
 /// What is claimed, by queue.
 #[derive(Default)]
@@ -106,17 +104,15 @@ fn read(
     wanted: &BTreeMap<u64, Holder>,
 ) -> Result<Vec<(Holder, Loaded)>, LogError> {
     let (mut held, mut scratch) = (Vec::with_capacity(found.len()), Vec::new());
-    for run in found.chunk_by(|a, b| b - a <= GAP_MAX) {
-        let read = log.read(LogId(queue.0), run[0], run[run.len() - 1])?;
-        super::tell(&read.reports);
-        for entry in read.entries.iter().filter(|entry| run.binary_search(&entry.head.index).is_ok()) {
-            match (stored::read(entry, &mut scratch), wanted.get(&entry.head.index)) {
-                (Ok(loaded), Some(holder)) => held.push((*holder, loaded)),
-                (Err(error), _) => {
-                    tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
-                }
-                (Ok(_), None) => {}
+    let read = log.read_each(LogId(queue.0), found)?;
+    super::tell(&read.reports);
+    for entry in &read.entries {
+        match (stored::read(entry, &mut scratch), wanted.get(&entry.head.index)) {
+            (Ok(loaded), Some(holder)) => held.push((*holder, loaded)),
+            (Err(error), _) => {
+                tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
             }
+            (Ok(_), None) => {}
         }
     }
     Ok(held)

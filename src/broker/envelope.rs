@@ -350,10 +350,10 @@ pub(super) enum Arrival {
 }
 
 /// A part of the log that a queue needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum LoadRequest {
     /// The messages with these indexes.
-    Messages { queue: QueueId, first: u64, last: u64 },
+    Messages { queue: QueueId, first: u64, last: u64, indexes: Vec<u64> },
     Stream {
         queue: QueueId,
         wanted: Wanted,

@@ -658,8 +658,8 @@ impl Broker {
     fn read_load(&self, timeout: Duration) -> Result<Option<(u16, Envelope)>, CommitError> {
         let Some(request) = self.loads.take(timeout) else { return Ok(None) };
         let answer = match request {
-            LoadRequest::Messages { queue, first, last } => self
-                .read_back(queue, first, last)
+            LoadRequest::Messages { queue, first, last, ref indexes } => self
+                .read_back(queue, indexes)
                 .map(|entries| (self.shard_of(queue), Envelope::Loaded { queue, first, last, entries })),
             LoadRequest::Stream { queue, wanted, bytes } => self.find_in_stream(queue, wanted, bytes),
         };
@@ -675,13 +675,13 @@ impl Broker {
         Ok((self.shard_of(queue), Envelope::Found { queue, found }))
     }
 
-    /// Reads the messages with these indexes that the log has of a queue. Waits for the disk.
+    /// Reads the messages with these indexes, which ascend, as far as the log has them of a queue. Waits for the disk.
     ///
     /// # Errors
     ///
     /// `NoSpace`: descriptors or memory are short.
-    pub fn read_back(&self, queue: QueueId, first: u64, last: u64) -> Result<Vec<Loaded>, CommitError> {
-        let read = self.log.read(LogId(queue.0), first, last).map_err(CommitError::from)?;
+    pub fn read_back(&self, queue: QueueId, indexes: &[u64]) -> Result<Vec<Loaded>, CommitError> {
+        let read = self.log.read_each(LogId(queue.0), indexes).map_err(CommitError::from)?;
         tell(&read.reports);
         let mut scratch = Vec::new();
         let mut entries = Vec::with_capacity(read.entries.len());

@@ -140,6 +140,33 @@ impl Log {
         Ok(read)
     }
 
+    /// The same for the entries with these indexes, which ascend. What lies between them may be a thousand times as much: of segments
+    /// one chunk is in memory at a time, and those that have none of them are not read.
+    ///
+    /// # Errors
+    ///
+    /// As `read`.
+    pub fn read_each(&self, log: LogId, indexes: &[u64]) -> Result<Read, LogError> {
+        if let (Some(first), Some(last)) = (indexes.first(), indexes.last())
+            && last - first + 1 == indexes.len() as u64
+        {
+            return self.read(log, *first, *last);
+        }
+        let (mut read, mut rest) = (Read::default(), indexes);
+        while !rest.is_empty() {
+            let (near, behind) = rest.split_at(self.shared.state.lock().index.together(log, rest));
+            let mut more = self.read(log, near[0], near[near.len() - 1])?;
+            more.entries.retain(|entry| near.binary_search(&entry.head.index).is_ok());
+            // As parts of what was read they would keep all of it.
+            for entry in more.entries.iter_mut().filter(|entry| entry.payload.len() < segment::CHUNK_BYTES) {
+                entry.payload = Bytes::copy_from_slice(&entry.payload);
+            }
+            read.add(more);
+            rest = behind;
+        }
+        Ok(read)
+    }
+
     /// The same from `first` on, about so many bytes: at least one entry, if there is any.
     ///
     /// # Errors

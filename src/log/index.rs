@@ -15,6 +15,8 @@ use crate::model::hash::IdMap;
 
 /// Entries that are in the WAL alone and are read together.
 const UNSIZED_ENTRIES: usize = 16;
+/// Such entries between two that are wanted for which one read is better than two.
+const UNSIZED_GAP: u64 = 64;
 
 /// Chunks of a log that follow each other in one segment, with no index of another segment between.
 #[derive(Clone, Debug)]
@@ -457,6 +459,14 @@ impl Index {
         let mut beyond = state.live.iter();
         beyond.advance_to(first.max(state.through.saturating_add(1)));
         beyond.take(UNSIZED_ENTRIES).fold(state.through.max(first), |_, index| index)
+    }
+
+    /// How many of these entries, which ascend, are best read with the first one, itself included.
+    pub(super) fn together(&self, log: LogId, indexes: &[u64]) -> usize {
+        match self.extents(log, indexes[0], indexes[0]).first() {
+            Some(chunk) => indexes.partition_point(|index| *index <= chunk.place.last),
+            None => 1 + indexes.windows(2).take_while(|pair| pair[1] - pair[0] <= UNSIZED_GAP).count(),
+        }
     }
 
     /// The runs of a log in some segments, ascending.

@@ -125,20 +125,9 @@ impl Walk {
             redelivered: loaded.index.0 <= delivered_through,
             holder: None,
         };
-        Ok(read_back(management, self.queue, wanted).await?.into_iter().map(seen).collect())
+        let queue = self.queue;
+        Ok(read_log(management, move |broker| broker.read_back(queue, &wanted)).await?.into_iter().map(seen).collect())
     }
-}
-
-/// Reads messages that the log has of a queue; those that are gone are left out.
-async fn read_back(management: &Arc<Management>, queue: QueueId, wanted: Vec<u64>) -> Result<Vec<Loaded>, Failure> {
-    let (Some(first), Some(last)) = (wanted.first().copied(), wanted.last().copied()) else { return Ok(Vec::new()) };
-    let read = move |broker: &Broker| {
-        broker.read_back(queue, first, last).map(|mut loaded| {
-            loaded.retain(|loaded| wanted.binary_search(&loaded.index.0).is_ok());
-            loaded
-        })
-    };
-    read_log(management, read).await
 }
 
 /// Reads messages of a stream from an offset on, and where to go on; none when the log has nothing more.

@@ -126,7 +126,7 @@ pub(super) enum Standing {
 }
 
 pub(super) use browse::Stretch;
-pub(super) use paging::{Totals, Window};
+pub(super) use paging::{Requested, Totals, Window};
 
 impl Backlog {
     pub(super) fn is_empty(&self) -> bool {

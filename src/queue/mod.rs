@@ -216,11 +216,13 @@ pub enum Effect {
         deaths: Option<Arc<DeathHistory>>,
         record: Recorded,
     },
-    /// Messages are needed that are in the log only: the records from `first` to `last` are to be read and answered
+    /// Messages are needed that are in the log only: their records are to be read and answered
     /// with `Command::Loaded`. A queue has at most four loads under way.
     Load {
         first: u64,
         last: u64,
+        /// Ascending from `first` to `last`. Between them may lie any number of messages with other priorities.
+        indexes: Vec<u64>,
         /// Bytes of memory that the messages will take.
         bytes: u64,
     },

@@ -261,8 +261,9 @@ impl Harness {
         for _ in 0..100 {
             let mut loads = VecDeque::new();
             let reply = self.apply_once(command.clone(), &mut all, &mut loads);
-            while let Some((first, last)) = loads.pop_front() {
-                let entries = self.disk.read(first, last);
+            while let Some(indexes) = loads.pop_front() {
+                let (first, last) = (indexes[0], indexes[indexes.len() - 1]);
+                let entries = indexes.iter().flat_map(|index| self.disk.read(*index, *index)).collect();
                 self.apply_once(Command::Loaded { first, last, entries }, &mut all, &mut loads);
             }
             if !matches!(reply, Reply::Later) {
@@ -272,7 +273,7 @@ impl Harness {
         panic!("{command:?} is never answered");
     }
 
-    fn apply_once(&mut self, command: Command, all: &mut Vec<Effect>, loads: &mut VecDeque<(u64, u64)>) -> Reply {
+    fn apply_once(&mut self, command: Command, all: &mut Vec<Effect>, loads: &mut VecDeque<Vec<u64>>) -> Reply {
         let enqueued = match &command {
             Command::Enqueue(publish) => Some((publish.message.clone(), publish.deaths.clone())),
             _ => None,
@@ -290,10 +291,11 @@ impl Harness {
         self.disk.note(&mut self.fifo);
         for effect in effects {
             match effect {
-                Effect::Load { first, last, bytes } => {
+                Effect::Load { first, last, indexes, bytes } => {
                     assert!(bytes > 0);
                     self.loads += 1;
-                    loads.push_back((first, last));
+                    assert_eq!((indexes.first(), indexes.last()), (Some(&first), Some(&last)));
+                    loads.push_back(indexes);
                 }
                 effect => {
                     if matches!(effect, Effect::Gone) {

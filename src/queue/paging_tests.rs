@@ -267,7 +267,7 @@ impl Harness {
                     self.note_delivery(consumer, index.0, redelivered, automatic);
                 }
                 Effect::DeadLetter { message, reason, .. } => self.note_letter(&message, reason),
-                Effect::Load { first, last, bytes } => {
+                Effect::Load { first, last, bytes, .. } => {
                     assert!(bytes > 0 && first <= last);
                     self.loads.push((first, last));
                 }
@@ -513,7 +513,7 @@ fn a_deep_queue_takes_little_memory_and_is_read_in_big_pieces() {
                 assert_eq!(delivery.index.0, next);
                 next += 1;
             }
-            Effect::Load { first, last, bytes } => {
+            Effect::Load { first, last, bytes, .. } => {
                 assert!(bytes <= 1024 * 1024);
                 loads += 1;
                 let loaded = |index| Loaded {
@@ -564,7 +564,7 @@ fn a_queue_that_reaches_for_its_head_alone_keeps_and_loads_one_block() {
         let mut effects = Vec::new();
         fifo.apply(Timestamp(0), settle, &mut OpenGate, &mut effects);
         for effect in effects {
-            let Effect::Load { first, last, bytes } = effect else { continue };
+            let Effect::Load { first, last, bytes, .. } = effect else { continue };
             most = most.max(bytes);
             let loaded = |index| Loaded {
                 index: MessageIndex(index),

@@ -46,7 +46,7 @@ impl Parked {
                 (last, bytes) = (last + 1, bytes + next.memory);
             }
             self.loading = Some(IndexRange { first: index, last });
-            effects.push(Effect::Load { first: index, last, bytes });
+            effects.push(Effect::Load { first: index, last, indexes: (index..=last).collect(), bytes });
         }
         None
     }

@@ -172,28 +172,31 @@ impl Run {
         let last = self.history.logs.get(&log).map_or(1, |log| log.next_index);
         let (a, b) = (self.chance.below(last + 1), self.chance.below(last + 1));
         let (first, last) = (a.min(b), a.max(b));
-        match self.log.read(log, first, last) {
+        // All of them, or a few out of every so many.
+        let every = [1, 1, 5, 90][(a + b) as usize % 4];
+        let wanted: Vec<u64> = (first..=last).filter(|index| index % every < 3).collect();
+        match self.log.read_each(log, &wanted) {
             Ok(read) => {
                 assert_eq!(read.reports, []);
-                self.check_read(log, (first, last), &read.entries);
+                self.check_read(log, &wanted, &read.entries);
                 End::None
             }
             Err(error) => self.failed(&error.into()),
         }
     }
 
-    fn check_read(&self, log: LogId, (first, last): (u64, u64), entries: &[crate::log::Stored]) {
+    fn check_read(&self, log: LogId, wanted: &[u64], entries: &[crate::log::Stored]) {
         let ever = &self.history.logs[&log].live;
         assert!(entries.windows(2).all(|pair| pair[0].head.index < pair[1].head.index), "ascending, each once");
         for entry in entries {
             let index = entry.head.index;
             let known = ever.get(&index).expect("only what was written is read");
-            assert!((first..=last).contains(&index));
+            assert!(wanted.binary_search(&index).is_ok());
             assert_eq!((&known.head, &known.payload[..]), (&entry.head, &entry.payload[..]));
         }
-        let through = self.flushed.get(&log).copied().unwrap_or(0).min(last);
+        let through = self.flushed.get(&log).copied().unwrap_or(0);
         let live = self.now().logs.remove(&log).unwrap_or_default().live;
-        for index in live.keys().filter(|index| (first..=through).contains(*index)) {
+        for index in live.keys().filter(|index| **index <= through && wanted.binary_search(index).is_ok()) {
             assert!(entries.iter().any(|entry| entry.head.index == *index), "entry {index} of {log:?} is not read");
         }
     }

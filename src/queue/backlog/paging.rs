@@ -33,6 +33,15 @@ pub(in crate::queue) struct Window {
     keeps_open: bool,
 }
 
+/// Messages that are being loaded together.
+pub(in crate::queue) struct Requested {
+    pub range: IndexRange,
+    /// Ascending.
+    pub indexes: Vec<u64>,
+    /// Bytes that they will take.
+    pub memory: u64,
+}
+
 /// What came of loading.
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Warmed {
@@ -119,7 +128,7 @@ impl Backlog {
 
     /// Starts to load the wanted cold block that begins with this index, and wanted ones that follow it. Their indexes
     /// and the memory they will take; none when the block is not there or is loading already.
-    pub(in crate::queue) fn request_wanted(&mut self, first: u64) -> Option<(IndexRange, u64)> {
+    pub(in crate::queue) fn request_wanted(&mut self, first: u64) -> Option<Requested> {
         let at = self.block_of(first);
         match self.blocks.get(at) {
             Some(Block::Cold(block)) if block.first == first => {
@@ -131,7 +140,7 @@ impl Backlog {
 
     /// Starts to load the first cold blocks in the head window, and some that follow, unless none is left to be loaded.
     /// Their indexes and the memory they will take.
-    pub(in crate::queue) fn request_ahead(&mut self, window: &mut Window) -> Option<(IndexRange, u64)> {
+    pub(in crate::queue) fn request_ahead(&mut self, window: &mut Window) -> Option<Requested> {
         for (at, block) in self.blocks.iter().enumerate() {
             if window.is_full() {
                 return None;
@@ -241,23 +250,18 @@ impl Backlog {
     }
 
     /// Marks the block at `at` and those behind it that `joins` as loading, as many as take `memory_max` when loaded.
-    fn request(&mut self, at: usize, memory_max: u64, joins: impl Fn(&ColdBlock) -> bool) -> Option<(IndexRange, u64)> {
-        let mut found: Option<(IndexRange, u64)> = None;
+    fn request(&mut self, at: usize, memory_max: u64, joins: impl Fn(&ColdBlock) -> bool) -> Option<Requested> {
+        let (mut indexes, mut memory) = (Vec::new(), 0);
         for block in self.blocks.range_mut(at..) {
             let Block::Cold(block) = block else { break };
-            let memory = block.weight.memory;
-            match &mut found {
-                _ if !joins(block) => break,
-                None => found = Some((IndexRange { first: block.first, last: block.last }, memory)),
-                Some((_, sum)) if *sum + memory > memory_max => break,
-                Some((range, sum)) => {
-                    range.last = block.last;
-                    *sum += memory;
-                }
+            if !joins(block) || !indexes.is_empty() && memory + block.weight.memory > memory_max {
+                break;
             }
+            indexes.extend(block.indexes());
+            memory += block.weight.memory;
             block.state = ColdState::Loading;
         }
-        found
+        Some(Requested { range: IndexRange { first: *indexes.first()?, last: *indexes.last()? }, indexes, memory })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::super::backlog::{Entry, NEVER, Window};
+use super::super::backlog::{Entry, NEVER, Requested, Window};
 use super::super::{ColdChunk, Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
 use super::Fifo;
 use crate::model::entity::QueueOptions;
@@ -190,8 +190,8 @@ impl Fifo {
 
     /// Asks for the messages that are needed and not in memory.
     pub(super) fn request_loads(&mut self, effects: &mut Vec<Effect>) {
-        self.ready.request_loads(self.head_needed, self.reach, |IndexRange { first, last }, bytes| {
-            effects.push(Effect::Load { first, last, bytes });
+        self.ready.request_loads(self.head_needed, self.reach, |Requested { range, indexes, memory }| {
+            effects.push(Effect::Load { first: range.first, last: range.last, indexes, bytes: memory });
         });
     }
 }

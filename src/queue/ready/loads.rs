@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::mem;
 
-use super::super::backlog::{Entry, HotBlock, NEVER, Totals, Window};
+use super::super::backlog::{Entry, HotBlock, NEVER, Requested, Totals, Window};
 use super::super::limits::ExpiryRule;
 use super::super::record::{ColdChunk, IndexRange, Loaded, Reach, Records};
 use super::{Lane, Ready, recovered};
@@ -98,30 +98,25 @@ impl Ready {
 
     /// Starts loads for messages that are to expire, and for the head of the queue when somebody needs it. `load` is told
     /// the indexes and the memory they will take.
-    pub(in crate::queue) fn request_loads(
-        &mut self,
-        for_head: ForHead,
-        reach: Reach,
-        mut load: impl FnMut(IndexRange, u64),
-    ) {
+    pub(in crate::queue) fn request_loads(&mut self, for_head: ForHead, reach: Reach, mut load: impl FnMut(Requested)) {
         let Self { lanes, loads, .. } = self;
         while for_head == ForHead::Needed && loads.under_way.len() < LOADS_MAX {
             let mut window = Window::of(reach);
             let requested = lanes.iter_mut().enumerate().rev().find_map(|(number, lane)| {
-                let (range, memory) = lane.backlog.request_ahead(&mut window)?;
-                Some((narrow(number, "a lane has the number of a priority, which is a byte"), range, memory))
+                let requested = lane.backlog.request_ahead(&mut window)?;
+                Some((narrow(number, "a lane has the number of a priority, which is a byte"), requested))
             });
-            let Some((number, range, memory)) = requested else { break };
-            loads.under_way.push((number, range));
-            load(range, memory);
+            let Some((number, requested)) = requested else { break };
+            loads.under_way.push((number, requested.range));
+            load(requested);
         }
         // One at a time: of two the later may be there first, and its dead letters would be, too.
         while loads.under_way.is_empty() {
             let Some((number, first)) = loads.wanted.pop_front() else { break };
             let Some(lane) = lanes.get_mut(usize::from(number)) else { continue };
-            let Some((range, memory)) = lane.backlog.request_wanted(first) else { continue };
-            loads.under_way.push((number, range));
-            load(range, memory);
+            let Some(requested) = lane.backlog.request_wanted(first) else { continue };
+            loads.under_way.push((number, requested.range));
+            load(requested);
         }
     }
 

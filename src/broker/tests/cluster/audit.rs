@@ -53,10 +53,9 @@ impl World {
                 assert!(!self.oracle.declared[kind as usize], "{kind:?} was declared and is lost");
                 continue;
             };
-            let (Some(first), Some(last)) = (live.first(), live.last()) else { continue };
+            let Some(last) = live.last() else { continue };
             if kind != Kind::Stream {
-                let mut read = broker.read_back(queue, *first, *last).unwrap();
-                read.retain(|loaded| live.binary_search(&loaded.index.0).is_ok());
+                let read = broker.read_back(queue, &live).unwrap();
                 stock.extend(read.iter().map(|loaded| self.oracle.see(kind, loaded.index.0, &loaded.message)));
                 continue;
             }

@@ -1,0 +1,77 @@
+"""A broker with little memory stays near its watermark, and its alarm ends by itself."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pika
+from warren import Case, Warren
+
+MIB = 1 << 20
+DYING = {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"}
+
+
+class Memory(Case):
+    def setUp(self) -> None:
+        # One for each test: the most that a process has had cannot be asked anew.
+        self.broker = Warren("--set", "memory.high_watermark=100MiB")
+        self.addCleanup(self.broker.remove)
+        super().setUp()
+
+    def within(self, most: int, work):
+        """What comes of work that neither waits for ever nor makes the broker take more than so many bytes."""
+        with ThreadPoolExecutor() as pool:
+            outcome = pool.submit(work)
+            try:
+                self.wait_until("it is done", lambda: outcome.done() or self.broker.memory("VmHWM") > most, 120)
+                self.assertLess(self.broker.memory("VmHWM"), most)
+            except AssertionError:
+                self.broker.kill()
+                raise
+            return outcome.result()
+
+    def confirming(self):
+        channel = self.connect().channel()
+        channel.confirm_delivery()
+        return channel
+
+    def test_large_messages_come_and_are_moved(self):
+        name = self.within(400 * MIB, lambda: self.broker.fill(self.vhost, "large", 40, 15 * MIB))
+        self.put(f"queues/{self.vhost}/to", {"durable": True})
+        self.post(f"queues/{self.vhost}/{name}/redrive", {"to": {"queue": "to"}})
+        self.within(400 * MIB, lambda: self.wait_until("all are moved", lambda: self.depth("to") == 40, 100))
+        self.wait_until("there is no alarm", lambda: self.call("GET", "health/checks/alarms").status == 200, 60)
+
+    def test_urgent_messages_are_read_without_the_others_between_them(self):
+        channel = self.confirming()
+        channel.queue_declare("q", durable=True, arguments={"x-max-priority": 1})
+
+        def publish() -> None:
+            for number in range(400):
+                channel.basic_publish("", "q", b"%d" % number, pika.BasicProperties(delivery_mode=2, priority=1))
+                channel.basic_publish("", "q", bytes(MIB), pika.BasicProperties(delivery_mode=2))
+
+        self.within(300 * MIB, publish)
+        self.broker.stop()
+        self.broker.start()
+        self.within(200 * MIB, lambda: self.post(f"queues/{self.vhost}/q/peek", {"count": 10}))
+        self.assertEqual(self.within(200 * MIB, lambda: self.take("q", 400)), [str(number) for number in range(400)])
+
+    def circle(self, queues: int):
+        """Queues in which messages expire at once, and go to all the others."""
+        channel = self.confirming()
+        for name in map(str, range(queues)):
+            channel.queue_declare(name, durable=True, arguments=DYING)
+            channel.queue_bind(name, "amq.fanout")
+        return channel
+
+    def test_a_storm_of_dead_letters_is_cut(self):
+        channel = self.circle(12)
+        self.within(600 * MIB, lambda: channel.basic_publish("", "0", b"x", pika.BasicProperties(delivery_mode=2)))
+        self.wait_until("the log says so", lambda: "the storm of dead letters is over" in self.broker.log())
+
+    def test_letters_that_multiply_within_the_memory_all_arrive(self):
+        channel = self.circle(8)
+        channel.queue_declare("all", durable=True)
+        channel.queue_bind("all", "amq.fanout")
+        channel.basic_publish("", "0", b"x", pika.BasicProperties(delivery_mode=2))
+        # One for each way through none, some or all of the seven others.
+        self.assertEqual(channel.queue_declare("all", passive=True).method.message_count, 13_700)
