@@ -54,6 +54,7 @@ pub use node::{
 };
 pub use passwords::PasswordRules;
 pub use sampler::Sampler;
+pub use walk::Looks;
 
 use history::History;
 
@@ -94,6 +95,8 @@ pub struct Management {
     pub streams: streams::Streams,
     /// Jobs that send dead letters back.
     pub redrives: redrives::Redrives,
+    /// Who looks at messages where they are.
+    pub looks: Looks,
     /// While no node leads: then the broker is one to look at.
     pub leaderless: Option<Leaderless>,
 }

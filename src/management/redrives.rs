@@ -127,6 +127,14 @@ impl Management {
         (due.map(|running| (running.job.clone(), running.cursor)), running().next().is_some())
     }
 
+    /// Stores how many messages a job with a limit is about to move: after a crash it would move as many again.
+    async fn announce_step(&self, job: &Job, count: u64) {
+        if job.limit.is_some() {
+            self.change_redrive(job.id, |stored| stored.in_doubt += count);
+            self.broker.wait_until_durable().await;
+        }
+    }
+
     /// Notes what a step has brought about.
     fn note_step(&self, before: &Job, after: Job, cursor: Cursor) {
         let now_ms = self.now().0;
@@ -144,7 +152,8 @@ impl Management {
         }
         running.cursor = cursor;
         running.due_ms = now_ms + moved * 1_000 / rate.max(1);
-        if running.job.state.is_end() || now_ms.saturating_sub(running.stored_ms) >= STORE_MS {
+        let was_announced = now.in_doubt > running.job.in_doubt;
+        if running.job.state.is_end() || was_announced || now_ms.saturating_sub(running.stored_ms) >= STORE_MS {
             running.stored_ms = now_ms;
             self.store(&running.job);
         }
@@ -193,8 +202,7 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
             return (job, cursor);
         }
     };
-    let most =
-        (job.rate / 4).clamp(1, STEP_MESSAGES).min(job.limit.map_or(u64::MAX, |limit| limit - job.moved.min(limit)));
+    let most = (job.rate / 4).clamp(1, STEP_MESSAGES).min(job.left());
     let mut chosen: Vec<Chosen> = Vec::new();
     let mut bytes = 0;
     for seen in &part {
@@ -214,6 +222,7 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
     }
     if !chosen.is_empty() {
         let ways: Vec<(u64, Vec<QueueId>)> = chosen.iter().map(|it| (it.home.index, it.queues.clone())).collect();
+        management.announce_step(&job, chosen.len() as u64).await;
         let moved = management.broker.move_messages(queue.id, chosen).await;
         job.moved += moved.arrived.len() as u64;
         let has_arrived = |index: &u64| moved.arrived.binary_search(index).is_ok();
@@ -229,7 +238,7 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
             _ => job.say(now_ms, "a queue refused messages: it is full or gone"),
         }
     }
-    if !job.state.is_end() && job.limit.is_some_and(|limit| job.moved >= limit) {
+    if !job.state.is_end() && job.left() == 0 {
         job.end(State::Done, now_ms, "as many as were asked for have been moved");
     }
     (job, walk.cursor)

@@ -3,6 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio::sync::{Semaphore, SemaphorePermit};
+
 use crate::broker::{Broker, Loaded};
 use crate::model::browse::{Browse, ColdSpan, Section, Seen, Spot};
 use crate::model::entity::Queue;
@@ -18,6 +20,24 @@ const AT_ONCE: usize = 256;
 const OF_STREAM_AT_ONCE: usize = 8192;
 /// Bytes that are read from the disk at once, about.
 const READ_AT_ONCE: u64 = 4 << 20;
+/// Requests that look at messages at a time.
+const LOOKS_MAX: usize = 2;
+
+/// Turns to look at messages: each look reads its own copies of them, and one may be as large as a message can be.
+pub struct Looks(Semaphore);
+
+impl Default for Looks {
+    fn default() -> Self {
+        Self(Semaphore::new(LOOKS_MAX))
+    }
+}
+
+impl Looks {
+    /// To be kept for as long as what is read.
+    pub(crate) async fn turn(&self) -> SemaphorePermit<'_> {
+        self.0.acquire().await.expect("it is never closed")
+    }
+}
 
 /// Where a look is, and how far from the head of the queue that was when the looks began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
-    Browsers, Logins, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin, check_text,
-    import_text,
+    Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin,
+    check_text, import_text,
 };
 
 use super::admission::Admission;
@@ -64,6 +64,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
         attention: Attention::default(),
         streams: Streams::default(),
         redrives: Redrives::default(),
+        looks: Looks::default(),
         leaderless: None,
     }
 }

@@ -90,6 +90,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
     let wanted = Wanted::read(&call.object()?, call.management.now())?;
     let ask = Ask::CheckAccess { reads: queue.name.clone(), writes: None };
     begin(&call, &name)?.ask(ask).await.map_err(|exception| Failure::not_authorised(exception.reply_text()))?;
+    let _turn = call.management.looks.turn().await;
     if queue.queue_type() == QueueType::Stream {
         return peek_stream(&call, &queue, &wanted).await;
     }

@@ -90,6 +90,7 @@ pub(crate) async fn begin_job(call: Call) -> Result<Answer, Failure> {
         through: look.last_index,
         looked_at: 0,
         moved: 0,
+        in_doubt: 0,
         skipped: 0,
         failed: 0,
         went_to: BTreeMap::new(),
@@ -112,7 +113,9 @@ async fn dry_run(call: &Call, mut job: Job, queue: &Queue) -> Result<Answer, Fai
     let mut walk = Walk { queue: queue.id, cursor: Cursor::first_ready(), skip: 0 };
     job.state = State::DryRun;
     let mut rooms = Rooms::default();
-    'looks: while let Some(part) = walk.go_on(&call.management).await? {
+    'looks: loop {
+        let _turn = call.management.looks.turn().await;
+        let Some(part) = walk.go_on(&call.management).await? else { break };
         let now_ms = call.management.now().0;
         for seen in part {
             let chosen = job.looked_at - job.skipped - job.failed;

@@ -89,6 +89,8 @@ pub(in crate::management) struct Job {
     pub(in crate::management) through: u64,
     pub(in crate::management) looked_at: u64,
     pub(in crate::management) moved: u64,
+    /// Of a job with a limit: messages that were being moved when the broker ended, or are now.
+    pub(in crate::management) in_doubt: u64,
     pub(in crate::management) skipped: u64,
     pub(in crate::management) failed: u64,
     pub(in crate::management) went_to: BTreeMap<String, u64>,
@@ -140,6 +142,17 @@ impl Job {
     pub(super) fn begin_again(&mut self, now_ms: u64) {
         (self.looked_at, self.skipped, self.failed) = (0, 0, 0);
         self.say(now_ms, "the broker was restarted");
+        if self.in_doubt > 0 {
+            self.say(
+                now_ms,
+                &format!("{} more messages may have been moved: they count towards the limit", self.in_doubt),
+            );
+        }
+    }
+
+    /// How many more messages it may move.
+    pub(super) fn left(&self) -> u64 {
+        self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.moved + self.in_doubt))
     }
 
     /// Whether and how a message is to be moved.
@@ -209,6 +222,7 @@ impl Job {
     pub(super) fn to_stored(&self) -> Value {
         let mut value = self.to_json();
         value["queue_id"] = self.queue_id.0.into();
+        value["in_doubt"] = self.in_doubt.into();
         value["has_account"] = self.has_account.into();
         value
     }
@@ -249,6 +263,7 @@ impl Job {
             state: State::from_name(text("state")?)?,
             rate: number("rate")?,
             limit: number("limit"),
+            in_doubt: number("in_doubt").unwrap_or(0),
             user: text("user")?.to_owned(),
             has_account: value["has_account"] == true,
             started: number("started")?,
@@ -305,6 +320,7 @@ mod tests {
 
     fn job() -> Job {
         Job {
+            in_doubt: 0,
             id: 7,
             vhost: "/".into(),
             queue: "dead".into(),

@@ -33,8 +33,11 @@ class Memory(Case):
         channel.confirm_delivery()
         return channel
 
-    def test_large_messages_come_and_are_moved(self):
+    def test_large_messages_come_and_are_looked_at_and_moved(self):
         name = self.within(400 * MIB, lambda: self.broker.fill(self.vhost, "large", 40, 15 * MIB))
+        with ThreadPoolExecutor(40) as pool:
+            peeks = pool.map(lambda offset: self.post(f"queues/{self.vhost}/{name}/peek", {"offset": offset}), range(40))
+            self.within(400 * MIB, lambda: list(peeks))
         self.put(f"queues/{self.vhost}/to", {"durable": True})
         self.post(f"queues/{self.vhost}/{name}/redrive", {"to": {"queue": "to"}})
         self.within(400 * MIB, lambda: self.wait_until("all are moved", lambda: self.depth("to") == 40, 100))

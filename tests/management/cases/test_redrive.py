@@ -206,6 +206,16 @@ class BetweenShards(Redrive):
 
     OPTIONS = ("--set", "queues.shards=4")
 
+    def test_a_limit_holds_when_the_broker_is_killed(self):
+        self.kill_letters("jobs", 400)
+        job = self.redrive(rate=100, limit=200)
+        self.wait_until("three steps are done", lambda: self.depth("jobs") >= 75)
+        self.broker.kill()
+        self.broker.start()
+        job = self.ended(job)
+        is_in_doubt = any("25 more messages may have been moved" in line["text"] for line in job["log"])
+        self.assertIn((job["moved"], self.depth("jobs")), [(175, 175), (175, 200)] if is_in_doubt else [(200, 200)])
+
     def test_nothing_is_lost_or_doubled_when_the_broker_is_killed(self):
         lots = random.Random(7)
         everything = {str(number) for number in range(MESSAGES)}
