@@ -138,6 +138,10 @@ impl Stream {
             let delivery = chunk.delivery(last_chunk);
             // It may have been put into another form.
             *(if is_recent { &mut self.recent_memory } else { &mut self.loaded_memory }) += chunk.memory() - before;
+            if !gate.admits_copy(reader.id, delivery.cost()) {
+                reader.refused = (reader.offset().unwrap_or_else(|| chunk.first()), delivery.cost());
+                return Visit { work: 0, is_done: false };
+            }
             gate.spend(reader.id, delivery.cost(), AckMode::Automatic);
             *credit -= 1;
             self.tally.delivered += chunk.end() - chunk.first();
@@ -149,10 +153,5 @@ impl Stream {
 
 /// Whether a reader's connection takes the delivery with an offset, as far as it is known what that is.
 fn admits(reader: &Reader, next: u64, gate: &mut impl Gate) -> bool {
-    match reader.pace {
-        Pace::Messages { .. } => {
-            gate.admits_copy(reader.id, if reader.refused.0 == next { reader.refused.1 } else { 0 })
-        }
-        Pace::Chunks { .. } => gate.admits(reader.id),
-    }
+    gate.admits_copy(reader.id, if reader.refused.0 == next { reader.refused.1 } else { 0 })
 }

@@ -88,6 +88,25 @@ def test_an_alarm_holds_up_a_publish_that_takes_several_reads():
         assert client.read()[0] == wire.CONFIRM
 
 
+def test_an_alarm_holds_up_large_chunks():
+    with started() as broker, broker.client() as client, broker.amqp() as connection:
+        client.create("s")
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for size in (10, 2 * MIB):
+            channel.basic_publish("", "s", bytes(size))
+        broker.ctl("set_vm_memory_high_watermark", "absolute", "1MB")
+        eventually(lambda: broker.get("nodes")[0]["mem_alarm"], True)
+        client.subscribe("s")
+        assert len(client.read()[1]) < MIB
+        client.socket.settimeout(1)
+        with pytest.raises(TimeoutError):
+            client.read()
+        client.socket.settimeout(20)
+        broker.ctl("set_vm_memory_high_watermark", "0.6")
+        assert len(client.read()[1]) > 2 * MIB
+
+
 def test_streams_whose_readers_stand_still_share_what_they_keep_for_them():
     streams = [f"s{number}" for number in range(100)]
     with started("queues.shards=1") as broker:
