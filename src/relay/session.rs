@@ -63,7 +63,14 @@ impl Channel {
 
     /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
     fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
-        self.consumers.iter().filter(|request| !self.is_closing || request.queue.as_str() == REPLY_TO)
+        // It may have ended already, and would then take the place of its successor.
+        let gives_way = |request: &ConsumeRequest| {
+            request.exclusive
+                && matches!(self.asked, Some(Ask::Cancel { consumer, .. }) if consumer == request.consumer)
+        };
+        self.consumers
+            .iter()
+            .filter(move |request| !(self.is_closing || gives_way(request)) || request.queue.as_str() == REPLY_TO)
     }
 
     /// What the node that led may or may not have done, and the next one cannot do in its place.

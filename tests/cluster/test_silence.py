@@ -147,6 +147,22 @@ def a_purge_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node
         purged.result()
 
 
+def an_exclusive_consumer_does_not_hear_that_it_has_ended(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+    for name in ("q", "idle"):
+        other.queue_declare(name, durable=True)
+    # So that its successor comes back after it.
+    for _ in range(50):
+        other.basic_consume("idle", print)
+    tag = channel.basic_consume("q", print, exclusive=True)
+    with ThreadPoolExecutor() as beside, last_words_lost(leader, node, port):
+        cancelled = beside.submit(channel.basic_cancel, tag)
+        eventually(lambda: other.queue_declare("q", passive=True).method.consumer_count, 0)
+        other.basic_consume("q", print, exclusive=True)
+    cancelled.result()
+    assert other.queue_declare("q", passive=True).method.consumer_count == 1
+
+
 def a_reader_does_not_hear_that_its_stream_is_deleted(_cluster: Cluster, leader: Node, node: Node) -> None:
     (channel, port), other = holder_with_port(leader, node), channel_at(node)
     told = []
@@ -414,6 +430,7 @@ FAULTS = [
     a_publisher_is_gone_long_before_the_leader_has_all,
     only_the_leader_sees_a_link_fail,
     a_purge_is_done_and_its_answer_is_lost,
+    an_exclusive_consumer_does_not_hear_that_it_has_ended,
     a_reader_does_not_hear_that_its_stream_is_deleted,
     a_message_dies_at_once_and_its_confirm_is_lost,
     a_client_ends_while_the_leader_cannot_be_told,
