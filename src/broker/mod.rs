@@ -213,6 +213,8 @@ pub struct Broker {
     /// Locked under the shards.
     origins: Mutex<Origins>,
     stopping: AtomicBool,
+    /// No shard begins a turn.
+    is_paused: AtomicBool,
     /// Who is asked about logins with a password; unset: nobody but the broker's own users.
     authenticator: OnceLock<Arc<dyn Authenticate>>,
     /// Logins that succeeded and failed.
@@ -372,7 +374,7 @@ impl Broker {
     /// When the shard is to be driven although nothing arrives. While it waits for the log it is woken when it may go on.
     #[must_use]
     pub fn shard_alarm(&self, shard: u16) -> Option<Timestamp> {
-        if self.journal.holds_back() {
+        if self.journal.holds_back() || self.is_paused.load(Ordering::Acquire) {
             return None;
         }
         let alarm = self.shards.get(usize::from(shard))?.alarm.load(Ordering::Acquire);
@@ -410,7 +412,7 @@ impl Broker {
 
     /// Takes a shard, unless somebody else has it, and runs a turn on what is in its mailbox.
     fn begin_turn<'a>(&self, cell: &'a ShardCell, now: Timestamp) -> Option<MutexGuard<'a, Shard>> {
-        let mut state = cell.state.try_lock()?;
+        let mut state = cell.state.try_lock().filter(|_| !self.is_paused.load(Ordering::Acquire))?;
         if state.inbox.is_empty() {
             cell.mailbox.take_all(&mut state.inbox);
         }
@@ -734,7 +736,23 @@ impl Broker {
         self.log.usage()
     }
 
-    /// Refuses new connections from here on.
+    /// Has queues and streams do nothing more until [`Self::resume`]. All that they have done is submitted to the log when this returns.
+    pub fn pause(&self) {
+        self.is_paused.store(true, Ordering::Release);
+        self.shards.iter().for_each(|cell| drop(cell.state.lock()));
+    }
+
+    /// Ends a pause.
+    pub fn resume(&self) {
+        self.is_paused.store(false, Ordering::Release);
+        for cell in &self.shards {
+            // Whoever has just found it paused lets go without a look at the mailbox.
+            drop(cell.state.lock());
+            cell.wake.notify_one();
+        }
+    }
+
+    /// Refuses new connections of this node from here on.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
     }

@@ -59,7 +59,6 @@ use crate::logging::Logging;
 use crate::management::{Management, RequestOrigin, Scope};
 use crate::model::claim::Claims;
 use crate::model::ids::ConnectionId;
-use crate::model::request::Event;
 use crate::model::statistics::Protocol;
 use crate::protocol::amqp091;
 use crate::protocol::streams::StreamSettings;
@@ -590,11 +589,11 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
     name_cluster(&shared.broker, config);
     let (watched, named, left) = (Arc::clone(shared), Arc::clone(management), Arc::clone(shared));
     let (serving, blocked, own) = (Arc::clone(shared), Arc::clone(shared), shared.broker.new_connection_id().node());
-    let (stopping, advertising) = (Arc::clone(&shared.broker), Arc::clone(shared));
+    let advertising = Arc::clone(shared);
     let dismissing = Arc::clone(&shared.broker);
     House {
         door: door(cluster, shared, management, config),
-        is_stopping: Box::new(move || stopping.is_stopping()),
+        broker: Arc::clone(&shared.broker),
         names: Box::new(move || named.cluster_names()),
         is_short: Box::new(move || watched.alarms.are_set().1),
         is_drained: Box::new(move || {
@@ -720,30 +719,31 @@ fn announce(ready: &str) {
     let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
 }
 
+/// Tells the connections of some nodes that this one stops, and waits until they are gone.
+async fn dismiss(shared: &Shared, is_meant: impl Fn(u16) -> bool) {
+    let meant = || shared.broker.registry.all().into_iter().filter(|connection| is_meant(connection.id.node()));
+    let mut told = BTreeSet::new();
+    while meant().next().is_some() {
+        // Some may have been about to begin.
+        let new = meant().filter(|connection| told.insert(connection.id));
+        new.for_each(|connection| connection.take_leave("broker forced connection closure with reason 'shutdown'"));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
 /// Closes every connection with 320 and waits until they are gone and what they sent is in the queues, dead letters as
 /// well, at most `timeout`.
 async fn close_connections(shared: &Shared, shard_tasks: &[JoinHandle<()>], timeout: Duration) {
-    let text = "broker forced connection closure with reason 'shutdown'";
     let own = shared.broker.new_connection_id().node();
-    let of_this_node = || shared.broker.registry.all().into_iter().filter(|connection| connection.id.node() == own);
-    let gone = async {
-        let mut told = BTreeSet::new();
-        // Clients of other nodes work on until then: somebody else leads right after that.
-        while of_this_node().next().is_some() {
-            // Some may have been about to begin.
-            let new = of_this_node().filter(|connection| told.insert(connection.id));
-            new.for_each(|connection| connection.take_leave(text));
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
+    // Clients of other nodes work on until then: somebody else leads right after that.
+    let gone = dismiss(shared, |node| node == own);
     let is_late = tokio::time::timeout(timeout, gone).await.is_err();
     shared.broker.stop();
-    shared.broker.registry.tell_all(|| Event::Shutdown { text: text.to_owned() });
+    // It may have been giving way just now, and has turns to finish.
+    shared.broker.resume();
     let timeout = if is_late { LAST_MOMENT } else { timeout };
     let gone = async {
-        while !shared.broker.registry.is_empty() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        dismiss(shared, |_| true).await;
         // Nothing expires any more: what is under way comes to its end, and nothing else begins.
         shard_tasks.iter().for_each(JoinHandle::abort);
         let now = shared.clock.now();

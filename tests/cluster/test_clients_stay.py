@@ -9,6 +9,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -88,6 +89,35 @@ def test_everything_arrives_once(queue_type, number):
         assert len(got) == publisher.count
         print(f"{publisher.count} messages, slowest confirm {publisher.slowest:.2f} s")
         connection.close()
+
+
+@pytest.mark.parametrize("way", ["stop", "drain"])
+def test_a_leader_that_gives_way_hands_over_what_it_has_delivered(way):
+    with Cluster() as cluster, ThreadPoolExecutor() as beside:
+        leader, node = cluster.leader(), followers(cluster)[0]
+        channel = connect(node.amqp).channel()
+        channel.queue_declare("q", durable=True)
+        for number in range(4000):
+            channel.basic_publish("", "q", (b"%d" % number).ljust(30_000), PERSISTENT)
+        eventually(lambda: channel.queue_declare("q", passive=True).method.message_count, 4000)
+        gone = beside.submit(lambda: time.sleep(0.3) or (leader.end(signal.SIGTERM) if way == "stop" else ctl(leader, "drain")))
+
+        def come_and_go() -> None:
+            while not gone.done():
+                connect(node.amqp).close()
+
+        # A node that stops refuses its own clients, not those of others.
+        visitors = [beside.submit(come_and_go) for _ in range(4 if way == "stop" else 0)]
+        got = []
+        for _, _, body in channel.consume("q", auto_ack=True, inactivity_timeout=1):
+            if body:
+                got.append(int(body))
+                time.sleep(0 if gone.done() else 0.001)
+            elif gone.done() and channel.queue_declare("q", passive=True).method.message_count == 0:
+                break
+        assert cluster.leader() is not leader
+        assert len(got) == len(set(got)) > 3000
+        assert [visitor.exception() for visitor in visitors] == [None] * len(visitors)
 
 
 def test_what_does_not_outlive_a_broker_outlives_its_leader():

@@ -74,6 +74,10 @@ impl Session {
             .ok_or_else(|| Exception::not_allowed(format!("vhost {name} not found")));
         // Asked again once a service has answered, it is counted already.
         if self.counted.is_none() {
+            // A client of another node goes on with the next one that leads.
+            if self.broker.is_stopping() && !self.broker.common.is_guest(self.connection) {
+                return Err(Exception::new(ReplyCode::ConnectionForced, "broker is stopping"));
+            }
             let limits = vhost.as_ref().ok().map(|vhost| vhost.limits);
             self.broker.count_connection(&user, &name, limits, self.is_returning)?;
             self.counted = Some(name.clone());
@@ -169,9 +173,6 @@ impl Broker {
         limits: Option<VhostLimits>,
         was_let_in: bool,
     ) -> Result<(), Exception> {
-        if self.is_stopping() {
-            return Err(Exception::new(ReplyCode::ConnectionForced, "broker is stopping"));
-        }
         let of_node = Some(self.limits().connections).filter(|max| *max != 0 && !was_let_in);
         let in_vhost = limits.and_then(|limits| limits.max_connections).filter(|_| !was_let_in);
         let of_user = limit_of(user.limits.max_connections, self.limits().connections_per_user).filter(|_| !was_let_in);

@@ -28,7 +28,7 @@ pub(in crate::broker) struct Common {
 
 impl Common {
     /// Whether a client is one of another node, and so would go on with the next node that leads.
-    pub(super) fn is_guest(&self, connection: ConnectionId) -> bool {
+    pub(in crate::broker) fn is_guest(&self, connection: ConnectionId) -> bool {
         self.is_shared && connection.node() != self.node
     }
 }

@@ -48,7 +48,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::broker::{Journal, Letter};
+use crate::broker::{Broker, Journal, Letter};
 use crate::config::{Config, Listening};
 use crate::disk::Disk;
 use crate::log::{self, Copies, Log, LogError};
@@ -109,8 +109,7 @@ type Advertise = Box<dyn Fn(&[ClusterNode]) + Send + Sync>;
 pub(super) struct House {
     /// Lets a client of theirs in.
     pub(super) door: Door,
-    /// Whether it takes no more of them: another node is about to lead.
-    pub(super) is_stopping: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(super) broker: Arc<Broker>,
     /// The cluster's name, and the one that stays when it is renamed.
     pub(super) names: Box<dyn Fn() -> (String, String) + Send + Sync>,
     /// Whether there is too little disk space here.
@@ -473,7 +472,7 @@ impl Cluster {
     }
 
     fn judge_client(&self) -> Result<(), String> {
-        let takes_clients = self.house.get().is_some_and(|house| !(house.is_stopping)());
+        let takes_clients = self.house.get().is_some_and(|house| !house.broker.is_stopping());
         if takes_clients { Ok(()) } else { Err("this node does not lead".to_owned()) }
     }
 
@@ -873,13 +872,10 @@ impl Cluster {
         let mut others: Vec<u16> = self.detector.lock().alive().collect();
         let heir = relief::heir(&self.nodes()).map(|(heir, _)| number_of(short_name(&heir.name)));
         others.sort_by_key(|node| Some(*node) != heir);
-        let mut standing = self.standing();
         let members = self.members();
         let is_voter = |node: &u16| members.voters().any(|voter| voter.node.0 == *node);
         for node in others.into_iter().filter(is_voter) {
-            self.journal.tell(Letter::HandOver(Node(node)));
-            let handed = standing.wait_for(|(standing, _)| *standing == Standing::Deposed);
-            if tokio::time::timeout(HAND_OVER, handed).await.is_ok() {
+            if self.give_way(Node(node)).await {
                 tracing::info!(node = self.name_of(Node(node)), "another node leads from now on");
                 return;
             }

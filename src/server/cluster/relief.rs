@@ -5,13 +5,17 @@ use std::time::Duration;
 
 use crate::broker::Letter;
 use crate::management::{ClusterNode, NodeReport, Part};
-use crate::raft::Node;
+use crate::raft::{Node, Standing};
 
 use super::hello::Purpose;
-use super::{Cluster, HAND_OVER, OVERSIGHT, links, number_of, short_name};
+use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
+/// How long a node that gives way waits for its log, at most.
+const LAST_WRITE: Duration = Duration::from_secs(1);
+/// How long its last deliveries have to reach the nodes of their clients, which then stop listening.
+const LAST_DELIVERIES: Duration = Duration::from_millis(50);
 
 /// Alarms of other nodes that block publishers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,14 +69,19 @@ impl Cluster {
             let Some((heir, report)) = heir(&nodes) else { continue };
             let why = if is_short {
                 "the disk is full here, or cannot be read"
-            } else if is_drained && !report.service.drained {
+            } else if is_drained && !report.service.drained && !house.broker.is_stopping() {
                 "this node is under maintenance"
             } else {
                 continue;
             };
             tracing::warn!(node = heir.name, "{why}: another node is to lead");
-            self.journal.tell(Letter::HandOver(Node(number_of(short_name(&heir.name)))));
-            let was_stuck = self.journal.is_stuck();
+            let (heir, was_stuck) = (Node(number_of(short_name(&heir.name))), self.journal.is_stuck());
+            if is_short {
+                // Consumers are not to wait for a disk that may never answer.
+                self.journal.tell(Letter::HandOver(heir));
+            } else if self.give_way(heir).await {
+                return;
+            }
             tokio::time::sleep(RELIEF).await;
             // To hand over is to write, too.
             if was_stuck && self.journal.is_stuck() && others_can_elect(&self.nodes()) {
@@ -80,6 +89,26 @@ impl Cluster {
                 self.begins_anew.send_replace(true);
             }
         }
+    }
+
+    /// Lets a node lead, with all that was done here: deliveries and acknowledgements are written lazily, and nothing is proposed
+    /// during a transfer. Whether this one leads no more; otherwise it goes on.
+    pub(super) async fn give_way(&self, heir: Node) -> bool {
+        let Some(House { broker, .. }) = self.house.get() else { return false };
+        broker.pause();
+        // If the log does not take it, the next node fares as after a crash.
+        let _ = tokio::join!(
+            tokio::time::timeout(LAST_WRITE, broker.wait_until_durable()),
+            tokio::time::sleep(LAST_DELIVERIES)
+        );
+        self.journal.tell(Letter::HandOver(heir));
+        let mut standing = self.standing();
+        let deposed = standing.wait_for(|(standing, _)| *standing == Standing::Deposed);
+        let has_given_way = tokio::time::timeout(HAND_OVER, deposed).await.is_ok();
+        if !has_given_way {
+            broker.resume();
+        }
+        has_given_way
     }
 
     /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
@@ -105,10 +134,9 @@ impl Cluster {
         tokio::spawn(async move {
             self.house.get().into_iter().for_each(|house| (house.dismiss)());
             tokio::time::sleep(OVERSIGHT).await;
-            self.journal.tell(Letter::HandOver(Node(heir)));
-            tokio::time::sleep(HAND_OVER).await;
-            // Otherwise this process has ended.
-            tracing::warn!(node = self.chosen.lock().take(), "the node that was chosen has not taken over");
+            if !self.give_way(Node(heir)).await {
+                tracing::warn!(node = self.chosen.lock().take(), "the node that was chosen has not taken over");
+            }
         });
         Ok(())
     }
