@@ -96,10 +96,23 @@ def test_a_leader_that_gives_way_hands_over_what_it_has_delivered(way):
     with Cluster() as cluster, ThreadPoolExecutor() as beside:
         leader, node = cluster.leader(), followers(cluster)[0]
         channel = connect(node.amqp).channel()
-        channel.queue_declare("q", durable=True)
-        for number in range(4000):
-            channel.basic_publish("", "q", (b"%d" % number).ljust(30_000), PERSISTENT)
-        eventually(lambda: channel.queue_declare("q", passive=True).method.message_count, 4000)
+        queues, as_new = [f"q{number}" for number in range(10)], []
+        for name in queues:
+            channel.queue_declare(name, durable=True)
+            for number in range(1000):
+                channel.basic_publish("", name, f"{name} {number}", PERSISTENT)
+
+        def give_back_once(_channel, method, _properties, body) -> None:
+            time.sleep(0.0005)
+            if method.redelivered:
+                channel.basic_ack(method.delivery_tag)
+            else:
+                as_new.append(body)
+                channel.basic_nack(method.delivery_tag)
+
+        channel.basic_qos(prefetch_count=1)
+        for name in queues:
+            channel.basic_consume(name, give_back_once)
         gone = beside.submit(lambda: time.sleep(0.3) or (leader.end(signal.SIGTERM) if way == "stop" else ctl(leader, "drain")))
 
         def come_and_go() -> None:
@@ -108,15 +121,12 @@ def test_a_leader_that_gives_way_hands_over_what_it_has_delivered(way):
 
         # A node that stops refuses its own clients, not those of others.
         visitors = [beside.submit(come_and_go) for _ in range(4 if way == "stop" else 0)]
-        got = []
-        for _, _, body in channel.consume("q", auto_ack=True, inactivity_timeout=1):
-            if body:
-                got.append(int(body))
-                time.sleep(0 if gone.done() else 0.001)
-            elif gone.done() and channel.queue_declare("q", passive=True).method.message_count == 0:
-                break
+        while not gone.done():
+            channel.connection.sleep(0.1)
         assert cluster.leader() is not leader
-        assert len(got) == len(set(got)) > 3000
+        enough = min(len(as_new) + 200, 9000)
+        eventually(lambda: channel.connection.sleep(0.2) or len(as_new) >= enough, True)
+        assert len(as_new) == len(set(as_new))
         assert [visitor.exception() for visitor in visitors] == [None] * len(visitors)
 
 
