@@ -33,9 +33,11 @@ impl Delayed {
         effects: &mut Vec<Effect>,
     ) -> Option<(u64, Entry)> {
         let is_due = self.deadline(returned) <= now;
-        let first = self.waiting.first_entry().filter(|_| is_due)?;
-        let entry = self.parked.take(*first.get(), effects)?;
-        Some((first.remove(), entry))
+        let mut waiting = self.waiting.values().copied();
+        let index = waiting.next().filter(|_| is_due)?;
+        let entry = self.parked.take(index, waiting, effects)?;
+        self.waiting.pop_first();
+        Some((index, entry))
     }
 
     /// When there is something to take. What is in the log only stays there until all that came back before it are delivered.

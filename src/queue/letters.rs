@@ -103,7 +103,8 @@ impl Letters {
     /// The next letter that goes, unless it has to be loaded first.
     pub(super) fn send(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> Option<&Letter> {
         let (_, from, index) = self.next().filter(|(due, ..)| *due <= now)?;
-        let entry = self.parked.take(index, effects)?;
+        let behind = self.lines[&from].waiting.values().skip(1).map(|(index, _)| *index);
+        let entry = self.parked.take(index, behind, effects)?;
         let (place, (_, reason)) = self.change(from, |line| {
             // Behind other lines that are due.
             (line.under_way, line.retry_at) = (line.under_way + 1, now);

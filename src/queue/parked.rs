@@ -12,6 +12,8 @@ use super::weight::Weight;
 const COLD_MEMORY: u64 = 112;
 /// Bytes of memory that one load brings, about.
 const LOAD_MEMORY: u64 = 1 << 20;
+/// Messages that are looked at for one.
+const LOAD_MESSAGES: usize = 4096;
 
 /// Messages by their indexes.
 #[derive(Debug, Default)]
@@ -19,7 +21,8 @@ pub(super) struct Parked {
     hot: BTreeMap<u64, Entry>,
     cold: BTreeMap<u64, Weight>,
     weight: Weight,
-    loading: Option<IndexRange>,
+    /// Ascending; one load at a time.
+    loading: Vec<u64>,
 }
 
 impl Parked {
@@ -34,19 +37,30 @@ impl Parked {
         self.cold.insert(index, weight);
     }
 
-    /// Takes a message out. If it is not in memory it is asked for, with those right behind it.
-    pub(super) fn take(&mut self, index: u64, effects: &mut Vec<Effect>) -> Option<Entry> {
+    /// Takes a message out. If it is not in memory it is asked for, with some of those whose turn is `behind` it.
+    pub(super) fn take(
+        &mut self,
+        index: u64,
+        behind: impl Iterator<Item = u64>,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Entry> {
         if let Some(entry) = self.hot.remove(&index) {
             self.weight -= Weight::of(&entry);
             return Some(entry);
         }
-        if self.loading.is_none() {
-            let (mut last, mut bytes) = (index, self.cold.get(&index).expect("only what is parked is taken").memory);
-            while let Some(next) = self.cold.get(&(last + 1)).filter(|_| bytes < LOAD_MEMORY) {
-                (last, bytes) = (last + 1, bytes + next.memory);
+        if self.loading.is_empty() {
+            let mut bytes = self.cold.get(&index).expect("only what is parked is taken").memory;
+            self.loading.push(index);
+            for (next, weight) in behind.take(LOAD_MESSAGES).filter_map(|next| self.cold.get_key_value(&next)) {
+                if bytes >= LOAD_MEMORY {
+                    break;
+                }
+                bytes += weight.memory;
+                self.loading.push(*next);
             }
-            self.loading = Some(IndexRange { first: index, last });
-            effects.push(Effect::Load { first: index, last, indexes: (index..=last).collect(), bytes });
+            self.loading.sort_unstable();
+            let (first, last) = (self.loading[0], self.loading[self.loading.len() - 1]);
+            effects.push(Effect::Load { first, last, indexes: self.loading.clone(), bytes });
         }
         None
     }
@@ -61,16 +75,16 @@ impl Parked {
 
     /// Whether nothing can be done for a message until a load is answered.
     pub(super) fn awaits(&self, index: u64) -> bool {
-        self.loading.is_some() && self.is_cold(index)
+        !self.loading.is_empty() && self.is_cold(index)
     }
 
     /// Takes what was found of its load, if it is that one. The indexes of what is lost, ascending.
     pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
         let mut lost = Vec::new();
-        if self.loading.take_if(|loading| *loading == range).is_none() {
+        if (self.loading.first(), self.loading.last()) != (Some(&range.first), Some(&range.last)) {
             return lost;
         }
-        for index in range.first..=range.last {
+        for index in std::mem::take(&mut self.loading) {
             self.weight -= as_cold(self.cold.remove(&index).expect("what is being loaded stays"));
             match entries.binary_search_by_key(&index, |loaded| loaded.index.0) {
                 Ok(at) => {
