@@ -218,6 +218,7 @@ impl Harness {
                 self.fifo.flushed(MessageIndex(through));
             }
             Step::PageOut(bytes) => {
+                self.fifo.rejoin_returned();
                 let before = self.fifo.memory();
                 let freed = self.fifo.page_out(bytes, Reach::Window);
                 assert_eq!(self.fifo.memory(), before - freed, "memory is what it was less what was freed");

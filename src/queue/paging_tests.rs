@@ -120,6 +120,7 @@ impl Harness {
             }
             Step::Reach(reach) => self.fifo.reach(reach),
             Step::PageOut(bytes, reach) => {
+                self.fifo.rejoin_returned();
                 let before = self.fifo.memory();
                 let freed = self.fifo.page_out(bytes, reach);
                 assert_eq!(self.fifo.memory(), before - freed);

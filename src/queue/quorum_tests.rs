@@ -541,6 +541,23 @@ fn parked(rules: QuorumOptions, outcome: SettleOutcome) -> Queue {
 }
 
 #[test]
+fn delayed_messages_are_loaded_together_in_whatever_order_they_are_due() {
+    let retry = DelayedRetry {
+        of: RetriedReturns::All,
+        min_ms: 1000,
+        max_ms: 1000,
+        backoff: RetryBackoff::Linear,
+        jitter: true,
+    };
+    let mut queue =
+        parked(QuorumOptions { delayed_retry: Some(retry), ..QuorumOptions::default() }, SettleOutcome::Fail);
+    while queue.fifo.next_deadline().is_some() || !queue.loads.is_empty() {
+        queue.load();
+    }
+    assert_eq!(queue.fifo.counts().ready, 11, "a MiB of them");
+}
+
+#[test]
 fn delayed_messages_leave_memory_and_come_back_as_they_are_taken() {
     let retry = DelayedRetry {
         of: RetriedReturns::All,
@@ -743,6 +760,7 @@ proptest! {
                 }
                 Step::PageOut => {
                     queue.fifo.flushed(MessageIndex(queue.fifo.next_index() - 1));
+queue.fifo.rejoin_returned();
                     queue.fifo.page_out(u64::MAX, super::Reach::Head);
                 }
             }

@@ -45,6 +45,7 @@ pub(super) struct Ready {
     /// Messages of a quorum queue that came back, by the order in which they did; served before all lanes.
     returns: BTreeMap<u64, (u64, Entry)>,
     next_return: u64,
+    has_new_returns: bool,
     rules: ReadyRules,
     durability: Durability,
     len: u64,
@@ -53,7 +54,7 @@ pub(super) struct Ready {
     /// Those of them that are not in memory.
     cold: Totals,
     loads: Loads,
-    /// Messages of the usual priority up to this index may have been delivered before the broker started.
+    /// Messages of the usual priority up to this index may have been delivered: before the broker started, or before they rejoined the backlog.
     delivered_before: u64,
     /// The same of other lanes.
     delivered_before_in: Vec<(u8, u64)>,
@@ -79,6 +80,7 @@ impl Ready {
             occupied: [0; 4],
             returns: BTreeMap::new(),
             next_return: 0,
+            has_new_returns: false,
             rules,
             durability,
             len: 0,
@@ -127,6 +129,7 @@ impl Ready {
 
     /// Puts a message back: to the place it was taken from, or behind those that came back before.
     pub(super) fn give_back(&mut self, index: u64, entry: Entry) {
+        self.has_new_returns = true;
         self.admit(&entry);
         let expires = entry.expires;
         let (number, place) = if self.rules.returns_first {

@@ -188,6 +188,9 @@ impl Shard {
             if owned.machine.has_parked() {
                 self.pageable.insert(queue);
             }
+            if owned.machine.is_abandoned() {
+                self.abandoned.insert(queue);
+            }
             numbers::publish(owned, now);
             self.common.stirred.set(queue);
             let is_deep = self.held > self.memory_budget / 2 && held > recording_min || self.held > self.memory_budget;

@@ -150,6 +150,8 @@ pub(super) struct Shard {
     pageable: BTreeSet<QueueId>,
     /// Queues that keep the messages their consumers get next, and have nothing else to page out.
     ahead: BTreeSet<QueueId>,
+    /// Queues whose last consumers have left messages behind.
+    abandoned: BTreeSet<QueueId>,
     /// What queues keep for their consumers is more than the budget: they keep less.
     is_narrow: bool,
     /// What the turn has for the log so far.
@@ -207,6 +209,7 @@ impl Shard {
             expiry_after: Timestamp(0),
             pageable: BTreeSet::new(),
             ahead: BTreeSet::new(),
+            abandoned: BTreeSet::new(),
             is_narrow: false,
             batch: Batch::default(),
             last_logged: None,

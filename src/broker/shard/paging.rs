@@ -58,6 +58,21 @@ impl Shard {
         self.is_narrow &= self.held > budget / 4 * 3;
     }
 
+    /// An alarm is not to last until somebody comes for what was given back.
+    pub(super) fn rejoin_returned(&mut self) {
+        // A ceiling of 0 is an operator who blocks publishers, and no want of memory.
+        if !(1..self.held).contains(&self.common.memory_ceiling.load(Ordering::Relaxed)) {
+            return;
+        }
+        while let Some(queue) = self.abandoned.pop_first() {
+            let owned = self.queues.get_mut(&queue).expect("a queue that goes is taken off all lists");
+            owned.machine.rejoin_returned();
+            self.pageable.insert(queue);
+            // Delayed messages may have waited for them to be gone.
+            self.dirty.push(queue);
+        }
+    }
+
     /// Brings memory of one queue back, about so many bytes. The bytes freed.
     fn page_out_of(&mut self, queue: QueueId, wanted: u64, reach: Reach) -> u64 {
         let Some(owned) = self.queues.get_mut(&queue) else { return 0 };

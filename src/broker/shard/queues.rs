@@ -277,6 +277,7 @@ impl Shard {
         self.forget_refused(queue);
         self.pageable.remove(&queue);
         self.ahead.remove(&queue);
+        self.abandoned.remove(&queue);
         if let Some(at) = owned.alarm {
             self.alarms.remove(&(at, queue));
         }

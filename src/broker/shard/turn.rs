@@ -60,6 +60,7 @@ impl Shard {
         if self.own_change != 0 {
             self.common.credit_pool.change_own(mem::take(&mut self.own_change));
         }
+        self.rejoin_returned();
         self.end_turn(now);
         self.page_out();
         self.hand_out();

@@ -5,11 +5,13 @@ use std::ops::{AddAssign, SubAssign};
 use super::super::cold::{ColdBlock, ColdState};
 use super::super::record::{IndexRange, Loaded, Reach};
 use super::super::weight::Weight;
-use super::{BLOCK_SLOTS, Backlog, Block, Entry, HotBlock, NEVER, WINDOW_BLOCKS, WINDOW_MEMORY};
+use super::{BLOCK_SLOTS, Backlog, Block, Entry, HotBlock, NEVER, Slot, WINDOW_BLOCKS, WINDOW_MEMORY};
 use crate::model::ids::Timestamp;
 
 /// Memory of the last block's messages below which it stays, to be filled.
 const OPEN_MEMORY: u64 = 16 * 1024;
+/// Memory of messages for which a block is split: many times what the summary of one more block takes.
+const SPLIT_MEMORY: u64 = 4 * 1024;
 
 /// Cold blocks and what is in them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,6 +91,55 @@ impl Backlog {
             Step::Cool(cold)
         });
         freed
+    }
+
+    /// Has a block end at this index, so that what is before can turn cold without what is behind. Of a queue that fills slowly the
+    /// last block would stay until it is full, and a thousand such queues have more than the watermark.
+    pub(in crate::queue) fn split_behind(&mut self, index: u64) {
+        let at = self.block_of(index + 1);
+        let Some(Block::Hot(block)) = self.blocks.get_mut(at) else { return };
+        let Some(count) = block.slots.iter().position(|slot| slot.index > index && slot.entry.is_some()) else {
+            return;
+        };
+        let before = || block.slots.range(..count).filter_map(|slot| slot.entry.as_ref());
+        if before().map(Weight::of).sum::<Weight>().memory < SPLIT_MEMORY {
+            return;
+        }
+        let mut front = HotBlock { recorded: block.recorded, ..HotBlock::default() };
+        for slot in block.slots.drain(..count) {
+            match slot.entry {
+                Some(entry) => front.push(slot.index, entry, block.latest),
+                None => block.holes -= 1,
+            }
+        }
+        block.weight -= front.weight;
+        self.blocks.insert(at, Block::Hot(front));
+    }
+
+    /// Whether a message can be put before all others: it is older, and hides none that expires before it.
+    pub(in crate::queue) fn has_room_in_front(&self, index: u64, expires: Timestamp) -> bool {
+        let hot = self.front().map(|(first, entry)| (first, entry.expires));
+        let front = hot.or_else(|| self.cold_front().map(|block| (block.first, block.expires)));
+        front.is_none_or(|(first, next)| index < first && expires <= next)
+    }
+
+    /// Puts a message there that has a record of its own.
+    pub(in crate::queue) fn push_front(&mut self, index: u64, entry: Entry) {
+        if self.is_empty() {
+            self.push_back(index, entry, false);
+            return;
+        }
+        match self.blocks.front_mut() {
+            Some(Block::Hot(block)) if block.is_open() => {
+                block.weight += Weight::of(&entry);
+                block.slots.push_front(Slot { index, entry: Some(entry) });
+            }
+            Some(_) | None => {
+                let (mut block, latest) = (HotBlock::default(), entry.expires);
+                block.push(index, entry, latest);
+                self.blocks.push_front(Block::Hot(block));
+            }
+        }
     }
 
     /// The first index of the resting cold block that has this message.

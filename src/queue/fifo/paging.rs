@@ -118,10 +118,28 @@ impl Fifo {
             return freed;
         }
         let window = if self.is_read() { Window::of(reach) } else { Window::none(reach) };
+        if reach == Reach::Head {
+            self.ready.split_behind(self.flushed);
+        }
         self.is_polled = false;
         let freed = freed + self.ready.page_out(window, bytes_max.saturating_sub(freed), self.flushed);
         self.may_page_out = freed >= bytes_max;
         freed
+    }
+
+    /// Whether messages were given back, and nobody is left to take them or to give back more.
+    #[inline]
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.ready.has_new_returns() && self.consumers.is_empty() && self.unacked.is_empty()
+    }
+
+    /// If so, lets `page_out` have them. In a quorum queue they lose their precedence by that.
+    pub fn rejoin_returned(&mut self) {
+        if self.is_abandoned() {
+            self.ready.rejoin_returned();
+            self.may_page_out = true;
+        }
     }
 
     /// Whether messages are delayed, or wait as dead letters.

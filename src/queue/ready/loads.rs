@@ -96,6 +96,57 @@ impl Ready {
         freed
     }
 
+    /// Lets messages up to this index turn cold without those that came after them.
+    pub(in crate::queue) fn split_behind(&mut self, index: u64) {
+        self.lanes.iter_mut().for_each(|lane| lane.backlog.split_behind(index));
+    }
+
+    /// Whether messages were given back since the last `rejoin_returned`.
+    pub(in crate::queue) fn has_new_returns(&self) -> bool {
+        self.has_new_returns
+    }
+
+    /// Puts messages that were given back at their old places in the backlogs, as a restart would: only there can they turn cold. No other
+    /// message may be out that could come back. Those without a record stay, and so do those that expire out of order.
+    pub(in crate::queue) fn rejoin_returned(&mut self) {
+        self.has_new_returns = false;
+        let mut returns: Vec<_> = mem::take(&mut self.returns).into_iter().collect();
+        returns.sort_unstable_by_key(|(_, (index, _))| Reverse(*index));
+        for (place, (index, entry)) in returns {
+            if let Some(entry) = self.rejoin(index, entry) {
+                self.returns.insert(place, (index, entry));
+            }
+        }
+        for lane in 0..self.lanes.len() {
+            while let Some((index, entry)) = self.lanes[lane].returned.pop_last() {
+                if let Some(entry) = self.rejoin(index, entry) {
+                    self.lanes[lane].returned.insert(index, entry);
+                    break;
+                }
+            }
+        }
+        self.look_for_expiry();
+    }
+
+    /// The message, if it cannot.
+    fn rejoin(&mut self, index: u64, entry: Entry) -> Option<Entry> {
+        let number = self.rules.priorities.lane_of(&entry.message);
+        let has_room = |lane: &Lane| lane.backlog.has_room_in_front(index, entry.expires);
+        if !self.durability.logs(&entry.message) || !self.lanes.get(usize::from(number)).is_none_or(has_room) {
+            return Some(entry);
+        }
+        self.make_lane(number);
+        self.lanes[usize::from(number)].backlog.push_front(index, entry);
+        let delivered = self.delivered_before(number).max(index);
+        if number == self.rules.priorities.usual {
+            self.delivered_before = delivered;
+        } else {
+            self.delivered_before_in.retain(|(lane, _)| *lane != number);
+            self.delivered_before_in.push((number, delivered));
+        }
+        None
+    }
+
     /// Starts loads for messages that are to expire, and for the head of the queue when somebody needs it. `load` is told
     /// the indexes and the memory they will take.
     pub(in crate::queue) fn request_loads(&mut self, for_head: ForHead, reach: Reach, mut load: impl FnMut(Requested)) {

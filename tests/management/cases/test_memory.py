@@ -58,6 +58,34 @@ class Memory(Case):
         self.within(200 * MIB, lambda: self.post(f"queues/{self.vhost}/q/peek", {"count": 10}))
         self.assertEqual(self.within(200 * MIB, lambda: self.take("q", 400)), [str(number) for number in range(400)])
 
+    def test_many_queues_that_fill_side_by_side(self):
+        channel = self.connect().channel()
+        for name in map(str, range(600)):
+            channel.queue_declare(name, durable=True)
+
+        def publish() -> None:
+            for number in range(600 * 30):
+                channel.basic_publish("", str(number % 600), bytes(9000), pika.BasicProperties(delivery_mode=2))
+            channel.close()
+
+        self.within(300 * MIB, publish)
+
+    def test_what_a_consumer_has_left_behind_leaves_memory(self):
+        for kind in ("classic", "quorum"):
+            channel = self.confirming()
+            channel.queue_declare(kind, durable=True, arguments={"x-queue-type": kind})
+            for number in range(130):
+                channel.basic_publish("", kind, (b"%d" % number).ljust(MIB), pika.BasicProperties(delivery_mode=2))
+            holder = self.connect().channel()
+            for _ in range(120):
+                holder.basic_get(kind)
+            self.wait_until("there is an alarm", lambda: self.call("GET", "health/checks/alarms").status == 503)
+            holder.close()
+            self.wait_until("it is over", lambda: self.call("GET", "health/checks/alarms").status == 200, 30)
+            for number in range(130):
+                method, _, body = channel.basic_get(kind, auto_ack=True)
+                self.assertEqual((int(body), method.redelivered), (number, number < 120))
+
     def circle(self, queues: int):
         """Queues in which messages expire at once, and go to all the others."""
         channel = self.confirming()
