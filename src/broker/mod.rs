@@ -213,6 +213,8 @@ pub struct Broker {
     /// Locked under the shards.
     origins: Mutex<Origins>,
     stopping: AtomicBool,
+    /// When it began to wind down; `u64::MAX` while it does not.
+    winds_down_since: AtomicU64,
     /// No shard begins a turn.
     is_paused: AtomicBool,
     /// Who is asked about logins with a password; unset: nobody but the broker's own users.
@@ -374,7 +376,7 @@ impl Broker {
     /// When the shard is to be driven although nothing arrives. While it waits for the log it is woken when it may go on.
     #[must_use]
     pub fn shard_alarm(&self, shard: u16) -> Option<Timestamp> {
-        if self.journal.holds_back() || self.is_paused.load(Ordering::Acquire) {
+        if self.journal.holds_back() || self.winds_down() {
             return None;
         }
         let alarm = self.shards.get(usize::from(shard))?.alarm.load(Ordering::Acquire);
@@ -420,7 +422,7 @@ impl Broker {
         cell.flushed.take_all(&mut flushed);
         state.flushed(&flushed);
         let topology = self.topology.load();
-        state.turn(now, &topology);
+        state.turn(now.min(Timestamp(self.winds_down_since.load(Ordering::Acquire))), &topology);
         Some(state)
     }
 
@@ -736,14 +738,32 @@ impl Broker {
         self.log.usage()
     }
 
-    /// Has queues and streams do nothing more until [`Self::resume`]. All that they have done is submitted to the log when this returns.
+    /// Lets what is under way come to its end, until [`Self::resume`]: time stands still for the queues, and clients of other nodes are not heard.
+    pub fn wind_down(&self, now: Timestamp) {
+        self.winds_down_since.fetch_min(now.0, Ordering::AcqRel);
+        self.end_pause();
+    }
+
+    /// Whether that is so.
+    #[must_use]
+    pub fn winds_down(&self) -> bool {
+        self.winds_down_since.load(Ordering::Acquire) != u64::MAX
+    }
+
+    /// Has the shards of a broker that winds down do nothing more. All that they have done is submitted to the log when this returns.
     pub fn pause(&self) {
         self.is_paused.store(true, Ordering::Release);
         self.shards.iter().for_each(|cell| drop(cell.state.lock()));
     }
 
-    /// Ends a pause.
+    /// Goes on as before it wound down.
     pub fn resume(&self) {
+        self.winds_down_since.store(u64::MAX, Ordering::Release);
+        self.end_pause();
+        self.registry.all().iter().for_each(Registered::wake);
+    }
+
+    fn end_pause(&self) {
         self.is_paused.store(false, Ordering::Release);
         for cell in &self.shards {
             // Whoever has just found it paused lets go without a look at the mailbox.

@@ -32,6 +32,10 @@ pub struct Registry {
 }
 
 impl Registered {
+    pub(super) fn wake(&self) {
+        self.outbox.wake();
+    }
+
     /// Whether the connection is kept from publishing more for a moment: shards have not taken what it published.
     #[must_use]
     pub fn waits_for_credit(&self) -> bool {

@@ -74,6 +74,11 @@ pub trait FrontEnd {
     /// Why the connection ended, when it was not by the client's wish.
     fn take_reason(&mut self) -> Option<String>;
 
+    /// Whether the peer says again to the next node that leads what this one has not heard.
+    fn is_resumable(&self) -> bool {
+        false
+    }
+
     /// What it means that the socket has ended.
     fn departure(&self) -> Departure {
         Departure::Gone

@@ -252,6 +252,10 @@ impl FrontEnd for RemoteClient {
         self.reason.take()
     }
 
+    fn is_resumable(&self) -> bool {
+        true
+    }
+
     fn departure(&self) -> Departure {
         self.departure
     }

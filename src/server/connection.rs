@@ -494,7 +494,12 @@ impl<P: FrontEnd> Driver<P> {
     /// need credit, and acknowledgements are to get through; searches it does not hold back.
     fn takes_requests(&self) -> bool {
         let is_exempt = || self.protocol.is_alarmed() && !self.session.is_searching();
-        (self.session.has_credit() || is_exempt()) && !self.session.is_waiting()
+        (self.session.has_credit() || is_exempt()) && !self.session.is_waiting() && !self.is_for_next_leader()
+    }
+
+    /// Whether its input is left unread: it would cause deliveries to clients that have gone to the next node already.
+    fn is_for_next_leader(&self) -> bool {
+        self.protocol.is_resumable() && self.shared.broker.winds_down()
     }
 
     fn takes_input(&self) -> bool {
@@ -526,7 +531,7 @@ impl<P: FrontEnd> Driver<P> {
     /// Takes some of what the client sent before the broker stopped; the farewell comes after all of it. After that
     /// nothing more is looked at.
     async fn take_leave(&mut self, until: Instant) -> io::Result<()> {
-        let is_late = Instant::now() >= until;
+        let is_late = Instant::now() >= until || self.is_for_next_leader();
         self.take_pending();
         if let Some(pending) = &mut self.pending
             && !is_late

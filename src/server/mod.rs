@@ -594,6 +594,7 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
     House {
         door: door(cluster, shared, management, config),
         broker: Arc::clone(&shared.broker),
+        clock: shared.clock,
         names: Box::new(move || named.cluster_names()),
         is_short: Box::new(move || watched.alarms.are_set().1),
         is_drained: Box::new(move || {
@@ -739,17 +740,12 @@ async fn close_connections(shared: &Shared, shard_tasks: &[JoinHandle<()>], time
     let gone = dismiss(shared, |node| node == own);
     let is_late = tokio::time::timeout(timeout, gone).await.is_err();
     shared.broker.stop();
-    // It may have been giving way just now, and has turns to finish.
-    shared.broker.resume();
+    shards::wind_down(&shared.broker, shared.clock).await;
     let timeout = if is_late { LAST_MOMENT } else { timeout };
     let gone = async {
         dismiss(shared, |_| true).await;
-        // Nothing expires any more: what is under way comes to its end, and nothing else begins.
         shard_tasks.iter().for_each(JoinHandle::abort);
-        let now = shared.clock.now();
-        while shared.broker.finish_turns(now) || shared.broker.has_letters_under_way() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        shards::finish(&shared.broker, shared.clock).await;
     };
     if tokio::time::timeout(timeout, gone).await.is_err() {
         tracing::warn!(left = shared.broker.registry.len(), "connections did not close in time");

@@ -1,10 +1,18 @@
 //! One task a shard: runs turns that nobody else runs, and those that time asks for.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use super::Shared;
+use crate::broker::Broker;
+
+use super::{Clock, Shared};
+
+/// How long connections may take to hand over what they have read.
+const LAST_INPUT: Duration = Duration::from_millis(5);
+/// How long clients of other nodes wait for what is under way, at most: a deep queue may be expiring.
+const WINDING_DOWN: Duration = Duration::from_millis(500);
 
 /// Starts them; a turn is never cut short when one is aborted.
 pub(super) fn start(shared: &Arc<Shared>) -> Vec<JoinHandle<()>> {
@@ -24,5 +32,23 @@ async fn run(shared: Arc<Shared>, shard: u16) {
         }
         shared.broker.drive(shard, shared.clock.now());
         tokio::task::yield_now().await;
+    }
+}
+
+/// Begins nothing new, and gives what is under way a moment to end and to be committed: answers and deliveries wait for that.
+pub(super) async fn wind_down(broker: &Broker, clock: Clock) {
+    broker.wind_down(clock.now());
+    tokio::time::sleep(LAST_INPUT).await;
+    let ended = async {
+        finish(broker, clock).await;
+        broker.wait_until_durable().await;
+    };
+    let _ = tokio::time::timeout(WINDING_DOWN, ended).await;
+}
+
+/// Runs turns until no shard has anything to do, and no dead letter is on its way.
+pub(super) async fn finish(broker: &Broker, clock: Clock) {
+    while broker.finish_turns(clock.now()) || broker.has_letters_under_way() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }

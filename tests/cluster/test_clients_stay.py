@@ -130,6 +130,21 @@ def test_a_leader_that_gives_way_hands_over_what_it_has_delivered(way):
         assert [visitor.exception() for visitor in visitors] == [None] * len(visitors)
 
 
+def test_a_leader_that_stops_delivers_nothing_to_consumers_that_it_has_sent_on():
+    with Cluster() as cluster, ThreadPoolExecutor() as beside:
+        leader, (one, other), got = cluster.leader(), followers(cluster), set()
+        channel = connect(one.amqp).channel()
+        channel.queue_declare("q", durable=True)
+        channel.basic_consume("q", lambda *delivery: got.add(delivery[-1]), auto_ack=True)
+        publishing, count = connect(other.amqp).channel(), 0
+        gone = beside.submit(lambda: time.sleep(0.5) or leader.end(signal.SIGTERM))
+        while not gone.done():
+            publishing.basic_publish("", "q", b"%d" % count, PERSISTENT)
+            count += 1
+            time.sleep(0.001)
+        eventually(lambda: channel.connection.sleep(0.1) or len(got), count)
+
+
 def test_what_does_not_outlive_a_broker_outlives_its_leader():
     with Cluster() as cluster:
         one, other = followers(cluster)

@@ -110,6 +110,7 @@ pub(super) struct House {
     /// Lets a client of theirs in.
     pub(super) door: Door,
     pub(super) broker: Arc<Broker>,
+    pub(super) clock: Clock,
     /// The cluster's name, and the one that stays when it is renamed.
     pub(super) names: Box<dyn Fn() -> (String, String) + Send + Sync>,
     /// Whether there is too little disk space here.

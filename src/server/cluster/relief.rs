@@ -7,13 +7,16 @@ use crate::broker::Letter;
 use crate::management::{ClusterNode, NodeReport, Part};
 use crate::raft::{Node, Standing};
 
+use super::super::shards;
 use super::hello::Purpose;
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
 /// How long a node that gives way waits for its log, at most.
-const LAST_WRITE: Duration = Duration::from_secs(1);
+const LAST_WRITE: Duration = Duration::from_millis(500);
+/// How long the queues stand still for a transfer: as long as the group proposes nothing for it.
+const TRANSFER: Duration = Duration::from_millis(800);
 /// How long its last deliveries have to reach the nodes of their clients, which then stop listening.
 const LAST_DELIVERIES: Duration = Duration::from_millis(50);
 
@@ -94,7 +97,8 @@ impl Cluster {
     /// Lets a node lead, with all that was done here: deliveries and acknowledgements are written lazily, and nothing is proposed
     /// during a transfer. Whether this one leads no more; otherwise it goes on.
     pub(super) async fn give_way(&self, heir: Node) -> bool {
-        let Some(House { broker, .. }) = self.house.get() else { return false };
+        let Some(House { broker, clock, .. }) = self.house.get() else { return false };
+        shards::wind_down(broker, *clock).await;
         broker.pause();
         // If the log does not take it, the next node fares as after a crash.
         let _ = tokio::join!(
@@ -102,13 +106,16 @@ impl Cluster {
             tokio::time::sleep(LAST_DELIVERIES)
         );
         self.journal.tell(Letter::HandOver(heir));
-        let mut standing = self.standing();
-        let deposed = standing.wait_for(|(standing, _)| *standing == Standing::Deposed);
-        let has_given_way = tokio::time::timeout(HAND_OVER, deposed).await.is_ok();
-        if !has_given_way {
-            broker.resume();
+        if self.is_deposed_within(TRANSFER).await {
+            return true;
         }
-        has_given_way
+        broker.resume();
+        self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)).await
+    }
+
+    async fn is_deposed_within(&self, time: Duration) -> bool {
+        let mut standing = self.standing();
+        tokio::time::timeout(time, standing.wait_for(|(standing, _)| *standing == Standing::Deposed)).await.is_ok()
     }
 
     /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
