@@ -239,7 +239,11 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
         }
     }
     if !job.state.is_end() && job.left() == 0 {
-        job.end(State::Done, now_ms, "as many as were asked for have been moved");
+        let why = match job.in_doubt {
+            0 => "as many as were asked for have been moved",
+            _ => "the limit is reached, counting those that may have been moved before a restart",
+        };
+        job.end(State::Done, now_ms, why);
     }
     (job, walk.cursor)
 }
