@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Lets a node lead, with all that was done here: deliveries and acknowledgements are written lazily, and nothing is proposed
-    /// during a transfer. Whether this one leads no more; otherwise it goes on.
+    /// during a transfer. Whether this one leads no more; otherwise it goes on, unless it stops.
     pub(super) async fn give_way(&self, heir: Node) -> bool {
         let Some(House { broker, clock, .. }) = self.house.get() else { return false };
         shards::wind_down(broker, *clock).await;
@@ -109,7 +109,12 @@ impl Cluster {
         if self.is_deposed_within(TRANSFER).await {
             return true;
         }
-        broker.resume();
+        if broker.is_stopping() {
+            // Its consumers have gone to the next node: what became due now would be delivered to nobody.
+            broker.wind_down(clock.now());
+        } else {
+            broker.resume();
+        }
         self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)).await
     }
 
