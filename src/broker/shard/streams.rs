@@ -38,7 +38,7 @@ pub(super) struct OwnedStream {
     has_memos: bool,
     /// It is among those that the end of the turn looks at.
     is_touched: bool,
-    /// That offsets are forgotten is told once.
+    /// That names are forgotten is told once.
     has_warned: bool,
 }
 
@@ -244,7 +244,8 @@ impl Shard {
             if owned.machine.take_untracked() > 0 && !mem::replace(&mut owned.has_warned, true) {
                 tracing::warn!(
                     stream = owned.definition.name.as_str(),
-                    "offsets of the names that were used longest ago are forgotten: there are too many"
+                    "names that were used longest ago are forgotten, there are too many: such a consumer finds no offset, and what such a \
+                     producer sends again is stored twice"
                 );
             }
             let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);

@@ -110,7 +110,7 @@ impl Stream {
         if !is_new(highest, known) {
             return None;
         }
-        self.tracking.set(Kind::Sequence, reference, highest);
+        self.untracked += u64::from(!self.tracking.set(Kind::Sequence, reference, highest));
         if ids.iter().try_fold(known, |known, id| is_new(*id, known).then_some(Some(*id))).is_some() {
             return Some(entries);
         }
@@ -201,7 +201,7 @@ impl Stream {
         self.tracking.take()
     }
 
-    /// Offsets that were forgotten since the last call, since there are too many names.
+    /// Offsets and publishers that were forgotten since the last call, since there are too many names.
     pub fn take_untracked(&mut self) -> u64 {
         mem::take(&mut self.untracked)
     }

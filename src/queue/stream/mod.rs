@@ -177,7 +177,7 @@ pub struct Stream {
     /// Publishers of the stream protocol, by their numbers.
     publishers: BTreeMap<(ConnectionId, u8), Option<Arc<str>>>,
     tracking: Tracking,
-    /// Offsets that were forgotten, since there are too many names.
+    /// Offsets and publishers that were forgotten, since there are too many names.
     untracked: u64,
     /// What connections are to be told.
     told: Vec<(ConnectionId, StreamEvent)>,

@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 pub use crate::model::stream::TrackedKind as Kind;
 
-/// Publishers that a stream remembers; with more, those whose messages came longest ago are forgotten, as by RabbitMQ.
-const SEQUENCES_MAX: usize = 255;
-/// Likewise offsets of consumers.
-const OFFSETS_MAX: usize = 4096;
+/// Publishers that a stream remembers, and as many offsets of consumers; with more, those that were used longest ago are forgotten.
+const NAMES_MAX: usize = 4096;
 /// Bytes that a name takes besides its own.
 const NAME_COST: usize = 160;
 
@@ -91,8 +89,8 @@ impl Tracking {
         let mut has_room = true;
         if !self.known.contains_key(&key) {
             has_room = match kind {
-                Kind::Sequence => self.sequences < SEQUENCES_MAX,
-                Kind::Offset => self.known.len() - self.sequences < OFFSETS_MAX,
+                Kind::Sequence => self.sequences < NAMES_MAX,
+                Kind::Offset => self.known.len() - self.sequences < NAMES_MAX,
             };
             if !has_room {
                 self.forget_oldest(kind);
@@ -180,22 +178,19 @@ mod tests {
     #[test]
     fn there_is_room_for_so_many() {
         let mut tracking = Tracking::recovered(1, Vec::new());
-        for number in 0..2 * SEQUENCES_MAX as u64 {
-            assert_eq!(
-                tracking.set(Kind::Sequence, &format!("{number}").into(), number),
-                number < SEQUENCES_MAX as u64
-            );
+        for number in 0..2 * NAMES_MAX as u64 {
+            assert_eq!(tracking.set(Kind::Sequence, &format!("{number}").into(), number), number < NAMES_MAX as u64);
             tracking.take();
         }
-        assert_eq!(tracking.all().count(), SEQUENCES_MAX);
+        assert_eq!(tracking.all().count(), NAMES_MAX);
         assert_eq!(tracking.get(Kind::Sequence, &"0".into()), None, "the oldest was forgotten");
-        let taken = (0..2 * OFFSETS_MAX).filter(|n| tracking.set(Kind::Offset, &format!("{n}").into(), 1)).count();
-        assert_eq!(taken, OFFSETS_MAX);
-        assert_eq!(tracking.all().count(), SEQUENCES_MAX + OFFSETS_MAX);
-        assert!(tracking.memory() < 1 << 20);
+        let taken = (0..2 * NAMES_MAX).filter(|n| tracking.set(Kind::Offset, &format!("{n}").into(), 1)).count();
+        assert_eq!(taken, NAMES_MAX);
+        assert_eq!(tracking.all().count(), 2 * NAMES_MAX);
+        assert!(tracking.memory() < 2 << 20);
         // The first is forgotten, and comes again before the log has heard of it.
         tracking.set(Kind::Offset, &"0".into(), 2);
-        assert_eq!((tracking.take().0.len(), tracking.by_use.len()), (OFFSETS_MAX, tracking.known.len()));
-        assert_eq!(tracking.get(Kind::Offset, &format!("{OFFSETS_MAX}").into()), None, "the oldest was forgotten");
+        assert_eq!((tracking.take().0.len(), tracking.by_use.len()), (NAMES_MAX, tracking.known.len()));
+        assert_eq!(tracking.get(Kind::Offset, &format!("{NAMES_MAX}").into()), None, "the oldest was forgotten");
     }
 }
