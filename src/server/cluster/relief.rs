@@ -100,11 +100,15 @@ impl Cluster {
         let Some(House { broker, clock, .. }) = self.house.get() else { return false };
         shards::wind_down(broker, *clock).await;
         broker.pause();
-        // If the log does not take it, the next node fares as after a crash.
-        let _ = tokio::join!(
+        let (written, ()) = tokio::join!(
             tokio::time::timeout(LAST_WRITE, broker.wait_until_durable()),
             tokio::time::sleep(LAST_DELIVERIES)
         );
+        if written.is_err() {
+            tracing::warn!(
+                "most nodes have not written the last of this one's work in time: messages may come again, as after a crash"
+            );
+        }
         self.journal.tell(Letter::HandOver(heir));
         if self.is_deposed_within(TRANSFER).await {
             return true;
