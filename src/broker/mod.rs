@@ -350,6 +350,11 @@ impl Broker {
         self.transactions.limit(bytes_max);
     }
 
+    /// While unacknowledged messages take more than this many bytes, consumers without a prefetch limit get little from the disk.
+    pub fn limit_unacked(&self, bytes_max: u64) {
+        self.common.unacked.limit(bytes_max);
+    }
+
     /// What the log has in memory: batches on their way to it, and where which entry is.
     #[must_use]
     pub fn log_memory(&self) -> u64 {

@@ -68,6 +68,8 @@ pub(super) struct Consumers {
     /// The one that was, and holds messages: it comes back, and nobody takes its place before.
     returning: Option<ConsumerId>,
     next_order: u64,
+    /// The prefetch limit of those that have none of their own; 0 is none.
+    ration: u16,
 }
 
 #[derive(Debug)]
@@ -129,6 +131,7 @@ impl Consumers {
             active: None,
             returning: None,
             next_order: 0,
+            ration: 0,
         }
     }
 
@@ -293,10 +296,34 @@ impl Consumers {
                 *state = State::Full;
             }
         }
+        self.set_full_aside();
+        slots.iter().fold(false, |any, slot| self.leave(*slot) | any)
+    }
+
+    fn set_full_aside(&mut self) {
         let stays = |slot: &u32| self.slots[*slot as usize].as_ref().expect(HELD).state != State::Full;
         self.rings.iter_mut().for_each(|ring| ring.ready.retain(stays));
         self.blocked.retain(stays);
-        slots.iter().fold(false, |any, slot| self.leave(*slot) | any)
+    }
+
+    pub(super) fn ration(&self) -> u16 {
+        self.ration
+    }
+
+    /// Gives a prefetch limit to those that have none, or with 0 takes it away. Whether one is full by it.
+    pub(super) fn set_ration(&mut self, ration: u16) -> bool {
+        self.ration = ration;
+        let mut stops_one = false;
+        for slot in self.matching(|_| true) {
+            let holder = self.slots[slot as usize].as_mut().expect(HELD);
+            match (holder.state, holder.has_room(ration)) {
+                (State::Ready | State::Blocked, false) => (holder.state, stops_one) = (State::Full, true),
+                (State::Full, true) => self.make_ready(slot),
+                _ => {}
+            }
+        }
+        self.set_full_aside();
+        stops_one
     }
 
     /// Where one of a higher priority waits, the active consumer gets no more, and makes way once it holds nothing.
@@ -361,7 +388,7 @@ impl Consumers {
     pub(super) fn served(&mut self, turn: Turn) {
         let ring = &mut self.rings[turn.ring].ready;
         let holder = self.slots[turn.slot as usize].as_mut().expect(HELD);
-        if holder.has_room() {
+        if holder.has_room(self.ration) {
             if ring.len() > 1 {
                 ring.rotate_left(1);
             }
@@ -373,10 +400,10 @@ impl Consumers {
 
     /// Counts settled deliveries of a holder, which may be ready again or, when it left, be forgotten.
     pub(super) fn settled(&mut self, slot: u32, count: usize) {
-        let Some(holder) = self.holder_mut(slot) else { return };
+        let Some(holder) = self.slots.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         holder.unacked = holder.unacked.checked_sub(count).expect("a delivery is settled once");
         match holder.state {
-            State::Full if holder.has_room() => self.make_ready(slot),
+            State::Full if holder.has_room(self.ration) => self.make_ready(slot),
             State::Left => self.release_when_done(slot),
             State::Yielding => self.look_for_heir(),
             State::Ready | State::Full | State::Blocked | State::Waiting => {}
@@ -428,7 +455,7 @@ impl Consumers {
                     priority: holder.priority,
                     active: self.serving.activity == Activity::All || self.active == Some(slot),
                     unacked: holder.unacked as u64,
-                    has_room: holder.has_room(),
+                    has_room: holder.has_room(self.ration),
                     timeout_ms: holder.timeout_ms.filter(|_| self.serving.by_priority),
                     arguments: holder.arguments.clone(),
                     position: None,
@@ -451,8 +478,8 @@ impl Consumers {
             assert_eq!(ready, holder.state == State::Ready, "ready consumers are in their ring");
             assert_eq!(self.blocked.contains(&slot), holder.state == State::Blocked, "blocked consumers are listed");
             match holder.state {
-                State::Ready | State::Blocked => assert!(holder.has_room()),
-                State::Full => assert!(!holder.has_room()),
+                State::Ready | State::Blocked => assert!(holder.has_room(self.ration)),
+                State::Full => assert!(!holder.has_room(self.ration)),
                 State::Waiting => assert!(self.serving.activity == Activity::Single && self.active != Some(slot)),
                 State::Yielding => assert!(self.active == Some(slot) && holder.unacked > 0),
                 State::Left => assert!(holder.unacked > 0, "a holder that left holds something"),
@@ -505,7 +532,7 @@ impl Consumers {
             self.active = Some(slot);
         }
         let holder = self.slots[slot as usize].as_mut().expect(HELD);
-        if holder.has_room() {
+        if holder.has_room(self.ration) {
             self.make_ready(slot);
         } else {
             holder.state = State::Full;
@@ -538,7 +565,8 @@ impl Holder {
     }
 
     #[inline]
-    fn has_room(&self) -> bool {
-        self.no_ack || self.prefetch == 0 || self.unacked < usize::from(self.prefetch)
+    fn has_room(&self, ration: u16) -> bool {
+        let limit = if self.prefetch == 0 { ration } else { self.prefetch };
+        self.no_ack || limit == 0 || self.unacked < usize::from(limit)
     }
 }

@@ -8,6 +8,7 @@ mod deaths;
 mod look;
 mod moving;
 mod paging;
+mod rationing;
 mod returns;
 mod timeouts;
 

@@ -95,9 +95,22 @@ impl Player {
     }
 
     fn line(&mut self, words: &[&str]) -> String {
+        match words[0] {
+            "ration" => self.fifo.begin_rationing().to_string(),
+            "plenty" => {
+                self.fifo.end_rationing();
+                assert_eq!(self.fifo.next_deadline(), Some(Timestamp(0)));
+                self.apply(Command::Tick)
+            }
+            _ => self.command(words),
+        }
+    }
+
+    fn command(&mut self, words: &[&str]) -> String {
         let option = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
         let number = |name: &str| option(name).map(|text| text.parse::<i64>().unwrap());
         let small = |name: &str| u16::try_from(number(name).unwrap_or(0)).unwrap();
+        let size = usize::try_from(number("size").unwrap_or(0)).unwrap();
         let flag = |name: &str| words.contains(&name);
         let argument = words.get(1).copied().unwrap_or_default();
         let command = match words[0] {
@@ -117,7 +130,7 @@ impl Player {
                 self.sequence += 1;
                 let channel = ChannelRef { connection: ConnectionId(9), serial: 1, number: 1 };
                 Command::Enqueue(Publish {
-                    message: message(argument, u8::try_from(small("priority")).unwrap(), usize::from(small("size"))),
+                    message: message(argument, u8::try_from(small("priority")).unwrap(), size),
                     expiration_ms: number("ttl").map(|ttl| u64::try_from(ttl).unwrap()),
                     origin: if flag("confirm") {
                         PublishOrigin::Channel { channel, sequence: self.sequence }
@@ -243,6 +256,26 @@ fn messages_are_delivered_in_order_and_settled() {
          ack y b
          reject x b        -> b dead rejected
          touch             -> 0 ready of 0 bytes, 0 unacked of 0 bytes, 1 consumers",
+    );
+}
+
+#[test]
+fn rationing_limits_only_those_without_a_prefetch_of_their_own() {
+    Player::play(
+        traced(),
+        "consume x
+         publish a size=1000000 -> a to x
+         ration    -> false
+         publish b size=1000000 -> b to x
+         ration    -> true
+         publish c
+         publish d
+         publish e
+         publish f
+         consume y prefetch=2 -> c to y; d to y
+         ack x a
+         ack x b   -> e to x
+         plenty    -> f to x",
     );
 }
 

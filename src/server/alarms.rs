@@ -221,7 +221,9 @@ fn check_memory(shared: &Shared) {
     // What can leave memory does, so that the alarm ends even if nobody consumes.
     shared.broker.limit_memory(alarm.then_some(watermark / 4));
     // A watermark of 0 is how operators block publishers for a while.
-    shared.broker.limit_transactions(if watermark == 0 { u64::MAX } else { watermark / 2 });
+    let half = if watermark == 0 { u64::MAX } else { watermark / 2 };
+    shared.broker.limit_transactions(half);
+    shared.broker.limit_unacked(half);
     if shared.alarms.holds(Cause::Memory) == alarm {
         return;
     }

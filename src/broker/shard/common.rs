@@ -8,6 +8,7 @@ use crate::model::ids::ConnectionId;
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
 use super::super::stirred::StirredFlags;
+use super::rationing::UnackedPool;
 
 /// See the module's documentation.
 #[derive(Clone, Debug)]
@@ -17,6 +18,7 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) memory_ceiling: Arc<AtomicU64>,
     /// What connections that publish share, and what shards make of that themselves.
     pub(in crate::broker) credit_pool: Arc<CreditPool>,
+    pub(in crate::broker) unacked: Arc<UnackedPool>,
     /// Several nodes are one broker.
     pub(in crate::broker) is_shared: bool,
     /// The number of this one.
@@ -38,6 +40,7 @@ impl Default for Common {
         Self {
             memory_ceiling: Arc::new(AtomicU64::new(u64::MAX)),
             credit_pool: Arc::default(),
+            unacked: Arc::default(),
             is_shared: false,
             node: 0,
             known: None,

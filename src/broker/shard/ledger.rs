@@ -191,6 +191,7 @@ impl Shard {
             if owned.machine.is_abandoned() {
                 self.abandoned.insert(queue);
             }
+            let rationed = self.common.unacked.ration(owned, now);
             numbers::publish(owned, now);
             self.common.stirred.set(queue);
             let is_deep = self.held > self.memory_budget / 2 && held > recording_min || self.held > self.memory_budget;
@@ -200,7 +201,7 @@ impl Shard {
                 owned.machine.record_all(is_deep);
             }
             let disconnected = owned.disconnected.iter().map(|(until, _)| *until);
-            let Some(next) = disconnected.chain(owned.machine.next_deadline()).min() else { continue };
+            let Some(next) = disconnected.chain(rationed).chain(owned.machine.next_deadline()).min() else { continue };
             if owned.alarm.is_none_or(|alarm| next < alarm) {
                 if let Some(alarm) = owned.alarm {
                     self.alarms.remove(&(alarm, queue));

@@ -22,6 +22,7 @@ mod output;
 mod paging;
 mod publishers;
 mod queues;
+mod rationing;
 mod replays;
 mod streams;
 mod tickets;
@@ -57,6 +58,7 @@ pub(super) use output::{Removed, TurnOutput};
 use paging::note_held;
 use publishers::{Publishers, Publishing};
 use queues::Leaving;
+use rationing::UnackedShare;
 use streams::OwnedStream;
 use tickets::Letters;
 use unrouted::Unrouted;
@@ -90,6 +92,7 @@ struct OwnedQueue {
     turn: u64,
     /// Its part in the shard's `held`.
     held: u64,
+    unacked: UnackedShare,
     /// Messages that died and have their records until their letters are in their queues; one more while any wait to be routed.
     dying: u64,
     /// It has made dead letters since it last wanted something from the log.

@@ -16,7 +16,7 @@ use super::super::link::{Link, LinkGate};
 use super::super::memos;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
-use super::{Marks, OwnedQueue, Removed, Shard, note_held, numbers, watch};
+use super::{Marks, OwnedQueue, Removed, Shard, UnackedShare, note_held, numbers, watch};
 
 /// How a queue ends, once it does.
 #[derive(Default)]
@@ -71,6 +71,7 @@ impl Shard {
             disconnected: Vec::new(),
             turn: 0,
             held: 0,
+            unacked: UnackedShare::default(),
             dying: 0,
             has_new_letters: false,
             leaving: None,
@@ -269,7 +270,8 @@ impl Shard {
             owned.leaving.get_or_insert_default().user = user;
             return;
         }
-        let Some(owned) = self.queues.remove(&queue) else { return };
+        let Some(mut owned) = self.queues.remove(&queue) else { return };
+        self.common.unacked.count(&mut owned.unacked, 0);
         self.publishing.forget_queue(&owned);
         for (_, ask) in owned.waiting {
             self.missing(ask);

@@ -86,6 +86,35 @@ class Memory(Case):
                 method, _, body = channel.basic_get(kind, auto_ack=True)
                 self.assertEqual((int(body), method.redelivered), (number, number < 120))
 
+    def hoard(self, queue: str):
+        """A channel whose consumer has no prefetch limit, and its delivery tags, once it gets no more."""
+        channel, tags, seen = self.connect().channel(), [], -1
+        channel.basic_consume(queue, lambda _, method, *__: tags.append(method.delivery_tag))
+        while seen < len(tags) or not tags:
+            seen = len(tags)
+            channel.connection.sleep(1)
+        return channel, tags
+
+    def test_a_consumer_without_prefetch_does_not_bring_a_deep_queue_into_memory(self):
+        deep, other = (self.broker.fill(self.vhost, name, count, MIB // 16) for name, count in [("a", 6400), ("b", 480)])
+        self.broker.stop()
+        self.broker.start()
+        first, held = self.within(150 * MIB, lambda: self.hoard(deep))
+        self.wait_until("the log says so", lambda: "give them one with basic.qos" in self.broker.log())
+        second, tags = self.hoard(other)
+        self.assertLess(len(tags), 480)
+
+        def acknowledge() -> None:
+            while len(held) < 6400:
+                first.basic_ack(0, multiple=True)
+                first.connection.sleep(0.1)
+            first.close()
+            # It has acknowledged nothing.
+            while len(tags) < 480:
+                second.connection.sleep(0.1)
+
+        self.within(200 * MIB, acknowledge)
+
     def circle(self, queues: int):
         """Queues in which messages expire at once, and go to all the others."""
         channel = self.confirming()
