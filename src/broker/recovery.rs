@@ -54,7 +54,10 @@ pub enum OpenError {
     Log(#[from] LogError),
     #[error(transparent)]
     Snapshot(#[from] FileError),
-    #[error("these are the data of a node of a cluster: cluster.peers has to say with whom it keeps them")]
+    #[error(
+        "these are the data of a node of a cluster: cluster.peers has to say with whom it keeps them. The only node of one still \
+         needs cluster.listen, which may be on 127.0.0.1, and cluster.secret"
+    )]
     OfCluster,
     #[error("entry {index} of the definitions' log: {error}")]
     Change { index: u64, error: DecodeError },

@@ -378,10 +378,9 @@ fn remove_all(call: &Call<'_>, path: &str) -> Done {
     if reply.status == 412 && reply.reason().starts_with(&format!("{name} leads")) {
         let nodes = call.client.get("/api/nodes")?;
         let can_lead = |node: &&Value| node["cluster_part"] == "voter" && node["running"] == true;
-        if let Some(heir) = nodes.as_array().into_iter().flatten().find(can_lead) {
-            lead(call, heir["name"].as_str().unwrap_or_default())?;
-            reply = call.client.delete(path)?;
-        }
+        let voters = nodes.as_array().into_iter().flatten().filter(can_lead);
+        lead(call, &voters.filter_map(|node| node["name"].as_str()).collect::<Vec<_>>())?;
+        reply = call.client.delete(path)?;
     }
     if reply.success()?.status != 202 {
         return Ok(());

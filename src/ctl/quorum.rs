@@ -184,7 +184,7 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     let is_member = found["members"].as_array().is_some_and(|members| members.iter().any(|member| member == node));
     let refusal = match found["leader"].as_str().unwrap_or_default() {
         leader if leader == node => "The target node is already the leader of this queue".to_owned(),
-        _ if is_member && call.arguments.has("all-queues") => return lead(call, node),
+        _ if is_member && call.arguments.has("all-queues") => return lead(call, &[node]),
         leader if is_member => format!(
             "{leader} leads all queues: with --all-queues {node} takes over all of them, and the clients of {leader} \
              have to connect again"
@@ -194,13 +194,22 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     Err(CtlError::failed(code::UNAVAILABLE, refusal))
 }
 
-/// Has a node lead, and waits until it does. Nobody answers for a moment.
-pub(super) fn lead(call: &Call<'_>, node: &str) -> Done {
-    let reply = call.client.post(&path(&["nodes", node, "lead"]), &json!({}))?;
-    if reply.status == 400 {
-        return Err(CtlError::failed(code::UNAVAILABLE, reply.reason()));
+/// Has the first of these nodes lead that can, and waits until it does.
+pub(super) fn lead(call: &Call<'_>, nodes: &[&str]) -> Done {
+    let mut refusals = Vec::new();
+    for node in nodes {
+        let reply = call.client.post(&path(&["nodes", node, "lead"]), &json!({}))?;
+        if reply.status != 400 {
+            return reply.success().and_then(|_| await_lead(call, node));
+        }
+        refusals.push(reply.reason());
     }
-    reply.success()?;
+    let why = if refusals.is_empty() { "no other node can lead".to_owned() } else { refusals.join("\n") };
+    Err(CtlError::failed(code::UNAVAILABLE, why))
+}
+
+/// Nobody answers for a moment.
+fn await_lead(call: &Call<'_>, node: &str) -> Done {
     let began = Instant::now();
     loop {
         let outcome = match call.client.get(&path(&["nodes", node])) {

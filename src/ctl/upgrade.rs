@@ -56,7 +56,9 @@ fn drain(call: &Call<'_>) -> Done {
 fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
     let began = std::time::Instant::now();
     loop {
-        let nodes = call.client.get("/api/nodes").unwrap_or_default();
+        let asked = call.client.get("/api/nodes");
+        let is_silent = matches!(asked, Err(CtlError::Unreachable { .. }));
+        let nodes = asked.unwrap_or_default();
         let running = || nodes.as_array().into_iter().flatten().filter(|node| node["running"] == true);
         let has_heir = running().any(|node| {
             node["cluster_part"] == "voter" && node["being_drained"] == false && node["disk_free_alarm"] == false
@@ -67,6 +69,9 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
             }
             Some(node) if node["being_drained"] == true && !(has_heir && node["cluster_part"] == "leader") => {
                 return Ok(());
+            }
+            _ if is_silent && began.elapsed() > HAND_OVER => {
+                "the node has taken the order, and does not answer any more: ask another one for cluster_status"
             }
             _ if began.elapsed() > HAND_OVER => "the node is under maintenance, but no other one leads yet",
             _ => {

@@ -112,7 +112,9 @@ def test_the_node_that_leads_leaves_and_joins_again(apart):
     start_by_itself(c)
     apart.wait_for_voters(3)
 
+    does(b, "drain")
     does(a, "stop_app")
+    assert "start_app starts it" in refuses(a, "revive")
     does(a, "reset")
     assert (names(a), queues(a)) == (["a"], [])
     eventually(lambda: names(b), ["b", "c"])

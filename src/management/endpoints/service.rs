@@ -47,6 +47,10 @@ pub(crate) async fn suspend_listeners(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn resume_listeners(call: Call) -> Result<Answer, Failure> {
+    let state = call.target.node.service();
+    if let Some(reason) = state.reason().filter(|_| state.stopped) {
+        return Err(Failure::unavailable(reason));
+    }
     set(&call, |state| (state.suspended, state.drained) = (false, false)).await
 }
 
