@@ -260,7 +260,10 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     page.begin("Alarms");
     page.list(&running.iter().flat_map(|node| alarms(node)).collect::<Vec<_>>());
     page.begin("Network Partitions");
-    page.list(&[]);
+    let apart = nodes.iter().filter(|node| node["has_other_data"] == true).map(|node| plain(&node["name"]));
+    page.list(
+        &apart.map(|name| format!("Node {name} runs with other data, and is refused: see the log")).collect::<Vec<_>>(),
+    );
     page.begin("Listeners");
     for listener in listeners(overview) {
         page.line(&listener_line(&format!("Node: {}, interface", plain(&listener["node"])), &listener));

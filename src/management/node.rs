@@ -145,6 +145,8 @@ pub struct ClusterNode {
     pub part: Part,
     /// Whether anything is heard of it.
     pub is_running: bool,
+    /// It answers, with data that do not go with those of this node: it may serve clients as another broker.
+    pub has_other_data: bool,
     /// Entries of the common log that it lacks, as of its last report.
     pub behind: u64,
     /// None of the node that is asked, and as long as a node has not said anything.

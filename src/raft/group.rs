@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::history::leaders_differ;
 use super::leader::Leading;
 use super::member::{Member, Members, Node, Role};
 use super::message::{Letter, Message};
@@ -50,6 +51,8 @@ pub(super) struct Group {
     pub(super) campaign_at: u64,
     /// Who has asked last whether it would get a vote while this member had a leader: in which term, and what it has.
     pub(super) early_poll: Option<Box<(Member, u64, Position)>>,
+    /// A term whose leader has a log that has diverged from this one, see `history`: it gets no answer. 0 is none.
+    diverged: u64,
 }
 
 impl Group {
@@ -73,6 +76,7 @@ impl Group {
             last_piece: 0,
             campaign_at: 0,
             early_poll: None,
+            diverged: 0,
         }
     }
 
@@ -238,6 +242,9 @@ impl Group {
             }
             return;
         }
+        if term == self.diverged && term > 0 {
+            return;
+        }
         match message {
             Message::Append { previous, commit, proposals } => {
                 self.follow(from, work);
@@ -272,6 +279,19 @@ impl Group {
         }
     }
 
+    /// Term 0 is one that the leader has forgotten.
+    fn has_committed_otherwise(&self, Position { term, index }: Position) -> bool {
+        term > 0 && index <= self.commit && self.term_of(index).is_some_and(|own| own != term)
+    }
+
+    /// Whether a leader could not have this proposal if no member had ever forgotten anything.
+    fn contradicts(&self, proposal: &Proposal) -> bool {
+        let had_other_leader =
+            |members: Bytes| leaders_differ(Members::read(&members).leaders(), self.members().leaders());
+        self.has_committed_otherwise(proposal.position)
+            || proposal.position.index <= self.last && proposal.members().is_some_and(had_other_leader)
+    }
+
     fn on_append(&mut self, from: Member, previous: Position, commit: u64, proposals: &[Bytes], work: &mut Work) {
         let is_there = previous.index <= self.commit || self.term_of(previous.index) == Some(previous.term);
         if !is_there {
@@ -281,6 +301,10 @@ impl Group {
         // What is damaged on its way is as good as lost.
         let read = proposals.iter().map(|bytes| Proposal::read_all(self.log, bytes));
         let Ok(proposals) = read.collect::<Result<Vec<_>, _>>().map(|read| read.concat()) else { return };
+        if self.has_committed_otherwise(previous) || proposals.iter().any(|proposal| self.contradicts(proposal)) {
+            (self.diverged, self.leader) = (self.promise.term, None);
+            return;
+        }
         let mut matched = previous.index;
         for proposal in &proposals {
             let Position { term, index } = proposal.position;

@@ -138,7 +138,14 @@ impl Group {
         self.part = Part::Leader(Box::new(leading));
         (self.leader, self.campaign_at) = (Some(self.me), 0);
         self.note_members(|_| None);
-        self.add_own(&[], self.is_alone(), work);
+        self.add_members(&self.members().led_by(self.promise.term, work.own_process), work);
+    }
+
+    fn add_members(&mut self, members: &Members, work: &mut Work) {
+        let mut records = Batch::default();
+        records.set_term(self.promise.term);
+        records.members(self.log, &members.bytes());
+        self.add_own(&[&records], members.iter().eq([(self.me, Role::Voter)]), work);
     }
 
     /// All that was committed before is known: its owner may go on with it.
@@ -182,11 +189,8 @@ impl Group {
         if !self.takes_proposals() || self.members_since() > self.commit || members.role(self.me) != Some(Role::Voter) {
             return false;
         }
-        let mut records = Batch::default();
-        records.set_term(self.promise.term);
-        records.members(self.log, &members.bytes());
         let (was_alone, turn) = (self.is_alone(), work.turn);
-        self.add_own(&[&records], members.iter().eq([(self.me, Role::Voter)]), work);
+        self.add_members(members, work);
         if let Some(leading) = self.leading().filter(|_| was_alone) {
             // What was proposed alone says that it is committed: it must be, before others have it.
             leading.turn = turn;

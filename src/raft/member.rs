@@ -35,6 +35,8 @@ pub struct Members {
     /// Drawn when the group was founded: what has another one is another group. 0 where that does not matter.
     id: u64,
     list: Vec<Place>,
+    /// The latest terms, with the processes that led in them.
+    leaders: Vec<(u64, u64)>,
 }
 
 /// One of them.
@@ -50,6 +52,7 @@ struct Place {
 const SINCE: u32 = 48;
 /// Bytes of a member without its label.
 const LENGTH: usize = 11;
+const LEADERS_MAX: usize = 64;
 
 impl Member {
     /// As one number; 0 is nobody.
@@ -65,7 +68,7 @@ impl Member {
 
 impl Members {
     pub(super) const fn none() -> Self {
-        Self { id: 0, list: Vec::new() }
+        Self { id: 0, list: Vec::new(), leaders: Vec::new() }
     }
 
     /// The members of a new group.
@@ -79,7 +82,7 @@ impl Members {
         let mut list: Vec<Place> = nodes.iter().map(place).collect();
         list.sort_unstable_by_key(|place| place.member);
         list.dedup_by_key(|place| place.member.node);
-        Self { id, list }
+        Self { id, list, leaders: Vec::new() }
     }
 
     /// Those of a group that a log has.
@@ -134,7 +137,17 @@ impl Members {
         let mut list: Vec<Place> = self.list.iter().filter(|place| place.member.node != member.node).cloned().collect();
         list.extend(role.map(|role| Place { member, role, label }));
         list.sort_unstable_by_key(|place| place.member);
-        Self { id: self.id, list }
+        Self { id: self.id, list, leaders: self.leaders.clone() }
+    }
+
+    pub(super) fn leaders(&self) -> &[(u64, u64)] {
+        &self.leaders
+    }
+
+    /// The same members, in a term in which this process leads.
+    pub(super) fn led_by(&self, term: u64, process: u64) -> Self {
+        let kept = &self.leaders[self.leaders.len().saturating_sub(LEADERS_MAX - 1)..];
+        Self { id: self.id, list: self.list.clone(), leaders: [kept, &[(term, process)]].concat() }
     }
 
     /// With another label for a node; none when it has that, or is no member.
@@ -145,15 +158,19 @@ impl Members {
         Some(members)
     }
 
-    /// As the log has them: id u64, then for each its number u64, role u8, label with its length u16.
+    /// As the log has them: id u64, then for each its number u64, role u8, label with its length u16. Leaders come last, term u64 and
+    /// process u64 each, as the label of number 0: that is nobody, whom earlier releases pass over.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         let mut bytes = self.id.to_le_bytes().to_vec();
-        for Place { member, role, label } in &self.list {
-            bytes.extend_from_slice(&member.number().to_le_bytes());
-            bytes.push(u8::from(*role == Role::Learner));
+        let leaders: Vec<u8> =
+            self.leaders.iter().flat_map(|&(term, process)| [term, process]).flat_map(u64::to_le_bytes).collect();
+        let places = self.list.iter().map(|place| (place.member.number(), place.role, place.label.as_bytes()));
+        for (number, role, label) in places.chain((!leaders.is_empty()).then_some((0, Role::Learner, &*leaders))) {
+            bytes.extend_from_slice(&number.to_le_bytes());
+            bytes.push(u8::from(role == Role::Learner));
             bytes.extend_from_slice(&narrow::<_, u16>(label.len(), "a label is below 64 KiB").to_le_bytes());
-            bytes.extend_from_slice(label.as_bytes());
+            bytes.extend_from_slice(label);
         }
         bytes.into()
     }
@@ -161,11 +178,15 @@ impl Members {
     /// Reads as many as there are.
     #[must_use]
     pub fn read(mut bytes: &[u8]) -> Self {
-        let mut members = Self { id: bytes.try_get_u64_le().unwrap_or_default(), list: Vec::new() };
+        let mut members = Self { id: bytes.try_get_u64_le().unwrap_or_default(), ..Self::none() };
         while bytes.len() >= LENGTH {
             let (number, role, length) = (bytes.get_u64_le(), bytes.get_u8(), usize::from(bytes.get_u16_le()));
             let Some((label, rest)) = bytes.split_at_checked(length) else { break };
             bytes = rest;
+            if number == 0 {
+                members.leaders = label.chunks_exact(16).map(|mut it| (it.get_u64_le(), it.get_u64_le())).collect();
+                continue;
+            }
             let role = if role == 0 { Role::Voter } else { Role::Learner };
             let label = String::from_utf8_lossy(label).into();
             members.list.extend(Member::from_number(number).map(|member| Place { member, role, label }));

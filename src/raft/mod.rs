@@ -17,6 +17,7 @@
 mod catching_up;
 mod election;
 mod group;
+mod history;
 mod leader;
 mod member;
 mod message;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+pub use history::History;
 pub use member::{Member, Members, Node, Role};
 pub use replica::{ALL, Errand, Past, Replica, Standing, check_peers};
 pub use work::{Answer, Event, Frame, Question, Turn, Unwritten, Written};
@@ -59,9 +61,12 @@ pub struct Groups {
 }
 
 impl Groups {
+    /// `process` tells this start of the node from all others, of any node.
     #[must_use]
-    pub fn new(node: Node) -> Self {
-        Self { node, groups: BTreeMap::new(), dropped: BTreeSet::new(), work: Work::begin() }
+    pub fn new(node: Node, process: u64) -> Self {
+        let mut work = Work::begin();
+        work.own_process = process;
+        Self { node, groups: BTreeMap::new(), dropped: BTreeSet::new(), work }
     }
 
     /// Goes on with a group that the log has. One that has lost something to a damaged disk may have lost what it promised: it

@@ -91,8 +91,8 @@ pub struct Replica {
 impl Replica {
     /// Goes on with what the log has of the group. If that is nothing, somebody founds it, or the others tell.
     #[must_use]
-    pub fn open(node: Node, log: Log, writer: Writer) -> Self {
-        let mut groups = Groups::new(node);
+    pub fn open(node: Node, process: u64, log: Log, writer: Writer) -> Self {
+        let mut groups = Groups::new(node, process);
         if let Some(state) = log.group(ALL) {
             groups.open(ALL, &state);
         }

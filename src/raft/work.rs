@@ -171,6 +171,7 @@ pub(super) struct Work {
     pub(super) restless: BTreeSet<LogId>,
     /// Nodes that nobody hears of.
     pub(super) gone: BTreeSet<Node>,
+    pub(super) own_process: u64,
     /// The last process of each node that was there.
     processes: BTreeMap<Node, u64>,
     pub(super) beat: u64,

@@ -58,6 +58,7 @@ mod tests {
             [("a", "b c", "a b c"), ("a", "away - c", "a c"), ("-", "b c", ""), ("one", "one one", "one")]
         {
             let node = |host: &str| ClusterNode {
+                has_other_data: false,
                 name: String::new(),
                 address: String::new(),
                 part: Part::Votes,

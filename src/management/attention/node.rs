@@ -66,14 +66,15 @@ impl NodeWatch {
         let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes));
         let (all, running) = (voters.clone().count(), voters.filter(|node| node.is_running).count());
         let is_last = running <= all / 2 + 1;
-        let members = nodes.iter().filter(|node| node.part != Part::Outside);
+        let members = nodes.iter().filter(|node| node.part != Part::Outside || node.has_other_data);
         self.others.retain(|name, _| members.clone().any(|node| node.name == *name));
         for node in members {
             let (away, short) = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
+            let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { is_last } };
             for (trouble, since) in [
-                (NodeTrouble::Away { is_last }, away.see(!node.is_running, now_ms, 0)),
+                (absence, away.see(!node.is_running, now_ms, 0)),
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
             ] {
                 let place = Place::OtherNode(node.name.clone());
@@ -178,6 +179,7 @@ mod tests {
     #[test]
     fn a_node_that_is_away_is_told() {
         let node = |name: &str, is_running| ClusterNode {
+            has_other_data: false,
             name: name.to_owned(),
             address: String::new(),
             part: if name == "a" { Part::Leads } else { Part::Votes },

@@ -83,6 +83,8 @@ pub(in crate::management) enum NodeTrouble {
         /// Whether most of the others would not be enough any more if one more went.
         is_last: bool,
     },
+    /// A node runs with data that do not go with those of this one.
+    OtherData,
     /// A node of the cluster blocks nobody, and has no room.
     OtherDisk {
         free: u64,
@@ -141,7 +143,7 @@ impl Trouble {
             Self::Queue(QueueTrouble::Rejecting { .. })
             | Self::Client(ClientTrouble::BlockedPublishers { .. })
             | Self::Node(NodeTrouble::MemoryAlarm { .. } | NodeTrouble::DiskAlarm { .. }) => Severity::Critical,
-            Self::Node(NodeTrouble::Away { is_last: true }) => Severity::Critical,
+            Self::Node(NodeTrouble::Away { is_last: true } | NodeTrouble::OtherData) => Severity::Critical,
             Self::Node(NodeTrouble::CertificateExpiring { days }) if *days < URGENT_DAYS => Severity::Critical,
             Self::Queue(QueueTrouble::DeadLetters { .. })
             | Self::Client(
@@ -297,6 +299,7 @@ impl NodeTrouble {
             Self::MemoryAlarm { .. } => "memory_alarm",
             Self::DiskAlarm { .. } => "disk_alarm",
             Self::Away { .. } => "node_away",
+            Self::OtherData => "node_other_data",
             Self::OtherDisk { .. } => "node_disk",
             Self::DiskForecast { .. } => "disk_forecast",
             Self::OpenFiles { .. } => "open_files",
@@ -327,6 +330,11 @@ impl NodeTrouble {
                     "The others go on; what it misses, it gets when it is back.".to_owned()
                 },
                 "Start it again; if its disk is lost, with an empty node.data_dir.",
+            ),
+            Self::OtherData => words(
+                format!("{name} runs with other data"),
+                "It takes no part here, may have messages that this broker lacks, and may serve clients as a second one.".to_owned(),
+                "Find out whose data is wanted; the log says how they differ. Then start the other side with an empty node.data_dir.",
             ),
             Self::OtherDisk { free } => words(
                 format!("{name} has little disk space"),

@@ -116,6 +116,7 @@ fn render_other(call: &Call, node: &ClusterNode) -> Map<String, Value> {
 fn put_part(map: &mut Map<String, Value>, node: &ClusterNode) {
     map.insert("cluster_part".into(), node.part.name().into());
     map.insert("cluster_address".into(), node.address.as_str().into());
+    map.insert("has_other_data".into(), node.has_other_data.into());
     map.insert("entries_behind".into(), node.behind.into());
 }
 

@@ -111,7 +111,7 @@ impl Process {
         let Opened { log, writer, logs, reports } = Log::open(Arc::new(disk.clone()), OPTIONS).expect("the log opens");
         let losses = reports.iter().find(|report| report.severity == crate::log::Severity::Loss);
         assert_eq!(losses, None, "{node:?} has lost something");
-        let mut groups = Groups::new(node);
+        let mut groups = Groups::new(node, life);
         for (log, mut state) in logs.into_iter().filter_map(|log| Some((log.log, log.group?))) {
             if mutation == Mutation::ForgetsVotes {
                 let term = state.terms.last().map_or(0, |start| start.term);

@@ -48,7 +48,7 @@ impl Cluster {
         let member = |node| {
             let opened = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
             let Opened { log, writer, .. } = opened;
-            let (groups, events) = (Groups::new(Node(node)), Vec::new());
+            let (groups, events) = (Groups::new(Node(node), 1), Vec::new());
             Member { groups, log, writer, events, piece_bytes: 1 << 20, is_frozen: false }
         };
         Self((1..=nodes).map(member).collect())
@@ -192,7 +192,7 @@ fn whoever_is_started_again_while_it_is_filled_is_not_who_it_was() {
     without_founder(log).settle_with(|nodes| {
         let Some(state) = nodes[0].log.group(log) else { return };
         let (admitted, _) = nodes[1].groups.members(log).unwrap().of(Node(1)).unwrap();
-        let mut groups = Groups::new(Node(1));
+        let mut groups = Groups::new(Node(1), 1);
         groups.open(log, &state);
         let group = &groups.groups[&log];
         assert_eq!((group.me, group.leader), (admitted, None), "with {} proposals", state.last);
@@ -287,7 +287,7 @@ fn letters_for_a_process_are_not_sent_to_the_next() {
 /// A leader has begun to fill an empty disk, whose node others take for a voter.
 #[test]
 fn whoever_has_less_than_a_voter_has_had_does_not_vote() {
-    let (log, mut groups) = (LogId::of_group(16), Groups::new(Node(1)));
+    let (log, mut groups) = (LogId::of_group(16), Groups::new(Node(1), 1));
     let (from, to) = (raft::Member { node: Node(2), since: 0 }, raft::Member { node: Node(1), since: 9 });
     let append = || Message::Append { previous: Position::default(), commit: 0, proposals: Vec::new() };
     groups.read(Letter { log, from, to, term: 1, role: Role::Learner, message: append() });
@@ -476,7 +476,7 @@ fn a_member_is_not_filled_behind_proposals_that_it_has_not_answered() {
 fn a_member_that_has_lost_even_who_belongs_to_its_group_takes_no_part() {
     // What is left may be of the time at which another node was alone.
     for mut state in [GroupState::default(), GroupState::founded(founding(&[Node(2)]).bytes())] {
-        let mut groups = Groups::new(Node(1));
+        let mut groups = Groups::new(Node(1), 1);
         state.is_broken = true;
         groups.open(LogId(0), &state);
         assert!(groups.groups.is_empty() && groups.dropped.contains(&LogId(0)));
@@ -578,7 +578,7 @@ fn a_voter_that_has_less_than_it_has_answered_gets_that_again() {
     let (mut cluster, disk) = (led(3, 3, OPTIONS), MemoryDisk::new());
     let restart = |cluster: &mut Cluster, disk: MemoryDisk, process| {
         let Opened { log, writer, .. } = Log::open(Arc::new(disk), OPTIONS).unwrap();
-        let mut groups = Groups::new(Node(3));
+        let mut groups = Groups::new(Node(3), 1);
         log.group(LOADED).iter().for_each(|state| groups.open(LOADED, state));
         cluster.0[2] = Member { groups, log, writer, events: Vec::new(), piece_bytes: 1 << 20, is_frozen: false };
         cluster.0[0].groups.back(Node(3), process);
@@ -617,4 +617,27 @@ fn an_answer_that_overtakes_a_read_for_the_member_has_it_read_anew_at_once() {
     let mut filling = Filling::new();
     filling.has(1);
     assert!(matches!(filling.has(2), Asks::Missing { after: 2, .. }));
+}
+
+/// The others were given backups, and have elected in the same term again, or in a later one.
+#[test]
+fn a_member_does_not_say_that_it_has_what_a_diverged_leader_sends() {
+    let (log, members) = (LogId::of_group(16), founding(&[Node(1), Node(2)]));
+    let [to, from] = [1, 2].map(|node| raft::Member { node: Node(node), since: 0 });
+    let answers = |groups: &mut Groups, term, process| {
+        let mut records = Batch::default();
+        records.members(log, &members.led_by(term, process).bytes());
+        let first = Proposal::new(log, Position { term, index: 1 }, 0, &[&records]);
+        for (previous, proposals) in [(Position::default(), vec![first.bytes]), (first.position, Vec::new())] {
+            let message = Message::Append { previous, commit: 1, proposals };
+            groups.read(Letter { log, from, to, term, role: Role::Voter, message });
+        }
+        !groups.end_turn().unwritten.frames.is_empty()
+    };
+    for (term, process, is_same) in [(1, 7, true), (1, 8, false), (2, 8, false)] {
+        let mut groups = Groups::new(Node(1), 1);
+        groups.found(log, &members);
+        assert!(answers(&mut groups, 1, 7));
+        assert_eq!(answers(&mut groups, term, process), is_same, "{term} {process}");
+    }
 }

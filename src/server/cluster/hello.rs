@@ -15,6 +15,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::model::tls::TlsFacts;
 use crate::protocol::streams::Address;
+use crate::raft::History;
 
 use super::super::stream::{HandshakeError, Stream, TlsStream as Accepted};
 use super::keys::Keys;
@@ -131,6 +132,9 @@ pub(super) struct Greeting {
     /// The number of the node that is meant, if that is known: its address may be that of another one by now.
     #[serde(default)]
     pub(super) to: Option<u16>,
+    /// Of its log, where the connection is about that.
+    #[serde(default)]
+    pub(super) history: History,
 }
 
 /// What the other one answers.
@@ -166,11 +170,11 @@ pub(super) enum HelloError {
 
 impl Greeting {
     pub(super) fn new(from: Introduction, purpose: Purpose, guest: Option<Guest>) -> Self {
-        Self { oldest: OLDEST, newest: NEWEST, purpose, from, guest, to: None }
+        Self { oldest: OLDEST, newest: NEWEST, purpose, from, guest, to: None, history: History::default() }
     }
 
-    pub(super) fn meant_for(self, node: u16) -> Self {
-        Self { to: Some(node), ..self }
+    pub(super) fn meant_for(self, node: u16, history: History) -> Self {
+        Self { to: Some(node), history, ..self }
     }
 
     /// The newest version that both may speak.

@@ -290,7 +290,9 @@ pub(super) async fn open(
     let is_own = node == number_of(&cluster.own.0);
     let address = if is_own { Some(cluster.own.1.clone()) } else { cluster.links.address_of(node, attempt) };
     let address = address.ok_or_else(gone)?;
-    let greeting = || Greeting::new(cluster.introduction(), purpose, guest).meant_for(node);
+    let history =
+        || matches!(purpose, Purpose::Frames | Purpose::Excerpts).then(|| cluster.history()).unwrap_or_default();
+    let greeting = || Greeting::new(cluster.introduction(), purpose, guest).meant_for(node, history());
     let (stream, reply) = greet_at(cluster, &address, greeting).await?;
     // A node of an earlier release does not look at who is meant.
     if number_of(&reply.from.name) != node {
@@ -448,6 +450,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     changes.into_iter().for_each(|change| cluster.tell(change));
     let mut incoming = Incoming::new(BufReader::with_capacity(BUFFER, stream));
     let (mut is_closed, mut astray) = (false, 0);
+    let (mut by_now, mut heeded) = (other.clone(), None);
     while let Ok((kind, body)) =
         incoming.next().await.inspect_err(|error| is_closed = error.kind() == ErrorKind::UnexpectedEof)
     {
@@ -463,15 +466,20 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
             }
             BEAT if body.len() >= 19 => {
                 astray = if cluster.links.reaches_other(node, other.process) { astray + 1 } else { 0 };
-                hear_beat(cluster, node, &body);
+                by_now.has_leader = hear_beat(cluster, node, &body);
             }
-            GROUPS => cluster.journal.tell(Letter::Frame(body)),
+            GROUPS => {
+                heeded = heeded.or_else(|| cluster.heed(&by_now));
+                if heeded.is_some() {
+                    cluster.journal.tell(Letter::Frame(body));
+                }
+            }
             LOST => {
                 let clients = body.as_chunks().0.iter().map(|client| ConnectionId(u64::from_le_bytes(*client)));
                 cluster.clients.note_lost(other.process, clients);
             }
             REPORT => {
-                if hear_report(cluster, other, &body).is_break() {
+                if hear_report(cluster, greeting, &body).is_break() {
                     break;
                 }
             }
@@ -494,8 +502,14 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
 }
 
 /// Breaks for a node that has lost its place since it connected: it connects again, and is told.
-fn hear_report(cluster: &Cluster, other: &Introduction, body: &[u8]) -> ControlFlow<()> {
+fn hear_report(cluster: &Cluster, greeting: &Greeting, body: &[u8]) -> ControlFlow<()> {
+    let other = &greeting.from;
     let (node, members) = (number_of(&other.name), cluster.members());
+    if cluster.check_data(greeting).is_err() {
+        // It knows of this node only what that had earlier. No process has this number.
+        cluster.links.turn_to(node, 0);
+        return ControlFlow::Break(());
+    }
     let has_data = cluster.detector.lock().has_data(node);
     if has_data && cluster.has_taken_out(node) {
         return ControlFlow::Break(());
@@ -511,8 +525,8 @@ fn hear_report(cluster: &Cluster, other: &Introduction, body: &[u8]) -> ControlF
     ControlFlow::Continue(())
 }
 
-/// Of 19 bytes at least.
-fn hear_beat(cluster: &Cluster, node: u16, body: &[u8]) {
+/// Of 19 bytes at least. Whether the node leads, or follows one that does.
+fn hear_beat(cluster: &Cluster, node: u16, body: &[u8]) -> bool {
     let number = |from: usize| body[from..from + 8].try_into().map_or(0, u64::from_le_bytes);
     let leader = u16::from_le_bytes([body[17], body[18]]);
     cluster.detector.lock().note_leader(node, leader);
@@ -523,6 +537,7 @@ fn hear_beat(cluster: &Cluster, node: u16, body: &[u8]) {
     if cluster.detector.lock().note_fresh(node, body.get(19) == Some(&1)) {
         cluster.claimed.notify_one();
     }
+    leader != 0
 }
 
 /// Whether nobody listens at an address any more. Of a process that ends, the system closes connections and listeners one after the

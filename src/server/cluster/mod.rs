@@ -14,6 +14,7 @@ mod clients;
 mod data;
 mod detector;
 mod discovery;
+mod divergence;
 mod doors;
 mod excerpts;
 mod following;
@@ -146,6 +147,7 @@ pub(super) struct Cluster {
     process: u64,
     keys: ArcSwap<Keys>,
     acquaintances: Acquaintances,
+    allegiance: divergence::Allegiance,
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
@@ -234,7 +236,7 @@ impl Cluster {
         let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
         let (log, writer, is_damaged) =
             open_log(data_dir, disk, options, &founder, is_reset).map_err(|error| failed(config, error))?;
-        let replica = Replica::open(Node(number_of(name)), log.clone(), writer);
+        let replica = Replica::open(Node(number_of(name)), process, log.clone(), writer);
         let keys = ArcSwap::from_pointee(Keys::of(&config.cluster).await.map_err(ServerError::Cluster)?);
         let links = Links::default();
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
@@ -255,6 +257,7 @@ impl Cluster {
                 process,
                 keys,
                 acquaintances,
+                allegiance: divergence::Allegiance::default(),
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
@@ -416,7 +419,7 @@ impl Cluster {
     /// What it is told.
     fn judge(&self, greeting: &Greeting) -> Result<(), String> {
         greeting.check_version()?;
-        let Introduction { name, process, cluster, is_empty, .. } = &greeting.from;
+        let Introduction { name, process, is_empty, .. } = &greeting.from;
         let node = number_of(name);
         if greeting.guest.as_ref().and_then(|guest| guest.leader).is_some_and(|leader| leader != self.process) {
             return Err("this is another process than the one that the client is meant for".to_owned());
@@ -437,22 +440,14 @@ impl Cluster {
         if self.clashes(name) {
             return Err(format!("the name {name} comes to the number of another node: choose another node.name"));
         }
-        let members = self.members();
-        if *cluster != 0 && members.id() != 0 && *cluster != members.id() {
-            return Err(format!(
-                "{name} has the data of another cluster, or of a broker that was alone; that of {} has the nodes {}. Find out whose \
-                 data is wanted before any is removed: only a node with an empty node.data_dir can join",
-                self.own.0,
-                membership::names(&members)
-            ));
-        }
+        self.check_data(greeting)?;
         if !is_empty && self.has_taken_out(node) {
             return Err(format!(
                 "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir, or reset it and have it join. \
                  If it was not, but had another node.name before, give it that again"
             ));
         }
-        joining::check_successor(&members, &greeting.from)?;
+        joining::check_successor(&self.members(), &greeting.from)?;
         if self.is_joining() {
             return Err(format!("{} is about to join another cluster itself", self.own.0));
         }
@@ -687,7 +682,7 @@ impl Cluster {
             "no node leads, the cluster has not begun: the first time all nodes have to be there, by cluster.peers, or \
              cluster.size and every address of cluster.dns. If it has, and this node has lost its disk, it waits for the others"
                 .to_owned()
-        } else if let Some(leader) = unheard {
+        } else if let Some(leader) = unheard.filter(|_| refusals.is_empty()) {
             format!(
                 "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two"
             )
@@ -815,6 +810,7 @@ impl Cluster {
             (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
         };
         let is_taken_out = leader.is_none() && self.is_taken_out();
+        let refusals = self.refusals.lock().clone();
         let reports = self.reports.lock();
         let mut places = self.links.places();
         places.push(self.own.clone());
@@ -834,7 +830,8 @@ impl Cluster {
             // Whoever has not said yet what it has may have lost all it had; then it is no voter for much longer.
             let has_lost_all = part == Part::Votes && empty.contains(&node);
             let is_running = is_own || alive.contains(&node) && report.is_some() && !has_lost_all;
-            ClusterNode { name: format!("rabbit@{name}"), address, part, is_running, behind, report }
+            let has_other_data = refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
+            ClusterNode { name: format!("rabbit@{name}"), address, part, is_running, has_other_data, behind, report }
         };
         places.into_iter().map(describe).collect()
     }

@@ -189,7 +189,15 @@ mod tests {
             report.service.drained = word == "drained";
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
-            ClusterNode { name: word.to_owned(), address: String::new(), part, is_running, behind, report }
+            ClusterNode {
+                name: word.to_owned(),
+                address: String::new(),
+                part,
+                is_running,
+                has_other_data: false,
+                behind,
+                report,
+            }
         };
         ["leader"].into_iter().chain(others.split(' ')).map(node).collect()
     }

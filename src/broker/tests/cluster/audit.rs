@@ -6,7 +6,7 @@ use super::tally::Seen;
 use super::{World, node};
 use crate::broker::Broker;
 use crate::model::ids::QueueId;
-use crate::raft::{ALL, Members};
+use crate::raft::{ALL, History, Members};
 
 /// Bytes that a message takes besides its body, at most.
 const OVERHEAD: usize = 400;
@@ -74,11 +74,21 @@ impl World {
         self.oracle.check_stock(&stock);
     }
 
+    /// No fault here makes logs diverge: nodes that thought so would wait for an operator.
+    fn compare_histories(&self, at: usize) {
+        let history = |at: usize| self.machines[at].process.as_ref()?.log.group(ALL).as_ref().map(History::of);
+        let own = history(at).unwrap_or_default();
+        for other in (0..at).filter_map(history) {
+            assert!(!own.diverges_from(&other), "logs seem to have diverged: {own:?} {other:?}");
+        }
+    }
+
     /// Memory goes with the messages that there are, and the WAL does not grow.
     pub(super) fn check_bounds(&self, at: usize) {
         if !self.beat.is_multiple_of(8) {
             return;
         }
+        self.compare_histories(at);
         let log = &self.process(at).log;
         let (wal, index) = (log.usage().wal, log.memory());
         assert!(wal <= WAL_FILES * self.options.wal_file_bytes, "the WAL grows: {wal} bytes on {at}");

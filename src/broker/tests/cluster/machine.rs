@@ -317,7 +317,7 @@ impl World {
         let is_damaged = log.group(ALL).is_some_and(|group| count == 0 || is_shared && group.is_broken);
         watch(0, &(self.beat, at, "starts", log.group(ALL).map(|it| (it.commit, it.last)), is_damaged, reports));
         let errands = Arc::new(Mutex::new(Vec::new()));
-        let (list, replica) = (Arc::clone(&errands), Replica::open(node(at), log.clone(), writer));
+        let (list, replica) = (Arc::clone(&errands), Replica::open(node(at), life, log.clone(), writer));
         let journal = Arc::new(Journal::shared(replica, move |errand| list.lock().push(errand)));
         (0..self.machines.len()).filter(|other| *other != at).for_each(|other| journal.tell(Letter::Gone(node(other))));
         let numbers = ConnectionNumbers::of_node(node(at).0, Timestamp(life));

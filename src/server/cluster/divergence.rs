@@ -1,0 +1,83 @@
+//! Nodes whose data do not go together: those of two clusters, or of one that has gone on in two ways. Only an operator knows which are
+//! wanted, so neither side gives way, and they tell each other nothing.
+
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+
+use crate::raft::{ALL, History};
+
+use super::hello::{Greeting, Introduction};
+use super::{Cluster, membership};
+
+/// In what such a node is told, by earlier releases too.
+pub(super) const WHOSE_DATA: &str = "Find out whose data is wanted before any is removed";
+
+/// The cluster that a node without data listens to, while any connection of that one lasts: two leaders would fill one log.
+#[derive(Default)]
+pub(super) struct Allegiance(Mutex<Weak<u64>>);
+
+impl Allegiance {
+    /// For a connection to keep, unless another cluster was first.
+    pub(super) fn pledge(&self, cluster: u64) -> Option<Arc<u64>> {
+        let mut chosen = self.0.lock();
+        let first = chosen.upgrade().unwrap_or_else(|| Arc::new(cluster));
+        *chosen = Arc::downgrade(&first);
+        (*first == cluster).then_some(first)
+    }
+}
+
+impl Cluster {
+    pub(super) fn history(&self) -> History {
+        self.log.group(ALL).as_ref().filter(|_| !self.is_damaged).map(History::of).unwrap_or_default()
+    }
+
+    /// Whether what a node had when it greeted goes with what this one has now.
+    ///
+    /// # Errors
+    ///
+    /// What it is told.
+    pub(super) fn check_data(&self, greeting: &Greeting) -> Result<(), String> {
+        let (Introduction { name, cluster, .. }, own, members) = (&greeting.from, &self.own.0, self.members());
+        let why = if *cluster == 0 || members.id() == 0 {
+            return Ok(());
+        } else if *cluster != members.id() {
+            let nodes = membership::names(&members);
+            format!(
+                "{name} has the data of another cluster, or of a broker that was alone; that of {own} has the nodes {nodes}"
+            )
+        } else if greeting.history.diverges_from(&self.history()) {
+            format!(
+                "the logs of {name} and {own} have diverged, and each may have confirmed messages that the other lacks: nodes were \
+                 given backups, or have lost writes that were not synced"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(format!("{why}. {WHOSE_DATA}: only a node with an empty node.data_dir can join"))
+    }
+
+    /// What a connection keeps whose frames for the log are taken. None while this node belongs to no cluster, and that of the
+    /// other one is not to fill it.
+    pub(super) fn heed(&self, other: &Introduction) -> Option<Arc<u64>> {
+        match self.members().id() {
+            0 if other.cluster != 0 => other.has_leader.then(|| self.allegiance.pledge(other.cluster))?,
+            own => (other.cluster == 0 || other.cluster == own).then(|| Arc::new(own)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_cluster_at_a_time_fills_a_node() {
+        let allegiance = Allegiance::default();
+        let (first, second) = (allegiance.pledge(1), allegiance.pledge(1));
+        drop(first);
+        assert_eq!(allegiance.pledge(2), None);
+        drop(second);
+        assert!(allegiance.pledge(2).is_some());
+    }
+}

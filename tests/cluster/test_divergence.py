@@ -1,0 +1,75 @@
+"""Nodes whose data do not go together keep apart, keep what they have, and say so."""
+
+import shutil
+
+import pytest
+
+from nodes import Cluster, Node, get
+from test_joining import does, keep_a_message, queues, start_by_itself, wait_until_it_serves
+from test_operation import eventually
+
+
+def end_all(cluster: Cluster) -> None:
+    """At once: none is elected meanwhile."""
+    for node in cluster.running():
+        node.freeze()
+    for node in cluster.running():
+        node.end()
+
+
+def apart(node: Node) -> list[str]:
+    return [other["name"] for other in get(node, "nodes") if other.get("has_other_data")]
+
+
+@pytest.mark.parametrize("later", [1, 20])
+def test_a_node_does_not_follow_others_that_have_gone_on_from_backups(later):
+    """Their log is shorter than its own by then, or longer."""
+    with Cluster() as cluster:
+        a, b, c = cluster.nodes.values()
+        cluster.wait_for_voters(3)
+        keep_a_message(a, "common")
+        end_all(cluster)
+        for node in (a, b):
+            shutil.copytree(node.data, f"{node.data}.backup", ignore=shutil.ignore_patterns("warren.sock"))
+        for name in "ac":
+            cluster.start(name)
+        cluster.leader()
+        for _ in range(5):
+            keep_a_message(c, "given up")
+        end_all(cluster)
+        for node in (a, b):
+            shutil.rmtree(node.data)
+            shutil.move(f"{node.data}.backup", node.data)
+            cluster.start(node.name)
+        cluster.leader()
+        for _ in range(later):
+            keep_a_message(a, "later")
+
+        cluster.start("c")
+        eventually(lambda: all("have diverged" in cluster.says(name) for name in "abc"), True)
+        eventually(lambda: apart(a), ["rabbit@c"])
+        assert "rabbit@c runs with other data" in does(a, "cluster_status")
+        eventually(lambda: "node_other_data" in str(get(a, "attention")), True)
+        assert (queues(a), queues(c)) == (["common", "later"], ["common", "given up"])
+
+        c.end()
+        shutil.rmtree(c.data)
+        cluster.start("c")
+        cluster.wait_for_voters(3)
+        assert not apart(a)
+
+
+def test_an_empty_node_that_knows_two_clusters_joins_one():
+    with Cluster(begins=False) as cluster:
+        a, b, c = cluster.nodes.values()
+        for node in (a, b):
+            start_by_itself(node)
+        for node in (a, b):
+            wait_until_it_serves(node)
+            keep_a_message(node, node.name)
+        cluster.start("c")
+        eventually(lambda: "data of another cluster" in cluster.says("c"), True)
+        wait_until_it_serves(c)
+        (chosen,) = queues(c)
+        hears_c = lambda node: any(it["name"] == "rabbit@c" and it["running"] for it in get(node, "nodes"))  # noqa: E731
+        eventually(lambda: [node.name for node in (a, b) if hears_c(node)], [chosen])
