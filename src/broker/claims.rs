@@ -76,11 +76,12 @@ impl Claimed {
             }
             self.bytes += chunk.length;
             take_out(chunk, &held);
-            found.extend(held);
+            // Chunk by chunk: what is read is copied, and all of it would be in memory twice.
+            found.extend(read(queue, log, &held, &wanted)?);
         }
         chunks.retain(|chunk| chunk.members.as_ref().is_none_or(|live| !live.is_empty()));
-        found.sort_unstable();
-        read(queue, log, &found, &wanted)
+        found.sort_unstable_by_key(|(_, loaded)| loaded.index);
+        Ok(found)
     }
 }
 
