@@ -39,6 +39,12 @@ impl History {
         let terms_differ = ours.iter().chain(&theirs).any(|start| start.index <= commit && differs_at(start.index));
         self.group == other.group && (terms_differ || leaders_differ(&self.leaders, &other.leaders))
     }
+
+    /// Whether both reach back to a common term, so that a divergence would show.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.leaders.iter().any(|leader| other.leaders.contains(leader))
+    }
 }
 
 /// Whether some term had two.

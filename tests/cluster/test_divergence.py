@@ -52,6 +52,13 @@ def test_a_node_does_not_follow_others_that_have_gone_on_from_backups(later):
         eventually(lambda: "node_other_data" in str(get(a, "attention")), True)
         assert (queues(a), queues(c)) == (["common", "later"], ["common", "given up"])
 
+        # Damage does not make it give up the rest for what the others have.
+        c.end()
+        (c.data / "repair").touch()
+        told = len(cluster.says("c"))
+        cluster.start("c")
+        eventually(lambda: "refuses it: the logs of c" in cluster.says("c")[told:], True)
+
         c.end()
         shutil.rmtree(c.data)
         cluster.start("c")

@@ -26,6 +26,8 @@ pub(super) struct Queue {
 
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
+    /// Who has had proposals of a term.
+    writers: BTreeMap<(LogId, u64), BTreeSet<Node>>,
     made: BTreeMap<(LogId, Position), Vec<LogChange>>,
     committed: BTreeMap<LogId, Vec<(u64, Rc<State>)>>,
     leaders: BTreeMap<(LogId, u64), Node>,
@@ -54,6 +56,7 @@ impl Oracle {
             if let LogChange::Proposed(proposed) = change {
                 let own = &changes[at..at + proposed.changes];
                 at += proposed.changes;
+                self.writers.entry((proposed.log, proposed.position.term)).or_default().insert(node);
                 let known = self.made.entry((proposed.log, proposed.position)).or_insert_with(|| own.to_vec());
                 assert_eq!(known, own, "{:?} of {:?} is two proposals", proposed.position, proposed.log);
                 continue;
@@ -66,6 +69,13 @@ impl Oracle {
                 self.ahead.insert((node, group), self.committed(group));
             }
         }
+    }
+
+    /// A disk knows of no term behind this one. The only voter leads before its vote is written, and may do so again in the same term:
+    /// if no other node has got anything of it.
+    pub(super) fn lose_votes(&mut self, node: Node, log: LogId, term: u64) {
+        let is_unseen = |later: u64| later > term && self.writers[&(log, later)].iter().eq([&node]);
+        self.made.retain(|(group, position), _| *group != log || !is_unseen(position.term));
     }
 
     /// Proposals behind this one are lost, and nobody has seen them.

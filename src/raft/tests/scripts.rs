@@ -266,7 +266,8 @@ fn a_learner_that_has_its_admission_stays_who_it_is() {
     cluster.beats(10);
     assert!(cluster.0[0].groups.transfer(log, Node(2)));
     cluster.beats(10);
-    assert_eq!((cluster.0[3].groups.members(log), cluster.0[3].groups.leader(log)), (Some(&before), Some(Node(2))));
+    assert_eq!(cluster.0[3].groups.members(log), Some(&before.led_by(2, 1)));
+    assert_eq!(cluster.0[3].groups.leader(log), Some(Node(2)));
 }
 
 /// They may be about what its disk had.
@@ -308,6 +309,7 @@ fn a_learner_that_had_everything_and_is_gone_does_not_become_a_voter() {
         let founded = GroupState::founded(founding(&[Node(1)]).bytes());
         let (mut group, mut work) = (Group::open(LogId(0), Node(1), &founded), Work::begin());
         group.lead_alone(&mut work);
+        group.on_written(work.turn, &mut work);
         let learners = [2, 3].map(|number| raft::Member { node: Node(number), since: number.into() });
         for learner in learners {
             assert!(group.change(&group.members().with(learner, Some(Role::Learner)), &mut work));

@@ -112,9 +112,13 @@ impl World {
     fn start(&mut self, at: usize) {
         self.lives += 1;
         let process = Process::start(self.node(at), self.lives, &self.machines[at].disk, self.mutation);
-        for group in process.groups.groups.values().filter(|group| group.is_alone()) {
-            // It has proposed that it leads.
-            self.oracle.lose(group.log, group.last - 1);
+        for group in process.groups.groups.values() {
+            if group.is_alone() {
+                // It has proposed that it leads.
+                self.oracle.lose(group.log, group.last - 1);
+            } else {
+                self.oracle.lose_votes(self.node(at), group.log, group.promise.term);
+            }
         }
         self.machines[at].process = Some(process);
     }

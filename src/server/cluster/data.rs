@@ -29,6 +29,8 @@ const RESET: &str = "reset";
 const REMEMBERED: &str = "nodes";
 /// Its name until all is given up, for the cluster of those.
 const JOIN: &str = "join";
+/// The file of the nodes whose logs have diverged from this one, in the same form.
+const DIVERGED: &str = "diverged";
 
 /// Opens the log, whose only member this node is if it was alone before or has just been reset. Also whether something is lost that others have: then this
 /// node takes no part.
@@ -190,7 +192,7 @@ pub(in crate::server) fn note_damage(data_dir: &Path) -> io::Result<()> {
 pub(super) fn remove_all(data_dir: &Path) -> io::Result<()> {
     std::fs::File::create(data_dir.join(log::PEERS))?;
     note_damage(data_dir)?;
-    for name in ["wal", "segments", log::STREAMS, "definitions", DAMAGED, log::PEERS] {
+    for name in ["wal", "segments", log::STREAMS, "definitions", DIVERGED, DAMAGED, log::PEERS] {
         let path = data_dir.join(name);
         match if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) } {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -235,7 +237,19 @@ fn write_whole(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
 
 /// Those nodes, by name.
 pub(super) fn remembered(data_dir: &Path) -> Result<BTreeMap<String, String>, LogError> {
-    let text = match std::fs::read_to_string(data_dir.join(REMEMBERED)) {
+    read_note(data_dir, REMEMBERED)
+}
+
+pub(super) fn note_diverged(data_dir: &Path, nodes: &[(String, String)]) -> io::Result<()> {
+    write_note(data_dir, DIVERGED, nodes)
+}
+
+pub(super) fn diverged(data_dir: &Path) -> Result<BTreeMap<String, String>, LogError> {
+    read_note(data_dir, DIVERGED)
+}
+
+fn read_note(data_dir: &Path, name: &str) -> Result<BTreeMap<String, String>, LogError> {
+    let text = match std::fs::read_to_string(data_dir.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         text => text,
     };
@@ -244,7 +258,7 @@ pub(super) fn remembered(data_dir: &Path) -> Result<BTreeMap<String, String>, Lo
         Ok((name.to_owned(), address.to_owned()))
     };
     let nodes = text.and_then(|text| text.lines().map(node).collect());
-    nodes.map_err(|error| LogError::Io { path: REMEMBERED.to_owned(), action: "read", error })
+    nodes.map_err(|error| LogError::Io { path: name.to_owned(), action: "read", error })
 }
 
 /// Removes what a node has whose last process was told to join others or to be reset. Whether it was the latter, which lasts until

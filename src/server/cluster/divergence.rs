@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::raft::{ALL, History};
 
 use super::hello::{Greeting, Introduction};
-use super::{Cluster, membership};
+use super::{Cluster, data, membership};
 
 /// In what such a node is told, by earlier releases too.
 pub(super) const WHOSE_DATA: &str = "Find out whose data is wanted before any is removed";
@@ -39,14 +39,12 @@ impl Cluster {
     /// What it is told.
     pub(super) fn check_data(&self, greeting: &Greeting) -> Result<(), String> {
         let (Introduction { name, cluster, .. }, own, members) = (&greeting.from, &self.own.0, self.members());
-        let why = if *cluster == 0 || members.id() == 0 {
-            return Ok(());
-        } else if *cluster != members.id() {
+        let why = if *cluster != 0 && members.id() != 0 && *cluster != members.id() {
             let nodes = membership::names(&members);
             format!(
                 "{name} has the data of another cluster, or of a broker that was alone; that of {own} has the nodes {nodes}"
             )
-        } else if greeting.history.diverges_from(&self.history()) {
+        } else if self.has_diverged_from(greeting) {
             format!(
                 "the logs of {name} and {own} have diverged, and each may have confirmed messages that the other lacks: nodes were \
                  given backups, or have lost writes that were not synced"
@@ -55,6 +53,32 @@ impl Cluster {
             return Ok(());
         };
         Err(format!("{why}. {WHOSE_DATA}: only a node with an empty node.data_dir can join"))
+    }
+
+    /// What was found once is noted, and holds when logs cannot be compared any more: after many elections, or when one is damaged.
+    fn has_diverged_from(&self, Greeting { from, history, .. }: &Greeting) -> bool {
+        let (own, mut noted) = (self.history(), self.diverged.lock());
+        let was_noted = noted.contains_key(&from.name);
+        let has_diverged = history.diverges_from(&own) || was_noted && !from.is_empty && !history.overlaps(&own);
+        match (was_noted, has_diverged) {
+            (false, true) => noted.insert(from.name.clone(), from.address.clone()),
+            (true, false) => noted.remove(&from.name),
+            (false, false) | (true, true) => return has_diverged,
+        };
+        if let Some(cluster) = self.itself.upgrade() {
+            self.others.spawn_blocking(move || cluster.note_diverged());
+        }
+        has_diverged
+    }
+
+    fn note_diverged(&self) {
+        // Who writes last writes the latest.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _alone = WRITING.lock();
+        let nodes: Vec<_> = self.diverged.lock().clone().into_iter().collect();
+        if let Err(error) = data::note_diverged(&self.data_dir, &nodes) {
+            tracing::warn!(%error, "it is not noted in node.data_dir from which nodes this one has diverged");
+        }
     }
 
     /// What a connection keeps whose frames for the log are taken. None while this node belongs to no cluster, and that of the

@@ -148,6 +148,8 @@ pub(super) struct Cluster {
     keys: ArcSwap<Keys>,
     acquaintances: Acquaintances,
     allegiance: divergence::Allegiance,
+    /// Nodes whose logs have diverged from this one, with their addresses.
+    diverged: Mutex<BTreeMap<String, String>>,
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
@@ -232,6 +234,7 @@ impl Cluster {
         };
         data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
         let acquaintances = Acquaintances::of(config, &address).map_err(|error| failed(config, error))?;
+        let diverged = Mutex::new(data::diverged(data_dir).map_err(|error| failed(config, error))?);
         let process = getrandom::u64().map_err(ServerError::Random)?;
         let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
         let (log, writer, is_damaged) =
@@ -240,14 +243,7 @@ impl Cluster {
         let keys = ArcSwap::from_pointee(Keys::of(&config.cluster).await.map_err(ServerError::Cluster)?);
         let links = Links::default();
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
-            let (outgoing, reader, blocking) = (links.clone(), itself.clone(), Handle::current());
-            let run = move |errand| match errand {
-                Errand::Send(frame) => outgoing.send(frame),
-                Errand::Ask(question) => {
-                    let Some(cluster) = reader.upgrade() else { return };
-                    blocking.spawn_blocking(move || cluster.answer(question));
-                }
-            };
+            let run = Self::errands(itself.clone(), links.clone(), Handle::current());
             Self {
                 itself: itself.clone(),
                 clock: observer.clock(),
@@ -258,6 +254,7 @@ impl Cluster {
                 keys,
                 acquaintances,
                 allegiance: divergence::Allegiance::default(),
+                diverged,
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
@@ -292,6 +289,17 @@ impl Cluster {
         });
         cluster.begin(config)?;
         Ok(Some(cluster))
+    }
+
+    /// What runs the errands of the journal.
+    fn errands(itself: Weak<Self>, links: Links, blocking: Handle) -> impl Fn(Errand) {
+        move |errand| match errand {
+            Errand::Send(frame) => links.send(frame),
+            Errand::Ask(question) => {
+                let Some(cluster) = itself.upgrade() else { return };
+                blocking.spawn_blocking(move || cluster.answer(question));
+            }
+        }
     }
 
     /// Reads the log for another node.
