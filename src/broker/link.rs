@@ -116,6 +116,10 @@ impl Link {
         };
     }
 
+    pub(super) fn has_limit(&self, channel: u16) -> bool {
+        self.limits.get(&channel).is_some_and(|limit| limit.get() > 0)
+    }
+
     /// Tells the outbox what was spent. That comes before the connection has the deliveries, whose credit it returns.
     pub(super) fn book(&mut self) {
         if self.unbooked > 0 {

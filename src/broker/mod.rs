@@ -350,9 +350,9 @@ impl Broker {
         self.transactions.limit(bytes_max);
     }
 
-    /// While unacknowledged messages take more than this many bytes, consumers without a prefetch limit get little from the disk.
-    pub fn limit_unacked(&self, bytes_max: u64) {
-        self.common.unacked.limit(bytes_max);
+    /// The process uses so many bytes. Near the watermark, consumers without a prefetch limit get little from the disk.
+    pub fn limit_unacked(&self, used: u64, watermark: u64) {
+        self.common.unacked.limit(used, watermark);
     }
 
     /// What the log has in memory: batches on their way to it, and where which entry is.

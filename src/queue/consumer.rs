@@ -84,6 +84,8 @@ pub(super) struct Holder {
     /// The order of registration.
     pub order: u64,
     prefetch: u16,
+    /// As of the last ration.
+    has_channel_limit: bool,
     priority: i64,
     exclusive: bool,
     state: State,
@@ -191,6 +193,7 @@ impl Consumers {
             timeout_ms: subscription.timeout_ms,
             order: 0,
             prefetch: subscription.prefetch,
+            has_channel_limit: false,
             priority: subscription.priority,
             exclusive: subscription.exclusive,
             state: State::Waiting,
@@ -228,6 +231,7 @@ impl Consumers {
                 timeout_ms,
                 order: 0,
                 prefetch: 0,
+                has_channel_limit: false,
                 priority: 0,
                 exclusive: false,
                 state: State::Left,
@@ -310,16 +314,25 @@ impl Consumers {
         self.ration
     }
 
-    /// Gives a prefetch limit to those that have none, or with 0 takes it away. Whether one is full by it.
-    pub(super) fn set_ration(&mut self, ration: u16) -> bool {
+    /// Consumers, and all others who hold something.
+    pub(super) fn holders(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Gives a prefetch limit to those that have none, not even of their channel, or with 0 takes it away. Whether one is full by it.
+    pub(super) fn set_ration(&mut self, ration: u16, has_limit: impl Fn(ConsumerId) -> bool) -> bool {
         self.ration = ration;
         let mut stops_one = false;
         for slot in self.matching(|_| true) {
             let holder = self.slots[slot as usize].as_mut().expect(HELD);
-            match (holder.state, holder.has_room(ration)) {
-                (State::Ready | State::Blocked, false) => (holder.state, stops_one) = (State::Full, true),
-                (State::Full, true) => self.make_ready(slot),
-                _ => {}
+            if holder.prefetch > 0 || !matches!(holder.state, State::Ready | State::Blocked | State::Full) {
+                continue;
+            }
+            holder.has_channel_limit = has_limit(holder.id);
+            if !holder.has_room(ration) {
+                (holder.state, stops_one) = (State::Full, true);
+            } else if holder.state == State::Full {
+                self.make_ready(slot);
             }
         }
         self.set_full_aside();
@@ -566,7 +579,7 @@ impl Holder {
 
     #[inline]
     fn has_room(&self, ration: u16) -> bool {
-        let limit = if self.prefetch == 0 { ration } else { self.prefetch };
+        let limit = if self.prefetch == 0 && !self.has_channel_limit { ration } else { self.prefetch };
         self.no_ack || limit == 0 || self.unacked < usize::from(limit)
     }
 }

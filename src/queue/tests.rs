@@ -96,7 +96,7 @@ impl Player {
 
     fn line(&mut self, words: &[&str]) -> String {
         match words[0] {
-            "ration" => self.fifo.begin_rationing().to_string(),
+            "ration" => self.fifo.ration(|id| words[1..].iter().any(|name| consumer(name) == id)).to_string(),
             "plenty" => {
                 self.fifo.end_rationing();
                 assert_eq!(self.fifo.next_deadline(), Some(Timestamp(0)));
@@ -265,7 +265,7 @@ fn rationing_limits_only_those_without_a_prefetch_of_their_own() {
         traced(),
         "consume x
          publish a size=1000000 -> a to x
-         ration    -> false
+         ration x  -> false
          publish b size=1000000 -> b to x
          ration    -> true
          publish c

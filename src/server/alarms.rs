@@ -221,9 +221,9 @@ fn check_memory(shared: &Shared) {
     // What can leave memory does, so that the alarm ends even if nobody consumes.
     shared.broker.limit_memory(alarm.then_some(watermark / 4));
     // A watermark of 0 is how operators block publishers for a while.
-    let half = if watermark == 0 { u64::MAX } else { watermark / 2 };
-    shared.broker.limit_transactions(half);
-    shared.broker.limit_unacked(half);
+    let limit = if watermark == 0 { u64::MAX } else { watermark };
+    shared.broker.limit_transactions(limit / 2);
+    shared.broker.limit_unacked(used, limit);
     if shared.alarms.holds(Cause::Memory) == alarm {
         return;
     }

@@ -191,7 +191,7 @@ impl Shard {
             if owned.machine.is_abandoned() {
                 self.abandoned.insert(queue);
             }
-            let rationed = self.common.unacked.ration(owned, now);
+            let rationed = self.common.unacked.ration(owned, &self.links, now);
             numbers::publish(owned, now);
             self.common.stirred.set(queue);
             let is_deep = self.held > self.memory_budget / 2 && held > recording_min || self.held > self.memory_budget;

@@ -4,11 +4,13 @@
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::model::ids::Timestamp;
+use crate::model::hash::IdMap;
+use crate::model::ids::{ConnectionId, ConsumerId, Timestamp};
 
+use super::super::link::Link;
 use super::OwnedQueue;
 
-/// How often a rationed queue looks whether others, of any shard, have made room.
+/// How often a rationed queue looks whether others, of any shard, have made room, and which channels have a limit.
 const LOOK_MS: u64 = 1000;
 /// Bytes that are counted together, so that queues whose consumers keep up write to nothing that shards share.
 const UNIT: u64 = 256 * 1024;
@@ -17,12 +19,16 @@ const UNIT: u64 = 256 * 1024;
 #[derive(Debug)]
 pub(in crate::broker) struct UnackedPool {
     bytes: AtomicU64,
-    max: AtomicU64,
+    /// Rationing begins above this, and ends below the next.
+    high: AtomicU64,
+    low: AtomicU64,
+    /// Above this it holds even for those who cannot go on with it.
+    top: AtomicU64,
 }
 
 impl Default for UnackedPool {
     fn default() -> Self {
-        Self { bytes: AtomicU64::new(0), max: AtomicU64::new(u64::MAX) }
+        Self { bytes: AtomicU64::new(0), high: u64::MAX.into(), low: u64::MAX.into(), top: u64::MAX.into() }
     }
 }
 
@@ -30,12 +36,21 @@ impl Default for UnackedPool {
 #[derive(Default)]
 pub(super) struct UnackedShare {
     bytes: u64,
+    next_look: Timestamp,
+    /// Acknowledgements of the queue, as of the last look.
+    acked: Option<u64>,
     has_warned: bool,
 }
 
 impl UnackedPool {
-    pub(in crate::broker) fn limit(&self, bytes_max: u64) {
-        self.max.store(bytes_max, Ordering::Relaxed);
+    /// They may grow until the process is near its watermark, and take a quarter of that in any case. By what is measured: a body that
+    /// many queues share is counted in each.
+    pub(in crate::broker) fn limit(&self, used: u64, watermark: u64) {
+        let (bytes, quarter) = (self.bytes.load(Ordering::Relaxed), watermark / 4);
+        let up_to = |quarters| bytes.saturating_add(quarter.saturating_mul(quarters)).saturating_sub(used).max(quarter);
+        self.low.store(up_to(3) - quarter / 4, Ordering::Relaxed);
+        self.high.store(up_to(3), Ordering::Relaxed);
+        self.top.store(up_to(5), Ordering::Relaxed);
     }
 
     /// A queue holds so many bytes now.
@@ -47,23 +62,40 @@ impl UnackedPool {
     }
 
     /// Counts what a queue holds after a turn, and begins or ends its rationing. When to look at it again.
-    pub(super) fn ration(&self, owned: &mut OwnedQueue, now: Timestamp) -> Option<Timestamp> {
+    pub(super) fn ration(
+        &self,
+        owned: &mut OwnedQueue,
+        links: &IdMap<ConnectionId, Link>,
+        now: Timestamp,
+    ) -> Option<Timestamp> {
         let OwnedQueue { machine, unacked, definition, .. } = owned;
         self.count(unacked, machine.unacked_memory());
-        let (bytes, max) = (self.bytes.load(Ordering::Relaxed), self.max.load(Ordering::Relaxed));
+        let bytes = self.bytes.load(Ordering::Relaxed);
+        if bytes <= self.low.load(Ordering::Relaxed) {
+            machine.end_rationing();
+            return None;
+        }
+        let (acked, top) = (machine.tally().acked, self.top.load(Ordering::Relaxed));
+        let is_due = machine.is_rationed() && now >= unacked.next_look;
+        // Who has acknowledged nothing since the last look may wait for the rest of a batch, and would do so for ever.
+        if unacked.acked == Some(acked) && bytes <= top && (is_due || !machine.is_rationed()) {
+            machine.end_rationing();
+            return None;
+        }
         // What is in memory anyway takes no more of it by being delivered.
-        if bytes > max && machine.stored().cold > 0 {
-            if machine.begin_rationing() && !mem::replace(&mut unacked.has_warned, true) {
+        let grows = bytes > self.high.load(Ordering::Relaxed) && machine.stored().cold > 0 && machine.exceeds_ration();
+        if grows || is_due {
+            (unacked.next_look, unacked.acked) = (now.plus(LOOK_MS), Some(acked));
+            let has_limit = |it: ConsumerId| links.get(&it.connection).is_some_and(|link| link.has_limit(it.channel));
+            if machine.ration(has_limit) && !mem::replace(&mut unacked.has_warned, true) {
                 tracing::warn!(
                     vhost = definition.vhost.as_str(),
                     queue = definition.name.as_str(),
-                    "unacknowledged messages take half of the memory watermark: consumers without a prefetch limit get more of this \
-                     queue when they have acknowledged; give them one with basic.qos"
+                    "unacknowledged messages bring the memory near its watermark: consumers without a prefetch limit get more of \
+                     this queue when they have acknowledged; give them one with basic.qos"
                 );
             }
-        } else if bytes <= max / 4 * 3 {
-            machine.end_rationing();
         }
-        machine.is_rationed().then(|| now.plus(LOOK_MS))
+        machine.is_rationed().then_some(unacked.next_look)
     }
 }

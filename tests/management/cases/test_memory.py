@@ -92,17 +92,26 @@ class Memory(Case):
         channel.basic_consume(queue, lambda _, method, *__: tags.append(method.delivery_tag))
         while seen < len(tags) or not tags:
             seen = len(tags)
-            channel.connection.sleep(1)
+            channel.connection.sleep(3)
         return channel, tags
 
     def test_a_consumer_without_prefetch_does_not_bring_a_deep_queue_into_memory(self):
-        deep, other = (self.broker.fill(self.vhost, name, count, MIB // 16) for name, count in [("a", 6400), ("b", 480)])
+        deep, other = (self.broker.fill(self.vhost, name, count, MIB // 16) for name, count in [("a", 6400), ("b", 240)])
         self.broker.stop()
         self.broker.start()
-        first, held = self.within(150 * MIB, lambda: self.hoard(deep))
+        first, held = self.within(250 * MIB, lambda: self.hoard(deep))
+        self.assertGreater(len(held), 1000, "a batch that fits into the watermark is delivered")
         self.wait_until("the log says so", lambda: "give them one with basic.qos" in self.broker.log())
         second, tags = self.hoard(other)
-        self.assertLess(len(tags), 480)
+        self.assertLess(len(tags), 240)
+
+        third = self.connect().channel()
+        third.basic_qos(prefetch_count=100, global_qos=True)
+        for count, (method, *_) in enumerate(third.consume(other, inactivity_timeout=20), 1):
+            self.assertTrue(method, "the limit of a channel is honoured")
+            if count == 100:
+                break
+        third.close()
 
         def acknowledge() -> None:
             while len(held) < 6400:
@@ -110,10 +119,24 @@ class Memory(Case):
                 first.connection.sleep(0.1)
             first.close()
             # It has acknowledged nothing.
-            while len(tags) < 480:
+            while len(tags) < 240:
                 second.connection.sleep(0.1)
 
-        self.within(200 * MIB, acknowledge)
+        self.within(250 * MIB, acknowledge)
+
+    def test_bodies_that_many_queues_share_slow_no_consumer(self):
+        deep = self.broker.fill(self.vhost, "deep", 100, MIB // 16)
+        self.broker.stop()
+        self.broker.start()
+        channel = self.confirming()
+        for name in map(str, range(100)):
+            channel.queue_declare(name, durable=True)
+            channel.queue_bind(name, "amq.fanout")
+        channel.basic_publish("amq.fanout", "", bytes(MIB))
+        for name in map(str, range(100)):
+            channel.basic_get(name)
+        reader, tags = self.hoard(deep)
+        self.wait_until("it has all", lambda: reader.connection.sleep(0.1) or len(tags) == 100)
 
     def circle(self, queues: int):
         """Queues in which messages expire at once, and go to all the others."""
