@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::model::browse::{Browse, Browsed};
+use crate::model::browse::{Browse, Browsed, Seen};
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::{Binding, Destination};
 use crate::model::ids::{ConnectionId, QueueId};
 use crate::model::message::Message;
 use crate::model::names::{ExchangeName, UserName, VhostName};
-use crate::model::request::{Event, Internal, Peeked};
+use crate::model::request::{Event, Internal};
 use crate::model::stream::{StreamOrder, TrackedKind};
 use crate::model::vhost::{Protection, VhostMetadata};
+use crate::queue::{Loaded, with_deliveries};
 
 use super::Broker;
+use super::CommitError;
 use super::auth::{Permission, TopicPermission, User};
 use super::envelope::Envelope;
 use super::journal::{Held, Submission};
@@ -110,23 +112,6 @@ impl Broker {
         self.post(self.shard_of(stream), Envelope::Order { connection, queue: stream, order });
     }
 
-    /// What is delivered from a queue after so many others, as things are now. Nothing changes in the queue; its shard's work
-    /// grows with `ahead`.
-    pub async fn peek(&self, queue: QueueId, ahead: u64) -> Peeked {
-        let outbox = Arc::new(Outbox::new(0, 0));
-        self.post(self.shard_of(queue), Envelope::Peek { queue, ahead, outbox: Arc::clone(&outbox) });
-        let mut events = Vec::new();
-        loop {
-            outbox.changed().await;
-            outbox.take(&mut events);
-            for event in events.drain(..) {
-                if let Event::Internal(Internal::Peeked(peeked)) = event {
-                    return peeked;
-                }
-            }
-        }
-    }
-
     /// Messages of a queue where they are; none when there is no such queue. Nothing changes in the queue.
     pub async fn browse(&self, queue: QueueId, browse: Browse) -> Option<Browsed> {
         let outbox = Arc::new(Outbox::new(0, 0));
@@ -141,6 +126,25 @@ impl Broker {
                 }
             }
         }
+    }
+
+    /// Reads the messages for which a look has found stubs. Those that have left their queue meanwhile are left out. Waits for the disk.
+    ///
+    /// # Errors
+    ///
+    /// `NoSpace`: descriptors or memory are short.
+    pub fn read_stubs(&self, queue: QueueId, mut seen: Vec<Seen>) -> Result<Vec<Seen>, CommitError> {
+        let mut indexes: Vec<u64> = seen.iter().filter(|seen| seen.message.is_stub()).map(|seen| seen.index).collect();
+        indexes.sort_unstable();
+        let entries = self.read_back(queue, &indexes)?;
+        for seen in &mut seen {
+            if let Some(Loaded { message, .. }) = Loaded::find(&entries, seen.index) {
+                let counted = seen.deliveries.take().and_then(|deliveries| with_deliveries(message, deliveries));
+                seen.message = counted.unwrap_or_else(|| message.clone());
+            }
+        }
+        seen.retain(|seen| !seen.message.is_stub());
+        Ok(seen)
     }
 
     /// Waits until all definitions so far are on the disk.

@@ -157,12 +157,6 @@ pub(super) enum Envelope {
         from: u64,
         outbox: Arc<Outbox>,
     },
-    /// Tells the outbox what is delivered from the queue after so many others.
-    Peek {
-        queue: QueueId,
-        ahead: u64,
-        outbox: Arc<Outbox>,
-    },
     /// Tells the outbox of messages of a queue, which changes nothing.
     Browse {
         queue: QueueId,

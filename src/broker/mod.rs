@@ -76,7 +76,7 @@ pub use stirred::Stirred;
 pub use topology::{Topology, VhostTopology};
 pub use vhost_defaults::VhostDefaults;
 
-pub use crate::queue::Loaded;
+use crate::queue::Loaded;
 pub use crate::queue::stream::Chunk;
 use crate::queue::stream::Wanted;
 pub use crate::routing::{check_binding, check_exchange_arguments};
@@ -689,7 +689,7 @@ impl Broker {
     /// # Errors
     ///
     /// `NoSpace`: descriptors or memory are short.
-    pub fn read_back(&self, queue: QueueId, indexes: &[u64]) -> Result<Vec<Loaded>, CommitError> {
+    fn read_back(&self, queue: QueueId, indexes: &[u64]) -> Result<Vec<Loaded>, CommitError> {
         let read = self.log.read_each(LogId(queue.0), indexes).map_err(CommitError::from)?;
         tell(&read.reports);
         let mut scratch = Vec::new();

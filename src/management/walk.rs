@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::broker::{Broker, Loaded};
-use crate::model::browse::{Browse, ColdSpan, Section, Seen, Spot};
+use crate::broker::Broker;
+use crate::model::browse::{Browse, Section, Seen, Spot};
 use crate::model::entity::Queue;
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
@@ -19,7 +19,7 @@ const AT_ONCE: usize = 256;
 /// Likewise of a stream, whose chunks are read whole for that.
 const OF_STREAM_AT_ONCE: usize = 8192;
 /// Bytes that are read from the disk at once, about.
-const READ_AT_ONCE: u64 = 4 << 20;
+const READ_AT_ONCE: usize = 4 << 20;
 /// Requests that look at messages at a time.
 const LOOKS_MAX: usize = 2;
 
@@ -92,17 +92,15 @@ impl Walk {
         let Cursor { section, spot: from, .. } = self.cursor;
         let browse = Browse { section, from, skip: self.skip, count: AT_ONCE };
         let found = management.broker.browse(self.queue, browse).await.ok_or_else(Failure::not_found)?;
-        self.pass(found.skipped);
-        if !found.seen.is_empty() {
-            return Ok(Some(found.seen));
-        }
-        match (found.cold, found.next) {
-            (Some(cold), _) => self.read(management, cold).await.map(Some),
-            (None, Some(next)) => {
+        self.skip -= found.skipped;
+        self.cursor.position += found.skipped;
+        match found.next {
+            _ if !found.seen.is_empty() => self.read(management, found.seen).await.map(Some),
+            Some(next) => {
                 self.cursor.spot = next;
                 Ok(Some(Vec::new()))
             }
-            (None, None) => Ok(None),
+            None => Ok(None),
         }
     }
 
@@ -123,30 +121,26 @@ impl Walk {
         };
     }
 
-    fn pass(&mut self, skipped: u64) {
-        self.skip -= skipped;
-        self.cursor.position += skipped;
-    }
-
-    /// Reads a part of what is in the log only.
-    async fn read(&mut self, management: &Arc<Management>, cold: ColdSpan) -> Result<Vec<Seen>, Failure> {
-        let ColdSpan { lane, indexes, memory_each, delivered_through } = cold;
-        let passed = usize::try_from(self.skip).unwrap_or(usize::MAX).min(indexes.len());
-        self.pass(passed as u64);
-        let at_once = usize::try_from(READ_AT_ONCE / memory_each.max(1)).unwrap_or(AT_ONCE).clamp(1, AT_ONCE);
-        let wanted: Vec<u64> = indexes.iter().copied().skip(passed).take(at_once).collect();
-        // Also where nothing is found any more: it has left the queue meanwhile.
-        let last = wanted.last().or_else(|| indexes.last()).copied().unwrap_or_default();
-        self.cursor.spot = Spot { lane, at: last + 1 };
-        let seen = |loaded: Loaded| Seen {
-            spot: Spot { lane, at: loaded.index.0 },
-            index: loaded.index.0,
-            message: loaded.message,
-            redelivered: loaded.index.0 <= delivered_through,
-            holder: None,
-        };
-        let queue = self.queue;
-        Ok(read_log(management, move |broker| broker.read_back(queue, &wanted)).await?.into_iter().map(seen).collect())
+    /// The first of these messages, whole: those in memory, or as many as are read at once.
+    async fn read(&mut self, management: &Arc<Management>, mut seen: Vec<Seen>) -> Result<Vec<Seen>, Failure> {
+        let whole = seen.iter().take_while(|seen| !seen.message.is_stub()).count();
+        if whole > 0 {
+            seen.truncate(whole);
+            return Ok(seen);
+        }
+        let mut bytes = 0;
+        let fitting = seen.iter().take_while(|seen| {
+            bytes += seen.message.cost();
+            bytes <= READ_AT_ONCE
+        });
+        let count = fitting.count().max(1);
+        seen.truncate(count);
+        let (queue, last) = (self.queue, seen[count - 1].spot);
+        let seen = read_log(management, move |broker| broker.read_stubs(queue, seen)).await?;
+        if seen.is_empty() {
+            self.cursor.spot = Spot { at: last.at + 1, ..last };
+        }
+        Ok(seen)
     }
 }
 

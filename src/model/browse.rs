@@ -45,10 +45,21 @@ pub struct Browse {
 pub struct Seen {
     pub spot: Spot,
     pub index: u64,
+    /// A stub, if it is in the log only.
     pub message: Message,
     pub redelivered: bool,
+    /// What the headers of a stub are to tell once it is read.
+    pub deliveries: Option<Deliveries>,
     /// Who has it, and since when. Without a tag it was got, not consumed.
     pub holder: Option<(Option<ConsumerTag>, Timestamp)>,
+}
+
+/// How often a message of a quorum queue was delivered.
+#[derive(Clone, Copy, Debug)]
+pub struct Deliveries {
+    pub acquired: u32,
+    /// Those that count against the limit.
+    pub failed: u32,
 }
 
 /// Where a message was, so that it can be taken from there and be put back.
@@ -73,22 +84,8 @@ pub struct Browsed {
     /// Messages that were passed over.
     pub skipped: u64,
     pub seen: Vec<Seen>,
-    /// What follows and is in the log only; less may have been skipped than was asked for.
-    pub cold: Option<ColdSpan>,
     /// Where to go on behind all that; none at the end.
     pub next: Option<Spot>,
     /// The highest index that any message of the queue has had.
     pub last_index: u64,
-}
-
-/// Messages that are in the log only.
-#[derive(Clone, Debug)]
-pub struct ColdSpan {
-    pub lane: u16,
-    /// Ascending; a few hundred.
-    pub indexes: Vec<u64>,
-    /// What one of them takes in memory, roughly, in bytes.
-    pub memory_each: u64,
-    /// Those up to this index may have been delivered before.
-    pub delivered_through: u64,
 }

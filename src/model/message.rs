@@ -28,7 +28,7 @@ pub struct Message {
     head: Arc<[u8]>,
     large_body: Option<Arc<Vec<Bytes>>>,
     key_start: u8,
-    /// `PERSISTENT`, `PRIORITISED`.
+    /// `PERSISTENT`, `PRIORITISED`, `STUB`.
     flags: u8,
     priority: u8,
     key_length: u8,
@@ -42,6 +42,8 @@ pub struct Message {
 const PERSISTENT: u8 = 1;
 /// It has a priority.
 const PRIORITISED: u8 = 2;
+/// See [`Message::is_stub`].
+const STUB: u8 = 4;
 
 /// When a message came into its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +152,30 @@ impl Message {
         message.large_body.clone_from(&self.large_body);
         message.body_length = self.body_length;
         message
+    }
+
+    /// A stub of which nothing is known but about what it will `cost`.
+    #[must_use]
+    pub fn stub_of(cost: u64) -> Self {
+        Self {
+            head: Arc::default(),
+            large_body: None,
+            key_start: 0,
+            flags: STUB,
+            priority: 0,
+            key_length: 0,
+            body_start: 0,
+            body_length: u32::try_from(cost.saturating_sub(MESSAGE_OVERHEAD as u64)).unwrap_or(u32::MAX),
+            arrived: 0,
+        }
+    }
+
+    /// Whether it only stands for a message whose contents are in the log. It tells lengths, cost, priority, persistence and arrival;
+    /// envelope, properties and body are not to be asked of it.
+    #[inline]
+    #[must_use]
+    pub fn is_stub(&self) -> bool {
+        self.flags & STUB != 0
     }
 
     /// Takes out a large body, to be put back into this handle or a copy of it.

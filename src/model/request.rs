@@ -345,23 +345,12 @@ pub enum Internal {
     Durable,
     /// The consumers of the queues that were asked about.
     Consumers { consumers: Vec<(QueueId, ConsumerView)> },
-    /// What stands at the place in a queue that was asked about.
-    Peeked(Peeked),
     /// What a stream keeps under names.
     Tracked(Vec<(TrackedKind, String, u64)>),
     /// Messages of a stream with their offsets, from one on, as far as they are in memory in any case.
     Recent { first: u64, messages: Vec<(u64, Message)> },
     /// What a look at a queue's messages found; none when there is no such queue.
     Browsed(Option<Browsed>),
-}
-
-/// What a look at a place in a queue finds.
-#[derive(Clone, Debug)]
-pub enum Peeked {
-    Message(Message),
-    /// It is being read from the log: to be looked at again.
-    Later,
-    Nothing,
 }
 
 /// One message for one consumer.

@@ -108,14 +108,6 @@ pub(super) struct Taken {
     pub entry: Entry,
 }
 
-/// What stands at a place in a backlog.
-#[derive(Debug)]
-pub(super) enum Spot<'a> {
-    Hot(u64, &'a Entry),
-    /// The block with the message.
-    Cold(&'a ColdBlock),
-}
-
 /// What is at the place of a note about expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
@@ -206,24 +198,6 @@ impl Backlog {
     /// How many messages there are; looks at every block.
     pub(super) fn count(&self) -> u64 {
         self.blocks.iter().map(Block::count).sum()
-    }
-
-    /// What stands behind so many messages. When there are fewer, their number is taken off `ahead`.
-    pub(super) fn spot(&self, ahead: &mut u64) -> Option<Spot<'_>> {
-        for block in &self.blocks {
-            let count = block.count();
-            if *ahead < count {
-                return match block {
-                    Block::Hot(block) => {
-                        let ahead = usize::try_from(*ahead).ok()?;
-                        block.entries().nth(ahead).map(|(index, entry)| Spot::Hot(index, entry))
-                    }
-                    Block::Cold(block) => Some(Spot::Cold(block)),
-                };
-            }
-            *ahead -= count;
-        }
-        None
     }
 
     /// A message that is in memory.

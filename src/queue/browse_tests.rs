@@ -104,16 +104,6 @@ impl Stored {
             let look = self.fifo.browse(&Browse { section: Section::Ready, from, skip, count });
             skip -= look.skipped;
             found.extend(look.seen.iter().map(Seen::home));
-            if let Some(cold) = look.cold {
-                let passed = skip.min(cold.indexes.len() as u64);
-                skip -= passed;
-                let home = |index: &u64| Home {
-                    spot: Spot { lane: cold.lane, at: *index },
-                    index: *index,
-                    redelivered: *index <= cold.delivered_through,
-                };
-                found.extend(cold.indexes.iter().skip(passed as usize).map(home));
-            }
             let Some(next) = look.next else { return found };
             from = next;
         }

@@ -35,6 +35,7 @@ use crate::model::message::{Arrival, Message};
 use crate::model::request::{Delivery, SettleOutcome};
 pub use moving::Lifted;
 use returns::Return;
+pub use returns::with_deliveries;
 
 /// Consumer timeouts of more unacknowledged deliveries than this are found up to a sixteenth of the timeout late, so
 /// that looking for them stays cheap.

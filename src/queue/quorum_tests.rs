@@ -8,13 +8,14 @@ use proptest::prelude::*;
 use super::naive_model::Disk;
 use super::tests::{Player, message};
 use super::{Command, Delivery, Effect, Fifo, OpenGate, Publish, PublishOrigin, Reply, Subscription};
+use crate::model::browse::{Browse, Section, Seen, Spot};
 use crate::model::entity::{
     DeadLetterStrategy, DeadLetterTarget, DelayedRetry, Overflow, QueueOptions, QuorumOptions, RetriedReturns,
     RetryBackoff,
 };
 use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
-use crate::model::request::{Peeked, SettleOutcome};
+use crate::model::request::SettleOutcome;
 use crate::model::table::{FieldTable, FieldValue};
 
 fn quorum(limit: Option<u32>) -> QueueOptions {
@@ -321,23 +322,13 @@ impl Queue {
     }
 
     /// The names of the messages in the order of delivery, each looked at where it is.
-    fn peek_all(&mut self) -> Vec<String> {
-        let mut names = Vec::new();
-        loop {
-            let mut effects = Vec::new();
-            match self.fifo.peek(names.len() as u64, &mut effects) {
-                Peeked::Message(message) => names.push(String::from_utf8(message.routing_key().to_vec()).unwrap()),
-                Peeked::Nothing => return names,
-                Peeked::Later => {
-                    self.loads.extend(effects.iter().filter_map(|effect| match effect {
-                        Effect::Load { first, last, .. } => Some((*first, *last)),
-                        _ => None,
-                    }));
-                    self.load();
-                }
-            }
-            self.fifo.check_invariants();
-        }
+    fn peek_all(&self) -> Vec<String> {
+        let name = |seen: &Seen| self.disk.records[&seen.index].loaded.message.routing_key().to_vec();
+        self.look().iter().map(|seen| String::from_utf8(name(seen)).unwrap()).collect()
+    }
+
+    fn look(&self) -> Vec<Seen> {
+        self.fifo.browse(&Browse { section: Section::Ready, from: Spot::FIRST, skip: 0, count: 100 }).seen
     }
 
     fn settle(&mut self, index: MessageIndex, outcome: SettleOutcome) {
@@ -601,13 +592,14 @@ fn a_look_at_the_messages_changes_nothing() {
     queue.settle(a, SettleOutcome::Fail);
     let before = (queue.fifo.counts(), queue.fifo.quorum_counts());
     assert_eq!(queue.peek_all(), ["a", "b", "low"]);
-    let Peeked::Message(message) = queue.fifo.peek(0, &mut Vec::new()) else { panic!("it is in memory") };
+    let message = queue.look().remove(0).message;
     assert_eq!(header(&message, "x-delivery-count"), Some(1));
     assert_eq!((queue.fifo.counts(), queue.fifo.quorum_counts()), before);
     queue.settle(high, SettleOutcome::Requeue);
     queue.restart();
     let seen = queue.peek_all();
     assert_eq!(seen, ["high", "a", "b", "low"], "what is in the log only is found there");
+    assert_eq!(queue.look()[1].deliveries.map(|deliveries| deliveries.failed), Some(1));
     for name in seen {
         assert_eq!(queue.get().unwrap().2.routing_key(), name.as_bytes());
     }

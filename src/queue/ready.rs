@@ -27,7 +27,6 @@ use crate::model::message::{Arrival, Message};
 use crate::model::narrow::narrow;
 pub(super) use loads::ForHead;
 use loads::Loads;
-pub(super) use look::Place;
 pub(super) use moving::TakenAt;
 
 /// Notes about messages that are gone are tolerated up to this number, and up to the number of messages.

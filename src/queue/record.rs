@@ -59,6 +59,14 @@ pub struct Loaded {
     pub deaths: Option<Arc<DeathHistory>>,
 }
 
+impl Loaded {
+    /// The one with this index among `entries`, which ascend.
+    #[must_use]
+    pub fn find(entries: &[Self], index: u64) -> Option<&Self> {
+        entries.binary_search_by_key(&index, |loaded| loaded.index.0).ok().map(|at| &entries[at])
+    }
+}
+
 /// What is known of a queue after a restart, without its messages.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredQueue {

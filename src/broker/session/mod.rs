@@ -370,7 +370,6 @@ impl Session {
             // Answers to questions that no session asks.
             Internal::Durable
             | Internal::Consumers { .. }
-            | Internal::Peeked(_)
             | Internal::Tracked(_)
             | Internal::Recent { .. }
             | Internal::Browsed(_) => {}

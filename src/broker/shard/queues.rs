@@ -8,13 +8,12 @@ use crate::model::exception::Exception;
 use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::UserName;
-use crate::model::request::{Answer, Event, Internal, Peeked};
+use crate::model::request::{Answer, Event, Internal};
 use crate::queue::{Command, Durability, Effect, Fifo, Memo, QueueCounts, Refusal, Reply};
 
 use super::super::envelope::AskKind;
 use super::super::link::{Link, LinkGate};
 use super::super::memos;
-use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::{Marks, OwnedQueue, Removed, Shard, UnackedShare, note_held, numbers, watch};
 
@@ -177,21 +176,6 @@ impl Shard {
         if let Some(owned) = self.queues.get_mut(&queue) {
             owned.waiting.retain(|(_, ask)| !ask.is_some_and(|(asker, _)| gone(asker)));
         }
-    }
-
-    /// Tells what is delivered after so many others. A message that is in the log only is loaded first.
-    pub(super) fn peek(
-        &mut self,
-        queue: QueueId,
-        ahead: u64,
-        outbox: Arc<Outbox>,
-        now: Timestamp,
-        topology: &Topology,
-    ) {
-        let owned = self.queues.get_mut(&queue);
-        let peeked = owned.map_or(Peeked::Nothing, |owned| owned.machine.peek(ahead, &mut self.effects));
-        self.output.events.push((outbox, vec![Event::Internal(Internal::Peeked(peeked))]));
-        self.after(queue, now, topology);
     }
 
     pub(super) fn configure(&mut self, queue: Arc<Queue>, now: Timestamp, topology: &Topology) {

@@ -165,7 +165,6 @@ impl Shard {
             Envelope::ListConsumers { queues, outbox } => self.list_consumers(&queues, outbox),
             Envelope::ListTracked { queue, outbox } => self.list_tracked(queue, outbox),
             Envelope::ListRecent { queue, from, outbox } => self.list_recent(queue, from, outbox),
-            Envelope::Peek { queue, ahead, outbox } => self.peek(queue, ahead, outbox, now, topology),
             Envelope::Browse { queue, browse, outbox } => self.browse(queue, &browse, outbox),
             Envelope::Lift { queue, lifting } => self.lift(queue, lifting, now, topology),
             Envelope::PutBack { queue, holder, homes } => self.put_back(queue, (holder, homes), now, topology),

@@ -8,10 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
 use crate::broker::VhostTopology;
-use crate::model::entity::Queue;
+use crate::model::entity::{Queue, QueueType};
 use crate::model::message::{Body, Message};
 use crate::model::names::{QueueName, VhostName};
-use crate::model::request::{Ask, DeclareQueue, Peeked, SettleOutcome};
+use crate::model::request::{Ask, DeclareQueue, SettleOutcome};
 use crate::model::statistics::{QueueNumber, QueueStatistics};
 
 use super::super::answer::{Answer, Failure, JsonList};
@@ -23,6 +23,7 @@ use super::super::listing::{self, Listing};
 use super::super::node::ClusterNode;
 use super::super::operation::Got;
 use super::super::rates::{QUEUE, Rates, SampleKind, queue_row};
+use super::super::walk::{Cursor, Walk};
 use super::exchanges::{begin, check_name};
 use super::{channels, quorum, streams};
 
@@ -454,9 +455,6 @@ pub(super) fn encode(body: Vec<u8>, encoding: Encoding) -> (String, &'static str
 
 /// Messages up to this place can be looked at, so that a look keeps no shard for long.
 const PEEK_MAX: u64 = 65_536;
-/// A message that is in the log only is asked for again so many times, and after so many milliseconds each.
-const PEEKS: u32 = 200;
-const PEEK_PAUSE_MS: u64 = 20;
 
 /// Shows a message where it is; the queue stays as it was.
 pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
@@ -464,15 +462,12 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
     let queue = vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?;
     let place = call.name(2).parse::<u64>().ok().filter(|place| (1..=PEEK_MAX).contains(place));
     let place = place.ok_or_else(|| Failure::bad_request(format!("the position has to be from 1 to {PEEK_MAX}")))?;
-    for _ in 0..PEEKS {
-        let message = match call.management.broker.peek(queue.id, place - 1).await {
-            Peeked::Message(message) => message,
-            Peeked::Nothing => return Err(Failure::missing("no_message_at_pos")),
-            Peeked::Later => {
-                call.management.node.pause(PEEK_PAUSE_MS).await;
-                continue;
-            }
-        };
+    let _turn = call.management.looks.turn().await;
+    let mut walk = Walk { queue: queue.id, cursor: Cursor::first_ready(), skip: place - 1 };
+    while queue.queue_type() != QueueType::Stream
+        && let Some(part) = walk.go_on(&call.management).await?
+    {
+        let Some(message) = part.into_iter().next().map(|seen| seen.message) else { continue };
         let body = body_of(&message);
         let length = body.len();
         let (payload, encoding) = encode(body, Encoding::Auto);
@@ -485,7 +480,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
             "payload_encoding": encoding,
         })));
     }
-    Err(Failure::unavailable("the message has not been read from the disk yet"))
+    Err(Failure::missing("no_message_at_pos"))
 }
 
 pub(super) fn body_of(message: &Message) -> Vec<u8> {

@@ -14,7 +14,9 @@ impl Fifo {
             Section::Ready => {
                 let mut found = self.ready.browse(browse);
                 for seen in found.seen.iter_mut().filter(|seen| seen.redelivered) {
-                    if let Some(again) = self.with_attempts(seen.index, &seen.message) {
+                    if seen.message.is_stub() {
+                        seen.deliveries = self.deliveries(seen.index);
+                    } else if let Some(again) = self.with_attempts(seen.index, &seen.message) {
                         seen.message = again;
                     }
                 }
@@ -41,7 +43,7 @@ impl Fifo {
             let message = unacked.entry.message.clone();
             // Whether this delivery was the first is not kept; that it came before is told by its headers.
             let holder = Some((tag, unacked.delivered));
-            found.seen.push(Seen { spot, index, message, redelivered: false, holder });
+            found.seen.push(Seen { spot, index, message, redelivered: false, deliveries: None, holder });
         }
         found
     }

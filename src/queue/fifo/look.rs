@@ -1,12 +1,10 @@
 //! What operators see of a queue. No order, flag or count is different after a look.
 
+use super::super::QuorumCounts;
 use super::super::backlog::NEVER;
-use super::super::ready::{ForHead, Place};
-use super::super::{Effect, QuorumCounts};
 use super::Fifo;
 use crate::model::ids::Timestamp;
 use crate::model::names::ConsumerTag;
-use crate::model::request::Peeked;
 use crate::model::statistics::QUORUM_PRIORITIES;
 
 impl Fifo {
@@ -37,23 +35,5 @@ impl Fifo {
     #[must_use]
     pub fn first_consumer(&self) -> Option<&ConsumerTag> {
         self.consumers.first_tag()
-    }
-
-    /// The message that is delivered after so many others, as it would be delivered. Work grows with `ahead`. One that is in
-    /// the log only is asked for with an `Effect::Load`.
-    pub fn peek(&mut self, ahead: u64, effects: &mut Vec<Effect>) -> Peeked {
-        match self.ready.place(ahead) {
-            Place::Hot { index, entry, redelivered } => {
-                let again = if redelivered { self.with_attempts(index, &entry.message) } else { None };
-                Peeked::Message(again.unwrap_or_else(|| entry.message.clone()))
-            }
-            Place::Cold { lane, first } => {
-                self.ready.fetch(lane, first);
-                self.head_needed = ForHead::Idle;
-                self.request_loads(effects);
-                Peeked::Later
-            }
-            Place::Nowhere => Peeked::Nothing,
-        }
     }
 }

@@ -1,9 +1,9 @@
 //! A walk through the ready messages in the order of delivery, from any place, that takes nothing.
 
-use super::super::backlog::{Entry, Stretch};
-use super::super::cold::ColdBlock;
+use super::super::backlog::Stretch;
 use super::Ready;
-use crate::model::browse::{Browse, Browsed, ColdSpan, Seen, Spot};
+use crate::model::browse::{Browse, Browsed, Seen, Spot};
+use crate::model::message::Message;
 use crate::model::narrow::narrow;
 
 /// Messages and blocks that one look passes at most, so that it keeps no queue waiting.
@@ -28,21 +28,20 @@ impl Walk {
         ends
     }
 
-    fn see(&mut self, spot: Spot, index: u64, entry: &Entry, redelivered: bool) {
+    fn see(&mut self, spot: Spot, index: u64, message: &Message, redelivered: bool) {
         if self.skip > 0 {
             self.skip -= 1;
             self.found.skipped += 1;
         } else {
-            self.found.seen.push(Seen { spot, index, message: entry.message.clone(), redelivered, holder: None });
+            self.found.seen.push(Seen {
+                spot,
+                index,
+                message: message.clone(),
+                redelivered,
+                deliveries: None,
+                holder: None,
+            });
         }
-    }
-
-    /// Ends the look with what is in the log only.
-    fn freeze(&mut self, lane: u16, block: &ColdBlock, from: u64, delivered_through: u64) {
-        let indexes = block.indexes().filter(|index| *index >= from).collect();
-        let memory_each = block.weight.memory / u64::from(block.count.max(1));
-        self.found.cold = Some(ColdSpan { lane, indexes, memory_each, delivered_through });
-        self.found.next = Some(Spot { lane, at: block.last + 1 });
     }
 }
 
@@ -56,7 +55,7 @@ impl Ready {
                 if walk.ends_at(spot) {
                     return walk.found;
                 }
-                walk.see(spot, *index, entry, true);
+                walk.see(spot, *index, &entry.message, true);
             }
         }
         for number in (0..self.lanes.len()).rev() {
@@ -80,7 +79,7 @@ impl Ready {
             if walk.ends_at(spot) {
                 return true;
             }
-            walk.see(spot, *index, entry, true);
+            walk.see(spot, *index, &entry.message, true);
         }
         let delivered_through = self.delivered_before(narrow(number, "a priority is a byte"));
         for stretch in lane.backlog.stretches_from(from) {
@@ -105,14 +104,18 @@ impl Ready {
                         if walk.ends_at(spot) {
                             return true;
                         }
-                        walk.see(spot, index, entry, index <= delivered_through);
+                        walk.see(spot, index, &entry.message, index <= delivered_through);
                     }
                 }
                 Stretch::Cold(block) => {
-                    if !walk.ends_at(Spot { lane: number, at: from.max(block.first) }) {
-                        walk.freeze(number, block, from, delivered_through);
+                    let stub = Message::stub_of(block.weight.memory / u64::from(block.count));
+                    for index in block.indexes().filter(|index| *index >= from) {
+                        let spot = Spot { lane: number, at: index };
+                        if walk.ends_at(spot) {
+                            return true;
+                        }
+                        walk.see(spot, index, &stub, index <= delivered_through);
                     }
-                    return true;
                 }
             }
         }
