@@ -9,7 +9,7 @@ use crate::queue::{Holder, Loaded};
 
 use super::stored;
 
-/// Bytes of such messages that are brought back to memory. Who holds more gets the rest once more.
+/// Bytes of such messages that are read, for their stubs, while all clients wait. Who holds more gets the rest once more.
 const BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// What is claimed, by queue.
@@ -76,7 +76,7 @@ impl Claimed {
             }
             self.bytes += chunk.length;
             take_out(chunk, &held);
-            // Chunk by chunk: what is read is copied, and all of it would be in memory twice.
+            // Chunk by chunk: only stubs stay in memory.
             found.extend(read(queue, log, &held, &wanted)?);
         }
         chunks.retain(|chunk| chunk.members.as_ref().is_none_or(|live| !live.is_empty()));
@@ -109,7 +109,10 @@ fn read(
     super::tell(&read.reports);
     for entry in &read.entries {
         match (stored::read(entry, &mut scratch), wanted.get(&entry.head.index)) {
-            (Ok(loaded), Some(holder)) => held.push((*holder, loaded)),
+            (Ok(mut loaded), Some(holder)) => {
+                loaded.message.shed();
+                held.push((*holder, Loaded { deaths: None, ..loaded }));
+            }
             (Err(error), _) => {
                 tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
             }

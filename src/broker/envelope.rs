@@ -128,8 +128,7 @@ pub(super) enum Envelope {
     /// What a queue asked the log for.
     Loaded {
         queue: QueueId,
-        first: u64,
-        last: u64,
+        indexes: Vec<u64>,
         entries: Vec<Loaded>,
     },
     /// The letters with these numbers are in their queues for good.
@@ -347,7 +346,7 @@ pub(super) enum Arrival {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LoadRequest {
     /// The messages with these indexes.
-    Messages { queue: QueueId, first: u64, last: u64, indexes: Vec<u64> },
+    Messages { queue: QueueId, indexes: Vec<u64> },
     Stream {
         queue: QueueId,
         wanted: Wanted,

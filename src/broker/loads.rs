@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn no_more_is_read_than_shards_take() {
         let loads = Loads::default();
-        let request = |first| LoadRequest::Messages { queue: QueueId(1), first, last: first, indexes: vec![first] };
+        let request = |first| LoadRequest::Messages { queue: QueueId(1), indexes: vec![first] };
         loads.add(&mut (0..100).map(request).collect());
         for first in 0..UNDER_WAY_MAX as u64 {
             assert_eq!(loads.take(Duration::ZERO), Some(request(first)));

@@ -667,9 +667,9 @@ impl Broker {
     fn read_load(&self, timeout: Duration) -> Result<Option<(u16, Envelope)>, CommitError> {
         let Some(request) = self.loads.take(timeout) else { return Ok(None) };
         let answer = match request {
-            LoadRequest::Messages { queue, first, last, ref indexes } => self
+            LoadRequest::Messages { queue, ref indexes } => self
                 .read_back(queue, indexes)
-                .map(|entries| (self.shard_of(queue), Envelope::Loaded { queue, first, last, entries })),
+                .map(|entries| (self.shard_of(queue), Envelope::Loaded { queue, indexes: indexes.clone(), entries })),
             LoadRequest::Stream { queue, wanted, bytes } => self.find_in_stream(queue, wanted, bytes),
         };
         if answer.is_err() {

@@ -28,7 +28,7 @@ pub struct Message {
     head: Arc<[u8]>,
     large_body: Option<Arc<Vec<Bytes>>>,
     key_start: u8,
-    /// `PERSISTENT`, `PRIORITISED`, `STUB`.
+    /// `PERSISTENT`, `PRIORITISED`, `STUB`, `RECORDED`.
     flags: u8,
     priority: u8,
     key_length: u8,
@@ -44,6 +44,8 @@ const PERSISTENT: u8 = 1;
 const PRIORITISED: u8 = 2;
 /// See [`Message::is_stub`].
 const STUB: u8 = 4;
+/// See [`Message::is_recorded`].
+const RECORDED: u8 = 8;
 
 /// When a message came into its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +154,31 @@ impl Message {
         message.large_body.clone_from(&self.large_body);
         message.body_length = self.body_length;
         message
+    }
+
+    /// Lets go of the contents, which the log has: this handle is a stub from now on.
+    pub fn shed(&mut self) {
+        (self.head, self.large_body) = (Arc::default(), None);
+        self.flags |= STUB | RECORDED;
+    }
+
+    /// Whether the queue of this handle has given it a record, persistent or not, so that it can leave memory.
+    #[inline]
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        self.flags & RECORDED != 0
+    }
+
+    /// That is so from now on.
+    #[inline]
+    pub fn note_record(&mut self) {
+        self.flags |= RECORDED;
+    }
+
+    /// That is so no longer.
+    #[inline]
+    pub fn forget_record(&mut self) {
+        self.flags &= !RECORDED;
     }
 
     /// A stub of which nothing is known but about what it will `cost`.

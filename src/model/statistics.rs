@@ -89,7 +89,9 @@ numbers!(
         Persistent,
         /// Ready messages that are in the log only.
         Cold,
-        /// Body bytes of those.
+        /// Likewise unacknowledged ones.
+        ColdUnacked,
+        /// Body bytes of both.
         ColdBytes,
         /// Bytes of memory that the messages take, roughly.
         Memory,

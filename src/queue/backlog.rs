@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use super::cold::{ColdBlock, ColdState};
 use super::dead_letter::DeathHistory;
+use super::record::Loaded;
 use super::weight::Weight;
 
 use crate::model::ids::Timestamp;
@@ -42,12 +43,19 @@ const WINDOW_BLOCKS: usize = 4;
 pub(super) const WINDOW_MEMORY: u64 = 1024 * 1024;
 
 /// A message in the queue. Its index is the key it is stored under.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Entry {
+    /// May be a stub once it was delivered; never in a backlog.
     pub message: Message,
     /// `NEVER` when it does not expire.
     pub expires: Timestamp,
     pub deaths: Option<Arc<DeathHistory>>,
+}
+
+impl From<Loaded> for Entry {
+    fn from(Loaded { message, expires, deaths, .. }: Loaded) -> Self {
+        Self { message, expires: expires.unwrap_or(NEVER), deaths }
+    }
 }
 
 /// Messages in ascending order of index.
@@ -103,8 +111,6 @@ pub(super) enum Order {
 pub(super) struct Taken {
     pub index: u64,
     pub redelivered: bool,
-    /// It was in a block of which all messages have records.
-    pub recorded: bool,
     pub entry: Entry,
 }
 
@@ -176,13 +182,15 @@ impl Backlog {
     pub(super) fn pop_front(&mut self) -> Option<Taken> {
         let Some(Block::Hot(block)) = self.blocks.front_mut() else { return None };
         let slot = block.slots.pop_front()?;
-        let entry = slot.entry?;
+        let mut entry = slot.entry?;
         block.weight -= Weight::of(&entry);
-        let recorded = block.recorded;
+        if block.recorded {
+            entry.message.note_record();
+        }
         if block.slots.front().is_none_or(|slot| slot.entry.is_none()) {
             self.trim_front();
         }
-        Some(Taken { index: slot.index, redelivered: false, recorded, entry })
+        Some(Taken { index: slot.index, redelivered: false, entry })
     }
 
     /// The first index.
@@ -229,8 +237,10 @@ impl Backlog {
         }
         let (at, slot) = self.locate(index)?;
         let Block::Hot(block) = &mut self.blocks[at] else { return None };
-        let entry = block.slots[slot].entry.take()?;
-        let recorded = block.recorded;
+        let mut entry = block.slots[slot].entry.take()?;
+        if block.recorded {
+            entry.message.note_record();
+        }
         block.weight -= Weight::of(&entry);
         block.holes += 1;
         if block.holes as usize * 2 > block.slots.len() {
@@ -243,7 +253,7 @@ impl Backlog {
                 self.blocks.remove(at);
             }
         }
-        Some(Taken { index, redelivered: false, recorded, entry })
+        Some(Taken { index, redelivered: false, entry })
     }
 
     /// The messages that are in memory.
@@ -271,6 +281,7 @@ impl Backlog {
                     assert_eq!(block.holes as usize, holes, "holes counted");
                     let weight: Weight = block.entries().map(|(_, entry)| Weight::of(entry)).sum();
                     assert_eq!(block.weight, weight, "what a block weighs");
+                    assert!(!block.entries().any(|(_, entry)| entry.message.is_stub()), "hot messages are whole");
                     latest = block.entries().map(|(_, entry)| entry.expires).fold(latest, Timestamp::max);
                     assert!(latest <= block.latest || block.slots.is_empty(), "nothing expires after the latest");
                 }

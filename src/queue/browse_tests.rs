@@ -43,6 +43,8 @@ impl Stored {
         stored.apply(Command::Settle { consumer: HOLDER, indexes: got, outcome: SettleOutcome::Requeue });
         stored.fifo.flushed(MessageIndex(COUNT));
         assert!(stored.fifo.page_out(u64::MAX, Reach::Head) > 0);
+        stored.fifo.shed();
+        assert!(stored.fifo.stored().cold_unacked > 0);
         stored
     }
 
@@ -56,15 +58,15 @@ impl Stored {
 
     fn load(&mut self, effects: Vec<Effect>) {
         for effect in effects {
-            let Effect::Load { first, last, .. } = effect else { continue };
-            let found = self.messages.range(first..=last).map(|(index, message)| Loaded {
+            let Effect::Load { indexes, .. } = effect else { continue };
+            let found = indexes.iter().map(|index| Loaded {
                 index: MessageIndex(*index),
-                message: message.clone(),
+                message: self.messages[index].clone(),
                 expires: None,
                 deaths: None,
             });
             let entries = found.collect();
-            self.apply(Command::Loaded { first, last, entries });
+            self.apply(Command::Loaded { indexes, entries });
         }
         self.fifo.check_invariants();
     }
@@ -80,6 +82,7 @@ impl Stored {
             }
         };
         let Lifted::Message(message, _) = lifted else { panic!("{lifted:?} at {home:?}") };
+        self.fifo.shed();
         assert_eq!(message.routing_key(), home.index.to_string().as_bytes());
         assert!(matches!(self.fifo.lift(Timestamp(0), MOVER, home, &mut Vec::new()), Lifted::Gone));
     }
@@ -190,6 +193,7 @@ fn what_is_being_moved_keeps_its_place_through_a_purge() {
     let mut stored = Stored::new(queues().remove(2), &mut random);
     let home = stored.walk(&mut random, 0)[0];
     stored.lift(home);
+    assert!(matches!(stored.apply(Command::Get { holder: HOLDER, no_ack: false }), Reply::Later), "it is a stub");
     let Reply::Got { index, .. } = stored.apply(Command::Get { holder: HOLDER, no_ack: false }) else { panic!() };
     stored.apply(Command::Purge);
     stored.apply(Command::Settle { consumer: HOLDER, indexes: vec![index], outcome: SettleOutcome::Requeue });

@@ -47,8 +47,8 @@ impl Delayed {
     }
 
     /// See [`Parked::load`].
-    pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
-        let lost = self.parked.load(range, entries);
+    pub(super) fn load(&mut self, indexes: &[u64], entries: &[Loaded]) -> Vec<u64> {
+        let lost = self.parked.load(indexes, entries);
         if !lost.is_empty() {
             self.waiting.retain(|_, index| lost.binary_search(index).is_err());
         }

@@ -10,6 +10,7 @@ mod moving;
 mod paging;
 mod rationing;
 mod returns;
+mod shedding;
 mod timeouts;
 
 use std::iter;
@@ -23,10 +24,10 @@ use super::limits::{self, Priorities, ReadyRules};
 use super::ready::{ForHead, Ready};
 use super::record::Records;
 use super::tally::Tally;
-use super::unacked::{Unacked, UnackedMap};
+use super::unacked::{Hold, Unacked, UnackedMap};
 use super::{
-    AckMode, Command, Durability, Effect, Gate, IndexRange, Publish, QueueCounts, Reach, Reason, Recorded, Reply,
-    Stored, Subscription,
+    AckMode, Command, Durability, Effect, Gate, Publish, QueueCounts, Reach, Reason, Recorded, Reply, Stored,
+    Subscription,
 };
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::{Overflow, QueueOptions};
@@ -69,6 +70,8 @@ pub struct Fifo {
     flushed: u64,
     /// Something may have become possible to page out since nothing was.
     may_page_out: bool,
+    /// Bytes of contents that the last `shed` had to leave, and that are still there at most.
+    unshed: u64,
     /// Somebody has got a message, or tried to, since the queue last paged out.
     is_polled: bool,
     reach: Reach,
@@ -103,6 +106,7 @@ impl Fifo {
             next_timeout: NEVER,
             flushed: 0,
             may_page_out: false,
+            unshed: 0,
             is_polled: false,
             reach: Reach::Window,
             head_needed: ForHead::Idle,
@@ -150,7 +154,7 @@ impl Fifo {
         Reply::Kept { index: MessageIndex(index), expires: (expires != NEVER).then_some(expires) }
     }
 
-    /// Carries out a command when some messages are not in memory; no command makes that so.
+    /// Carries out a command when some messages are not in memory; no command turns a block cold.
     #[cold]
     fn apply_to_cold(
         &mut self,
@@ -183,7 +187,7 @@ impl Fifo {
                 self.cancel(now, consumer, gate, effects);
                 return Reply::Cancelled;
             }
-            Command::Get { holder, no_ack } => return self.get(now, holder, no_ack, gate),
+            Command::Get { holder, no_ack } => return self.get(now, holder, no_ack, gate, effects),
             Command::Purge => return Reply::Purged(self.purge()),
             Command::Delete { if_unused, if_empty } => return self.delete(if_unused, if_empty, gate, effects),
             Command::ChannelDown(channel) => {
@@ -209,9 +213,7 @@ impl Fifo {
                 self.trim(now, effects);
             }
             Command::Tick => self.tick(now, gate, effects),
-            Command::Loaded { first, last, entries } => {
-                self.loaded(now, IndexRange { first, last }, entries, gate, effects);
-            }
+            Command::Loaded { indexes, entries } => self.loaded(now, &indexes, entries, gate, effects),
         }
         Reply::None
     }
@@ -239,7 +241,7 @@ impl Fifo {
             unacked: self.unacked.len() as u64,
             consumers: self.consumers.len() as u64,
             ready_bytes: self.ready.bytes(),
-            unacked_bytes: self.unacked.weight().bytes,
+            unacked_bytes: self.unacked.census().weight.bytes,
             delayed: self.delayed.as_ref().map_or(0, |delayed| delayed.len()),
             delayed_bytes: self.delayed.as_ref().map_or(0, |delayed| delayed.weight().bytes),
             dead: self.letters.as_ref().map_or(0, |letters| letters.len()),
@@ -251,7 +253,9 @@ impl Fifo {
     #[must_use]
     pub fn stored(&self) -> Stored {
         let (cold, cold_bytes) = self.ready.cold();
-        Stored { persistent: self.records.persistent(), cold, cold_bytes }
+        let unacked = self.unacked.census();
+        let (cold_unacked, cold_bytes) = (unacked.stubs, cold_bytes + unacked.of_stubs.bytes);
+        Stored { persistent: self.records.persistent(), cold, cold_unacked, cold_bytes }
     }
 
     /// What the queue has done since it is in this process.
@@ -376,8 +380,10 @@ impl Fifo {
         let expires = limits::expiry(&self.options, now, expiration_ms);
         self.records.arrive(index, &message);
         message.set_arrived(now);
+        // It may come from another queue.
+        message.forget_record();
         let entry = Entry { message, expires, deaths };
-        self.place(now, Taken { index, redelivered: false, recorded: false, entry }, gate, effects);
+        self.place(now, Taken { index, redelivered: false, entry }, gate, effects);
         if self.records.arrived() {
             Reply::Kept { index: MessageIndex(index), expires: (expires != NEVER).then_some(expires) }
         } else {
@@ -496,7 +502,14 @@ impl Fifo {
         }
     }
 
-    fn get(&mut self, now: Timestamp, holder: ConsumerId, no_ack: bool, gate: &mut impl Gate) -> Reply {
+    fn get(
+        &mut self,
+        now: Timestamp,
+        holder: ConsumerId,
+        no_ack: bool,
+        gate: &mut impl Gate,
+        effects: &mut Vec<Effect>,
+    ) -> Reply {
         self.used = now;
         self.is_polled = true;
         if self.ready.is_empty() {
@@ -508,7 +521,11 @@ impl Fifo {
             return Reply::Later;
         }
         self.head_needed = ForHead::Needed;
-        let Some(taken) = self.ready.pop() else { return Reply::Later };
+        if self.ready.is_head_cold() {
+            self.ready.request_head(effects);
+            return Reply::Later;
+        }
+        let taken = self.ready.pop().expect("the head is in memory");
         let again = if taken.redelivered { self.acquire_again(taken.index, &taken.entry.message) } else { None };
         let message = again.unwrap_or_else(|| taken.entry.message.clone());
         let mode = if no_ack { AckMode::Automatic } else { AckMode::Manual };
@@ -521,7 +538,7 @@ impl Fifo {
         }
         if mode == AckMode::Manual {
             let slot = self.consumers.getter(holder, self.options.consumer_timeout_ms);
-            self.hold(now, slot, taken.index, taken.entry);
+            self.hold(now, slot, taken.index, taken.entry, Hold::Delivered);
         } else {
             self.records.left(taken.index, &taken.entry.message);
         }
@@ -628,6 +645,7 @@ impl Fifo {
             if self.ready.is_head_cold() {
                 if self.consumers.is_waiting() {
                     self.head_needed = ForHead::Needed;
+                    self.ready.request_head(effects);
                 }
                 return;
             }
@@ -641,7 +659,7 @@ impl Fifo {
     #[inline]
     fn hand_out(&mut self, now: Timestamp, turn: Turn, taken: Taken, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
         let holder = self.consumers.holder(turn.slot).expect("whose turn it is has not left");
-        let Taken { index, redelivered, entry, .. } = taken;
+        let Taken { index, redelivered, entry } = taken;
         let consumer = holder.id;
         let no_ack = holder.no_ack;
         self.note_delivered(index, &entry.message);
@@ -672,7 +690,7 @@ impl Fifo {
             self.tally.delivered += 1;
             gate.spend(consumer, cost, AckMode::Manual);
             effects.extend(iter::once_with(|| deliver(entry.message.clone())));
-            self.hold(now, turn.slot, index, entry);
+            self.hold(now, turn.slot, index, entry, Hold::Delivered);
         }
         self.consumers.served(turn);
     }
@@ -699,7 +717,7 @@ impl Fifo {
 
     /// Keeps a message until its holder settles it.
     #[inline]
-    fn hold(&mut self, now: Timestamp, slot: u32, index: u64, entry: Entry) {
+    fn hold(&mut self, now: Timestamp, slot: u32, index: u64, entry: Entry, hold: Hold) {
         let holder = self.consumers.holder_mut(slot).expect("who is given a message is known");
         holder.unacked += 1;
         let own = holder.timeout_ms;
@@ -707,7 +725,7 @@ impl Fifo {
         if let Some(timeout_ms) = timeout_ms {
             self.next_timeout = self.next_timeout.min(now.plus(timeout_ms));
         }
-        self.unacked.insert(index, Unacked { entry, delivered: now, holder: slot });
+        self.unacked.insert(index, Unacked { entry, delivered: now, holder: slot, hold });
     }
 
     /// Counts deliveries that were taken out of the unacknowledged ones.

@@ -13,7 +13,7 @@ use std::mem;
 
 use super::backlog::{Entry, NEVER};
 use super::parked::Parked;
-use super::record::{IndexRange, Loaded, Records};
+use super::record::{Loaded, Records};
 use super::weight::Weight;
 use super::{Effect, Reason};
 use crate::model::ids::{QueueId, Timestamp};
@@ -127,8 +127,8 @@ impl Letters {
     }
 
     /// See [`Parked::load`].
-    pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
-        let lost = self.parked.load(range, entries);
+    pub(super) fn load(&mut self, indexes: &[u64], entries: &[Loaded]) -> Vec<u64> {
+        let lost = self.parked.load(indexes, entries);
         if !lost.is_empty() {
             for awaits in self.lines.keys().copied().collect::<Vec<_>>() {
                 self.change(awaits, |line| line.waiting.retain(|_, (index, _)| lost.binary_search(index).is_err()));

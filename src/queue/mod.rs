@@ -7,6 +7,7 @@
 //! ```
 
 mod backlog;
+mod census;
 mod cold;
 mod consumer;
 pub mod dead_letter;
@@ -153,9 +154,9 @@ pub enum Command {
     Configure(Arc<QueueOptions>),
     /// Time has passed: expires messages, unacknowledged deliveries and the queue itself.
     Tick,
-    /// The answer to the `Effect::Load` with the same first and last index: the messages that were found, ascending.
+    /// The answer to the `Effect::Load` with the same indexes: the messages that were found, ascending.
     /// Those that the queue does not miss any more are ignored; those it misses and that are not there are lost.
-    Loaded { first: u64, last: u64, entries: Vec<Loaded> },
+    Loaded { indexes: Vec<u64>, entries: Vec<Loaded> },
 }
 
 /// The answer to the one who sent the command.
@@ -210,6 +211,7 @@ pub enum Effect {
     Deliver(Delivery),
     /// The message left the queue for the reason; the shard finds the dead-letter exchange in the queue's options.
     DeadLetter {
+        /// A stub is for the shard to read, with its deaths; its record is `Recorded::As`.
         message: Message,
         reason: Reason,
         /// The deaths before this one, for `dead_letter::rewrite`.
@@ -217,11 +219,10 @@ pub enum Effect {
         record: Recorded,
     },
     /// Messages are needed that are in the log only: their records are to be read and answered
-    /// with `Command::Loaded`. A queue has at most four loads under way.
+    /// with `Command::Loaded`. A queue has at most four loads of blocks under way, and one each of returned messages, delayed
+    /// ones and letters.
     Load {
-        first: u64,
-        last: u64,
-        /// Ascending from `first` to `last`. Between them may lie any number of messages with other priorities.
+        /// Ascending. Between them may lie any number of messages with other priorities.
         indexes: Vec<u64>,
         /// Bytes of memory that the messages will take.
         bytes: u64,
@@ -325,7 +326,9 @@ pub struct Stored {
     pub persistent: u64,
     /// Ready messages that are in the log only.
     pub cold: u64,
-    /// Body bytes of those.
+    /// Likewise unacknowledged ones.
+    pub cold_unacked: u64,
+    /// Body bytes of both.
     pub cold_bytes: u64,
 }
 

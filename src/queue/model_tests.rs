@@ -218,11 +218,14 @@ impl Harness {
                 self.fifo.flushed(MessageIndex(through));
             }
             Step::PageOut(bytes) => {
-                self.fifo.rejoin_returned();
+                self.fifo.shed();
+                if self.now.is_multiple_of(3) {
+                    self.fifo.rejoin_returned();
+                }
                 let before = self.fifo.memory();
                 let freed = self.fifo.page_out(bytes, Reach::Window);
                 assert_eq!(self.fifo.memory(), before - freed, "memory is what it was less what was freed");
-                self.has_paged |= freed > 0;
+                self.has_paged |= self.fifo.stored().cold + self.fifo.stored().cold_unacked > 0;
             }
             Step::RecordAll(all) => {
                 self.fifo.record_all(all);
@@ -263,9 +266,8 @@ impl Harness {
             let mut loads = VecDeque::new();
             let reply = self.apply_once(command.clone(), &mut all, &mut loads);
             while let Some(indexes) = loads.pop_front() {
-                let (first, last) = (indexes[0], indexes[indexes.len() - 1]);
-                let entries = indexes.iter().flat_map(|index| self.disk.read(*index, *index)).collect();
-                self.apply_once(Command::Loaded { first, last, entries }, &mut all, &mut loads);
+                let entries = self.disk.read(&indexes);
+                self.apply_once(Command::Loaded { indexes, entries }, &mut all, &mut loads);
             }
             if !matches!(reply, Reply::Later) {
                 return (reply, all);
@@ -285,6 +287,7 @@ impl Harness {
             let transient = !message.is_persistent() || self.model.durability == Durability::Transient;
             self.disk.append(Loaded { index: *index, message, expires: *expires, deaths }, transient);
         }
+        self.disk.fill_letters(&mut effects);
         left_to_letters(&effects).into_iter().for_each(|index| self.disk.settle(index));
         let mut settled = Vec::new();
         self.fifo.take_settled(&mut settled);
@@ -292,10 +295,9 @@ impl Harness {
         self.disk.note(&mut self.fifo);
         for effect in effects {
             match effect {
-                Effect::Load { first, last, indexes, bytes } => {
+                Effect::Load { indexes, bytes } => {
                     assert!(bytes > 0);
                     self.loads += 1;
-                    assert_eq!((indexes.first(), indexes.last()), (Some(&first), Some(&last)));
                     loads.push_back(indexes);
                 }
                 effect => {
@@ -306,7 +308,7 @@ impl Harness {
                 }
             }
         }
-        assert!(loads.len() <= 4, "loads are bounded");
+        assert!(loads.len() <= 5, "loads are bounded");
         if matches!(reply, Reply::Deleted(_)) {
             self.disk.records.clear();
         }
@@ -359,9 +361,7 @@ impl Harness {
         let mut logged: Vec<u64> = self.model.messages.iter().filter(|m| m.logged).map(|m| m.index).collect();
         logged.sort_unstable();
         assert_eq!(self.disk.logged(), logged, "records after {context}");
-        let waits = |index: &u64| {
-            self.model.messages.iter().any(|m| m.index == *index && !m.logged && m.held.is_none() && !m.requeued)
-        };
+        let waits = |index: &u64| self.model.messages.iter().any(|m| m.index == *index && !m.logged);
         assert!(self.disk.transient().iter().all(waits), "transient records after {context}");
     }
 

@@ -624,8 +624,21 @@ impl Disk {
         if lane == 0 { usual } else { self.memos.values().find_map(of_lane).unwrap_or(0) }
     }
 
-    pub(super) fn read(&self, first: u64, last: u64) -> Vec<Loaded> {
-        self.records.range(first..=last).map(|(_, record)| record.loaded.clone()).collect()
+    pub(super) fn read(&self, indexes: &[u64]) -> Vec<Loaded> {
+        indexes.iter().filter_map(|index| self.records.get(index)).map(|record| record.loaded.clone()).collect()
+    }
+
+    /// Reads the stubs that have died, as their shard does.
+    pub(super) fn fill_letters(&self, effects: &mut [Effect]) {
+        for effect in effects {
+            if let Effect::DeadLetter { message, deaths, record, .. } = effect
+                && message.is_stub()
+            {
+                let Recorded::As(index) = record else { panic!("a stub has a record") };
+                let loaded = self.records[&index.0].loaded.clone();
+                (*message, *deaths) = (loaded.message, loaded.deaths);
+            }
+        }
     }
 
     /// The indexes of records that outlive a restart.

@@ -40,6 +40,8 @@ enum Step {
     Flush(u64),
     PageOut(u64, Reach),
     Reach(Reach),
+    Shed,
+    Rejoin,
     RecordAll(bool),
     /// Answers one of the loads under way; the records whose index leaves this remainder by 7 are damaged.
     Answer {
@@ -67,8 +69,8 @@ struct Harness {
     priority_max: u8,
     disk: Disk,
     held: BTreeMap<u64, Held>,
-    /// Loads under way: first, last.
-    loads: Vec<(u64, u64)>,
+    /// Loads under way.
+    loads: Vec<Vec<u64>>,
     /// Records that cannot be read just now.
     damaged: Vec<u64>,
     now: u64,
@@ -118,9 +120,10 @@ impl Harness {
             Step::Flush(behind) => {
                 self.fifo.flushed(MessageIndex(self.fifo.next_index().saturating_sub(1 + behind)));
             }
+            Step::Shed => self.fifo.shed(),
+            Step::Rejoin => self.fifo.rejoin_returned(),
             Step::Reach(reach) => self.fifo.reach(reach),
             Step::PageOut(bytes, reach) => {
-                self.fifo.rejoin_returned();
                 let before = self.fifo.memory();
                 let freed = self.fifo.page_out(bytes, reach);
                 assert_eq!(self.fifo.memory(), before - freed);
@@ -164,12 +167,12 @@ impl Harness {
         if self.loads.is_empty() {
             return;
         }
-        let (first, last) = self.loads.swap_remove(which % self.loads.len());
-        let mut entries = self.disk.read(first, last);
+        let indexes = self.loads.swap_remove(which % self.loads.len());
+        let mut entries = self.disk.read(&indexes);
         let is_damaged = |index: u64| damaged.is_some_and(|rest| index % 7 == rest);
-        self.damaged = (first..=last).filter(|index| is_damaged(*index)).collect();
+        self.damaged = indexes.iter().copied().filter(|index| is_damaged(*index)).collect();
         entries.retain(|entry| !is_damaged(entry.index.0));
-        self.command(Command::Loaded { first, last, entries });
+        self.command(Command::Loaded { indexes, entries });
         self.damaged.clear();
     }
 
@@ -251,11 +254,13 @@ impl Harness {
         }
         let mut settled = Vec::new();
         self.fifo.take_settled(&mut settled);
+        self.disk.fill_letters(&mut effects);
         self.note_lost(&effects, &settled);
         self.disk.settle_all(&settled);
         self.disk.note(&mut self.fifo);
         left_to_letters(&effects).into_iter().for_each(|index| self.disk.settle(index));
-        if let Reply::Got { index, redelivered, .. } = &reply {
+        if let Reply::Got { index, redelivered, message, .. } = &reply {
+            assert_eq!(index_of(message), index.0);
             self.note_delivery(GETTER, index.0, *redelivered, automatic_get);
         }
         if matches!(reply, Reply::Later) {
@@ -263,14 +268,15 @@ impl Harness {
         }
         for effect in effects {
             match effect {
-                Effect::Deliver(Delivery { consumer, index, redelivered, .. }) => {
+                Effect::Deliver(Delivery { consumer, index, redelivered, message, .. }) => {
+                    assert_eq!(index_of(&message), index.0);
                     let automatic = self.automatic.contains(&consumer);
                     self.note_delivery(consumer, index.0, redelivered, automatic);
                 }
                 Effect::DeadLetter { message, reason, .. } => self.note_letter(&message, reason),
-                Effect::Load { first, last, bytes, .. } => {
-                    assert!(bytes > 0 && first <= last);
-                    self.loads.push((first, last));
+                Effect::Load { indexes, bytes } => {
+                    assert!(bytes > 0 && indexes.is_sorted());
+                    self.loads.push(indexes);
                 }
                 Effect::Lost { .. } => {}
                 other => panic!("{other:?}"),
@@ -279,7 +285,7 @@ impl Harness {
         if matches!(reply, Reply::Later) {
             assert!(!self.loads.is_empty(), "what is to be got later is being loaded");
         }
-        assert!(self.loads.len() <= 4, "loads are bounded");
+        assert!(self.loads.len() <= 5, "loads are bounded");
         reply
     }
 
@@ -343,7 +349,7 @@ impl Harness {
         assert_eq!(self.disk.logged(), logged, "logged messages have records");
         for index in self.disk.transient() {
             let held = &self.held[&index];
-            assert!(held.holder.is_none() && !held.logged, "transient records are of messages in their blocks");
+            assert!(!held.logged, "transient records are of messages that are there");
         }
         if !self.automatic.is_empty() && counts.ready > 0 {
             assert!(!self.loads.is_empty(), "somebody waits and nothing is loaded");
@@ -360,15 +366,14 @@ impl Harness {
     /// Every message in memory counts as what it takes, those on the disk alone next to nothing.
     fn check_memory(&self) {
         let all: u64 = self.held.values().map(|held| held.memory).sum();
-        let cold = self.fifo.stored().cold;
+        let Stored { cold, cold_unacked, cold_bytes, .. } = self.fifo.stored();
         let memory = self.fifo.memory();
-        if cold == 0 {
+        if cold + cold_unacked == 0 {
             assert_eq!(memory, all, "each message counts");
         } else {
-            let cold_min = 160 * cold;
-            assert!(memory < all - cold_min + 120 * cold, "{memory} of {all} with {cold} cold");
-            let unacked = self.held.values().filter(|held| held.holder.is_some()).map(|held| held.memory);
-            assert!(memory > unacked.sum(), "unacknowledged messages count");
+            assert!(memory < all - cold_bytes, "{memory} of {all} with {cold_bytes} cold");
+            let bodies: u64 = self.held.values().map(|held| held.bytes).sum();
+            assert!(memory >= bodies - cold_bytes + 160 * self.fifo.counts().unacked, "the others count, and stubs");
         }
     }
 
@@ -428,6 +433,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => Just(Step::Tick),
         6 => (0u64..4).prop_map(Step::Flush),
         8 => (prop_oneof![1u64..500_000, Just(u64::MAX)], reach()).prop_map(|(bytes, reach)| Step::PageOut(bytes, reach)),
+        8 => Just(Step::Shed),
+        4 => Just(Step::Rejoin),
         1 => reach().prop_map(Step::Reach),
         2 => any::<bool>().prop_map(Step::RecordAll),
         8 => (0usize..4, prop_oneof![9 => Just(None), 1 => (0u64..7).prop_map(Some)])
@@ -514,7 +521,7 @@ fn a_deep_queue_takes_little_memory_and_is_read_in_big_pieces() {
                 assert_eq!(delivery.index.0, next);
                 next += 1;
             }
-            Effect::Load { first, last, bytes, .. } => {
+            Effect::Load { indexes, bytes } => {
                 assert!(bytes <= 1024 * 1024);
                 loads += 1;
                 let loaded = |index| Loaded {
@@ -523,8 +530,8 @@ fn a_deep_queue_takes_little_memory_and_is_read_in_big_pieces() {
                     expires: None,
                     deaths: None,
                 };
-                let entries = (first..=last).map(loaded).collect();
-                fifo.apply(Timestamp(0), Command::Loaded { first, last, entries }, &mut OpenGate, &mut effects);
+                let entries = indexes.iter().copied().map(loaded).collect();
+                fifo.apply(Timestamp(0), Command::Loaded { indexes, entries }, &mut OpenGate, &mut effects);
             }
             other => panic!("{other:?}"),
         }
@@ -565,7 +572,7 @@ fn a_queue_that_reaches_for_its_head_alone_keeps_and_loads_one_block() {
         let mut effects = Vec::new();
         fifo.apply(Timestamp(0), settle, &mut OpenGate, &mut effects);
         for effect in effects {
-            let Effect::Load { first, last, bytes, .. } = effect else { continue };
+            let Effect::Load { indexes, bytes } = effect else { continue };
             most = most.max(bytes);
             let loaded = |index| Loaded {
                 index: MessageIndex(index),
@@ -573,8 +580,8 @@ fn a_queue_that_reaches_for_its_head_alone_keeps_and_loads_one_block() {
                 expires: None,
                 deaths: None,
             };
-            let entries = (first..=last).map(loaded).collect();
-            fifo.apply(Timestamp(0), Command::Loaded { first, last, entries }, &mut OpenGate, &mut Vec::new());
+            let entries = indexes.iter().copied().map(loaded).collect();
+            fifo.apply(Timestamp(0), Command::Loaded { indexes, entries }, &mut OpenGate, &mut Vec::new());
         }
         fifo.check_invariants();
     }
@@ -636,9 +643,9 @@ fn chunks_of_priorities_that_are_one_to_the_queue_are_joined() {
             next += 1;
         }
         for effect in effects {
-            let Effect::Load { first, last, .. } = effect else { panic!("{effect:?}") };
-            let entries = disk.read(first, last);
-            fifo.apply(Timestamp(0), Command::Loaded { first, last, entries }, &mut OpenGate, &mut Vec::new());
+            let Effect::Load { indexes, .. } = effect else { panic!("{effect:?}") };
+            let entries = disk.read(&indexes);
+            fifo.apply(Timestamp(0), Command::Loaded { indexes, entries }, &mut OpenGate, &mut Vec::new());
         }
         fifo.check_invariants();
     }
@@ -672,17 +679,19 @@ fn every_lane_of_a_recovered_queue_is_loaded() {
             Reply::Later => {}
             other => panic!("{other:?}"),
         }
-        let note = |loads: &mut VecDeque<(u64, u64)>, effects: &mut Vec<Effect>| {
+        let note = |loads: &mut VecDeque<Vec<u64>>, effects: &mut Vec<Effect>| {
             for effect in effects.drain(..) {
-                if let Effect::Load { first, last, .. } = effect {
-                    loads.push_back((first, last));
+                if let Effect::Load { indexes, .. } = effect {
+                    loads.push_back(indexes);
                 }
             }
         };
         note(&mut loads, &mut effects);
         if matches!(reply, Reply::Later) {
-            let (first, last) = loads.pop_front().unwrap_or_else(|| panic!("nothing is loaded after {got} messages"));
-            let entries = (first..=last)
+            let indexes = loads.pop_front().unwrap_or_else(|| panic!("nothing is loaded after {got} messages"));
+            let entries = indexes
+                .iter()
+                .copied()
                 .map(|index| Loaded {
                     index: MessageIndex(index),
                     message: Message::new(
@@ -695,7 +704,7 @@ fn every_lane_of_a_recovered_queue_is_loaded() {
                     deaths: None,
                 })
                 .collect();
-            queue.apply(Timestamp(1), Command::Loaded { first, last, entries }, &mut OpenGate, &mut effects);
+            queue.apply(Timestamp(1), Command::Loaded { indexes, entries }, &mut OpenGate, &mut effects);
             note(&mut loads, &mut effects);
         }
     }

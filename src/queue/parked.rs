@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::Effect;
-use super::backlog::{Entry, NEVER};
-use super::record::{IndexRange, Loaded};
+use super::backlog::Entry;
+use super::record::Loaded;
 use super::weight::Weight;
 
 /// Bytes of memory that a message takes while it is in the log only, with its place in the order of its owner.
@@ -27,6 +27,9 @@ pub(super) struct Parked {
 
 impl Parked {
     pub(super) fn insert(&mut self, index: u64, entry: Entry) {
+        if entry.message.is_stub() {
+            return self.insert_cold(index, Weight::of(&entry));
+        }
         self.weight += Weight::of(&entry);
         self.hot.insert(index, entry);
     }
@@ -59,8 +62,7 @@ impl Parked {
                 self.loading.push(*next);
             }
             self.loading.sort_unstable();
-            let (first, last) = (self.loading[0], self.loading[self.loading.len() - 1]);
-            effects.push(Effect::Load { first, last, indexes: self.loading.clone(), bytes });
+            effects.push(Effect::Load { indexes: self.loading.clone(), bytes });
         }
         None
     }
@@ -79,19 +81,16 @@ impl Parked {
     }
 
     /// Takes what was found of its load, if it is that one. The indexes of what is lost, ascending.
-    pub(super) fn load(&mut self, range: IndexRange, entries: &[Loaded]) -> Vec<u64> {
+    pub(super) fn load(&mut self, indexes: &[u64], entries: &[Loaded]) -> Vec<u64> {
         let mut lost = Vec::new();
-        if (self.loading.first(), self.loading.last()) != (Some(&range.first), Some(&range.last)) {
+        if self.loading != indexes {
             return lost;
         }
         for index in std::mem::take(&mut self.loading) {
             self.weight -= as_cold(self.cold.remove(&index).expect("what is being loaded stays"));
-            match entries.binary_search_by_key(&index, |loaded| loaded.index.0) {
-                Ok(at) => {
-                    let Loaded { message, expires, deaths, .. } = entries[at].clone();
-                    self.insert(index, Entry { message, expires: expires.unwrap_or(NEVER), deaths });
-                }
-                Err(_) => lost.push(index),
+            match Loaded::find(entries, index) {
+                Some(loaded) => self.insert(index, loaded.clone().into()),
+                None => lost.push(index),
             }
         }
         lost

@@ -240,7 +240,7 @@ struct Queue {
     fifo: Fifo,
     disk: Disk,
     now: u64,
-    loads: Vec<(u64, u64)>,
+    loads: Vec<Vec<u64>>,
     /// Dead letters and deliveries since somebody looked.
     outcomes: Vec<Effect>,
     /// Nobody takes dead letters.
@@ -270,6 +270,7 @@ impl Queue {
         if let (Reply::Kept { index, expires }, Some(message)) = (&reply, published) {
             self.disk.append(super::Loaded { index: *index, message, expires: *expires, deaths: None }, false);
         }
+        self.disk.fill_letters(&mut effects);
         for index in super::naive_model::left_to_letters(&effects) {
             let (now, letter) = (Timestamp(self.now), MessageIndex(index));
             if self.unroutable.contains(&index) {
@@ -288,7 +289,7 @@ impl Queue {
         self.disk.note(&mut self.fifo);
         self.fifo.check_invariants();
         let loads = effects.iter().filter_map(|effect| match effect {
-            Effect::Load { first, last, .. } => Some((*first, *last)),
+            Effect::Load { indexes, .. } => Some(indexes.clone()),
             _ => None,
         });
         self.loads.extend(loads);
@@ -314,9 +315,9 @@ impl Queue {
     }
 
     fn load(&mut self) {
-        for (first, last) in std::mem::take(&mut self.loads) {
-            let entries = self.disk.read(first, last);
-            self.apply(Command::Loaded { first, last, entries });
+        for indexes in std::mem::take(&mut self.loads) {
+            let entries = self.disk.read(&indexes);
+            self.apply(Command::Loaded { indexes, entries });
         }
         self.apply(Command::Tick);
     }
@@ -752,14 +753,15 @@ proptest! {
                 }
                 Step::PageOut => {
                     queue.fifo.flushed(MessageIndex(queue.fifo.next_index() - 1));
-queue.fifo.rejoin_returned();
+                    queue.fifo.shed();
+                    queue.fifo.rejoin_returned();
                     queue.fifo.page_out(u64::MAX, super::Reach::Head);
                 }
             }
             while !queue.loads.is_empty() {
-                for (first, last) in std::mem::take(&mut queue.loads) {
-                    let entries = queue.disk.read(first, last);
-                    queue.apply(Command::Loaded { first, last, entries });
+                for indexes in std::mem::take(&mut queue.loads) {
+                    let entries = queue.disk.read(&indexes);
+                    queue.apply(Command::Loaded { indexes, entries });
                 }
             }
             for effect in std::mem::take(&mut queue.outcomes) {

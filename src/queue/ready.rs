@@ -13,21 +13,25 @@ mod loads;
 mod look;
 mod moving;
 mod recovered;
+mod stubs;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use super::backlog::{Backlog, Entry, NEVER, Order, Standing, Taken, Totals};
+use super::census::Census;
 use super::cold::ColdState;
 use super::limits::{ExpiryRule, ReadyRules};
-use super::record::{Durability, IndexRange, Settled};
+use super::record::Durability;
 use super::weight::Weight;
+use crate::model::browse::Spot;
 use crate::model::ids::Timestamp;
 use crate::model::message::{Arrival, Message};
 use crate::model::narrow::narrow;
 pub(super) use loads::ForHead;
 use loads::Loads;
 pub(super) use moving::TakenAt;
+pub(super) use stubs::RETURNED_AHEAD;
 
 /// Notes about messages that are gone are tolerated up to this number, and up to the number of messages.
 const STALE_NOTES_MAX: usize = 64;
@@ -45,20 +49,20 @@ pub(super) struct Ready {
     returns: BTreeMap<u64, (u64, Entry)>,
     next_return: u64,
     has_new_returns: bool,
+    /// Of `returns`, and what has returned to the lanes.
+    came_back: Census,
     rules: ReadyRules,
     durability: Durability,
     len: u64,
     /// What all messages weigh when they are in memory.
     weight: Weight,
-    /// Those of them that are not in memory.
+    /// Those of them in cold blocks.
     cold: Totals,
     loads: Loads,
     /// Messages of the usual priority up to this index may have been delivered: before the broker started, or before they rejoined the backlog.
     delivered_before: u64,
     /// The same of other lanes.
     delivered_before_in: Vec<(u8, u64)>,
-    /// Records of messages that have none of their own and that left a block of which all have.
-    strays: Settled,
     /// Expiry, index and lane of messages that the heads of the lanes do not announce, and of cold blocks.
     notes: BinaryHeap<Reverse<(Timestamp, u64, u8)>>,
     /// Nothing is to expire before this time.
@@ -80,6 +84,7 @@ impl Ready {
             returns: BTreeMap::new(),
             next_return: 0,
             has_new_returns: false,
+            came_back: Census::default(),
             rules,
             durability,
             len: 0,
@@ -88,7 +93,6 @@ impl Ready {
             loads: Loads::default(),
             delivered_before: 0,
             delivered_before_in: Vec::new(),
-            strays: Settled::default(),
             notes: BinaryHeap::new(),
             next_expiry: NEVER,
         }
@@ -129,6 +133,7 @@ impl Ready {
     /// Puts a message back: to the place it was taken from, or behind those that came back before.
     pub(super) fn give_back(&mut self, index: u64, entry: Entry) {
         self.has_new_returns = true;
+        self.came_back.add(&entry);
         self.admit(&entry);
         let expires = entry.expires;
         let (number, place) = if self.rules.returns_first {
@@ -148,11 +153,12 @@ impl Ready {
         self.sweep_notes();
     }
 
-    /// Takes the first message of the highest priority; none when it is cold.
+    /// Takes the first message of the highest priority, be it a stub; none when it is in a cold block.
     pub(super) fn pop(&mut self) -> Option<Taken> {
         if let Some((_, (index, entry))) = self.returns.pop_first() {
+            self.came_back.remove(&entry);
             self.left(&entry);
-            return Some(Taken { index, redelivered: true, recorded: false, entry });
+            return Some(Taken { index, redelivered: true, entry });
         }
         let number = self.highest()?;
         self.pop_of(number)
@@ -178,15 +184,13 @@ impl Ready {
     fn pop_of(&mut self, number: u8) -> Option<Taken> {
         let lane = &mut self.lanes[usize::from(number)];
         let taken = if let Some((index, entry)) = lane.returned.pop_first() {
-            Taken { index, redelivered: true, recorded: false, entry }
+            self.came_back.remove(&entry);
+            Taken { index, redelivered: true, entry }
         } else {
             let mut taken = lane.backlog.pop_front()?;
             taken.redelivered = taken.index <= self.delivered_before(number);
             taken
         };
-        if taken.recorded {
-            self.forget_record(taken.index, &taken.entry);
-        }
         self.fewer(number);
         self.left(&taken.entry);
         Some(taken)
@@ -201,15 +205,22 @@ impl Ready {
         self.delivered_before_in.iter().find(|(lane, _)| *lane == number).map_or(0, |(_, index)| *index)
     }
 
+    /// The head and its place, if it is one that came back.
+    fn returned_head(&self) -> Option<(Spot, &Entry)> {
+        if let Some((at, (_, entry))) = self.returns.first_key_value() {
+            return Some((Spot { lane: Spot::RETURNS, at: *at }, entry));
+        }
+        let number = self.highest()?;
+        let (at, entry) = self.lanes[usize::from(number)].returned.first_key_value()?;
+        Some((Spot { lane: number.into(), at: *at }, entry))
+    }
+
     /// When the message at the head came; none when there is no message, or it is not known.
     pub(super) fn head_arrival(&self) -> Option<Arrival> {
-        if let Some((_, (_, entry))) = self.returns.first_key_value() {
+        if let Some((_, entry)) = self.returned_head() {
             return Some(entry.message.arrival());
         }
         let lane = &self.lanes[usize::from(self.highest()?)];
-        if let Some((_, entry)) = lane.returned.first_key_value() {
-            return Some(entry.message.arrival());
-        }
         match lane.backlog.cold_front() {
             Some(block) => block.arrived,
             None => lane.backlog.front().map(|(_, entry)| entry.message.arrival()),
@@ -218,20 +229,15 @@ impl Ready {
 
     /// The message at the head, if it is in memory.
     pub(super) fn head_message(&self) -> Option<&Message> {
-        if let Some((_, (_, entry))) = self.returns.first_key_value() {
-            return Some(&entry.message);
+        if let Some((_, entry)) = self.returned_head() {
+            return Some(&entry.message).filter(|message| !message.is_stub());
         }
-        let lane = &self.lanes[usize::from(self.highest()?)];
-        if let Some((_, entry)) = lane.returned.first_key_value() {
-            return Some(&entry.message);
-        }
-        let front = if lane.backlog.cold_front().is_some() { None } else { lane.backlog.front() };
-        front.map(|(_, entry)| &entry.message)
+        self.lanes[usize::from(self.highest()?)].backlog.front().map(|(_, entry)| &entry.message)
     }
 
     /// Messages and body bytes that are in the log only.
     pub(super) fn cold(&self) -> (u64, u64) {
-        (self.cold.messages, self.cold.weight.bytes)
+        (self.cold.messages + self.came_back.stubs, self.cold.weight.bytes + self.came_back.of_stubs.bytes)
     }
 
     /// Takes one message that has expired at `now`: by time, then by index; in head-only mode the head alone.
@@ -277,6 +283,9 @@ impl Ready {
             assert!(is_announced, "the next expiry is a lower bound");
         }
         len += self.returns.len() as u64;
+        let returned = self.lanes.iter().flat_map(|lane| lane.returned.values());
+        let came_back = Census::of(returned.chain(self.returns.values().map(|(_, entry)| entry)));
+        assert_eq!(came_back, self.came_back, "messages that came back");
         assert_eq!(cold, self.cold, "cold messages and what they weigh");
         assert_eq!(len + cold.messages, self.len, "ready messages");
         assert_eq!(weight + cold.weight, self.weight, "what the ready messages weigh");
@@ -384,14 +393,11 @@ impl Ready {
 
     /// When the head expires, or the first of its block if it is cold; never while it is being loaded.
     fn head_expiry(&self) -> Timestamp {
-        if let Some((_, (_, entry))) = self.returns.first_key_value() {
+        if let Some((_, entry)) = self.returned_head() {
             return entry.expires;
         }
         let Some(number) = self.highest() else { return NEVER };
         let lane = &self.lanes[usize::from(number)];
-        if let Some((_, entry)) = lane.returned.first_key_value() {
-            return entry.expires;
-        }
         match lane.backlog.cold_front() {
             Some(block) if block.state == ColdState::Resting => block.expires,
             Some(_) => NEVER,
@@ -428,30 +434,21 @@ impl Ready {
     fn remove(&mut self, number: u8, index: u64) -> Option<(u64, Entry)> {
         if self.rules.returns_first && number == RETURNS {
             let (index, entry) = self.returns.remove(&index)?;
+            self.came_back.remove(&entry);
             self.left(&entry);
             return Some((index, entry));
         }
         let lane = &mut self.lanes[usize::from(number)];
         let entry = match lane.returned.remove(&index) {
-            Some(entry) => entry,
-            None => {
-                let taken = lane.backlog.remove(index)?;
-                if taken.recorded {
-                    self.forget_record(index, &taken.entry);
-                }
-                taken.entry
+            Some(entry) => {
+                self.came_back.remove(&entry);
+                entry
             }
+            None => lane.backlog.remove(index)?.entry,
         };
         self.fewer(number);
         self.left(&entry);
         Some((index, entry))
-    }
-
-    /// A message left a block of which all have records: if it has none of its own, the one in the log is needed no more.
-    fn forget_record(&mut self, index: u64, entry: &Entry) {
-        if !self.durability.logs(&entry.message) {
-            self.strays.add(IndexRange { first: index, last: index });
-        }
     }
 
     /// More notes than this are too many.

@@ -32,6 +32,12 @@ impl Durability {
             Self::Whole => true,
         }
     }
+
+    /// Whether a message that is in no block has a record, of its own or not.
+    #[inline]
+    pub(super) fn has_record(self, message: &Message) -> bool {
+        self.logs(message) || message.is_recorded()
+    }
 }
 
 /// Indexes from `first` to `last`, both included.
@@ -80,7 +86,7 @@ pub struct RecoveredQueue {
     pub next_memo: u64,
     /// Ascending, each with its number.
     pub memos: Vec<(u64, Memo)>,
-    /// Messages that somebody has got who is still there; they are in no chunk.
+    /// Messages that somebody has got who is still there; they are in no chunk, and may be stubs.
     pub held: Vec<(Holder, Loaded)>,
     /// Who was served last, and comes back: with a single active consumer it is that one.
     pub reader: Option<ConsumerId>,
@@ -148,6 +154,18 @@ impl Records {
         self.durability.logs(message)
     }
 
+    pub(super) fn durability(&self) -> Durability {
+        self.durability
+    }
+
+    /// A message keeps no record but its own.
+    pub(super) fn unrecord(&mut self, index: u64, message: &mut Message) {
+        if message.is_recorded() && !self.is_logged(message) {
+            self.settle_one(index);
+        }
+        message.forget_record();
+    }
+
     /// A message comes in, which has no record yet.
     #[inline]
     pub(super) fn arrive(&mut self, index: u64, message: &Message) {
@@ -185,10 +203,16 @@ impl Records {
         }
     }
 
-    /// A message leaves whose record, if it has one, is left to somebody else.
+    /// A message leaves whose record is left to somebody else, if it has one of its own or is yet to be read from it.
     #[inline]
     pub(super) fn release(&mut self, index: u64, message: &Message) -> Recorded {
         if !self.is_logged(message) {
+            if message.is_stub() {
+                return Recorded::As(MessageIndex(index));
+            }
+            if message.is_recorded() {
+                self.settle_one(index);
+            }
             return Recorded::No;
         }
         self.persistent = self.persistent.saturating_sub(1);

@@ -10,7 +10,7 @@ use super::limits::ReadyRules;
 use super::ready::Ready;
 use super::record::Durability;
 use super::tests::message;
-use super::unacked::{Unacked, UnackedMap};
+use super::unacked::{Hold, Unacked, UnackedMap};
 use super::{Command, Effect, Fifo, OpenGate, Publish, PublishOrigin, Reply};
 use crate::model::entity::{DeadLetterTarget, QueueOptions};
 use crate::model::ids::{ConnectionId, ConsumerId, Timestamp};
@@ -96,7 +96,7 @@ proptest! {
         for (step, redeliver) in steps {
             let insert = |unacked: &mut UnackedMap, expected: &mut BTreeMap<u64, u64>, index: u64| {
                 let holder = u32::try_from(index % 3).unwrap();
-                unacked.insert(index, Unacked { entry: entry(index), delivered: Timestamp(1), holder });
+                unacked.insert(index, Unacked { entry: entry(index), delivered: Timestamp(1), holder, hold: Hold::Delivered });
                 expected.insert(index, index);
             };
             match step {
@@ -127,7 +127,7 @@ proptest! {
             unacked.check_invariants();
             prop_assert_eq!(unacked.len(), expected.len());
             prop_assert_eq!(unacked.is_empty(), expected.is_empty());
-            prop_assert_eq!(unacked.weight().bytes, expected.len() as u64);
+            prop_assert_eq!(unacked.census().weight.bytes, expected.len() as u64);
             let mut all: Vec<u64> = unacked.iter().map(|(index, _)| index).collect();
             all.sort_unstable();
             prop_assert_eq!(all, expected.keys().copied().collect::<Vec<_>>());

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry::Occupied;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::backlog::Entry;
-use super::weight::Weight;
+use super::census::Census;
 use crate::model::ids::Timestamp;
 
 /// Indexes that may be skipped in the window between two deliveries.
@@ -24,6 +24,15 @@ pub(super) struct Unacked {
     pub delivered: Timestamp,
     /// The slot of its holder among the consumers.
     pub holder: u32,
+    pub hold: Hold,
+}
+
+/// Why a message is held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hold {
+    Delivered,
+    /// It is being moved. It may go back into a block, so it stays whole.
+    Lifted,
 }
 
 #[derive(Debug, Default)]
@@ -34,7 +43,7 @@ pub(super) struct UnackedMap {
     /// Messages in the window.
     in_window: usize,
     stragglers: BTreeMap<u64, Unacked>,
-    weight: Weight,
+    census: Census,
 }
 
 impl UnackedMap {
@@ -46,8 +55,18 @@ impl UnackedMap {
         self.in_window == 0 && self.stragglers.is_empty()
     }
 
-    pub(super) fn weight(&self) -> Weight {
-        self.weight
+    pub(super) fn census(&self) -> &Census {
+        &self.census
+    }
+
+    /// Makes stubs of the messages that `may` be, by a look at each.
+    pub(super) fn shed(&mut self, may: impl Fn(u64, &Entry) -> bool) {
+        let window = (self.base..).zip(&mut self.window).filter_map(|(index, slot)| Some((index, slot.as_mut()?)));
+        for (index, unacked) in window.chain(self.stragglers.iter_mut().map(|(index, unacked)| (*index, unacked))) {
+            if unacked.hold == Hold::Delivered && may(index, &unacked.entry) {
+                self.census.shed(&mut unacked.entry);
+            }
+        }
     }
 
     /// The lowest index.
@@ -58,7 +77,7 @@ impl UnackedMap {
 
     /// Adds a message; no other has this index.
     pub(super) fn insert(&mut self, index: u64, unacked: Unacked) {
-        self.weight += Weight::of(&unacked.entry);
+        self.census.add(&unacked.entry);
         if self.window.is_empty() {
             self.base = index;
         }
@@ -102,7 +121,7 @@ impl UnackedMap {
                 _ => return None,
             },
         };
-        self.weight -= Weight::of(&entry);
+        self.census.remove(&entry);
         Some((entry, delivered))
     }
 
@@ -143,8 +162,8 @@ impl UnackedMap {
         assert_eq!(self.in_window, self.window.iter().flatten().count(), "messages in the window");
         assert!(self.window.front().is_none_or(Option::is_some), "the window begins with a message");
         assert!(!self.is_sparse(), "the window is as short as its contents");
-        let weight: Weight = self.iter().map(|(_, unacked)| Weight::of(&unacked.entry)).sum();
-        assert_eq!(weight, self.weight, "what the unacknowledged messages weigh");
+        let census = Census::of(self.iter().map(|(_, unacked)| &unacked.entry));
+        assert_eq!(census, self.census, "what the unacknowledged messages weigh");
     }
 
     /// Puts a message into an empty slot of the window; a full one would be another message of this index.

@@ -53,8 +53,8 @@ impl Shard {
                     let queue = Arc::clone(&owned.definition);
                     self.died(Dead { queue, message, deaths, reason, record }, waits.as_deref_mut(), now, topology);
                 }
-                Effect::Load { first, last, indexes, .. } => {
-                    let request = LoadRequest::Messages { queue, first, last, indexes };
+                Effect::Load { indexes, .. } => {
+                    let request = LoadRequest::Messages { queue, indexes };
                     loads_wait |=
                         self.queues.get_mut(&queue).is_some_and(|owned| mem::take(&mut owned.has_new_letters));
                     if loads_wait || self.unrouted.has_line(queue) {

@@ -185,6 +185,7 @@ impl Shard {
             let held = owned.machine.memory();
             note_held(&mut self.held, owned.held, held);
             owned.held = held;
+            self.shedding.note(owned);
             if owned.machine.has_parked() {
                 self.pageable.insert(queue);
             }

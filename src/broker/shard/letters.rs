@@ -41,9 +41,18 @@ pub(super) struct Dead {
 }
 
 impl Dead {
+    /// The index of its record, if it has to be read from there.
+    pub(super) fn stub_index(&self) -> Option<u64> {
+        self.message.is_stub().then(|| match self.record {
+            Recorded::As(index) => index.0,
+            Recorded::No | Recorded::NotYet => unreachable!("a stub has a record"),
+        })
+    }
+
     /// Bytes.
     pub(super) fn memory(&self) -> u64 {
-        (size_of::<Self>() + self.message.cost()) as u64 + self.deaths.as_ref().map_or(0, |deaths| deaths.memory())
+        let cost = if self.message.is_stub() { 0 } else { self.message.cost() };
+        (size_of::<Self>() + cost) as u64 + self.deaths.as_ref().map_or(0, |deaths| deaths.memory())
     }
 
     /// Bytes that count for a storm: none, unless it has multiplied. Its copies share a large body.

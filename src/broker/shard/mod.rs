@@ -55,7 +55,7 @@ pub(super) use marks::{TurnMark, Turns};
 pub(super) use moving::Lifting;
 use moving::Moving;
 pub(super) use output::{Removed, TurnOutput};
-use paging::note_held;
+use paging::{Shedding, note_held};
 use publishers::{Publishers, Publishing};
 use queues::Leaving;
 use rationing::UnackedShare;
@@ -93,6 +93,8 @@ struct OwnedQueue {
     /// Its part in the shard's `held`.
     held: u64,
     unacked: UnackedShare,
+    /// Its part of what `Shedding` counts.
+    delivered_contents: u64,
     /// Messages that died and have their records until their letters are in their queues; one more while any wait to be routed.
     dying: u64,
     /// It has made dead letters since it last wanted something from the log.
@@ -155,6 +157,7 @@ pub(super) struct Shard {
     ahead: BTreeSet<QueueId>,
     /// Queues whose last consumers have left messages behind.
     abandoned: BTreeSet<QueueId>,
+    shedding: Shedding,
     /// What queues keep for their consumers is more than the budget: they keep less.
     is_narrow: bool,
     /// What the turn has for the log so far.
@@ -213,6 +216,7 @@ impl Shard {
             pageable: BTreeSet::new(),
             ahead: BTreeSet::new(),
             abandoned: BTreeSet::new(),
+            shedding: Shedding::default(),
             is_narrow: false,
             batch: Batch::default(),
             last_logged: None,

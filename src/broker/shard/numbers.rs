@@ -16,7 +16,7 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
     use QueueNumber as Number;
     let OwnedQueue { machine, definition, .. } = owned;
     let numbers = &definition.statistics.numbers;
-    let (counts, stored, tally) = (machine.counts(), machine.stored(), machine.tally());
+    let (counts, tally) = (machine.counts(), machine.tally());
     let before = numbers.get(Number::Used);
     if before != 0 && numbers.get(Number::Consumers) > 0 {
         let passed = now.0.saturating_sub(before);
@@ -33,10 +33,6 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
         (Number::Consumers, counts.consumers),
         (Number::ReadyBytes, counts.ready_bytes),
         (Number::UnackedBytes, counts.unacked_bytes),
-        (Number::Persistent, stored.persistent),
-        (Number::Cold, stored.cold),
-        (Number::ColdBytes, stored.cold_bytes),
-        (Number::Memory, owned.held),
         (Number::HeadArrived, machine.head_arrival().map_or(0, |arrival| now.0 - arrival.age_ms(now).min(now.0))),
         (
             Number::HeadTimestamp,
@@ -45,9 +41,24 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
     ] {
         numbers.set(number, value);
     }
+    publish_storage(owned);
     publish_counters(definition, tally);
     if machine.options().quorum.is_some() {
         publish_quorum(owned);
+    }
+}
+
+/// Lets everybody see where the queue's messages are.
+pub(super) fn publish_storage(owned: &OwnedQueue) {
+    let stored = owned.machine.stored();
+    for (number, value) in [
+        (QueueNumber::Persistent, stored.persistent),
+        (QueueNumber::Cold, stored.cold),
+        (QueueNumber::ColdUnacked, stored.cold_unacked),
+        (QueueNumber::ColdBytes, stored.cold_bytes),
+        (QueueNumber::Memory, owned.held),
+    ] {
+        owned.definition.statistics.numbers.set(number, value);
     }
 }
 

@@ -71,6 +71,7 @@ impl Shard {
             turn: 0,
             held: 0,
             unacked: UnackedShare::default(),
+            delivered_contents: 0,
             dying: 0,
             has_new_letters: false,
             leaving: None,
@@ -256,6 +257,7 @@ impl Shard {
         }
         let Some(mut owned) = self.queues.remove(&queue) else { return };
         self.common.unacked.count(&mut owned.unacked, 0);
+        self.shedding.forget(&owned);
         self.publishing.forget_queue(&owned);
         for (_, ask) in owned.waiting {
             self.missing(ask);

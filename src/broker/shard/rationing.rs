@@ -1,5 +1,5 @@
-//! Consumers without a prefetch limit. What is delivered stays in memory until it is settled, so one of them could bring a queue as large
-//! as the disk into it, and blocking publishers would not stop that.
+//! Consumers without a prefetch limit. A stub at least stays of what is delivered until it is settled, so one of them could fill the memory
+//! from a queue as large as the disk, and blocking publishers would not stop that.
 
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};

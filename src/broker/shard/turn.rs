@@ -152,9 +152,10 @@ impl Shard {
             Envelope::Found { queue, found } => self.found(queue, found),
             Envelope::Load { request, from } => self.pass_load(request, from),
             Envelope::RouteOn { queue, passed } => self.route_on(queue, passed),
-            Envelope::Loaded { queue, first, last, entries } => {
+            Envelope::Loaded { queue, indexes, entries } => {
                 self.output.loaded += 1;
-                self.loaded(queue, Command::Loaded { first, last, entries }, now, topology);
+                self.fill_line(queue, &indexes, &entries);
+                self.loaded(queue, Command::Loaded { indexes, entries }, now, topology);
             }
             Envelope::RevokeConsumer { consumer, tag } => self.revoke(consumer, tag, now, topology),
             Envelope::LettersKept(numbers) => {

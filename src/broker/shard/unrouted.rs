@@ -1,5 +1,5 @@
 //! Messages that have died, and for whose letters the turn had no time: one command may reject a million, and one route may take
-//! milliseconds. They wait in a line for each queue, and the lines take turns.
+//! milliseconds. They wait in a line for each queue, and the lines take turns. Stubs wait there as well, and are read when it is their turn.
 //!
 //! What would bring more messages into that queue's memory waits in its line, too: the credit of its publishers, and what it
 //! wants from the log. So a line is no longer than what the queue had in memory and its publishers on their way, and holds up nobody else.
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::model::hash::IdMap;
-use crate::model::ids::{QueueId, Timestamp};
-use crate::queue::{Reason, Recorded};
+use crate::model::ids::{MessageIndex, QueueId, Timestamp};
+use crate::queue::{Loaded, Reason, Recorded};
 
 use super::super::envelope::{Arrival, Envelope, LoadRequest};
 use super::super::outbox::Spent;
@@ -27,6 +27,9 @@ use super::tickets::Waits;
 const ROUTING_MAX: usize = 16 * 1024;
 /// Bytes of multiplied letters in the lines, without their bodies, from which on they are a storm if memory is scarce.
 const STORM_MIN: u64 = 32 << 20;
+/// Bytes of memory of the stubs of a line that are read at once, and the places in it that are looked at for them.
+const READ_BYTES: usize = 256 * 1024;
+const READ_PLACES: usize = 1024;
 
 /// Where the envelope comes from that a shard handles. The credit that has paid for it follows on the same way.
 #[derive(Clone, Copy, Debug)]
@@ -42,11 +45,23 @@ enum Waiting {
     Behind(Box<Envelope>),
 }
 
+impl Waiting {
+    /// Index and cost, if it is a stub.
+    fn stub(&self) -> Option<(u64, usize)> {
+        match self {
+            Self::Dead(dead, _) => Some((dead.stub_index()?, dead.message.cost())),
+            Self::Behind(_) => None,
+        }
+    }
+}
+
 /// See the module's documentation.
 pub(super) struct Unrouted {
     lines: IdMap<QueueId, VecDeque<Waiting>>,
-    /// Those of these queues that do not wait for their last letters to arrive; the first is next.
+    /// Those of these queues that do not wait for their last letters to arrive, or for the log; the first is next.
     order: VecDeque<QueueId>,
+    /// The stubs for which lines wait: their indexes, ascending.
+    reading: IdMap<QueueId, Vec<u64>>,
     /// Bytes of the messages in all lines.
     memory: u64,
     /// Those of them that count for a storm.
@@ -66,6 +81,7 @@ impl Unrouted {
         Self {
             lines: IdMap::default(),
             order: VecDeque::new(),
+            reading: IdMap::default(),
             memory: 0,
             storm_memory: 0,
             cut: 0,
@@ -116,6 +132,28 @@ impl Unrouted {
         }
     }
 
+    /// What is to be read before a line can go on.
+    fn request_stubs(&mut self, queue: QueueId) -> Option<LoadRequest> {
+        let line = self.line(queue);
+        line.front()?.stub()?;
+        let (mut indexes, mut bytes) = (Vec::new(), 0);
+        for (index, cost) in line.iter().take(READ_PLACES).filter_map(Waiting::stub) {
+            indexes.push(index);
+            bytes += cost;
+            if bytes >= READ_BYTES {
+                break;
+            }
+        }
+        indexes.sort_unstable();
+        self.reading.insert(queue, indexes.clone());
+        Some(LoadRequest::Messages { queue, indexes })
+    }
+
+    fn note_coming(&mut self, dead: &Dead) {
+        self.memory += dead.memory();
+        self.storm_memory += dead.storm_memory();
+    }
+
     fn note_leaving(&mut self, dead: &Dead) {
         self.memory -= dead.memory();
         self.storm_memory -= dead.storm_memory();
@@ -138,7 +176,7 @@ impl Shard {
             return self.cut(&dead, waits, now);
         }
         let (queue, unrouted) = (dead.queue.id, &mut self.unrouted);
-        if unrouted.spent < unrouted.routing_max && !unrouted.has_line(queue) {
+        if unrouted.spent < unrouted.routing_max && !unrouted.has_line(queue) && !dead.message.is_stub() {
             self.unrouted.spent += self.route_letters(&dead, waits, now, topology);
             return;
         }
@@ -147,13 +185,12 @@ impl Shard {
             self.letters.add(number, 1);
             number
         });
+        unrouted.note_coming(&dead);
         let line = unrouted.lines.entry(queue).or_insert_with(|| {
             self.queues.get_mut(&queue).expect("a message dies in a queue that is there").dying += 1;
             unrouted.order.push_back(queue);
             VecDeque::new()
         });
-        unrouted.memory += dead.memory();
-        unrouted.storm_memory += dead.storm_memory();
         line.push_back(Waiting::Dead(dead, number));
     }
 
@@ -198,6 +235,35 @@ impl Shard {
         }
     }
 
+    /// Takes what was found of a load, if the queue's line waits for that one. It goes on when its earlier letters have arrived.
+    pub(super) fn fill_line(&mut self, queue: QueueId, indexes: &[u64], entries: &[Loaded]) {
+        if self.unrouted.reading.get(&queue).is_none_or(|reading| reading != indexes) {
+            return;
+        }
+        self.unrouted.reading.remove(&queue);
+        let (mut line, mut at) = (mem::take(self.unrouted.line(queue)), 0);
+        let owned = self.queues.get_mut(&queue).expect("a queue stays until nothing in it is dying");
+        // They are its first stubs.
+        for _ in indexes {
+            at += line.range(at..).take_while(|waiting| waiting.stub().is_none()).count();
+            let Some(Waiting::Dead(dead, _)) = line.get_mut(at) else { unreachable!("what is being read stays") };
+            let index = dead.stub_index().expect("it was looked at");
+            self.unrouted.note_leaving(dead);
+            if let Some(Loaded { message, deaths, .. }) = Loaded::find(entries, index) {
+                (dead.message, dead.deaths) = (message.clone(), deaths.clone());
+                self.unrouted.note_coming(dead);
+            } else {
+                line.remove(at);
+                owned.machine.letters_kept(MessageIndex(index));
+            }
+        }
+        *self.unrouted.line(queue) = line;
+        if entries.len() < indexes.len() {
+            self.output.lost.push((queue, (indexes.len() - entries.len()) as u64));
+        }
+        self.forward(self.index, Envelope::RouteOn { queue, passed: 0 });
+    }
+
     /// Has a line go on once the word for that is back from the same round.
     pub(super) fn route_on(&mut self, queue: QueueId, passed: usize) {
         if passed == self.output.remote.len() {
@@ -228,6 +294,11 @@ impl Shard {
         self.unrouted.spent = 0;
         let mut work = 0;
         while let Some(queue) = self.unrouted.order.front().copied() {
+            if let Some(request) = self.unrouted.request_stubs(queue) {
+                self.unrouted.order.pop_front();
+                self.output.loads.push(request);
+                continue;
+            }
             let Some(waiting) = self.unrouted.line(queue).pop_front() else {
                 self.end_line(queue, now, topology);
                 continue;

@@ -241,9 +241,10 @@ fn put_classic_stats(map: &mut Map<String, Value>, numbers: &QueueStatistics) {
     put("message_bytes_persistent", persistent_bytes.into());
     put("message_bytes_ram", (bytes - get(Number::ColdBytes).min(bytes)).into());
     put("messages_persistent", persistent.into());
-    put("messages_ram", (ready - cold.min(ready) + unacked).into());
+    let unacked_ram = unacked.saturating_sub(get(Number::ColdUnacked));
+    put("messages_ram", (ready - cold.min(ready) + unacked_ram).into());
     put("messages_ready_ram", (ready - cold.min(ready)).into());
-    put("messages_unacknowledged_ram", unacked.into());
+    put("messages_unacknowledged_ram", unacked_ram.into());
     put("storage_version", 2.into());
 }
 

@@ -56,6 +56,10 @@ impl QueueRow {
         self.get(QueueNumber::Ready).saturating_sub(self.get(QueueNumber::Cold))
     }
 
+    fn unacked_in_memory(&self) -> u64 {
+        self.get(QueueNumber::Unacked).saturating_sub(self.get(QueueNumber::ColdUnacked))
+    }
+
     /// The share of time in which consumers could have taken more.
     fn capacity(&self) -> f64 {
         let consumed = self.get(QueueNumber::ConsumedMs);
@@ -136,11 +140,12 @@ families!(QUEUE_METRICS: QueueRow {
     Gauge "queue_consumer_utilisation" "Same as consumer capacity" |row: &QueueRow| Some(row.capacity());
     Gauge "queue_process_memory_bytes" "Memory in bytes used by the Erlang queue process" queue!(Memory);
     Gauge "queue_messages_ram" "Ready and unacknowledged messages stored in memory"
-        |row: &QueueRow| Some(row.ready_in_memory() + row.get(QueueNumber::Unacked));
+        |row: &QueueRow| Some(row.ready_in_memory() + row.unacked_in_memory());
     Gauge "queue_messages_ram_bytes" "Size of ready and unacknowledged messages stored in memory"
         |row: &QueueRow| Some(row.bytes().saturating_sub(row.get(QueueNumber::ColdBytes)));
     Gauge "queue_messages_ready_ram" "Ready messages stored in memory" |row: &QueueRow| Some(row.ready_in_memory());
-    Gauge "queue_messages_unacked_ram" "Unacknowledged messages stored in memory" queue!(Unacked);
+    Gauge "queue_messages_unacked_ram" "Unacknowledged messages stored in memory"
+        |row: &QueueRow| Some(row.unacked_in_memory());
     Gauge "queue_messages_persistent" "Persistent messages" |row: &QueueRow| Some(row.persistent());
     Gauge "queue_messages_persistent_bytes" "Size in bytes of persistent messages"
         |row: &QueueRow| Some(row.persistent_bytes());

@@ -123,19 +123,20 @@ impl Backlog {
         front.is_none_or(|(first, next)| index < first && expires <= next)
     }
 
-    /// Puts a message there that has a record of its own.
+    /// Puts a message there that has a record of its own, or a stub. Those get blocks by themselves, which have to turn cold at once.
     pub(in crate::queue) fn push_front(&mut self, index: u64, entry: Entry) {
+        let is_stub = entry.message.is_stub();
         if self.is_empty() {
-            self.push_back(index, entry, false);
+            self.push_back(index, entry, is_stub);
             return;
         }
         match self.blocks.front_mut() {
-            Some(Block::Hot(block)) if block.is_open() => {
+            Some(Block::Hot(block)) if block.is_open() && block.is_of_stubs() == is_stub => {
                 block.weight += Weight::of(&entry);
                 block.slots.push_front(Slot { index, entry: Some(entry) });
             }
             Some(_) | None => {
-                let (mut block, latest) = (HotBlock::default(), entry.expires);
+                let (mut block, latest) = (HotBlock { recorded: is_stub, ..HotBlock::default() }, entry.expires);
                 block.push(index, entry, latest);
                 self.blocks.push_front(Block::Hot(block));
             }
@@ -353,6 +354,10 @@ fn warm(
 }
 
 impl HotBlock {
+    pub(in crate::queue) fn is_of_stubs(&self) -> bool {
+        self.entries().next().is_some_and(|(_, entry)| entry.message.is_stub())
+    }
+
     /// Its summary.
     fn cooled(&self) -> Option<ColdBlock> {
         let expires = self.entries().map(|(_, entry)| entry.expires).min()?;

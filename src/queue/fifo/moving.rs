@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::super::ready::TakenAt;
+use super::super::unacked::Hold;
 use super::super::{DeathHistory, Effect};
 use super::{Fifo, NEVER};
 use crate::model::browse::Home;
@@ -28,11 +29,12 @@ impl Fifo {
         if self.finished {
             return Lifted::Gone;
         }
-        match self.ready.take_at(home) {
-            TakenAt::Entry(entry) => {
+        match self.ready.take_at(home, effects) {
+            TakenAt::Entry(mut entry) => {
+                self.records.unrecord(home.index, &mut entry.message);
                 let lifted = Lifted::Message(entry.message.clone(), entry.deaths.clone());
                 let slot = self.consumers.getter(holder, None);
-                self.hold(now, slot, home.index, entry);
+                self.hold(now, slot, home.index, entry, Hold::Lifted);
                 lifted
             }
             TakenAt::Later => {
@@ -53,7 +55,7 @@ impl Fifo {
         }
         if let Some((entry, _)) = self.unacked.remove(home.index, slot) {
             self.consumers.settled(slot, 1);
-            self.ready.put_back(home, entry);
+            self.ready.put_back(home, entry, &mut self.records);
             // There may be too many now.
             self.untrimmed = true;
         }

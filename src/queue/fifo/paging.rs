@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use super::super::backlog::{Entry, NEVER, Requested, Window};
+use super::super::backlog::{Requested, Window};
+use super::super::unacked::Hold;
 use super::super::{ColdChunk, Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
 use super::Fifo;
 use crate::model::entity::QueueOptions;
@@ -30,8 +31,7 @@ impl Fifo {
         fifo.records.set_persistent(fifo.waiting().0 + queue.held.len() as u64);
         for (holder, loaded) in queue.held {
             let slot = fifo.consumers.await_holder(holder, fifo.options.consumer_timeout_ms);
-            let Loaded { index, message, expires, deaths } = loaded;
-            fifo.hold(now, slot, index.0, Entry { message, expires: expires.unwrap_or(NEVER), deaths });
+            fifo.hold(now, slot, loaded.index.0, loaded.into(), Hold::Delivered);
         }
         if let Some(reader) = queue.reader {
             fifo.consumers.await_active(reader);
@@ -77,7 +77,6 @@ impl Fifo {
     /// Indexes that follow each other come as one range, mostly; ranges do not overlap, and are in no particular order.
     pub fn take_settled(&mut self, into: &mut Vec<IndexRange>) {
         self.records.take_settled(into);
-        self.ready.take_strays(into);
     }
 
     /// Whether the log has memos of it.
@@ -96,6 +95,7 @@ impl Fifo {
     pub fn flushed(&mut self, through: MessageIndex) {
         if through.0 > self.flushed {
             self.flushed = through.0;
+            self.unshed = 0;
             self.may_page_out = true;
         }
     }
@@ -137,6 +137,7 @@ impl Fifo {
     /// If so, lets `page_out` have them. In a quorum queue they lose their precedence by that.
     pub fn rejoin_returned(&mut self) {
         if self.is_abandoned() {
+            self.shed_behind(0);
             self.ready.rejoin_returned();
             self.may_page_out = true;
         }
@@ -154,7 +155,7 @@ impl Fifo {
         self.reach = reach;
     }
 
-    /// Whether messages that would have no record get one from now on, as long as they are ready and were not handed out:
+    /// Whether messages that would have no record get one from now on, unless they are handed out as they come:
     /// so that they can leave memory. `Reply::Kept` tells, and `take_settled` when they leave.
     pub fn record_all(&mut self, all: bool) {
         self.records.set_all(all);
@@ -166,7 +167,7 @@ impl Fifo {
     pub fn memory(&self) -> u64 {
         let delayed = self.delayed.as_ref().map_or(0, |delayed| delayed.weight().memory);
         let letters = self.letters.as_ref().map_or(0, |letters| letters.weight().memory);
-        self.ready.memory() + self.unacked.weight().memory + delayed + letters + self.records.memory()
+        self.ready.memory() + self.unacked_memory() + delayed + letters + self.records.memory()
     }
 
     /// The highest index of a message of the usual priority that was handed to a consumer or get; 0 for none. Of other
@@ -186,16 +187,17 @@ impl Fifo {
     pub(super) fn loaded(
         &mut self,
         now: Timestamp,
-        range: IndexRange,
+        indexes: &[u64],
         entries: Vec<Loaded>,
         gate: &mut impl Gate,
         effects: &mut Vec<Effect>,
     ) {
         self.may_page_out = true;
-        let mut lost = self.delayed.as_mut().map_or_else(Vec::new, |delayed| delayed.load(range, &entries));
-        lost.extend(self.letters.iter_mut().flat_map(|letters| letters.load(range, &entries)));
+        let mut lost = self.delayed.as_mut().map_or_else(Vec::new, |delayed| delayed.load(indexes, &entries));
+        lost.extend(self.letters.iter_mut().flat_map(|letters| letters.load(indexes, &entries)));
         lost.iter().for_each(|index| self.records.settle_one(*index));
-        let count = lost.len() as u64 + self.ready.load(range, entries, &mut self.records);
+        let count = lost.len() as u64 + self.ready.fill(indexes, &entries, &mut self.records);
+        let count = count + self.ready.load(indexes, entries, &mut self.records);
         if count > 0 {
             effects.push(Effect::Lost { count });
         }
@@ -208,8 +210,8 @@ impl Fifo {
 
     /// Asks for the messages that are needed and not in memory.
     pub(super) fn request_loads(&mut self, effects: &mut Vec<Effect>) {
-        self.ready.request_loads(self.head_needed, self.reach, |Requested { range, indexes, memory }| {
-            effects.push(Effect::Load { first: range.first, last: range.last, indexes, bytes: memory });
+        self.ready.request_loads(self.head_needed, self.reach, |Requested { indexes, memory, .. }| {
+            effects.push(Effect::Load { indexes, bytes: memory });
         });
     }
 }

@@ -12,7 +12,7 @@ impl Fifo {
     /// Bytes of memory that the unacknowledged messages take.
     #[must_use]
     pub fn unacked_memory(&self) -> u64 {
-        self.unacked.weight().memory
+        self.unacked.census().memory()
     }
 
     #[must_use]

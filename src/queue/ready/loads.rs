@@ -8,6 +8,7 @@ use super::super::backlog::{Entry, HotBlock, NEVER, Requested, Totals, Window};
 use super::super::limits::ExpiryRule;
 use super::super::record::{ColdChunk, IndexRange, Loaded, Reach, Records};
 use super::{Lane, Ready, recovered};
+use crate::model::browse::Spot;
 use crate::model::ids::Timestamp;
 use crate::model::narrow::narrow;
 
@@ -21,6 +22,8 @@ pub(super) struct Loads {
     /// Lane and first index of cold blocks in which messages are to expire. Those that are loaded meanwhile or purged
     /// are skipped.
     wanted: VecDeque<(u8, u64)>,
+    /// Indexes and places of the stubs that are being loaded, ascending; one load at a time.
+    pub stubs: Vec<(u64, Spot)>,
 }
 
 impl Loads {
@@ -33,17 +36,18 @@ impl Ready {
     /// Whether some messages are not in memory.
     #[inline]
     pub(in crate::queue) fn has_cold(&self) -> bool {
-        self.cold.blocks > 0
+        self.cold.blocks + self.came_back.stubs > 0
     }
 
     /// Whether the first message is not in memory.
     pub(in crate::queue) fn is_head_cold(&self) -> bool {
         self.has_cold()
-            && self.returns.is_empty()
-            && self.highest().is_some_and(|number| {
-                let lane = &self.lanes[usize::from(number)];
-                lane.returned.is_empty() && lane.backlog.cold_front().is_some()
-            })
+            && match self.returned_head() {
+                Some((_, entry)) => entry.message.is_stub(),
+                None => {
+                    self.highest().is_some_and(|number| self.lanes[usize::from(number)].backlog.cold_front().is_some())
+                }
+            }
     }
 
     /// Whether the message that is missed least is not in memory.
@@ -58,7 +62,7 @@ impl Ready {
         }
         // What a purge dropped may be under way yet.
         let backlog = |number: u8| self.lanes.get(usize::from(number)).map(|lane| &lane.backlog);
-        let Loads { wanted, under_way } = &self.loads;
+        let Loads { wanted, under_way, .. } = &self.loads;
         wanted
             .iter()
             .any(|(number, first)| backlog(*number).is_some_and(|backlog| backlog.wanted_expiry(*first) <= now))
@@ -69,19 +73,24 @@ impl Ready {
 
     /// Bytes of memory that the messages take.
     pub(in crate::queue) fn memory(&self) -> u64 {
-        self.weight.memory - self.cold.weight.memory + self.cold.summaries
+        let hot = self.weight.memory - self.cold.weight.memory - self.came_back.weight.memory;
+        hot + self.cold.summaries + self.came_back.memory()
     }
 
     /// Turns blocks cold, those farthest from being delivered first, until that many bytes are freed. Only blocks whose
     /// messages all have records up to `flushed`, and none in the head window. The bytes freed.
     pub(in crate::queue) fn page_out(&mut self, window: Window, bytes_max: u64, flushed: u64) -> u64 {
-        let Self { lanes, notes, cold, durability, rules, .. } = self;
-        let may = |block: &HotBlock| {
+        let durability = self.durability;
+        self.cool(window, bytes_max, |block| {
             block.last().is_some_and(|last| last <= flushed)
                 && (block.recorded || block.entries().all(|(_, entry)| durability.logs(&entry.message)))
-        };
+        })
+    }
+
+    fn cool(&mut self, window: Window, bytes_max: u64, may: impl Fn(&HotBlock) -> bool + Copy) -> u64 {
+        let Self { lanes, notes, cold, rules, .. } = self;
         let mut freed = 0;
-        for (number, lane) in (0u8..).zip(lanes) {
+        for (number, lane) in (0..=u8::MAX).zip(lanes) {
             if freed >= bytes_max {
                 break;
             }
@@ -106,9 +115,12 @@ impl Ready {
         self.has_new_returns
     }
 
-    /// Puts messages that were given back at their old places in the backlogs, as a restart would: only there can they turn cold. No other
+    /// Puts messages that were given back at their old places in the backlogs, as a restart would: there they take less than stubs. No other
     /// message may be out that could come back. Those without a record stay, and so do those that expire out of order.
     pub(in crate::queue) fn rejoin_returned(&mut self) {
+        if !self.loads.stubs.is_empty() {
+            return;
+        }
         self.has_new_returns = false;
         let mut returns: Vec<_> = mem::take(&mut self.returns).into_iter().collect();
         returns.sort_unstable_by_key(|(_, (index, _))| Reverse(*index));
@@ -125,6 +137,7 @@ impl Ready {
                 }
             }
         }
+        self.cool(Window::none(Reach::Head), u64::MAX, HotBlock::is_of_stubs);
         self.look_for_expiry();
     }
 
@@ -132,9 +145,11 @@ impl Ready {
     fn rejoin(&mut self, index: u64, entry: Entry) -> Option<Entry> {
         let number = self.rules.priorities.lane_of(&entry.message);
         let has_room = |lane: &Lane| lane.backlog.has_room_in_front(index, entry.expires);
-        if !self.durability.logs(&entry.message) || !self.lanes.get(usize::from(number)).is_none_or(has_room) {
+        let may = self.durability.logs(&entry.message) || entry.message.is_stub();
+        if !may || !self.lanes.get(usize::from(number)).is_none_or(has_room) {
             return Some(entry);
         }
+        self.came_back.remove(&entry);
         self.make_lane(number);
         self.lanes[usize::from(number)].backlog.push_front(index, entry);
         let delivered = self.delivered_before(number).max(index);
@@ -172,7 +187,8 @@ impl Ready {
     }
 
     /// Takes what was found of a load. The number of messages that are lost.
-    pub(in crate::queue) fn load(&mut self, range: IndexRange, entries: Vec<Loaded>, records: &mut Records) -> u64 {
+    pub(in crate::queue) fn load(&mut self, indexes: &[u64], entries: Vec<Loaded>, records: &mut Records) -> u64 {
+        let range = IndexRange { first: indexes[0], last: indexes[indexes.len() - 1] };
         let Some(at) = self.loads.under_way.iter().position(|(_, loading)| *loading == range) else { return 0 };
         let (number, _) = self.loads.under_way.swap_remove(at);
         let Some(lane) = self.lanes.get_mut(usize::from(number)) else { return 0 };
@@ -197,7 +213,7 @@ impl Ready {
     /// Drops everything and answers how many messages that were.
     pub(in crate::queue) fn clear(&mut self, records: &mut Records) -> u64 {
         let durability = self.durability;
-        let is_logged = move |entry: &Entry| durability.logs(&entry.message);
+        let is_logged = move |entry: &Entry| durability.has_record(&entry.message);
         let mut lanes: Vec<_> = self.lanes.iter().map(|lane| lane.records(is_logged)).collect();
         // Merging the lanes' indexes makes the longest ranges.
         let mut next: BinaryHeap<Reverse<(u64, u64, usize)>> = BinaryHeap::new();
@@ -213,7 +229,7 @@ impl Ready {
         }
         drop(lanes);
         for (index, entry) in self.returns.values() {
-            if durability.logs(&entry.message) {
+            if durability.has_record(&entry.message) {
                 records.settle(IndexRange { first: *index, last: *index });
             }
         }
@@ -222,11 +238,11 @@ impl Ready {
         let cleared = mem::replace(self, empty);
         self.delivered_before = cleared.delivered_before;
         self.delivered_before_in = cleared.delivered_before_in;
-        self.strays = cleared.strays;
         // What is being moved may come back to its place.
         self.next_return = cleared.next_return;
         // What is under way is answered yet.
         self.loads.under_way = cleared.loads.under_way;
+        self.loads.stubs = cleared.loads.stubs;
         count
     }
 
@@ -255,15 +271,10 @@ impl Ready {
         highest
     }
 
-    /// Moves out the records of messages that had none of their own and left a block of which all have.
-    pub(in crate::queue) fn take_strays(&mut self, into: &mut Vec<IndexRange>) {
-        self.strays.take(into);
-    }
-
     /// The block with this message is to be loaded.
     pub(in crate::queue) fn want_message(&mut self, index: u64) {
         let resting = |lane: &Lane| lane.backlog.resting_with(index);
-        let found = (0u8..).zip(&self.lanes).find_map(|(number, lane)| Some((number, resting(lane)?)));
+        let found = (0..=u8::MAX).zip(&self.lanes).find_map(|(number, lane)| Some((number, resting(lane)?)));
         if let Some((number, first)) = found {
             self.want(number, first);
         }

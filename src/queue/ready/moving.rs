@@ -2,9 +2,10 @@
 
 use std::cmp::Reverse;
 
+use super::super::Effect;
 use super::super::backlog::{Entry, NEVER};
 use super::super::limits::ExpiryRule;
-use super::super::record::IndexRange;
+use super::super::record::Records;
 use super::{RETURNS, Ready};
 use crate::model::browse::{Home, Spot};
 
@@ -20,7 +21,11 @@ pub(in crate::queue) enum TakenAt {
 
 impl Ready {
     /// Takes out the message that was at this place.
-    pub(in crate::queue) fn take_at(&mut self, Home { spot, index, .. }: Home) -> TakenAt {
+    pub(in crate::queue) fn take_at(&mut self, Home { spot, index, .. }: Home, effects: &mut Vec<Effect>) -> TakenAt {
+        if self.stub_at(spot, index).is_some() {
+            self.request_stubs(spot, effects);
+            return TakenAt::Later;
+        }
         if spot.lane == Spot::RETURNS {
             let is_there = self.returns.get(&spot.at).is_some_and(|(other, _)| *other == index);
             let taken = if is_there { self.remove(RETURNS, spot.at) } else { None };
@@ -47,10 +52,11 @@ impl Ready {
     }
 
     /// Puts a message back to the place from which it was taken. There has to be room for it.
-    pub(in crate::queue) fn put_back(&mut self, home: Home, entry: Entry) {
+    pub(in crate::queue) fn put_back(&mut self, home: Home, entry: Entry, records: &mut Records) {
         self.admit(&entry);
         let (expires, index) = (entry.expires, home.index);
         let (number, place) = if home.spot.lane == Spot::RETURNS {
+            self.came_back.add(&entry);
             self.returns.insert(home.spot.at, (index, entry));
             (RETURNS, home.spot.at)
         } else {
@@ -61,13 +67,12 @@ impl Ready {
             let is_among_returned = lane.returned.last_key_value().is_some_and(|(last, _)| *last > index);
             let came_back = home.redelivered && !self.rules.returns_first;
             if is_among_returned || came_back && lane.backlog.first_index().is_none_or(|first| index < first) {
+                self.came_back.add(&entry);
                 lane.returned.insert(index, entry);
             } else {
-                let (durability, strays) = (self.durability, &mut self.strays);
+                let durability = self.durability;
                 let is_logged = |entry: &Entry| durability.logs(&entry.message);
-                lane.backlog.put_back(index, entry, is_logged, |index| {
-                    strays.add(IndexRange { first: index, last: index });
-                });
+                lane.backlog.put_back(index, entry, is_logged, |index| records.settle_one(index));
             }
             (number, index)
         };

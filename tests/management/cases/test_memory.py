@@ -1,5 +1,9 @@
 """A broker with little memory stays near its watermark, and its alarm ends by itself."""
 
+import contextlib
+import socket
+import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
@@ -7,6 +11,24 @@ from warren import Case, Warren
 
 MIB = 1 << 20
 DYING = {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"}
+
+
+class Hoarder:
+    """A consumer without a prefetch limit that acknowledges nothing. It reads past pika, which would take minutes."""
+
+    def __init__(self, connection: pika.BlockingConnection, queue: str) -> None:
+        connection.channel().basic_consume(queue, lambda *_: None)
+        self.socket = connection._impl._transport._sock
+        self.socket.setblocking(True)
+        threading.Thread(target=self.read, daemon=True).start()
+
+    def read(self) -> None:
+        with contextlib.suppress(OSError):
+            while self.socket.recv(MIB):
+                pass
+
+    def leave(self) -> None:
+        self.socket.shutdown(socket.SHUT_RDWR)
 
 
 class Memory(Case):
@@ -41,7 +63,7 @@ class Memory(Case):
         self.put(f"queues/{self.vhost}/to", {"durable": True})
         self.post(f"queues/{self.vhost}/{name}/redrive", {"to": {"queue": "to"}})
         self.within(400 * MIB, lambda: self.wait_until("all are moved", lambda: self.depth("to") == 40, 100))
-        self.wait_until("there is no alarm", lambda: self.call("GET", "health/checks/alarms").status == 200, 60)
+        self.wait_until("there is no alarm", lambda: not self.has_alarm(), 60)
 
     def test_urgent_messages_are_read_without_the_others_between_them(self):
         channel = self.confirming()
@@ -70,59 +92,91 @@ class Memory(Case):
 
         self.within(300 * MIB, publish)
 
-    def test_what_a_consumer_has_left_behind_leaves_memory(self):
-        for kind in ("classic", "quorum"):
+    def state(self, queue: str) -> dict:
+        return self.get(f"queues/{self.vhost}/{queue}")
+
+    def has_alarm(self) -> bool:
+        return self.call("GET", "health/checks/alarms").status == 503
+
+    def hold(self, name: str, mode: int, arguments: dict):
+        """A channel that has got 300 messages of a MiB from a new queue, whose letters go to `dead`."""
+        channel = self.confirming()
+        channel.queue_declare("dead", durable=True)
+        letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+        channel.queue_declare(name, durable=True, arguments=letters | arguments)
+        for number in range(300):
+            channel.basic_publish("", name, (b"%d" % number).ljust(MIB), pika.BasicProperties(delivery_mode=mode))
+        for _ in range(300):
+            channel.basic_get(name)
+        return channel
+
+    def test_what_is_held_or_given_back_leaves_memory(self):
+        def work(name: str, mode: int, arguments: dict) -> None:
+            def at(**where) -> int:
+                return int(self.post(f"queues/{self.vhost}/{name}/peek", {"count": 1, **where}).body["messages"][0]["payload"])
+
+            channel = self.hold(name, mode, arguments)
+            self.wait_until("there is no alarm", lambda: not self.has_alarm())
+            self.assertEqual(at(offset=50, state="unacked"), 50)
+            self.assertLess(self.state(name).get("messages_unacknowledged_ram", 0), 100)
+            channel.basic_ack(40, multiple=True)
+            channel.basic_nack(200, multiple=True, requeue=False)
+            channel.close()
+            self.assertEqual(at(offset=5), 205)
+            self.wait_until("the letters have arrived", lambda: self.depth("dead") == 160, 60)
             channel = self.confirming()
-            channel.queue_declare(kind, durable=True, arguments={"x-queue-type": kind})
-            for number in range(130):
-                channel.basic_publish("", kind, (b"%d" % number).ljust(MIB), pika.BasicProperties(delivery_mode=2))
-            holder = self.connect().channel()
-            for _ in range(120):
-                holder.basic_get(kind)
-            self.wait_until("there is an alarm", lambda: self.call("GET", "health/checks/alarms").status == 503)
-            holder.close()
-            self.wait_until("it is over", lambda: self.call("GET", "health/checks/alarms").status == 200, 30)
-            for number in range(130):
-                method, _, body = channel.basic_get(kind, auto_ack=True)
-                self.assertEqual((int(body), method.redelivered), (number, number < 120))
+            for number in range(40, 300):
+                method, _, body = channel.basic_get("dead" if number < 200 else name, auto_ack=True)
+                self.assertEqual((int(body), method.redelivered), (number, number >= 200))
 
-    def hoard(self, queue: str):
-        """A channel whose consumer has no prefetch limit, and its delivery tags, once it gets no more."""
-        channel, tags, seen = self.connect().channel(), [], -1
-        channel.basic_consume(queue, lambda _, method, *__: tags.append(method.delivery_tag))
-        while seen < len(tags) or not tags:
-            seen = len(tags)
-            channel.connection.sleep(3)
-        return channel, tags
+        safe = {"x-queue-type": "quorum", "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+        for case in [("classic", 2, {}), ("transient", 1, {}), ("quorum", 2, safe)]:
+            self.within(250 * MIB, lambda: work(*case))
 
-    def test_a_consumer_without_prefetch_does_not_bring_a_deep_queue_into_memory(self):
-        deep, other = (self.broker.fill(self.vhost, name, count, MIB // 16) for name, count in [("a", 6400), ("b", 240)])
+    def test_letters_that_are_yet_to_be_read_outlive_their_queue_and_a_stop(self):
+        channel = self.hold("deleted", 2, {})
+        channel.basic_nack(0, multiple=True, requeue=False)
+        channel.queue_delete("deleted")
+        self.assertEqual(channel.queue_purge("dead").method.message_count, 300)
+        channel = self.hold("stopped", 2, {})
+        channel.basic_nack(0, multiple=True, requeue=False)
+        channel.connection.close()
         self.broker.stop()
         self.broker.start()
-        first, held = self.within(250 * MIB, lambda: self.hoard(deep))
-        self.assertGreater(len(held), 1000, "a batch that fits into the watermark is delivered")
+        self.assertEqual((self.depth("stopped"), self.depth("dead")), (0, 300))
+
+    def held(self, queue: str) -> int:
+        """How many messages are unacknowledged, once no more are delivered."""
+        seen = -1
+        while seen < (seen := self.state(queue)["messages_unacknowledged"]):
+            time.sleep(3)
+        return seen
+
+    def test_a_consumer_without_prefetch_does_not_fill_the_memory_with_stubs(self):
+        deep, other = (self.broker.fill(self.vhost, name, count, 16) for name, count in [("a", 3_000_000), ("b", 60_000)])
+        self.broker.stop()
+        self.broker.start()
+        first = Hoarder(self.connect(), deep)
+        self.assertGreater(self.within(250 * MIB, lambda: self.held(deep)), 400_000, "a batch that fits is delivered")
         self.wait_until("the log says so", lambda: "give them one with basic.qos" in self.broker.log())
-        second, tags = self.hoard(other)
-        self.assertLess(len(tags), 240)
+        second = Hoarder(self.connect(), other)
+        self.assertLess(self.held(other), 60_000)
 
         third = self.connect().channel()
-        third.basic_qos(prefetch_count=100, global_qos=True)
+        third.basic_qos(prefetch_count=5000, global_qos=True)
         for count, (method, *_) in enumerate(third.consume(other, inactivity_timeout=20), 1):
             self.assertTrue(method, "the limit of a channel is honoured")
-            if count == 100:
+            if count == 5000:
                 break
         third.close()
 
-        def acknowledge() -> None:
-            while len(held) < 6400:
-                first.basic_ack(0, multiple=True)
-                first.connection.sleep(0.1)
-            first.close()
-            # It has acknowledged nothing.
-            while len(tags) < 240:
-                second.connection.sleep(0.1)
-
-        self.within(250 * MIB, acknowledge)
+        self.assertTrue(self.has_alarm())
+        first.leave()
+        self.wait_until("what it has left behind leaves memory", lambda: not self.has_alarm(), 30)
+        self.wait_until("the other one gets the rest", lambda: self.depth(other) == 0)
+        second.leave()
+        self.assertEqual(self.depth(deep), 3_000_000)
+        self.assertTrue(self.confirming().basic_get(deep)[0].redelivered)
 
     def test_bodies_that_many_queues_share_slow_no_consumer(self):
         deep = self.broker.fill(self.vhost, "deep", 100, MIB // 16)
@@ -135,8 +189,8 @@ class Memory(Case):
         channel.basic_publish("amq.fanout", "", bytes(MIB))
         for name in map(str, range(100)):
             channel.basic_get(name)
-        reader, tags = self.hoard(deep)
-        self.wait_until("it has all", lambda: reader.connection.sleep(0.1) or len(tags) == 100)
+        self.addCleanup(Hoarder(self.connect(), deep).leave)
+        self.wait_until("it has all", lambda: self.depth(deep) == 0)
 
     def circle(self, queues: int):
         """Queues in which messages expire at once, and go to all the others."""
