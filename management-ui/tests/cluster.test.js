@@ -82,6 +82,28 @@ test('a node is taken out of service and back, from the page of another one', as
   }
 });
 
+test('a node with other data is not shown as one that is merely away', async () => {
+  const [leader, , apart] = await parts();
+  const replace = async (options) => {
+    await cluster.kill(apart);
+    await cluster.lose(apart);
+    await cluster.startAgain(apart, options);
+  };
+  await replace({ known: [apart], secret: 'its own' });
+  await cluster.until(apart, (nodes) => nodes[0].cluster_part === 'leader');
+  await cluster.kill(apart);
+  await cluster.startAgain(apart);
+  await cluster.until(leader, (nodes) => nodes.some((node) => node.has_other_data));
+  const visited = await visit(browser, cluster.url(leader));
+  const { page } = visited;
+  await visited.to(`nodes/rabbit%40${apart}`);
+  await page.getByText(`rabbit@${apart} runs with other data`).waitFor();
+  await rowOf(page, apart).getByText('Other data').waitFor();
+  await page.getByText('Find out whose data is wanted').waitFor();
+  await visited.close();
+  await replace();
+});
+
 test('a node is made to lead', async () => {
   const [, follower, chosen] = await parts();
   // Requests that are under way end when another node takes the lead.

@@ -21,6 +21,12 @@ export const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, stri
   outside: ['Not a member', 'It is there, and the cluster has not taken it in yet.'],
 };
 
+/** The same of any node, be it there or not. */
+export function nodeSentence(node: NodeState): string {
+  if (node.has_other_data) return 'It takes no part here, and may serve clients as a second broker.';
+  return node.running ? PARTS[node.cluster_part ?? 'outside'][1] : 'Nothing is heard of it.';
+}
+
 const isMember = (node: NodeState) => node.cluster_part !== 'outside';
 const isVoter = (node: NodeState) => node.cluster_part === 'leader' || node.cluster_part === 'voter';
 
@@ -29,6 +35,11 @@ const names = (nodes: NodeState[], word: 'and' | 'or'): string =>
 
 /** Who is away, and whether the cluster could do without another one. */
 export function clusterVerdict(nodes: NodeState[]): Verdict {
+  const apart = nodes.filter((node) => node.has_other_data);
+  if (apart.length > 0) {
+    const word = `${names(apart, 'and')} ${apart.length === 1 ? 'runs' : 'run'} with other data`;
+    return { tone: 'bad', word, sentence: 'Each side may have confirmed messages that the other one lacks.' };
+  }
   const members = nodes.filter(isMember);
   const away = members.filter((node) => !node.running);
   const there = members.filter((node) => node.running);

@@ -155,6 +155,8 @@ export interface NodeState {
   running: boolean;
   /** These are missing where a broker is alone. */
   cluster_part?: 'leader' | 'voter' | 'learner' | 'outside';
+  /** It answers, with data that do not go with those of the cluster. It does not count as running. */
+  has_other_data?: boolean;
   cluster_address?: string;
   entries_behind?: number;
 }

@@ -11,6 +11,7 @@ import { Box, Name, State } from '../ui/parts';
 import { type Column, List } from '../ui/table';
 
 export function NodeStatus({ node }: { node: NodeState }) {
+  if (node.has_other_data) return <State tone="bad">Other data</State>;
   if (!node.running) return <State tone="bad">Away</State>;
   if (isKnown(node)) {
     if (node.disk_free_alarm) return <State tone="bad">Short of disk</State>;
@@ -93,6 +94,16 @@ export function ClusterSentence({ nodes }: { nodes: NodeState[] }) {
 }
 
 export function AwayNode({ node, nodes }: { node: NodeState; nodes: NodeState[] }) {
+  if (node.has_other_data) {
+    return (
+      <Box title="What to do">
+        <p>
+          Find out whose data is wanted; the log says how they differ. Keep a copy of the other side's data directory,
+          then start that side with an empty one.
+        </p>
+      </Box>
+    );
+  }
   const behind = node.entries_behind ?? 0;
   return (
     <Box title="What to do">

@@ -3,7 +3,7 @@
 
 import { useEffect, useState } from 'preact/hooks';
 import { type ApiError, at, get } from '../lib/api';
-import { isKnown, isLeading, PARTS } from '../lib/cluster';
+import { isKnown, isLeading, nodeSentence } from '../lib/cluster';
 import { bytes, count, moment, span, visible } from '../lib/format';
 import { historyQuery, lengthLine } from '../lib/history';
 import { useLive } from '../lib/live';
@@ -73,8 +73,7 @@ function Cluster({ nodes }: { nodes: NodeState[] }) {
           <Name text={node.name} />
         </h2>
         <p class="sentence">
-          <NodeStatus node={node} />{' '}
-          {node.running ? PARTS[node.cluster_part ?? 'outside'][1] : 'Nothing is heard of it.'}
+          <NodeStatus node={node} /> {nodeSentence(node)}
         </p>
       </div>
       {!node.running ? (

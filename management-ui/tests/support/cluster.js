@@ -49,14 +49,15 @@ export class Cluster {
     return `http://127.0.0.1:${page?.address().port ?? http}`;
   }
 
-  async startAgain(name) {
+  /** `known` are the nodes that it is told of, and by its `secret` it knows them. */
+  async startAgain(name, { known = Object.keys(this.nodes), secret = 'secret' } = {}) {
     const node = this.nodes[name];
     const output = await open(path.join(this.#directory, `${name}.output`), 'a');
-    const peers = Object.entries(this.nodes).map(([name, { peer }]) => `${name}=127.0.0.1:${peer}`);
+    const peers = known.map((name) => `${name}=127.0.0.1:${this.nodes[name].peer}`);
     const options = ['--node-name', name, '--data-dir', path.join(this.#directory, name)];
     options.push('--cluster-listen', `127.0.0.1:${node.peer}`, '--cluster-peers', peers.join());
     options.push('--amqp-port', node.amqp, '--management-port', node.http, '--prometheus-port', -1);
-    const env = { ...process.env, WARREN_CLUSTER__SECRET: 'secret' };
+    const env = { ...process.env, WARREN_CLUSTER__SECRET: secret };
     node.process = spawn(BINARY, ['serve', ...options.map(String)], { stdio: ['ignore', output.fd, output.fd], env });
     node.exited = new Promise((resolve) => node.process.once('exit', resolve));
     await output.close();
