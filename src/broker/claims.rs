@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use crate::log::{Chunk, Log, LogError, LogId};
 use crate::model::claim::{Claims, Held};
 use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
+use crate::model::message::Message;
 use crate::queue::{Holder, Loaded};
 
 use super::stored;
-
-/// Bytes of such messages that are read, for their stubs, while all clients wait. Who holds more gets the rest once more.
-const BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// What is claimed, by queue.
 #[derive(Default)]
@@ -20,7 +18,6 @@ pub(super) struct Claimed {
     readers: BTreeMap<QueueId, ConsumerId>,
     /// How many each has: several readers of a stream may hold the same message.
     counts: BTreeMap<QueueId, Vec<(ConsumerId, u64)>>,
-    bytes: u64,
 }
 
 impl Claimed {
@@ -38,7 +35,7 @@ impl Claimed {
                 counts.entry(*queue).or_default().push((*consumer, indexes.len() as u64));
             }
         }
-        Self { queues, readers, counts, bytes: 0 }
+        Self { queues, readers, counts }
     }
 
     pub(super) fn reader(&self, queue: QueueId) -> Option<ConsumerId> {
@@ -55,7 +52,8 @@ impl Claimed {
         self.counts.remove(&stream).unwrap_or_default()
     }
 
-    /// Takes out of a queue's chunks what is held of it, and reads it.
+    /// Takes out of a queue's chunks what is held of it, as stubs. All clients wait meanwhile, so only messages that may expire are read: the
+    /// index does not know when each does.
     pub(super) fn take(
         &mut self,
         queue: QueueId,
@@ -71,13 +69,17 @@ impl Claimed {
                 .map(|(index, _)| *index)
                 .filter(|index| is_live(*index))
                 .collect();
-            if held.is_empty() || self.bytes + chunk.length > BYTES_MAX {
+            if held.is_empty() {
                 continue;
             }
-            self.bytes += chunk.length;
-            take_out(chunk, &held);
-            // Chunk by chunk: only stubs stay in memory.
-            found.extend(read(queue, log, &held, &wanted)?);
+            let stub = take_out(chunk, &held);
+            if chunk.deadline == u64::MAX {
+                let loaded =
+                    |index| Loaded { index: MessageIndex(index), message: stub.clone(), expires: None, deaths: None };
+                found.extend(held.iter().map(|index| (wanted[index], loaded(*index))));
+            } else {
+                found.extend(read(queue, log, &held, &wanted)?);
+            }
         }
         chunks.retain(|chunk| chunk.members.as_ref().is_none_or(|live| !live.is_empty()));
         found.sort_unstable_by_key(|(_, loaded)| loaded.index);
@@ -85,17 +87,19 @@ impl Claimed {
     }
 }
 
-/// Leaves in a chunk what is not held. What the rest weighs is an estimate anyway.
-fn take_out(chunk: &mut Chunk, held: &[u64]) {
+/// Leaves in a chunk what is not held. A stub for each of the others: what both weigh is an estimate.
+fn take_out(chunk: &mut Chunk, held: &[u64]) -> Message {
     let live = chunk.members.take().unwrap_or_else(|| (chunk.first..=chunk.last).collect());
     let before = live.len() as u64;
     let left: Vec<u64> = live.into_iter().filter(|index| held.binary_search(index).is_err()).collect();
+    let stub = Message::stub_of(chunk.cost / before, chunk.length / before, chunk.class);
     let share = |bytes: u64| bytes / before * left.len() as u64;
     (chunk.cost, chunk.length) = (share(chunk.cost), share(chunk.length));
     if let (Some(first), Some(last)) = (left.first(), left.last()) {
         (chunk.first, chunk.last) = (*first, *last);
     }
     chunk.members = Some(left);
+    stub
 }
 
 fn read(

@@ -181,18 +181,18 @@ impl Message {
         self.flags &= !RECORDED;
     }
 
-    /// A stub of which nothing is known but about what it will `cost`.
+    /// A stub for a persistent message that was not read, with about so many bytes of `body`, and of `contents` in all.
     #[must_use]
-    pub fn stub_of(cost: u64) -> Self {
+    pub fn stub_of(body: u64, contents: u64, priority: u8) -> Self {
         Self {
             head: Arc::default(),
             large_body: None,
             key_start: 0,
-            flags: STUB,
-            priority: 0,
+            flags: STUB | PERSISTENT | PRIORITISED,
+            priority,
             key_length: 0,
-            body_start: 0,
-            body_length: u32::try_from(cost.saturating_sub(MESSAGE_OVERHEAD as u64)).unwrap_or(u32::MAX),
+            body_start: u32::try_from(contents.saturating_sub(body)).unwrap_or(u32::MAX),
+            body_length: u32::try_from(body).unwrap_or(u32::MAX),
             arrived: 0,
         }
     }

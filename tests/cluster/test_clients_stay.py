@@ -712,6 +712,27 @@ def holds_through_greetings(attempts: int) -> bool:
         return leader is c
 
 
+def test_a_client_keeps_however_much_it_holds():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        channel = connect(followers(cluster)[0].amqp).channel()
+        channel.confirm_delivery()
+        for queue, count, expiration in [("plain", 300, None), ("expiring", 4, "600000")]:
+            channel.queue_declare(queue, durable=True, arguments={"x-max-priority": 1})
+            for number in range(count):
+                properties = pika.BasicProperties(delivery_mode=2, priority=number % 2, expiration=expiration)
+                channel.basic_publish("", queue, (b"%d" % number).ljust(1 << 20), properties)
+                channel.basic_get(queue)
+        cluster.leader().end()
+        for queue in ("plain", "expiring"):
+            assert channel.queue_declare(queue, passive=True).method.message_count == 0
+        channel.basic_ack(296, multiple=True)
+        channel.basic_nack(0, multiple=True)
+        for queue, order in [("plain", [297, 299, 296, 298]), ("expiring", [1, 3, 0, 2])]:
+            assert [int(channel.basic_get(queue, auto_ack=True)[2]) for _ in order] == order
+            eventually(lambda: get(cluster.leader(), f"queues/%2F/{queue}")["message_bytes"], 0)
+
+
 def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

@@ -29,7 +29,9 @@ impl Fifo {
         fifo.delivered_through = queue.delivered_through;
         fifo.flushed = fifo.next_index - 1;
         fifo.records.set_persistent(fifo.waiting().0 + queue.held.len() as u64);
-        for (holder, loaded) in queue.held {
+        for (holder, mut loaded) in queue.held {
+            // Until it is read.
+            loaded.message.set_arrived(now);
             let slot = fifo.consumers.await_holder(holder, fifo.options.consumer_timeout_ms);
             fifo.hold(now, slot, loaded.index.0, loaded.into(), Hold::Delivered);
         }

@@ -108,7 +108,8 @@ impl Ready {
                     }
                 }
                 Stretch::Cold(block) => {
-                    let stub = Message::stub_of(block.weight.memory / u64::from(block.count));
+                    let each = |bytes| bytes / u64::from(block.count);
+                    let stub = Message::stub_of(each(block.weight.bytes), each(block.weight.memory), 0);
                     for index in block.indexes().filter(|index| *index >= from) {
                         let spot = Spot { lane: number, at: index };
                         if walk.ends_at(spot) {
