@@ -131,6 +131,8 @@ pub(super) enum Envelope {
         indexes: Vec<u64>,
         entries: Vec<Loaded>,
     },
+    /// Counts as a letter that is kept: whoever sent it hears of that after those that it sent before.
+    Barrier(Ticket),
     /// The letters with these numbers are in their queues for good.
     LettersKept(Vec<u64>),
     /// This queue has no room for the letter with this number; that the letter is kept follows.

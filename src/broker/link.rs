@@ -58,6 +58,8 @@ pub(super) struct Link {
     /// told does, so that the order stays.
     waits_for: u64,
     pub(super) holdings: Holdings,
+    /// Messages have become dead letters by what it said.
+    pub(super) has_rejected: bool,
     /// Its consumers, and the queue each is on.
     pub(super) consumers: IdMap<ConsumerId, QueueId>,
     /// Queues whose consumers the gate refused.
@@ -81,6 +83,7 @@ impl Link {
             held: Vec::new(),
             waits_for: 0,
             holdings: Holdings::default(),
+            has_rejected: false,
             consumers: IdMap::default(),
             refused: BTreeSet::new(),
             limits: Limits::new(),

@@ -733,6 +733,28 @@ def test_a_client_keeps_however_much_it_holds():
             eventually(lambda: get(cluster.leader(), f"queues/%2F/{queue}")["message_bytes"], 0)
 
 
+@pytest.mark.parametrize("then", ["nothing", "commit", "close"])
+def test_rejections_are_not_undone_however_long_their_letters_take(then):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), followers(cluster)[0]
+        channel = connect(node.amqp).channel()
+        channel.queue_declare("dead", durable=True)
+        channel.queue_declare("q", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        for _ in range(2000):
+            channel.basic_publish("", "q", bytes(50_000), PERSISTENT)
+        assert all(channel.basic_get("q")[0] for _ in range(2000))
+        if then == "commit":
+            channel.tx_select()
+        channel.basic_nack(0, multiple=True, requeue=False)
+        {"nothing": lambda: channel.connection.sleep(0.1), "commit": channel.tx_commit, "close": channel.connection.close}[then]()
+        leader.end()
+        channel = connect(cluster.leader().amqp).channel()
+        # Where the two queues are in different shards, those of the last moment may arrive twice.
+        eventually(lambda: channel.queue_declare("dead", passive=True).method.message_count >= 2000, True)
+        assert channel.queue_declare("q", passive=True).method.message_count == 0
+
+
 def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

@@ -16,6 +16,7 @@ use super::super::link::{Link, LinkGate};
 use super::super::origins;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
+use super::joins::Join;
 use super::turn::RESUMED_AT_ONCE_MAX;
 use super::watch::Watched;
 use super::{OwnedQueue, Shard};
@@ -47,7 +48,12 @@ impl Shard {
             self.forget_waiting(queue, |asker| asker == channel);
             self.command(queue, Command::ChannelDown(channel), None, now, topology);
         }
-        self.tell_end(channel.connection, Internal::Joined { channel });
+        // Another node forgets then what it has kept for the next one that leads: so all that came before is to be committed.
+        if self.common.is_guest(channel.connection) {
+            self.join(Join::Channel(channel));
+        } else {
+            self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
+        }
     }
 
     pub(super) fn connection_down(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
@@ -64,22 +70,27 @@ impl Shard {
                 return self.unfinished.push_front(Envelope::ConnectionDown(connection));
             }
         }
-        self.tell_end(connection, Internal::ShardDown);
+        // As for a channel.
+        if self.common.is_guest(connection) {
+            self.join(Join::End(connection));
+        } else {
+            self.tell(connection, Event::Internal(Internal::ShardDown));
+            self.unlink(connection);
+        }
+    }
+
+    /// A connection was told its last event.
+    pub(super) fn unlink(&mut self, connection: ConnectionId) {
         self.hand_out_to(connection);
         self.links.remove(&connection);
     }
 
-    /// Another node forgets then what it has kept for the next one that leads: so all that came before is to be committed.
-    fn tell_end(&mut self, connection: ConnectionId, end: Internal) {
-        if self.common.is_guest(connection) {
-            self.tell_durably(connection, Event::Internal(end));
-        } else {
-            self.tell(connection, Event::Internal(end));
-        }
-    }
-
     /// The connection's queues hear of its end from here, and not from what follows. It gets nothing more, having no link then.
     pub(super) fn node_lost(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        if let Some(link) = self.links.get_mut(&connection) {
+            // Nobody waits for an answer, and the link is not to stay for one.
+            link.has_rejected = false;
+        }
         while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
             self.disconnect(queue, connection, now, topology);

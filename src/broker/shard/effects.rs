@@ -51,7 +51,12 @@ impl Shard {
                     let owned = self.queues.get_mut(&queue).expect("a message dies in a queue that is there");
                     owned.has_new_letters = true;
                     let queue = Arc::clone(&owned.definition);
-                    self.died(Dead { queue, message, deaths, reason, record }, waits.as_deref_mut(), now, topology);
+                    self.died(
+                        Dead { queue, vhost: None, message, deaths, reason, record },
+                        waits.as_deref_mut(),
+                        now,
+                        topology,
+                    );
                 }
                 Effect::Load { indexes, .. } => {
                     let request = LoadRequest::Messages { queue, indexes };

@@ -21,7 +21,7 @@ use crate::routing::{Facts, Targets};
 
 use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
 use super::super::origins;
-use super::super::topology::Topology;
+use super::super::topology::{Topology, VhostTopology};
 use super::tickets::{Open, Owed, Waits};
 use super::{Leaving, OwnedQueue, Shard};
 
@@ -34,6 +34,8 @@ const BYTES_OF_WORK: usize = 256;
 pub(super) struct Dead {
     /// Its queue, with the policies of that moment.
     pub(super) queue: Arc<Queue>,
+    /// The bindings of that moment, if it has had to wait since.
+    pub(super) vhost: Option<Arc<VhostTopology>>,
     pub(super) message: Message,
     pub(super) deaths: Option<Arc<DeathHistory>>,
     pub(super) reason: Reason,
@@ -133,7 +135,7 @@ impl Shard {
             Recorded::No | Recorded::NotYet => Arc::default(),
         };
         let target = definition.options.dead_letter.as_ref()?;
-        let vhost = topology.vhost(&definition.vhost)?;
+        let vhost = dead.vhost.as_ref().or_else(|| topology.vhost(&definition.vhost))?;
         let mut letter =
             dead_letter::rewrite(&mut self.scratch, message, deaths, reason, &definition.name, target, now);
         let keys: Vec<&[u8]> = letter.routing_keys.iter().map(|key| key.as_bytes()).collect();
@@ -313,6 +315,7 @@ impl Shard {
                 refused_by.into_iter().for_each(|queue| self.refuse_letter(Some(ticket), queue));
                 self.keep_letter(Some(ticket), now, topology);
             }
+            Owed::Join(join) => self.joined(join),
             Owed::Move(outbox) => self.tell_mover(&outbox),
         }
     }

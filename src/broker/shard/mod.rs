@@ -12,6 +12,7 @@ mod common;
 mod connections;
 mod effects;
 mod history;
+mod joins;
 mod ledger;
 mod letters;
 mod marks;
@@ -182,6 +183,7 @@ pub(super) struct Shard {
     scratch: Vec<u8>,
     letters: Letters,
     unrouted: Unrouted,
+    joins: joins::Joins,
 }
 
 impl Shard {
@@ -234,6 +236,7 @@ impl Shard {
             scratch: Vec::new(),
             letters: Letters::default(),
             unrouted: Unrouted::new(),
+            joins: joins::Joins::default(),
         }
     }
 

@@ -8,7 +8,7 @@ use crate::model::exception::Exception;
 use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::UserName;
-use crate::model::request::{Answer, Event, Internal};
+use crate::model::request::{Answer, Event, Internal, SettleOutcome};
 use crate::queue::{Command, Durability, Effect, Fifo, Memo, QueueCounts, Refusal, Reply};
 
 use super::super::envelope::AskKind;
@@ -97,22 +97,11 @@ impl Shard {
             // Who asks is answered when it is gone. For others there is nothing left to do.
             return owned.waiting.extend(ask.map(|_| (command, ask)));
         }
-        match &command {
-            Command::Subscribe(subscription) => note_consumer(&mut self.links, subscription.consumer, queue),
-            Command::Get { holder, .. } => note_getter(&mut self.links, *holder, queue),
-            Command::Settle { indexes, .. } => self.work += indexes.len().saturating_sub(1),
-            Command::Enqueue(_)
-            | Command::Cancel(_)
-            | Command::Purge
-            | Command::Delete { .. }
-            | Command::ChannelDown(_)
-            | Command::ConnectionDown(_)
-            | Command::NodeLost(_)
-            | Command::Resume(_)
-            | Command::Touch
-            | Command::Configure(_)
-            | Command::Tick
-            | Command::Loaded { .. } => {}
+        note_holder(&mut self.links, &command, queue);
+        let mut rejecter = None;
+        if let Command::Settle { consumer, indexes, outcome } = &command {
+            self.work += indexes.len().saturating_sub(1);
+            rejecter = matches!(outcome, SettleOutcome::Reject | SettleOutcome::Fail).then_some(consumer.connection);
         }
         let again = matches!(command, Command::Get { .. }).then(|| command.clone());
         let before = watch::before(&command, topology, |watched| owned.machine.consumers_such(|id| watched.has(id)));
@@ -147,7 +136,10 @@ impl Shard {
             self.forget_refused(queue);
         }
         self.reply(&definition, reply, ask);
+        let rejecter =
+            rejecter.filter(|_| self.effects.iter().any(|effect| matches!(effect, Effect::DeadLetter { .. })));
         self.after(queue, now, topology);
+        rejecter.inspect(|connection| self.note_rejection(queue, *connection));
         if let Some(before) = before {
             self.note_consumers(queue, &before, deleted);
         }
@@ -277,9 +269,14 @@ impl Shard {
     }
 }
 
-fn note_getter(links: &mut IdMap<ConnectionId, Link>, consumer: ConsumerId, queue: QueueId) {
-    if let Some(link) = links.get_mut(&consumer.connection) {
-        link.holdings.note_holder(consumer, queue);
+/// Notes who may come to have something in the queue by this command.
+fn note_holder(links: &mut IdMap<ConnectionId, Link>, command: &Command, queue: QueueId) {
+    if let Command::Subscribe(subscription) = command {
+        note_consumer(links, subscription.consumer, queue);
+    } else if let Command::Get { holder, .. } = command
+        && let Some(link) = links.get_mut(&holder.connection)
+    {
+        link.holdings.note_holder(*holder, queue);
     }
 }
 

@@ -9,6 +9,7 @@ use crate::queue::{PublishOrigin, Verdict};
 
 use super::super::envelope::{Arrival, Ticket};
 use super::super::outbox::Outbox;
+use super::joins::Join;
 
 /// What is to be done once all letters of a message are in their queues for good.
 #[derive(Clone, Debug)]
@@ -21,6 +22,8 @@ pub(super) enum Owed {
     Letter(Ticket),
     /// It was moved here by somebody who waits.
     Move(Arc<Outbox>),
+    /// An answer that has followed letters.
+    Join(Join),
 }
 
 /// Messages whose letters are on their way, by number.

@@ -13,6 +13,7 @@ use super::super::envelope::Envelope;
 use super::super::link::{Link, LinkGate};
 use super::super::outbox::Spent;
 use super::super::topology::Topology;
+use super::joins::Join;
 use super::unrouted::Source;
 use super::{Shard, Turns};
 
@@ -65,8 +66,20 @@ impl Shard {
         self.page_out();
         self.hand_out();
         self.cut_short = (self.cut_short || !self.batch.is_empty()) && self.has_work();
+        self.shrink();
         self.last_logged = None;
         mem::swap(&mut self.output.submission.batch, &mut self.batch);
+    }
+
+    /// One command can be about a million messages. The room for that is not to keep a memory alarm going.
+    fn shrink(&mut self) {
+        self.effects.shrink_to(TURN_MAX);
+        self.settled.shrink_to(TURN_MAX);
+        self.ranges.shrink_to(TURN_MAX);
+        self.memos.shrink_to(TURN_MAX);
+        if self.own.is_empty() {
+            self.own.shrink_to(2 * TURN_MAX);
+        }
     }
 
     /// What is handled next: first half a turn of what the shard made itself, then what came.
@@ -143,9 +156,8 @@ impl Shard {
             Envelope::Join(channel) => {
                 self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
             }
-            Envelope::JoinDurably(channel) => {
-                self.tell_durably(channel.connection, Event::Internal(Internal::Joined { channel }));
-            }
+            Envelope::JoinDurably(channel) => self.join(Join::Channel(channel)),
+            Envelope::Barrier(ticket) => self.keep_letter(Some(ticket), now, topology),
             Envelope::Adopt { queue, machine } => self.adopt(queue, *machine),
             Envelope::AdoptStream { queue, machine } => self.adopt_stream(queue, *machine),
             Envelope::Order { connection, queue, order } => self.order(connection, queue, *order, now, topology),

@@ -8,9 +8,9 @@
 //! make a billion of one message. Before they take the node's memory they are cut, as cycles are.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::{iter, mem};
 
 use crate::model::hash::IdMap;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
@@ -20,6 +20,7 @@ use super::super::envelope::{Arrival, Envelope, LoadRequest};
 use super::super::outbox::Spent;
 use super::super::topology::Topology;
 use super::Shard;
+use super::joins::Rejection;
 use super::letters::Dead;
 use super::tickets::Waits;
 
@@ -30,6 +31,8 @@ const STORM_MIN: u64 = 32 << 20;
 /// Bytes of memory of the stubs of a line that are read at once, and the places in it that are looked at for them.
 const READ_BYTES: usize = 256 * 1024;
 const READ_PLACES: usize = 1024;
+/// Lines for which stubs are being read, or were and wait to be routed.
+const READING_MAX: usize = 8;
 
 /// Where the envelope comes from that a shard handles. The credit that has paid for it follows on the same way.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +46,8 @@ enum Waiting {
     Dead(Dead, Option<u64>),
     /// Credit or a load, which goes on behind the letters.
     Behind(Box<Envelope>),
+    /// What has died of this is before it.
+    Rejection(Rejection),
 }
 
 impl Waiting {
@@ -50,7 +55,7 @@ impl Waiting {
     fn stub(&self) -> Option<(u64, usize)> {
         match self {
             Self::Dead(dead, _) => Some((dead.stub_index()?, dead.message.cost())),
-            Self::Behind(_) => None,
+            Self::Behind(_) | Self::Rejection(_) => None,
         }
     }
 }
@@ -60,8 +65,10 @@ pub(super) struct Unrouted {
     lines: IdMap<QueueId, VecDeque<Waiting>>,
     /// Those of these queues that do not wait for their last letters to arrive, or for the log; the first is next.
     order: VecDeque<QueueId>,
-    /// The stubs for which lines wait: their indexes, ascending.
+    /// The stubs for which lines wait: their indexes, ascending; none once they are read.
     reading: IdMap<QueueId, Vec<u64>>,
+    /// Lines that wait to be among those.
+    to_read: VecDeque<QueueId>,
     /// Bytes of the messages in all lines.
     memory: u64,
     /// Those of them that count for a storm.
@@ -82,6 +89,7 @@ impl Unrouted {
             lines: IdMap::default(),
             order: VecDeque::new(),
             reading: IdMap::default(),
+            to_read: VecDeque::new(),
             memory: 0,
             storm_memory: 0,
             cut: 0,
@@ -132,10 +140,17 @@ impl Unrouted {
         }
     }
 
-    /// What is to be read before a line can go on.
-    fn request_stubs(&mut self, queue: QueueId) -> Option<LoadRequest> {
+    pub(super) fn note_rejection(&mut self, queue: QueueId, rejection: Rejection) {
+        self.line(queue).push_back(Waiting::Rejection(rejection));
+    }
+
+    /// What is to be read for the next line that begins with a stub, unless enough is.
+    fn request_stubs(&mut self) -> Option<LoadRequest> {
+        if self.reading.len() >= READING_MAX {
+            return None;
+        }
+        let queue = self.to_read.pop_front()?;
         let line = self.line(queue);
-        line.front()?.stub()?;
         let (mut indexes, mut bytes) = (Vec::new(), 0);
         for (index, cost) in line.iter().take(READ_PLACES).filter_map(Waiting::stub) {
             indexes.push(index);
@@ -170,7 +185,7 @@ impl Unrouted {
 
 impl Shard {
     /// Sends the letters of a message on their way, now or in a later turn. Of one that died as it came, `waits` says who waits for them.
-    pub(super) fn died(&mut self, dead: Dead, waits: Option<&mut Waits>, now: Timestamp, topology: &Topology) {
+    pub(super) fn died(&mut self, mut dead: Dead, waits: Option<&mut Waits>, now: Timestamp, topology: &Topology) {
         self.work += 1;
         if self.is_of_storm(&dead) && (waits.is_some() || dead.reason == Reason::MaxLength) {
             return self.cut(&dead, waits, now);
@@ -185,6 +200,10 @@ impl Shard {
             self.letters.add(number, 1);
             number
         });
+        // One that has to arrive is not to be sent to a queue that is gone by then: it waits for another.
+        if !self.queues[&queue].machine.keeps_letters() {
+            dead.vhost = topology.vhost(&dead.queue.vhost).cloned();
+        }
         unrouted.note_coming(&dead);
         let line = unrouted.lines.entry(queue).or_insert_with(|| {
             self.queues.get_mut(&queue).expect("a message dies in a queue that is there").dying += 1;
@@ -240,7 +259,7 @@ impl Shard {
         if self.unrouted.reading.get(&queue).is_none_or(|reading| reading != indexes) {
             return;
         }
-        self.unrouted.reading.remove(&queue);
+        self.unrouted.reading.insert(queue, Vec::new());
         let (mut line, mut at) = (mem::take(self.unrouted.line(queue)), 0);
         let owned = self.queues.get_mut(&queue).expect("a queue stays until nothing in it is dying");
         // They are its first stubs.
@@ -294,9 +313,9 @@ impl Shard {
         self.unrouted.spent = 0;
         let mut work = 0;
         while let Some(queue) = self.unrouted.order.front().copied() {
-            if let Some(request) = self.unrouted.request_stubs(queue) {
-                self.unrouted.order.pop_front();
-                self.output.loads.push(request);
+            self.unrouted.reading.remove(&queue);
+            if self.unrouted.line(queue).front().and_then(Waiting::stub).is_some() {
+                self.unrouted.to_read.extend(self.unrouted.order.pop_front());
                 continue;
             }
             let Some(waiting) = self.unrouted.line(queue).pop_front() else {
@@ -311,6 +330,7 @@ impl Shard {
                 break;
             }
         }
+        self.output.loads.extend(iter::from_fn(|| self.unrouted.request_stubs()));
         work
     }
 
@@ -329,6 +349,7 @@ impl Shard {
                 }
                 return work;
             }
+            Waiting::Rejection(rejection) => self.rejection_routed(rejection),
             Waiting::Behind(envelope) => self.forward(self.index, *envelope),
         }
         1

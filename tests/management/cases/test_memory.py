@@ -145,6 +145,25 @@ class Memory(Case):
         self.broker.start()
         self.assertEqual((self.depth("stopped"), self.depth("dead")), (0, 300))
 
+    def test_letters_go_by_the_bindings_of_their_death_and_a_commit_waits_for_them(self):
+        channel = self.hold("unbound", 2, {"x-dead-letter-exchange": "amq.direct"})
+        channel.queue_bind("dead", "amq.direct")
+        channel.basic_nack(0, multiple=True, requeue=False)
+        channel.queue_declare("unbound", passive=True)
+        channel.queue_unbind("dead", "amq.direct")
+        self.wait_until("the letters have arrived", lambda: self.depth("dead") == 300, 60)
+
+        self.hold("committed", 2, {}).close()
+        channel = self.connect().channel()
+        for _ in range(300):
+            channel.basic_get("committed")
+        channel.tx_select()
+        channel.basic_nack(0, multiple=True, requeue=False)
+        channel.tx_commit()
+        self.broker.kill()
+        self.broker.start()
+        self.assertEqual((self.depth("committed"), self.depth("dead")), (0, 600))
+
     def held(self, queue: str) -> int:
         """How many messages are unacknowledged, once no more are delivered."""
         seen = -1
