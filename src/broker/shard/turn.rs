@@ -30,7 +30,8 @@ pub(super) const RESUMED_AT_ONCE_MAX: usize = 64;
 /// meanwhile is not to keep credit away for ever.
 const PASSED_MAX: u8 = 8;
 
-/// Envelopes that shards made themselves and that are not handled, in all shards, above which nothing more expires.
+/// Envelopes that shards made themselves and that are not handled, in all shards, above which nothing more expires, and what is
+/// rejected waits.
 const OWN_MAX: i64 = 4096;
 
 /// Milliseconds that what is to expire waits until it is looked at again, while others are behind with what was made before.
@@ -77,6 +78,9 @@ impl Shard {
         self.settled.shrink_to(TURN_MAX);
         self.ranges.shrink_to(TURN_MAX);
         self.memos.shrink_to(TURN_MAX);
+        if self.letters.is_empty() {
+            self.letters.open.shrink_to(TURN_MAX);
+        }
         if self.own.is_empty() {
             self.own.shrink_to(2 * TURN_MAX);
         }
@@ -220,6 +224,11 @@ impl Shard {
         }
     }
 
+    /// Whether the shards are behind with what they have made themselves.
+    pub(super) fn has_made_too_many(&self) -> bool {
+        self.common.credit_pool.own() + self.own_change + self.sent_in_turn >= OWN_MAX
+    }
+
     fn expire(&mut self, now: Timestamp, topology: &Topology) {
         self.expiry_after = Timestamp(0);
         while let Some((at, queue)) = self.alarms.first().copied().filter(|(at, _)| *at <= now) {
@@ -227,8 +236,7 @@ impl Shard {
                 return;
             }
             // What expires waits in its queue rather than on the way to others, whichever shard they are in.
-            let made = self.common.credit_pool.own() + self.own_change + self.sent_in_turn;
-            if made >= OWN_MAX || self.has_too_many_unrouted() {
+            if self.has_made_too_many() || self.has_too_many_unrouted() {
                 self.expiry_after = now.plus(EXPIRY_PAUSE_MS);
                 return;
             }

@@ -190,8 +190,11 @@ impl Shard {
         if self.is_of_storm(&dead) && (waits.is_some() || dead.reason == Reason::MaxLength) {
             return self.cut(&dead, waits, now);
         }
+        // No credit pays for what consumers let die, and a letter takes ten times the memory of a small message.
+        let is_ahead = matches!(dead.reason, Reason::Rejected | Reason::DeliveryLimit) && self.has_made_too_many();
         let (queue, unrouted) = (dead.queue.id, &mut self.unrouted);
-        if unrouted.spent < unrouted.routing_max && !unrouted.has_line(queue) && !dead.message.is_stub() {
+        let is_first = !unrouted.has_line(queue);
+        if unrouted.spent < unrouted.routing_max && is_first && !is_ahead && !dead.message.is_stub() {
             self.unrouted.spent += self.route_letters(&dead, waits, now, topology);
             return;
         }
@@ -205,12 +208,15 @@ impl Shard {
             dead.vhost = topology.vhost(&dead.queue.vhost).cloned();
         }
         unrouted.note_coming(&dead);
-        let line = unrouted.lines.entry(queue).or_insert_with(|| {
+        unrouted.lines.entry(queue).or_default().push_back(Waiting::Dead(dead, number));
+        if is_first {
             self.queues.get_mut(&queue).expect("a message dies in a queue that is there").dying += 1;
-            unrouted.order.push_back(queue);
-            VecDeque::new()
-        });
-        line.push_back(Waiting::Dead(dead, number));
+            if is_ahead {
+                self.forward(self.index, Envelope::RouteOn { queue, passed: 0 });
+            } else {
+                self.unrouted.order.push_back(queue);
+            }
+        }
     }
 
     /// A storm that has been cut once is kept down to its end: it would bring the alarm back at once.

@@ -27,6 +27,9 @@ class Hoarder:
             while self.socket.recv(MIB):
                 pass
 
+    def reject_all(self) -> None:
+        self.socket.sendall(pika.frame.Method(1, pika.spec.Basic.Nack(0, multiple=True, requeue=False)).marshal())
+
     def leave(self) -> None:
         self.socket.shutdown(socket.SHUT_RDWR)
 
@@ -196,6 +199,18 @@ class Memory(Case):
         second.leave()
         self.assertEqual(self.depth(deep), 3_000_000)
         self.assertTrue(self.confirming().basic_get(deep)[0].redelivered)
+
+    def test_many_small_messages_are_rejected_at_once(self):
+        name = self.broker.fill(self.vhost, "small", 400_000, 16)
+        self.put(f"queues/{self.vhost}/dead", {"durable": True})
+        letters = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
+        self.put(f"policies/{self.vhost}/letters", {"pattern": name, "definition": letters})
+        hoarder = Hoarder(self.connect(), name)
+        count = self.held(name)
+        hoarder.reject_all()
+        self.within(350 * MIB, lambda: self.wait_until("all have arrived", lambda: self.depth("dead") == count, 60))
+        hoarder.leave()
+        self.wait_until("there is no alarm", lambda: not self.has_alarm(), 30)
 
     def test_bodies_that_many_queues_share_slow_no_consumer(self):
         deep = self.broker.fill(self.vhost, "deep", 100, MIB // 16)
