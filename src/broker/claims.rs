@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 
 use crate::log::{Chunk, Log, LogError, LogId};
 use crate::model::claim::{Claims, Held};
+use crate::model::entity::Queue;
 use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
 use crate::model::message::Message;
 use crate::queue::{Holder, Loaded};
 
 use super::stored;
+
+/// Bytes of such messages that are read for their sizes alone: all clients wait meanwhile. Those of further ones are estimates.
+const READ_MAX: u64 = 256 * 1024 * 1024;
 
 /// What is claimed, by queue.
 #[derive(Default)]
@@ -18,6 +22,8 @@ pub(super) struct Claimed {
     readers: BTreeMap<QueueId, ConsumerId>,
     /// How many each has: several readers of a stream may hold the same message.
     counts: BTreeMap<QueueId, Vec<(ConsumerId, u64)>>,
+    /// Of the chunks so far.
+    bytes: u64,
 }
 
 impl Claimed {
@@ -35,7 +41,7 @@ impl Claimed {
                 counts.entry(*queue).or_default().push((*consumer, indexes.len() as u64));
             }
         }
-        Self { queues, readers, counts }
+        Self { queues, readers, counts, bytes: 0 }
     }
 
     pub(super) fn reader(&self, queue: QueueId) -> Option<ConsumerId> {
@@ -52,15 +58,14 @@ impl Claimed {
         self.counts.remove(&stream).unwrap_or_default()
     }
 
-    /// Takes out of a queue's chunks what is held of it, as stubs. All clients wait meanwhile, so only messages that may expire are read: the
-    /// index does not know when each does.
+    /// Takes out of a queue's chunks what is held of it, as stubs.
     pub(super) fn take(
         &mut self,
-        queue: QueueId,
+        Queue { id: queue, options, .. }: &Queue,
         log: &Log,
         chunks: &mut Vec<Chunk>,
     ) -> Result<Vec<(Holder, Loaded)>, LogError> {
-        let Some(wanted) = self.queues.remove(&queue) else { return Ok(Vec::new()) };
+        let Some(wanted) = self.queues.remove(queue) else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for chunk in chunks.iter_mut() {
             let is_live = |index: u64| chunk.members.as_ref().is_none_or(|live| live.binary_search(&index).is_ok());
@@ -72,13 +77,15 @@ impl Claimed {
             if held.is_empty() {
                 continue;
             }
+            self.bytes += chunk.length;
             let stub = take_out(chunk, &held);
-            if chunk.deadline == u64::MAX {
+            // Nothing is to be dropped by an estimate.
+            if self.bytes > READ_MAX && chunk.deadline == u64::MAX && options.max_length_bytes.is_none() {
                 let loaded =
                     |index| Loaded { index: MessageIndex(index), message: stub.clone(), expires: None, deaths: None };
                 found.extend(held.iter().map(|index| (wanted[index], loaded(*index))));
             } else {
-                found.extend(read(queue, log, &held, &wanted)?);
+                found.extend(read(*queue, log, &held, &wanted)?);
             }
         }
         chunks.retain(|chunk| chunk.members.as_ref().is_none_or(|live| !live.is_empty()));

@@ -58,8 +58,8 @@ pub(super) struct Link {
     /// told does, so that the order stays.
     waits_for: u64,
     pub(super) holdings: Holdings,
-    /// Messages have become dead letters by what it said.
-    pub(super) has_rejected: bool,
+    /// The number of its last one, unless the letters of that are known to have arrived.
+    pub(super) last_rejection: Option<u64>,
     /// Its consumers, and the queue each is on.
     pub(super) consumers: IdMap<ConsumerId, QueueId>,
     /// Queues whose consumers the gate refused.
@@ -83,7 +83,7 @@ impl Link {
             held: Vec::new(),
             waits_for: 0,
             holdings: Holdings::default(),
-            has_rejected: false,
+            last_rejection: None,
             consumers: IdMap::default(),
             refused: BTreeSet::new(),
             limits: Limits::new(),

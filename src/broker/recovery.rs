@@ -544,7 +544,7 @@ fn revive(
     };
     if let Some(mut own) = own {
         recovered.next_index = recovered.next_index.max(own.next_index);
-        recovered.held = claimed.take(queue.id, log, &mut own.chunks)?;
+        recovered.held = claimed.take(queue, log, &mut own.chunks)?;
         recovered.delivered_through = own.delivered;
         recovered.chunks = own.chunks.into_iter().map(cold_chunk).collect();
     }

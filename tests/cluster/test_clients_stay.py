@@ -723,7 +723,16 @@ def test_a_client_keeps_however_much_it_holds():
                 properties = pika.BasicProperties(delivery_mode=2, priority=number % 2, expiration=expiration)
                 channel.basic_publish("", queue, (b"%d" % number).ljust(1 << 20), properties)
                 channel.basic_get(queue)
+        other = channel.connection.channel()
+        other.queue_declare("weighed", durable=True, arguments={"x-max-length-bytes": 60_000})
+        for size in [50_000, 10] * 10:
+            other.basic_publish("", "weighed", bytes(size), PERSISTENT)
+            other.basic_get("weighed")
         cluster.leader().end()
+        other.queue_declare("weighed", passive=True)
+        for small in range(2, 21, 2):
+            other.basic_nack(small)
+        assert other.queue_declare("weighed", passive=True).method.message_count == 10
         for queue in ("plain", "expiring"):
             assert channel.queue_declare(queue, passive=True).method.message_count == 0
         channel.basic_ack(296, multiple=True)

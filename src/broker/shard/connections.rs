@@ -89,7 +89,7 @@ impl Shard {
     pub(super) fn node_lost(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
         if let Some(link) = self.links.get_mut(&connection) {
             // Nobody waits for an answer, and the link is not to stay for one.
-            link.has_rejected = false;
+            link.last_rejection = None;
         }
         while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);

@@ -40,9 +40,9 @@ pub(super) struct Joins {
 }
 
 impl Joins {
-    /// The answers behind the connection's last rejection before this one.
-    fn behind_last(&mut self, before: Rejection) -> Option<&mut Vec<Join>> {
-        self.rejections.range_mut((before.0, 0)..before).next_back().map(|(_, joins)| joins)
+    /// The answers behind the connection's last rejection up to this one.
+    fn behind_last(&mut self, last: Rejection) -> Option<&mut Vec<Join>> {
+        self.rejections.range_mut((last.0, 0)..=last).next_back().map(|(_, joins)| joins)
     }
 }
 
@@ -50,9 +50,9 @@ impl Shard {
     /// Messages of a queue have just died of what a connection said about them.
     pub(super) fn note_rejection(&mut self, queue: QueueId, connection: ConnectionId) {
         let Some(link) = self.links.get_mut(&connection) else { return };
-        link.has_rejected = true;
+        self.joins.next += 1;
+        link.last_rejection = Some(self.joins.next);
         if self.unrouted.has_line(queue) {
-            self.joins.next += 1;
             let rejection = (connection, self.joins.next);
             self.joins.rejections.insert(rejection, Vec::new());
             self.unrouted.note_rejection(queue, rejection);
@@ -62,33 +62,38 @@ impl Shard {
     /// Its letters are on their way.
     pub(super) fn rejection_routed(&mut self, rejection: Rejection) {
         let joins = self.joins.rejections.remove(&rejection).expect("a rejection leaves its line once");
-        joins.into_iter().for_each(|join| self.join_before(rejection.1, join));
+        joins.into_iter().for_each(|join| self.join_behind(rejection.1, join));
     }
 
     /// Answers once all that the connection has done so far is durable.
     pub(super) fn join(&mut self, join: Join) {
-        if self.links.get(&join.connection()).is_some_and(|link| link.has_rejected) {
-            self.join_before(u64::MAX, join);
-        } else {
-            self.joined(join);
+        match self.links.get(&join.connection()).and_then(|link| link.last_rejection) {
+            Some(last) => self.join_behind(last, join),
+            None => self.joined(join),
         }
     }
 
     /// Later rejections than this number are not waited for.
-    fn join_before(&mut self, number: u64, join: Join) {
+    fn join_behind(&mut self, number: u64, join: Join) {
         if let Some(joins) = self.joins.behind_last((join.connection(), number)) {
             joins.push(join);
-        } else if self.letters.is_empty() {
-            self.joined(join);
         } else {
             let shards: u16 = narrow(self.output.remote.len(), "shards are numbered with 16 bits");
-            let ticket = Ticket::new(self.index, self.letters.open(shards.into(), Some(Owed::Join(join))));
+            let ticket = Ticket::new(self.index, self.letters.open(shards.into(), Some(Owed::Join(join, number))));
             (0..shards).for_each(|shard| self.forward(shard, Envelope::Barrier(ticket)));
         }
     }
 
+    /// The letters of its connection's rejections up to this number have arrived.
+    pub(super) fn followed(&mut self, join: Join, number: u64) {
+        if let Some(link) = self.links.get_mut(&join.connection()) {
+            link.last_rejection.take_if(|last| *last == number);
+        }
+        self.joined(join);
+    }
+
     /// All that the answer speaks of is in the log, or in this turn's batch.
-    pub(super) fn joined(&mut self, join: Join) {
+    fn joined(&mut self, join: Join) {
         match join {
             Join::Channel(channel) => {
                 self.tell_durably(channel.connection, Event::Internal(Internal::Joined { channel }))

@@ -315,7 +315,7 @@ impl Shard {
                 refused_by.into_iter().for_each(|queue| self.refuse_letter(Some(ticket), queue));
                 self.keep_letter(Some(ticket), now, topology);
             }
-            Owed::Join(join) => self.joined(join),
+            Owed::Join(join, rejection) => self.followed(join, rejection),
             Owed::Move(outbox) => self.tell_mover(&outbox),
         }
     }

@@ -22,8 +22,8 @@ pub(super) enum Owed {
     Letter(Ticket),
     /// It was moved here by somebody who waits.
     Move(Arc<Outbox>),
-    /// An answer that has followed letters.
-    Join(Join),
+    /// An answer that has followed the letters of rejections up to this number.
+    Join(Join, u64),
 }
 
 /// Messages whose letters are on their way, by number.
