@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::naive_model::{Disk, left_to_letters};
 use super::tests::{message_of, message_with_headers, tag};
 use super::*;
+use crate::model::browse::{Browse, Section, Spot};
 use crate::model::entity::{DeadLetterTarget, QueueOptions};
 use crate::model::ids::Timestamp;
 use crate::model::message::{Envelope, Properties};
@@ -365,16 +366,19 @@ impl Harness {
 
     /// Every message in memory counts as what it takes, those on the disk alone next to nothing.
     fn check_memory(&self) {
-        let all: u64 = self.held.values().map(|held| held.memory).sum();
-        let Stored { cold, cold_unacked, cold_bytes, .. } = self.fifo.stored();
-        let memory = self.fifo.memory();
-        if cold + cold_unacked == 0 {
-            assert_eq!(memory, all, "each message counts");
-        } else {
-            assert!(memory < all - cold_bytes, "{memory} of {all} with {cold_bytes} cold");
-            let bodies: u64 = self.held.values().map(|held| held.bytes).sum();
-            assert!(memory >= bodies - cold_bytes + 160 * self.fifo.counts().unacked, "the others count, and stubs");
-        }
+        let weigh = |section| {
+            let seen = self.fifo.browse(&Browse { section, from: Spot::FIRST, skip: 0, count: usize::MAX }).seen;
+            let (stubs, whole): (Vec<_>, Vec<_>) = seen.iter().partition(|seen| seen.message.is_stub());
+            (stubs.len() as u64, whole.iter().map(|seen| self.held[&seen.index].memory).sum::<u64>())
+        };
+        let ((cold, ready), (stubs, unacked)) = (weigh(Section::Ready), weigh(Section::Unacked));
+        assert_eq!((self.fifo.stored().cold, self.fifo.stored().cold_unacked), (cold, stubs));
+        assert_eq!(self.fifo.unacked_memory(), unacked + 160 * stubs, "unacknowledged messages count");
+        let of_cold = self.fifo.memory() - self.fifo.unacked_memory() - ready;
+        // Only one that came back can be a stub; the others are in blocks.
+        let returned = self.held.values().filter(|held| held.holder.is_none() && held.redelivered).count() as u64;
+        let most = 120 * cold + 40 * returned.min(cold);
+        assert!((cold.min(1)..=most).contains(&of_cold), "{of_cold} bytes for {cold} cold");
     }
 
     /// Everything goes, and leaves nothing behind.

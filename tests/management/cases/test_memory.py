@@ -27,6 +27,9 @@ class Hoarder:
             while self.socket.recv(MIB):
                 pass
 
+    def acknowledge_all(self) -> None:
+        self.socket.sendall(pika.frame.Method(1, pika.spec.Basic.Ack(0, multiple=True)).marshal())
+
     def reject_all(self) -> None:
         self.socket.sendall(pika.frame.Method(1, pika.spec.Basic.Nack(0, multiple=True, requeue=False)).marshal())
 
@@ -183,6 +186,10 @@ class Memory(Case):
         self.wait_until("the log says so", lambda: "give them one with basic.qos" in self.broker.log())
         second = Hoarder(self.connect(), other)
         self.assertLess(self.held(other), 60_000)
+
+        waiting = self.depth(other)
+        second.acknowledge_all()
+        self.wait_until("who acknowledges gets more", lambda: self.depth(other) < waiting)
 
         third = self.connect().channel()
         third.basic_qos(prefetch_count=5000, global_qos=True)
