@@ -652,9 +652,25 @@ impl Disk {
 
     /// What a restart finds, in chunks of this many messages.
     pub(super) fn recover(&mut self, next_index: u64, delivered_through: u64, chunk: usize) -> RecoveredQueue {
+        self.fail_over(next_index, delivered_through, chunk, &BTreeMap::new())
+    }
+
+    /// The same for another node, whose clients hold the messages with these indexes.
+    pub(super) fn fail_over(
+        &mut self,
+        next_index: u64,
+        delivered_through: u64,
+        chunk: usize,
+        claims: &BTreeMap<u64, ConsumerId>,
+    ) -> RecoveredQueue {
         self.records.retain(|_, record| !record.transient);
+        let held = claims.iter().map(|(index, consumer)| {
+            let mut loaded = self.records[index].loaded.clone();
+            loaded.message.shed();
+            (Holder { consumer: *consumer, by_get: true }, loaded)
+        });
         let mut lanes: BTreeMap<u8, Vec<&Loaded>> = BTreeMap::new();
-        for record in self.records.values() {
+        for record in self.records.values().filter(|record| !claims.contains_key(&record.loaded.index.0)) {
             lanes.entry(record.loaded.message.priority()).or_default().push(&record.loaded);
         }
         let chunks = lanes.iter().flat_map(|(lane, messages)| messages.chunks(chunk).map(|chunk| (*lane, chunk)));
@@ -672,8 +688,8 @@ impl Disk {
         });
         let memos = self.memos.iter().map(|(number, memo)| (*number, *memo)).collect();
         let next_memo = self.last_memo + 1;
-        let chunks = chunks.collect();
-        RecoveredQueue { next_index, delivered_through, chunks, next_memo, memos, ..RecoveredQueue::default() }
+        let (chunks, held) = (chunks.collect(), held.collect());
+        RecoveredQueue { next_index, delivered_through, chunks, next_memo, memos, held, ..RecoveredQueue::default() }
     }
 }
 

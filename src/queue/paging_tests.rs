@@ -50,6 +50,8 @@ enum Step {
         damaged: Option<u64>,
     },
     Restart(usize),
+    /// The same, but clients keep the messages whose index, modulo 8, is among these bits.
+    Failover(usize, u8),
 }
 
 /// A message that is in the queue as far as anybody can see.
@@ -131,7 +133,8 @@ impl Harness {
             }
             Step::RecordAll(all) => self.fifo.record_all(all),
             Step::Answer { which, damaged } => self.answer(which, damaged),
-            Step::Restart(chunk) => self.restart(chunk),
+            Step::Restart(chunk) => self.restart(chunk, 0),
+            Step::Failover(chunk, kept) => self.restart(chunk, kept),
         }
         self.check();
     }
@@ -177,20 +180,21 @@ impl Harness {
         self.damaged.clear();
     }
 
-    fn restart(&mut self, chunk: usize) {
+    fn restart(&mut self, chunk: usize, kept: u8) {
         if self.durability == Durability::Transient {
             return;
         }
         let delivered_through = self.fifo.delivered_through();
-        let recovered = self.disk.recover(self.fifo.next_index(), delivered_through, chunk);
+        self.held.retain(|_, held| held.logged);
+        for (index, held) in &mut self.held {
+            held.holder = held.holder.filter(|_| kept & (1 << (index % 8)) != 0);
+            held.redelivered = *index <= self.disk.delivered_through(held.lane, delivered_through);
+        }
+        let claims = self.held.iter().filter_map(|(index, held)| Some((*index, held.holder?))).collect();
+        let recovered = self.disk.fail_over(self.fifo.next_index(), delivered_through, chunk, &claims);
         self.fifo = Fifo::recovered(Arc::clone(self.fifo.options()), Timestamp(self.now), recovered);
         self.loads.clear();
         self.automatic.clear();
-        self.held.retain(|_, held| held.logged);
-        for (index, held) in &mut self.held {
-            held.holder = None;
-            held.redelivered = *index <= self.disk.delivered_through(held.lane, delivered_through);
-        }
     }
 
     /// Applies a command, after time has done its part.
@@ -346,6 +350,7 @@ impl Harness {
         let bytes = |is_unacked: bool| count(is_unacked).map(|held| held.bytes).sum::<u64>();
         assert_eq!((counts.ready_bytes, counts.unacked_bytes), (bytes(false), bytes(true)));
         self.check_memory();
+        self.check_walk();
         let logged: Vec<u64> = self.held.iter().filter(|(_, held)| held.logged).map(|(index, _)| *index).collect();
         assert_eq!(self.disk.logged(), logged, "logged messages have records");
         for index in self.disk.transient() {
@@ -362,6 +367,23 @@ impl Harness {
             let deadline = self.fifo.next_deadline();
             assert!(deadline.is_some_and(|at| at <= due), "{deadline:?} for {due:?}");
         }
+    }
+
+    /// Whoever looks page by page sees each ready message once, in the order of delivery.
+    fn check_walk(&self) {
+        let (mut seen, mut next) = (Vec::new(), Some(Spot::FIRST));
+        while let Some(from) = next {
+            let page = self.fifo.browse(&Browse { section: Section::Ready, from, skip: 0, count: 3 });
+            seen.extend(page.seen.iter().map(|seen| seen.index));
+            next = page.next;
+        }
+        let mut ready: Vec<u64> = self.held.keys().copied().filter(|index| self.held[index].holder.is_none()).collect();
+        ready.sort_by_key(|index| std::cmp::Reverse(self.held[index].lane));
+        assert_eq!(seen, ready);
+        let skip = ready.len() / 2;
+        let page =
+            self.fifo.browse(&Browse { section: Section::Ready, from: Spot::FIRST, skip: skip as u64, count: 1 });
+        assert_eq!(page.seen.first().map(|seen| seen.index), ready.get(skip).copied());
     }
 
     /// Every message in memory counts as what it takes, those on the disk alone next to nothing.
@@ -444,6 +466,7 @@ fn step() -> impl Strategy<Value = Step> {
         8 => (0usize..4, prop_oneof![9 => Just(None), 1 => (0u64..7).prop_map(Some)])
             .prop_map(|(which, damaged)| Step::Answer { which, damaged }),
         1 => (1usize..6).prop_map(Step::Restart),
+        2 => (1usize..6, any::<u8>()).prop_map(|(chunk, kept)| Step::Failover(chunk, kept)),
     ]
 }
 

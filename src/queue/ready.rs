@@ -71,7 +71,7 @@ pub(super) struct Ready {
 
 #[derive(Debug, Default)]
 struct Lane {
-    /// Requeued messages, all older than the backlog.
+    /// Requeued messages. The backlog may have older ones: what clients of a node that led had got is there again.
     returned: BTreeMap<u64, Entry>,
     backlog: Backlog,
 }
@@ -183,7 +183,9 @@ impl Ready {
 
     fn pop_of(&mut self, number: u8) -> Option<Taken> {
         let lane = &mut self.lanes[usize::from(number)];
-        let taken = if let Some((index, entry)) = lane.returned.pop_first() {
+        let taken = if lane.returned_head().is_some()
+            && let Some((index, entry)) = lane.returned.pop_first()
+        {
             self.came_back.remove(&entry);
             Taken { index, redelivered: true, entry }
         } else {
@@ -211,8 +213,8 @@ impl Ready {
             return Some((Spot { lane: Spot::RETURNS, at: *at }, entry));
         }
         let number = self.highest()?;
-        let (at, entry) = self.lanes[usize::from(number)].returned.first_key_value()?;
-        Some((Spot { lane: number.into(), at: *at }, entry))
+        let (at, entry) = self.lanes[usize::from(number)].returned_head()?;
+        Some((Spot { lane: number.into(), at }, entry))
     }
 
     /// When the message at the head came; none when there is no message, or it is not known.
@@ -261,7 +263,7 @@ impl Ready {
             lane.backlog.check_invariants();
             let returned = lane.returned.iter().map(|(index, entry)| (*index, entry));
             let messages: Vec<(u64, &Entry)> = returned.chain(lane.backlog.iter()).collect();
-            assert!(messages.windows(2).all(|pair| pair[0].0 < pair[1].0), "returned messages are older");
+            assert!(lane.backlog.iter().all(|(index, _)| !lane.returned.contains_key(&index)), "in one place");
             let is_empty = messages.is_empty() && lane.backlog.is_empty();
             assert_eq!(!is_empty, self.occupied[number / 64] & (1 << (number % 64)) != 0, "lane marked");
             for (_, entry) in &messages {
@@ -476,6 +478,13 @@ impl Ready {
 }
 
 impl Lane {
+    /// The oldest message, if it is one that was requeued.
+    #[inline]
+    fn returned_head(&self) -> Option<(u64, &Entry)> {
+        let (index, entry) = self.returned.first_key_value()?;
+        self.backlog.first_index().is_none_or(|first| *index < first).then_some((*index, entry))
+    }
+
     /// What a note stands for.
     fn standing(&self, index: u64, expires: Timestamp) -> Standing {
         match self.returned.get(&index) {

@@ -1,6 +1,9 @@
 //! A walk through the ready messages in the order of delivery, from any place, that takes nothing.
 
-use super::super::backlog::Stretch;
+use std::collections::btree_map::Range;
+use std::iter::{Peekable, from_fn};
+
+use super::super::backlog::{Entry, Stretch};
 use super::Ready;
 use crate::model::browse::{Browse, Browsed, Seen, Spot};
 use crate::model::message::Message;
@@ -28,7 +31,17 @@ impl Walk {
         ends
     }
 
-    fn see(&mut self, spot: Spot, index: u64, message: &Message, redelivered: bool) {
+    /// Sees the requeued messages of a lane that are before a place. Whether the look ends among them.
+    fn ends_among(&mut self, returned: &mut Peekable<Range<'_, u64, Entry>>, before: Spot) -> bool {
+        from_fn(|| returned.next_if(|(index, _)| **index < before.at))
+            .any(|(index, entry)| !self.see(Spot { at: *index, ..before }, *index, &entry.message, true))
+    }
+
+    /// Whether it came so far.
+    fn see(&mut self, spot: Spot, index: u64, message: &Message, redelivered: bool) -> bool {
+        if self.ends_at(spot) {
+            return false;
+        }
         if self.skip > 0 {
             self.skip -= 1;
             self.found.skipped += 1;
@@ -42,6 +55,7 @@ impl Walk {
                 holder: None,
             });
         }
+        true
     }
 }
 
@@ -52,10 +66,9 @@ impl Ready {
         if browse.from.lane == Spot::RETURNS {
             for (place, (index, entry)) in self.returns.range(browse.from.at..) {
                 let spot = Spot { lane: Spot::RETURNS, at: *place };
-                if walk.ends_at(spot) {
+                if !walk.see(spot, *index, &entry.message, true) {
                     return walk.found;
                 }
-                walk.see(spot, *index, &entry.message, true);
             }
         }
         for number in (0..self.lanes.len()).rev() {
@@ -74,52 +87,40 @@ impl Ready {
     /// Whether the look ends in this lane.
     fn browse_lane(&self, number: u16, from: u64, walk: &mut Walk) -> bool {
         let lane = &self.lanes[usize::from(number)];
-        for (index, entry) in lane.returned.range(from..) {
-            let spot = Spot { lane: number, at: *index };
-            if walk.ends_at(spot) {
+        let mut returned = lane.returned.range(from..).peekable();
+        let delivered_through = self.delivered_before(narrow(number, "a priority is a byte"));
+        let spot = |at| Spot { lane: number, at };
+        for stretch in lane.backlog.stretches_from(from) {
+            let Some(first) = stretch.first() else { continue };
+            if walk.ends_among(&mut returned, spot(first)) {
                 return true;
             }
-            walk.see(spot, *index, &entry.message, true);
-        }
-        let delivered_through = self.delivered_before(narrow(number, "a priority is a byte"));
-        for stretch in lane.backlog.stretches_from(from) {
-            let is_whole = match &stretch {
-                Stretch::Hot(block) => block.entries().next().is_none_or(|(first, _)| first >= from),
-                Stretch::Cold(block) => block.first >= from,
-            };
-            if is_whole && walk.skip >= stretch.count() {
-                if let Some(first) = stretch.first()
-                    && walk.ends_at(Spot { lane: number, at: first })
-                {
+            if first >= from && walk.skip >= stretch.count() && returned.peek().is_none() {
+                if walk.ends_at(spot(first)) {
                     return true;
                 }
                 walk.skip -= stretch.count();
                 walk.found.skipped += stretch.count();
                 continue;
             }
-            match stretch {
-                Stretch::Hot(block) => {
-                    for (index, entry) in block.entries().filter(|(index, _)| *index >= from) {
-                        let spot = Spot { lane: number, at: index };
-                        if walk.ends_at(spot) {
-                            return true;
-                        }
-                        walk.see(spot, index, &entry.message, index <= delivered_through);
-                    }
-                }
+            let mut ends = |index, message| {
+                index >= from
+                    && (walk.ends_among(&mut returned, spot(index))
+                        || !walk.see(spot(index), index, message, index <= delivered_through))
+            };
+            let stub;
+            let has_ended = match stretch {
+                Stretch::Hot(block) => block.entries().any(|(index, entry)| ends(index, &entry.message)),
                 Stretch::Cold(block) => {
                     let each = |bytes| bytes / u64::from(block.count);
-                    let stub = Message::stub_of(each(block.weight.bytes), each(block.weight.memory), 0);
-                    for index in block.indexes().filter(|index| *index >= from) {
-                        let spot = Spot { lane: number, at: index };
-                        if walk.ends_at(spot) {
-                            return true;
-                        }
-                        walk.see(spot, index, &stub, index <= delivered_through);
-                    }
+                    stub = Message::stub_of(each(block.weight.bytes), each(block.weight.memory), 0);
+                    block.indexes().any(|index| ends(index, &stub))
                 }
+            };
+            if has_ended {
+                return true;
             }
         }
-        false
+        walk.ends_among(&mut returned, spot(u64::MAX))
     }
 }

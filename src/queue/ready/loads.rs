@@ -296,7 +296,7 @@ pub(in crate::queue) enum ForHead {
 }
 
 impl Lane {
-    /// The indexes of all records of the lane, ascending.
+    /// The indexes of all records of the lane, mostly ascending.
     fn records<'a>(&'a self, is_logged: impl Fn(&Entry) -> bool + Copy + 'a) -> impl Iterator<Item = IndexRange> + 'a {
         let returned = self.returned.iter().filter(move |(_, entry)| is_logged(entry));
         let returned = returned.map(|(index, _)| IndexRange { first: *index, last: *index });

@@ -12,7 +12,9 @@ impl Ready {
     /// The lowest index of a message that is in its lane.
     pub(in crate::queue) fn first_index(&self) -> Option<u64> {
         let lanes = self.lanes.iter();
-        lanes.filter_map(|lane| lane.returned.keys().next().copied().or_else(|| lane.backlog.first_index())).min()
+        lanes
+            .filter_map(|lane| lane.returned_head().map(|(index, _)| index).or_else(|| lane.backlog.first_index()))
+            .min()
     }
 
     /// How many messages each priority of a quorum queue has, without those that came back. None when that takes a look at

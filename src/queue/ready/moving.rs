@@ -62,11 +62,9 @@ impl Ready {
         } else {
             let number = self.rules.priorities.lane_of(&entry.message);
             self.make_lane(number);
+            let came_back = home.redelivered && !self.rules.returns_first && index > self.delivered_before(number);
             let lane = &mut self.lanes[usize::from(number)];
-            // What came back before is older than the backlog.
-            let is_among_returned = lane.returned.last_key_value().is_some_and(|(last, _)| *last > index);
-            let came_back = home.redelivered && !self.rules.returns_first;
-            if is_among_returned || came_back && lane.backlog.first_index().is_none_or(|first| index < first) {
+            if came_back {
                 self.came_back.add(&entry);
                 lane.returned.insert(index, entry);
             } else {
