@@ -174,6 +174,10 @@ impl Gate for LinkGate<'_> {
         true
     }
 
+    fn sends_receipts(&self, consumer: ConsumerId) -> bool {
+        self.links.get(&consumer.connection).is_some_and(|link| link.outbox.relay().sends_receipts)
+    }
+
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
         let Some(link) = self.links.get_mut(&consumer.connection) else { return };
         link.unbooked += cost;

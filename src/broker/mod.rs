@@ -68,7 +68,7 @@ pub use authority::{
 };
 pub use chunks::read_from as read_chunks;
 pub use metadata::{Existed, Kept, Outcome, Refusal, is_predeclared};
-pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox};
+pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox, Relay};
 pub use recall::Recalled;
 pub use registry::{Registered, Registry};
 pub use session::{Pending, Session, Verdict};

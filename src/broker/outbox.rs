@@ -139,7 +139,16 @@ pub struct Outbox {
     starved: AtomicBool,
     /// Bytes of direct replies in `events`.
     replies: AtomicUsize,
-    has_replica: bool,
+    relay: Relay,
+}
+
+/// What the node of a client does for it, if that is another one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Relay {
+    /// It takes referrals of readers of streams.
+    pub has_replica: bool,
+    /// It acknowledges what the client takes without acknowledging, as soon as it has that.
+    pub sends_receipts: bool,
 }
 
 impl Outbox {
@@ -160,7 +169,7 @@ impl Outbox {
             delivery_max: AtomicI64::new(delivery_max),
             starved: AtomicBool::new(false),
             replies: AtomicUsize::new(0),
-            has_replica: false,
+            relay: Relay::default(),
         }
     }
 
@@ -171,15 +180,15 @@ impl Outbox {
         self
     }
 
-    /// The same for a client of another node, if that one takes referrals of readers of streams.
+    /// The same for a client of another node.
     #[must_use]
-    pub fn with_replica(mut self, has_replica: bool) -> Self {
-        self.has_replica = has_replica;
+    pub fn with_relay(mut self, relay: Relay) -> Self {
+        self.relay = relay;
         self
     }
 
-    pub(super) fn has_replica(&self) -> bool {
-        self.has_replica
+    pub(super) fn relay(&self) -> Relay {
+        self.relay
     }
 
     /// Adds a batch and wakes the connection, once.

@@ -51,7 +51,8 @@ impl Gate for ReadingGate<'_> {
     }
 
     fn has_replica(&self, consumer: ConsumerId) -> bool {
-        !self.has_tracing && self.gate.links.get(&consumer.connection).is_some_and(|link| link.outbox.has_replica())
+        !self.has_tracing
+            && self.gate.links.get(&consumer.connection).is_some_and(|link| link.outbox.relay().has_replica)
     }
 
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {

@@ -362,7 +362,8 @@ pub struct Delivery {
     /// Of the connection's delivery credit, in bytes.
     pub cost: usize,
     pub redelivered: bool,
-    /// It is not to leave before all is durable that its queue had for the log until then.
+    /// It is not to leave before all is durable that its queue had for the log until then. Without acknowledgements it may stay in its
+    /// queue until the consumer's node says that it has it.
     pub durably: bool,
     /// Its index is one above its offset in a stream, of which the client is told.
     pub is_of_stream: bool,

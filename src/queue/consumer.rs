@@ -497,7 +497,6 @@ impl Consumers {
                 State::Yielding => assert!(self.active == Some(slot) && holder.unacked > 0),
                 State::Left => assert!(holder.unacked > 0, "a holder that left holds something"),
             }
-            assert!(!holder.no_ack || holder.unacked == 0, "automatic acknowledgement leaves nothing");
         }
         let waiting = holders().filter(|(_, holder)| holder.state == State::Waiting).count();
         assert_eq!(waiting, self.waiting.len(), "waiting consumers are in line");

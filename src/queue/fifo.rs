@@ -444,9 +444,9 @@ impl Fifo {
         let Some(slot) = self.consumers.find(consumer) else { return };
         let mut count = 0;
         for MessageIndex(index) in indexes {
-            let Some((entry, delivered)) = self.unacked.remove(*index, slot) else { continue };
+            let Some(Unacked { entry, delivered, hold, .. }) = self.unacked.remove(*index, slot) else { continue };
             count += 1;
-            if outcome == SettleOutcome::Ack {
+            if outcome == SettleOutcome::Ack && hold != Hold::InTransit {
                 self.tally.acked += 1;
                 self.tally.processing.add(now.0.saturating_sub(delivered.0));
             }
@@ -484,7 +484,8 @@ impl Fifo {
         if let Some(timeout_ms) = held.filter(|holder| holder.unacked > 0).and_then(|holder| self.timeout_of(holder)) {
             self.next_timeout = self.next_timeout.min(now.plus(timeout_ms));
         }
-        (0..held.map_or(0, |holder| holder.unacked)).for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
+        (0..held.filter(|holder| !holder.no_ack).map_or(0, |holder| holder.unacked))
+            .for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
         self.checkout(now, gate, effects);
         Reply::Subscribed
     }
@@ -528,17 +529,14 @@ impl Fifo {
         let taken = self.ready.pop().expect("the head is in memory");
         let again = if taken.redelivered { self.acquire_again(taken.index, &taken.entry.message) } else { None };
         let message = again.unwrap_or_else(|| taken.entry.message.clone());
-        let mode = if no_ack { AckMode::Automatic } else { AckMode::Manual };
-        gate.spend(holder, message.cost(), mode);
+        let hold = if no_ack { self.transit(holder, taken.index, &message, gate) } else { Some(Hold::Delivered) };
+        gate.spend(holder, message.cost(), if hold.is_some() { AckMode::Manual } else { AckMode::Automatic });
         self.note_delivered(taken.index, &taken.entry.message);
         self.count_delivery(now, taken.redelivered, &taken.entry.message);
-        match mode {
-            AckMode::Manual => self.tally.got += 1,
-            AckMode::Automatic => self.tally.got_auto_ack += 1,
-        }
-        if mode == AckMode::Manual {
+        *if no_ack { &mut self.tally.got_auto_ack } else { &mut self.tally.got } += 1;
+        if let Some(hold) = hold {
             let slot = self.consumers.getter(holder, self.options.consumer_timeout_ms);
-            self.hold(now, slot, taken.index, taken.entry, Hold::Delivered);
+            self.hold(now, slot, taken.index, taken.entry, hold);
         } else {
             self.records.left(taken.index, &taken.entry.message);
         }
@@ -602,6 +600,8 @@ impl Fifo {
         for (slot, consumer) in holding {
             let entries = self.unacked.remove_all(&held[&slot], slot, |entry| self.priorities.lane_of(&entry.message));
             let count = entries.len();
+            // It has not failed at what never reached it.
+            let how = if self.is_automatic(slot) { Return::GivenBack } else { how };
             for (index, entry) in entries {
                 self.take_back(now, (index, entry), how, effects);
             }
@@ -666,7 +666,8 @@ impl Fifo {
         let again = if redelivered { self.acquire_again(index, &entry.message) } else { None };
         let cost = again.as_ref().unwrap_or(&entry.message).cost();
         let told = MessageIndex(index);
-        let durably = self.options.quorum.is_some();
+        let hold = if no_ack { self.transit(consumer, index, &entry.message, gate) } else { Some(Hold::Delivered) };
+        let durably = self.options.quorum.is_some() || hold == Some(Hold::InTransit);
         self.count_delivery(now, redelivered, &entry.message);
         let deliver = |message| {
             let message = again.unwrap_or(message);
@@ -680,19 +681,35 @@ impl Fifo {
                 message,
             })
         };
-        // Made in its place: made first and then copied costs more than all else here.
         if no_ack {
             self.tally.delivered_auto_ack += 1;
             gate.spend(consumer, cost, AckMode::Automatic);
-            self.records.left(index, &entry.message);
-            effects.extend(iter::once_with(|| deliver(entry.message)));
         } else {
             self.tally.delivered += 1;
             gate.spend(consumer, cost, AckMode::Manual);
+        }
+        // Made in its place: made first and then copied costs more than all else here.
+        if let Some(hold) = hold {
             effects.extend(iter::once_with(|| deliver(entry.message.clone())));
-            self.hold(now, turn.slot, index, entry, Hold::Delivered);
+            self.hold(now, turn.slot, index, entry, hold);
+        } else {
+            self.records.left(index, &entry.message);
+            effects.extend(iter::once_with(|| deliver(entry.message)));
         }
         self.consumers.served(turn);
+    }
+
+    /// How a message is held that somebody takes without acknowledging it, if it is.
+    #[inline]
+    fn transit(&self, taker: ConsumerId, index: u64, message: &Message, gate: &impl Gate) -> Option<Hold> {
+        // Neither publisher nor consumer has asked for safety, and no disk is to be in their way.
+        let passes = || self.records.is_arriving(index) && !message.is_persistent() && self.options.quorum.is_none();
+        (self.is_logged(message) && !passes() && gate.sends_receipts(taker)).then_some(Hold::InTransit)
+    }
+
+    /// Whether the holder is a consumer that acknowledges nothing.
+    fn is_automatic(&self, slot: u32) -> bool {
+        self.consumers.holder(slot).is_some_and(|holder| holder.no_ack)
     }
 
     /// A message may have been delivered from now on, whatever becomes of the broker.
@@ -730,7 +747,9 @@ impl Fifo {
 
     /// Counts deliveries that were taken out of the unacknowledged ones.
     fn released(&mut self, now: Timestamp, slot: u32, consumer: ConsumerId, count: usize, gate: &mut impl Gate) {
-        gate.settled(consumer, count);
+        if !self.is_automatic(slot) {
+            gate.settled(consumer, count);
+        }
         self.consumers.settled(slot, count);
         if self.unacked.is_empty() {
             self.next_timeout = NEVER;
@@ -811,7 +830,7 @@ impl Fifo {
     /// The end: everything is dropped, and nobody owes a settlement any more.
     fn finish(&mut self, gate: &mut impl Gate) {
         for slot in self.consumers.matching(|_| true) {
-            if let Some(holder) = self.consumers.holder(slot).filter(|holder| holder.unacked > 0) {
+            if let Some(holder) = self.consumers.holder(slot).filter(|holder| holder.unacked > 0 && !holder.no_ack) {
                 gate.settled(holder.id, holder.unacked);
             }
         }

@@ -362,6 +362,10 @@ pub trait Gate {
     fn has_replica(&self, _consumer: ConsumerId) -> bool {
         false
     }
+    /// Whether this consumer or get holder is a client of another node, which acknowledges for it what it takes without acknowledging.
+    fn sends_receipts(&self, _consumer: ConsumerId) -> bool {
+        false
+    }
     /// A delivery of `cost` bytes (`Message::cost`) was made to this consumer or get holder.
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode);
     /// `count` manual deliveries of this consumer or get holder are unacknowledged no more; never 0.

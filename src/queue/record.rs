@@ -176,6 +176,12 @@ impl Records {
         }
     }
 
+    /// Whether this is the message that comes in.
+    #[inline]
+    pub(super) fn is_arriving(&self, index: u64) -> bool {
+        self.arriving == index
+    }
+
     pub(super) fn set_all(&mut self, all: bool) {
         self.all = all;
     }

@@ -31,6 +31,8 @@ pub(super) struct Unacked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hold {
     Delivered,
+    /// Its holder acknowledges nothing, and is a client of another node: until that has it, it must not be lost with this one.
+    InTransit,
     /// It is being moved. It may go back into a block, so it stays whole.
     Lifted,
 }
@@ -63,7 +65,7 @@ impl UnackedMap {
     pub(super) fn shed(&mut self, may: impl Fn(u64, &Entry) -> bool) {
         let window = (self.base..).zip(&mut self.window).filter_map(|(index, slot)| Some((index, slot.as_mut()?)));
         for (index, unacked) in window.chain(self.stragglers.iter_mut().map(|(index, unacked)| (*index, unacked))) {
-            if unacked.hold == Hold::Delivered && may(index, &unacked.entry) {
+            if unacked.hold != Hold::Lifted && may(index, &unacked.entry) {
                 self.census.shed(&mut unacked.entry);
             }
         }
@@ -106,10 +108,9 @@ impl UnackedMap {
     }
 
     /// Takes out a message when `holder` holds it.
-    /// With it comes when it was delivered.
-    pub(super) fn remove(&mut self, index: u64, holder: u32) -> Option<(Entry, Timestamp)> {
+    pub(super) fn remove(&mut self, index: u64, holder: u32) -> Option<Unacked> {
         let slot = index.checked_sub(self.base).and_then(|at| usize::try_from(at).ok());
-        let Unacked { entry, delivered, .. } = match slot.and_then(|at| self.window.get_mut(at)) {
+        let unacked = match slot.and_then(|at| self.window.get_mut(at)) {
             Some(slot) if slot.as_ref().is_some_and(|unacked| unacked.holder == holder) => {
                 let unacked = slot.take()?;
                 self.in_window = self.in_window.checked_sub(1).expect("a message in the window leaves it once");
@@ -121,8 +122,8 @@ impl UnackedMap {
                 _ => return None,
             },
         };
-        self.census.remove(&entry);
-        Some((entry, delivered))
+        self.census.remove(&unacked.entry);
+        Some(unacked)
     }
 
     /// The indexes of what these holders have, ascending for each.
@@ -148,8 +149,8 @@ impl UnackedMap {
         priority: impl Fn(&Entry) -> u8,
     ) -> Vec<(u64, Entry)> {
         let mut all: Vec<_> = indexes.iter().filter_map(|index| Some((*index, self.remove(*index, holder)?))).collect();
-        all.sort_by_key(|(_, (entry, delivered))| (*delivered, std::cmp::Reverse(priority(entry))));
-        all.into_iter().map(|(index, (entry, _))| (index, entry)).collect()
+        all.sort_by_key(|(_, Unacked { entry, delivered, .. })| (*delivered, std::cmp::Reverse(priority(entry))));
+        all.into_iter().map(|(index, unacked)| (index, unacked.entry)).collect()
     }
 
     /// All messages, in no particular but always the same order.

@@ -13,6 +13,7 @@
 mod client;
 mod kept;
 mod publishes;
+mod receipts;
 mod session;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use std::mem;
 
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
+use super::receipts::Receipts;
 use super::{BadFrame, Frames, Incoming, News, Telling, append};
 use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
@@ -55,7 +56,8 @@ struct Channel {
 
 impl Channel {
     /// It is being closed; bytes of the publishes that end with it. The others are kept until its end is answered.
-    fn close(&mut self) -> usize {
+    fn close(&mut self, receipts: &mut Receipts) -> usize {
+        self.consumers.iter().for_each(|request| receipts.end(request.consumer));
         (self.asked, self.is_closing) = (None, true);
         let uncommitted = if self.publishes.are_transactional() { self.publishes.clear() } else { 0 };
         uncommitted + if self.has_failed { self.publishes.clear() + self.unasked.clear() } else { 0 }
@@ -139,6 +141,7 @@ pub struct RemoteSession {
     referrals: VecDeque<Box<Referred>>,
     /// Consumers from which a queue has taken back what they left unanswered, the latest last.
     timed_out: VecDeque<ConsumerId>,
+    receipts: Receipts,
     settled: VecDeque<Settlement>,
     settled_count: usize,
     /// The number of the `Sync` that is under way, and how many of the settlements it covers.
@@ -175,6 +178,7 @@ impl RemoteSession {
             offsets: BTreeMap::new(),
             referrals: VecDeque::new(),
             timed_out: VecDeque::new(),
+            receipts: Receipts::default(),
             settled: VecDeque::new(),
             settled_count: 0,
             syncing: None,
@@ -231,8 +235,22 @@ impl RemoteSession {
             self.note(&mut request, now);
             self.tell(&request);
         }
+        self.sync_if_due(now);
+    }
+
+    /// At once, never among what waits: the end of their channel may be there.
+    fn send_receipts(&mut self, now: Timestamp) {
+        for mut request in self.receipts.take().into_iter().map(Request::Settle) {
+            self.note(&mut request, now);
+            self.tell(&request);
+            self.sync_if_due(now);
+        }
+    }
+
+    /// Asks whether the log has what was settled.
+    fn sync_if_due(&mut self, now: Timestamp) {
         let is_due = self.settled_count >= SETTLED_MIN || now >= self.last_sync.1.plus(SETTLED_MS);
-        if self.syncing.is_none() && !self.settled.is_empty() && is_due {
+        if self.is_current && self.syncing.is_none() && !self.settled.is_empty() && is_due {
             let number = self.last_sync.0 + 1;
             (self.last_sync, self.syncing) = ((number, now), Some((number, self.settled.len())));
             self.tell(&Request::Sync { number });
@@ -261,10 +279,14 @@ impl RemoteSession {
     /// It is nothing that a node of this broker sends.
     pub fn receive(&mut self, input: &[u8], now: Timestamp, events: &mut Vec<Event>) -> Result<(), BadFrame> {
         self.frames.add(input);
-        while let Some(event) = self.frames.next()? {
-            self.hear(event, now, events);
-        }
-        Ok(())
+        let outcome = loop {
+            match self.frames.next() {
+                Ok(Some(event)) => self.hear(event, now, events),
+                end => break end.map(drop),
+            }
+        };
+        self.send_receipts(now);
+        outcome
     }
 
     /// The frame that the other node has begun to send.
@@ -306,6 +328,7 @@ impl RemoteSession {
     }
 
     fn note_delivery(&mut self, queue: QueueId, delivery: &Delivery) {
+        self.receipts.note_delivery(queue, delivery);
         let serial = delivery.consumer.serial;
         if delivery.is_of_stream {
             // Its index is one above its offset.
@@ -541,11 +564,11 @@ impl RemoteSession {
             }
             Request::CloseChannel(reference) => {
                 let Some(channel) = self.channels.get_mut(&reference.serial) else { return };
-                self.kept.remove(channel.close());
+                self.kept.remove(channel.close(&mut self.receipts));
             }
             Request::CloseConnection => {
                 self.is_closing = true;
-                self.kept.remove(self.channels.values_mut().map(Channel::close).sum());
+                self.kept.remove(self.channels.values_mut().map(|channel| channel.close(&mut self.receipts)).sum());
             }
             Request::CheckConsumer { .. } | Request::DeliveriesSent { .. } | Request::Sync { .. } => {}
             Request::Progress { .. } | Request::AskOfStreams { .. } | Request::OrderOfStream { .. } => {
@@ -556,6 +579,7 @@ impl RemoteSession {
 
     /// What the next leader says to something that it is told first.
     fn hear_awaited(&mut self, event: Event, now: Timestamp, events: &mut Vec<Event>) {
+        self.send_receipts(now);
         self.awaited = None;
         if matches!(event, Event::LoginRefused | Event::Exception { channel: None, .. }) {
             let text = "the user may not log in any more".to_owned();
@@ -665,7 +689,13 @@ impl RemoteSession {
                 if let Answer::Reading(offset) = answer {
                     self.offsets.insert(request.consumer.serial, *offset);
                 }
+                self.receipts.begin(&request);
                 channel.consumers.push(ConsumeRequest { resumes: true, ..request });
+            }
+            Some(Ask::Get { no_ack: true, holder, .. }) => {
+                if let Answer::Got { queue, index, .. } = answer {
+                    self.receipts.add(*queue, holder, *index);
+                }
             }
             Some(Ask::Cancel { consumer, .. }) => self.forget(consumer),
             Some(Ask::Commit { .. }) => self.kept.add(channel.publishes.note_committed()),
@@ -692,8 +722,9 @@ impl RemoteSession {
     fn fail(&mut self, serial: u32) {
         let Some(channel) = self.channels.get_mut(&serial) else { return };
         (channel.asked, channel.has_failed) = (None, true);
+        channel.consumers.iter().for_each(|request| self.receipts.end(request.consumer));
         if channel.is_closing {
-            self.kept.remove(channel.close());
+            self.kept.remove(channel.close(&mut self.receipts));
         }
     }
 
@@ -713,6 +744,7 @@ impl RemoteSession {
     }
 
     fn forget(&mut self, consumer: ConsumerId) {
+        self.receipts.end(consumer);
         self.readers.remove(&consumer.serial);
         self.offsets.remove(&consumer.serial);
         for channel in self.channels.values_mut() {

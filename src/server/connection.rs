@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
-use crate::broker::{Eventually, Outbox, Pending, Session, Verdict};
+use crate::broker::{Eventually, Outbox, Pending, Relay, Session, Verdict};
 use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::output::Output;
@@ -152,7 +152,7 @@ pub(super) async fn converse(
     }
     let id = ConnectionId(guest.connection);
     let link = Link::of_guest(&guest);
-    let Joined { record, outbox } = join(&shared, id, &link, guest.has_replica);
+    let Joined { record, outbox } = join(&shared, id, &link, guest.relay());
     record.facts.lock().node = Some(node);
     let mut protocol = RemoteClient::new(&record);
     protocol.keep_input(&std::mem::take(&mut first));
@@ -183,9 +183,9 @@ struct Joined {
     outbox: Arc<Outbox>,
 }
 
-/// Makes a connection known to everybody; its own node may take referrals.
-fn join(shared: &Shared, id: ConnectionId, link: &Link, has_replica: bool) -> Joined {
-    let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit).with_replica(has_replica);
+/// Makes a connection known to everybody.
+fn join(shared: &Shared, id: ConnectionId, link: &Link, relay: Relay) -> Joined {
+    let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit).with_relay(relay);
     let outbox = Arc::new(outbox.sharing(shared.broker.credit_pool()));
     let record = shared.broker.registry.add(id, facts(link, shared.clock.now()), &outbox);
     if let Some(alarm) = shared.alarms.current() {
@@ -217,7 +217,7 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link, false);
+    let Joined { record, outbox } = join(&shared, id, &link, Relay::default());
     let mut protocol = Connection::new(shared.amqp.load_full(), id, seed, accepted).with_record(&record);
     if let Some(user) = external {
         protocol.offer_external(user);
@@ -238,12 +238,12 @@ async fn stream_since(
     // Nodes of earlier releases do not number them.
     let (guest, node) = elsewhere.filter(|(guest, _)| guest.connection != 0).unzip();
     let id = guest.as_ref().map_or_else(|| shared.broker.new_connection_id(), |guest| ConnectionId(guest.connection));
-    let has_replica = guest.as_ref().is_some_and(|guest| guest.has_replica);
+    let relay = guest.as_ref().map(Guest::relay).unwrap_or_default();
     let Ok(seed) = getrandom::u64() else {
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link, has_replica);
+    let Joined { record, outbox } = join(&shared, id, &link, relay);
     record.facts.lock().node = node;
     record.facts.lock().protocol = Protocol::Stream;
     let address = guest.and_then(|guest| guest.advertised).unwrap_or_else(|| advertising::here(&shared.streams, &link));

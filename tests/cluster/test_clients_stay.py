@@ -780,3 +780,26 @@ def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="user limit of 1"):
             # Its node opens the channel without asking the leader, whose refusal comes before any answer.
             connections[0].channel().exchange_declare("amq.direct", passive=True)
+
+
+def test_who_acknowledges_nothing_gets_everything_once():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node, count = cluster.leader(), followers(cluster)[0], 5000
+        channel, got = connect(node.amqp).channel(), {"classic": [], "quorum": []}
+        for kind in got:
+            channel.queue_declare(kind, durable=True, arguments={"x-queue-type": kind})
+            channel.basic_consume(kind, lambda _, method, __, body: got[method.routing_key].append(int(body)), auto_ack=True)
+        publishing = connect(leader.amqp).channel()
+        publishing.tx_select()
+        # So that more is on its way than the sockets between the two nodes take.
+        for number in range(count):
+            for kind in got:
+                publishing.basic_publish("", kind, b"%1000d" % number, PERSISTENT)
+        node.freeze()
+        publishing.tx_commit()
+        leader.end()
+        node.signal(signal.SIGCONT)
+        eventually(lambda: channel.connection.sleep(0.5) or [numbers[-1:] for numbers in got.values()], [[count - 1]] * 2)
+        assert all(numbers == list(range(count)) for numbers in got.values()), [len(numbers) for numbers in got.values()]
+        eventually(lambda: [queue["messages"] for queue in get(node, "queues")], [0, 0])

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::super::ready::TakenAt;
-use super::super::unacked::Hold;
+use super::super::unacked::{Hold, Unacked};
 use super::super::{DeathHistory, Effect};
 use super::{Fifo, NEVER};
 use crate::model::browse::Home;
@@ -53,7 +53,7 @@ impl Fifo {
             self.request_loads(effects);
             return false;
         }
-        if let Some((entry, _)) = self.unacked.remove(home.index, slot) {
+        if let Some(Unacked { entry, .. }) = self.unacked.remove(home.index, slot) {
             self.consumers.settled(slot, 1);
             self.ready.put_back(home, entry, &mut self.records);
             // There may be too many now.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::super::backlog::NEVER;
 use super::super::consumer::Holder;
+use super::super::unacked::Hold;
 use super::super::{Effect, Gate};
 use super::returns::Return;
 use super::{EXACT_TIMEOUTS_MAX, Fifo};
@@ -16,7 +17,7 @@ impl Fifo {
         let (mut next, mut longest) = (NEVER, 0);
         // By the consumers' order of registration.
         let mut late: BTreeSet<(u64, u32)> = BTreeSet::new();
-        for (_, unacked) in self.unacked.iter() {
+        for (_, unacked) in self.unacked.iter().filter(|(_, unacked)| unacked.hold != Hold::InTransit) {
             let holder = self.consumers.holder(unacked.holder).filter(|holder| !holder.timed_out);
             let Some((holder, timeout_ms)) = holder.and_then(|holder| Some((holder, self.timeout_of(holder)?))) else {
                 continue;

@@ -341,6 +341,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         seed: seed.rotate_left(32),
         resumes: false,
         has_replica: true,
+        sends_receipts: true,
         advertised: None,
         leader: None,
         is_lost: false,

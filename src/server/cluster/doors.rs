@@ -181,6 +181,7 @@ impl Entrance {
             seed: 0,
             resumes: false,
             has_replica: true,
+            sends_receipts: false,
             advertised,
             leader: None,
             is_lost: false,

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::broker::Relay;
 use crate::model::tls::TlsFacts;
 use crate::protocol::streams::Address;
 use crate::raft::History;
@@ -110,6 +111,9 @@ pub(in crate::server) struct Guest {
     /// Its node takes referrals of readers of streams. Those of earlier releases do not.
     #[serde(default)]
     pub(in crate::server) has_replica: bool,
+    /// Likewise [`Relay::sends_receipts`].
+    #[serde(default)]
+    pub(in crate::server) sends_receipts: bool,
     /// Of a client of the stream protocol: the address that it is told of its node.
     #[serde(default)]
     pub(in crate::server) advertised: Option<Address>,
@@ -119,6 +123,12 @@ pub(in crate::server) struct Guest {
     /// It is not to be let in: its node only says that its link is lost. Nodes of earlier releases take that for an attempt in vain.
     #[serde(default)]
     pub(in crate::server) is_lost: bool,
+}
+
+impl Guest {
+    pub(in crate::server) fn relay(&self) -> Relay {
+        Relay { has_replica: self.has_replica, sends_receipts: self.sends_receipts }
+    }
 }
 
 /// What the node says that connects.

@@ -29,6 +29,9 @@ pub(super) enum Action {
     Publish,
     Get,
     Consume,
+    /// The same two with automatic acknowledgement.
+    Grab,
+    Swallow,
     Cancel,
     Acknowledge,
     Requeue,
@@ -36,19 +39,23 @@ pub(super) enum Action {
 }
 
 impl Action {
-    pub(super) const WEIGHTS: [(Self, usize); 8] = [
+    pub(super) const WEIGHTS: [(Self, usize); 10] = [
         (Self::Publish, 12),
         (Self::Acknowledge, 12),
         (Self::Requeue, 4),
         (Self::Reject, 2),
         (Self::Get, 2),
         (Self::Consume, 3),
+        (Self::Grab, 1),
+        (Self::Swallow, 1),
         (Self::Cancel, 1),
         (Self::Declare, 1),
     ];
 
-    pub(super) fn suits(self, kind: Kind) -> bool {
-        kind != Kind::Stream || self != Self::Get
+    pub(super) fn suits(self, seat: Seat, kind: Kind) -> bool {
+        // What is on its way to a client of the node that leads is lost with that.
+        let is_automatic = matches!(self, Self::Grab | Self::Swallow);
+        if kind == Kind::Stream { self != Self::Get && !is_automatic } else { seat == Seat::Relay || !is_automatic }
     }
 
     fn draw(dice: &mut Dice) -> Self {
@@ -68,6 +75,7 @@ pub(super) enum Start {
 #[derive(Debug)]
 struct Consumer {
     id: ConsumerId,
+    /// Who has none acknowledges nothing.
     prefetch: u16,
     /// In which it began.
     term: u64,
@@ -147,7 +155,7 @@ impl Client {
 
     /// Does it if it can be done; a channel waits for its answers.
     pub(super) fn perform(&mut self, action: Action, kind: Kind, dice: &mut Dice, oracle: &mut Oracle) {
-        if self.asked.is_some() || !action.suits(kind) {
+        if self.asked.is_some() || !action.suits(self.seat, kind) {
             return;
         }
         let action = if oracle.declared[kind as usize] { action } else { Action::Declare };
@@ -155,19 +163,20 @@ impl Client {
         match (action, consumer) {
             (Action::Declare, _) => self.declare(kind),
             (Action::Publish, _) => self.publish(kind, dice.below(600), oracle),
-            (Action::Get, _) => {
+            (Action::Get | Action::Grab, _) => {
                 let holder = self.consumer(channel(self.id).serial);
-                self.ask(action, kind, Ask::Get { queue: kind.name().into(), no_ack: false, holder });
+                self.ask(action, kind, Ask::Get { queue: kind.name().into(), no_ack: action == Action::Grab, holder });
             }
             (Action::Consume, None) => {
                 let offset = dice.up_to(oracle.stream_end() + 3) - 1;
                 let start = dice.pick(&[Start::At(0), Start::At(offset), Start::Last, Start::Next]);
                 self.consume(kind, dice.pick(&[1, 3, 8]), start);
             }
+            (Action::Swallow, None) => self.consume(kind, 0, Start::Next),
             (Action::Cancel, Some(consumer)) => {
                 self.ask(action, kind, Ask::Cancel { consumer, tag: kind.name().into() })
             }
-            (Action::Consume | Action::Cancel, _) => {}
+            (Action::Consume | Action::Swallow | Action::Cancel, _) => {}
             (Action::Acknowledge, _) => {
                 (0..dice.up_to(3)).for_each(|_| self.settle(kind, SettleOutcome::Ack, dice, oracle))
             }
@@ -202,7 +211,7 @@ impl Client {
             wants_last: matches!(start, Start::Last),
         });
         let (queue, tag) = (kind.name().into(), kind.name().into());
-        let (no_ack, exclusive, resumes) = (false, false, false);
+        let (no_ack, exclusive, resumes) = (prefetch == 0, false, false);
         let request = ConsumeRequest { consumer: id, queue, tag, prefetch, no_ack, exclusive, arguments, resumes };
         self.ask(Action::Consume, kind, Ask::Consume(request));
     }
@@ -321,10 +330,13 @@ impl Client {
                 // The answer has waited for all that the queue did before.
                 self.know_settled(&[kind], oracle);
             }
-            (Action::Get, Answer::Got { queue, index, redelivered, message, .. }) => {
+            (Action::Get | Action::Grab, Answer::Got { queue, index, redelivered, message, .. }) => {
                 let receipt = Receipt { client: self.id, term: self.term, redelivered };
                 self.take(kind, (queue, self.consumer(channel(self.id).serial), index), &message, receipt, oracle);
                 self.requests.push(Request::DeliveriesSent { bytes: message.cost() });
+                if action == Action::Grab {
+                    self.end_last(oracle);
+                }
             }
             (Action::Consume, Answer::Reading(offset)) => {
                 let reader = self.consumers[kind as usize].as_mut().unwrap();
@@ -333,7 +345,7 @@ impl Client {
                 }
             }
             (Action::Cancel, Answer::Done) => self.consumers[kind as usize] = None,
-            (Action::Get, Answer::Empty) | (Action::Consume, Answer::Done) => {}
+            (Action::Get | Action::Grab, Answer::Empty) | (Action::Consume, Answer::Done) => {}
             (action, answer) => panic!("{answer:?} is no answer to {action:?}"),
         }
     }
@@ -344,8 +356,9 @@ impl Client {
         let found = consumers.find_map(|(kind, consumer)| Some((kind, consumer.as_mut().filter(|it| it.id == id)?)));
         let (kind, consumer) = found.expect("what is delivered is for a consumer");
         let held = self.held.iter().filter(|holding| holding.delivery.1 == id).count();
+        let is_automatic = consumer.prefetch == 0;
         assert!(
-            self.has_lapsed || held < usize::from(consumer.prefetch),
+            self.has_lapsed || is_automatic || held < usize::from(consumer.prefetch),
             "more than the prefetch: {kind:?}, {consumer:?}"
         );
         if consumer.term != self.term {
@@ -366,6 +379,14 @@ impl Client {
         let receipt = Receipt { client: self.id, term: self.term, redelivered };
         self.take(kind, (queue, id, index), &delivery.message, receipt, oracle);
         self.requests.push(Request::DeliveriesSent { bytes: cost });
+        if is_automatic {
+            self.end_last(oracle);
+        }
+    }
+
+    /// The message that it has just got needs no acknowledgement.
+    fn end_last(&mut self, oracle: &mut Oracle) {
+        oracle.end(self.held.pop().unwrap().number, self.id);
     }
 
     fn take(

@@ -185,7 +185,8 @@ impl World {
         watch(0, &(self.beat, at, id, "goes on with", leader));
         let (term, host, line) = (house.term, (leader, self.process(leader).life), Rc::default());
         let (now, there) = (self.machines[at].now, self.machines[leader].now);
-        self.process_mut(leader).house.as_mut().unwrap().host(at, (id, former_term), Rc::clone(&line), there);
+        let client = (id, former_term, self.mutation.relay());
+        self.process_mut(leader).house.as_mut().unwrap().host(at, client, Rc::clone(&line), there);
         let (guest, mut events) = (&mut self.machines[at].process.as_mut().unwrap().guest, Vec::new());
         (guest.line, guest.host, guest.patience, guest.client.term) = (Some(line), host, None, term);
         guest.client.has_lapsed =

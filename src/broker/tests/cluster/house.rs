@@ -12,7 +12,7 @@ use super::oracle::Oracle;
 use super::{Mood, World, watch};
 use crate::broker::journal::{Held, Submission};
 use crate::broker::tests::{PEER, define_guest, settings};
-use crate::broker::{Broker, BrokerSettings, OpenError, Outbox, Session};
+use crate::broker::{Broker, BrokerSettings, OpenError, Outbox, Relay, Session};
 use crate::log::CommitError;
 use crate::model::claim::Claims;
 use crate::model::front_end::FrontEnd;
@@ -56,8 +56,8 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(broker: &Arc<Broker>, id: ConnectionId, seat: Seat) -> Self {
-        let outbox = Arc::new(Outbox::new(1_000_000, 16_000).with_replica(seat == Seat::Relay));
+    fn new(broker: &Arc<Broker>, id: ConnectionId, relay: Relay) -> Self {
+        let outbox = Arc::new(Outbox::new(1_000_000, 16_000).with_relay(relay));
         Self { session: Session::new(broker, &outbox, id, PEER, id.0), outbox }
     }
 
@@ -78,7 +78,7 @@ impl Connection {
 impl Resident {
     fn new(broker: &Arc<Broker>, term: u64) -> Self {
         let id = broker.new_connection_id();
-        Self { client: Client::new(id, Seat::Leader, term), connection: Connection::new(broker, id, Seat::Leader) }
+        Self { client: Client::new(id, Seat::Leader, term), connection: Connection::new(broker, id, Relay::default()) }
     }
 
     fn serve(&mut self, oracle: &mut Oracle, now: Timestamp) {
@@ -106,9 +106,15 @@ impl Hosted {
 
 impl House {
     /// Lets a client of a node in.
-    pub(super) fn host(&mut self, at: usize, client: (ConnectionId, u64), line: Rc<RefCell<Line>>, now: Timestamp) {
-        let (id, former_term) = client;
-        let mut connection = Connection::new(&self.broker, id, Seat::Relay);
+    pub(super) fn host(
+        &mut self,
+        at: usize,
+        client: (ConnectionId, u64, Relay),
+        line: Rc<RefCell<Line>>,
+        now: Timestamp,
+    ) {
+        let (id, former_term, relay) = client;
+        let mut connection = Connection::new(&self.broker, id, relay);
         if former_term > 0 {
             connection.session.resume_connection(now);
         }

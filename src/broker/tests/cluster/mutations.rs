@@ -3,7 +3,7 @@
 use std::panic;
 
 use super::{SEEDS, run};
-use crate::broker::{Broker, Journal};
+use crate::broker::{Broker, Journal, Relay};
 use crate::model::claim::Claims;
 use crate::model::request::Event;
 
@@ -14,6 +14,8 @@ pub(super) enum Mutation {
     ForgetsOrigins,
     /// It does not hear what clients hold.
     DropsClaims,
+    /// It forgets a message as it sends it to a consumer that acknowledges nothing.
+    AwaitsNoReceipts,
     ConfirmsEarly,
     /// Consumers of queues get what is not committed, or not committed to have been delivered.
     DeliversEarly,
@@ -22,6 +24,10 @@ pub(super) enum Mutation {
 }
 
 impl Mutation {
+    pub(super) fn relay(self) -> Relay {
+        Relay { has_replica: true, sends_receipts: self != Self::AwaitsNoReceipts }
+    }
+
     pub(super) fn change_claims(self, claims: &mut Claims) {
         if self == Self::DropsClaims {
             claims.connections.iter_mut().for_each(|claim| claim.held.clear());
@@ -36,7 +42,7 @@ impl Mutation {
 
     pub(super) fn change_journal(self, journal: &Journal) {
         journal.tell_early(match self {
-            Self::None | Self::ForgetsOrigins | Self::DropsClaims => return,
+            Self::None | Self::ForgetsOrigins | Self::DropsClaims | Self::AwaitsNoReceipts => return,
             Self::ConfirmsEarly => |event| matches!(event, Event::Confirm { .. }),
             Self::DeliversEarly => |event| match event {
                 Event::Deliver { delivery, .. } => !delivery.is_of_stream,
@@ -61,6 +67,11 @@ fn a_node_that_forgets_where_messages_came_from_is_found() {
 #[test]
 fn a_node_that_gives_away_what_clients_hold_is_found() {
     is_found(Mutation::DropsClaims, "is somebody's");
+}
+
+#[test]
+fn a_message_that_is_lost_between_two_nodes_is_found() {
+    is_found(Mutation::AwaitsNoReceipts, "was confirmed and is lost");
 }
 
 #[test]

@@ -60,8 +60,9 @@ impl Tally {
         all.extend(Fault::ALL.map(Seen::Fault));
         for kind in Kind::ALL {
             all.extend([Seen::Delivered(kind), Seen::WentOn(kind)]);
-            for (action, _) in Action::WEIGHTS.into_iter().filter(|(action, _)| action.suits(kind)) {
-                all.extend([Seat::Leader, Seat::Relay].map(|seat| Seen::Action(seat, kind, action)));
+            for (action, _) in Action::WEIGHTS {
+                let seats = [Seat::Leader, Seat::Relay].into_iter().filter(|seat| action.suits(*seat, kind));
+                all.extend(seats.map(|seat| Seen::Action(seat, kind, action)));
             }
             assert!(self.count(Seen::Confirmed(kind)) >= 20 * seeds, "little is confirmed of {kind:?}");
         }
