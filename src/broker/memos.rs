@@ -39,7 +39,7 @@ pub(super) fn is_log(log: LogId) -> bool {
     log.0 & MEMOS != 0
 }
 
-/// Whether a queue's only memo is [`Memo::Consumed`]: it is to end with its consumers, also if they end with the node that leads. A
+/// Whether a queue notes [`Memo::Consumed`]: it is to end with its consumers, also if they end with the node that leads. A
 /// durable one stays then, as it does over a restart.
 pub(super) fn notes_consumers(queue: &Queue) -> bool {
     queue.options.auto_delete && !queue.durable && queue.exclusive.is_none()

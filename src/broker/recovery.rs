@@ -232,12 +232,12 @@ impl Broker {
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
         for queue in queues_of(metadata.topology()) {
             let found = (logs.remove(&queue.id.0), logs.remove(&memos::log_of(queue.id).0));
-            consumed.extend(found.1.as_ref().filter(|_| memos::notes_consumers(&queue)).map(|_| queue.id));
             let shard = usize::from(shard_of(queue.id, count));
             let envelope = adoption(queue, &log, found, &mut claimed, now)?;
-            if let Some(shard) = shards.get_mut(shard) {
-                shard.inbox.push_back(envelope);
+            if let Envelope::Adopt { queue, machine } = &envelope {
+                consumed.extend(machine.was_consumed().then_some(queue.id));
             }
+            shards[shard].inbox.push_back(envelope);
         }
         // What is left are queues whose deletion is in the definitions, and whose records were still there at the end.
         let mut unknown = Batch::default();

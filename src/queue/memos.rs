@@ -40,6 +40,7 @@ pub(super) struct Memos {
     next: u64,
     attempts: BTreeMap<u64, Noted<Attempts>>,
     marks: Vec<(u8, Noted<u64>)>,
+    consumed: Option<Noted<()>>,
     /// Messages whose attempts have changed since the last `take`.
     changed: Vec<u64>,
     /// Memos that are needed no more.
@@ -57,7 +58,14 @@ struct Noted<T> {
 
 impl Default for Memos {
     fn default() -> Self {
-        Self { next: 1, attempts: BTreeMap::new(), marks: Vec::new(), changed: Vec::new(), ended: Settled::default() }
+        Self {
+            next: 1,
+            attempts: BTreeMap::new(),
+            marks: Vec::new(),
+            consumed: None,
+            changed: Vec::new(),
+            ended: Settled::default(),
+        }
     }
 }
 
@@ -67,7 +75,10 @@ impl Memos {
         let mut recovered = Self { next: next.max(1), ..Self::default() };
         for (number, memo) in memos {
             let replaced = match memo {
-                Memo::Consumed => None,
+                Memo::Consumed => recovered
+                    .consumed
+                    .replace(Noted { value: (), memo: number, has_changed: false })
+                    .map(|before| before.memo),
                 Memo::Delivered { lane, through } => {
                     let before = recovered.marks.iter().position(|(other, _)| *other == lane);
                     let before = before.map(|at| recovered.marks.swap_remove(at).1.memo);
@@ -82,6 +93,14 @@ impl Memos {
             recovered.end(replaced.unwrap_or_default());
         }
         recovered
+    }
+
+    pub(super) fn note_consumed(&mut self) {
+        self.consumed.get_or_insert(Noted { value: (), memo: 0, has_changed: true });
+    }
+
+    pub(super) fn was_consumed(&self) -> bool {
+        self.consumed.is_some()
     }
 
     /// The first message that came back.
@@ -139,6 +158,9 @@ impl Memos {
         for (lane, mark) in self.marks.iter_mut().filter(|(_, mark)| mark.has_changed) {
             let memo = Memo::Delivered { lane: *lane, through: MessageIndex(mark.value) };
             replace(mark, memo, &mut self.next, &mut self.ended, made);
+        }
+        if let Some(consumed) = self.consumed.as_mut().filter(|consumed| consumed.has_changed) {
+            replace(consumed, Memo::Consumed, &mut self.next, &mut self.ended, made);
         }
         self.ended.take(ended);
     }

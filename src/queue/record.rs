@@ -18,7 +18,7 @@ use crate::model::message::Message;
 pub enum Durability {
     Durable,
     Transient,
-    /// It survives with all its messages, whatever their publishers say of them.
+    /// All its messages survive what it does, whatever their publishers say of them: a restart, or only that another node leads.
     Whole,
 }
 
@@ -90,7 +90,7 @@ pub struct RecoveredQueue {
     pub held: Vec<(Holder, Loaded)>,
     /// Who was served last, and comes back: with a single active consumer it is that one.
     pub reader: Option<ConsumerId>,
-    /// It does not outlive the broker, which another node goes on with.
+    /// It does not outlive the broker, which another node goes on with. From then on all its messages have records.
     pub is_transient: bool,
 }
 
@@ -256,6 +256,14 @@ impl Records {
 
     pub(super) fn has_memos(&self) -> bool {
         self.memos.is_some()
+    }
+
+    pub(super) fn note_consumed(&mut self) {
+        self.memos.get_or_insert_default().note_consumed();
+    }
+
+    pub(super) fn was_consumed(&self) -> bool {
+        self.memos.as_ref().is_some_and(|memos| memos.was_consumed())
     }
 
     /// The first message that came back and is still there.

@@ -803,3 +803,30 @@ def test_who_acknowledges_nothing_gets_everything_once():
         eventually(lambda: channel.connection.sleep(0.5) or [numbers[-1:] for numbers in got.values()], [[count - 1]] * 2)
         assert all(numbers == list(range(count)) for numbers in got.values()), [len(numbers) for numbers in got.values()]
         eventually(lambda: [queue["messages"] for queue in get(node, "queues")], [0, 0])
+
+
+def test_a_queue_that_is_not_durable_has_its_messages_as_long_as_its_node_lives():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), followers(cluster)[0]
+        channel, publishing = connect(node.amqp).channel(), connect(leader.amqp).channel()
+        publishing.confirm_delivery()
+        queues, held = {"own": {"exclusive": True}, "ranked": {"auto_delete": True, "arguments": {"x-max-priority": 3}}}, []
+        channel.basic_qos(prefetch_count=2)
+        for queue, how in queues.items():
+            channel.queue_declare(queue, **how)
+            for number in range(20):
+                publishing.basic_publish("", queue, str(number), pika.BasicProperties(priority=2))
+            assert channel.basic_get(queue, auto_ack=True)[2] == b"0"
+            channel.basic_consume(queue, lambda *delivery: held.append(delivery[-1]))
+        eventually(lambda: channel.connection.sleep(0.1) or len(held), 4)
+        leader.end()
+        for queue in queues:
+            assert [channel.basic_get(queue, auto_ack=True)[2] for _ in range(10)] == [b"%d" % number for number in range(3, 13)]
+        figures = ("messages_ready", "messages_unacknowledged", "messages_persistent")
+        eventually(lambda: [[queue[figure] for figure in figures] for queue in get(node, "queues")], [[7, 2, 0]] * 2)
+        for other in cluster.running():
+            other.end()
+        for name in "abc":
+            cluster.start(name)
+        assert get(cluster.leader(), "queues") == []

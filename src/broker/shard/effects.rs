@@ -104,6 +104,10 @@ impl Shard {
         let Some(owned) = self.queues.get_mut(&queue) else { return self.is_durable_in_stream(queue, delivery.index) };
         let Some(marks) = &mut owned.marks else { return true };
         if !marks.are_ahead() {
+            if delivery.index.0 > owned.last_record && !delivery.message.is_persistent() {
+                // It has passed through without a record.
+                return true;
+            }
             // What came back from a client of another node waits for the note of its leaving.
             return !owned.machine.is_logged(&delivery.message)
                 || !delivery.redelivered && marks.allow(delivery.index.0, self.turns);

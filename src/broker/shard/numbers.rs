@@ -52,7 +52,7 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
 pub(super) fn publish_storage(owned: &OwnedQueue) {
     let stored = owned.machine.stored();
     for (number, value) in [
-        (QueueNumber::Persistent, stored.persistent),
+        (QueueNumber::Persistent, if owned.definition.durable { stored.persistent } else { 0 }),
         (QueueNumber::Cold, stored.cold),
         (QueueNumber::ColdUnacked, stored.cold_unacked),
         (QueueNumber::ColdBytes, stored.cold_bytes),

@@ -9,7 +9,7 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::request::{Answer, Event, Internal, SettleOutcome};
-use crate::queue::{Command, Durability, Effect, Fifo, Memo, QueueCounts, Refusal, Reply};
+use crate::queue::{Command, Durability, Effect, Fifo, QueueCounts, Refusal, Reply};
 
 use super::super::envelope::AskKind;
 use super::super::link::{Link, LinkGate};
@@ -34,6 +34,8 @@ impl Shard {
         let durability = match (queue.options.quorum, queue.durable) {
             (Some(_), _) => Durability::Whole,
             (None, true) => Durability::Durable,
+            // Its messages are to live as long as the node of its client does.
+            (None, false) if ask.is_some_and(|channel| self.common.is_guest(channel.connection)) => Durability::Whole,
             (None, false) => Durability::Transient,
         };
         let machine = Fifo::new(Arc::new(queue.options.clone()), durability, now);
@@ -54,7 +56,7 @@ impl Shard {
             marked,
             marks: match queue.options.quorum {
                 Some(_) => Some(Box::new(Marks::new(machine.next_index() - 1, marked))),
-                None if self.common.is_shared && queue.durable => {
+                None if self.common.is_shared && machine.durability() != Durability::Transient => {
                     Some(Box::new(Marks::of_records(machine.next_index() - 1)))
                 }
                 None => None,
@@ -62,7 +64,7 @@ impl Shard {
             publishers: queue.options.quorum.map(|_| Box::default()),
             last_record: machine.next_index() - 1,
             recording: false,
-            recorded: queue.durable || machine.next_index() > 1,
+            recorded: queue.durable || machine.next_index() > 1 || machine.has_memos(),
             has_memos: machine.has_memos(),
             waiting: Vec::new(),
             moving: Vec::new(),
@@ -111,10 +113,9 @@ impl Shard {
             owned.waiting.push((command, ask));
             return self.after(queue, now, topology);
         }
-        let is_first = matches!(reply, Reply::Subscribed) && !owned.has_memos;
-        if is_first && self.common.is_shared && memos::notes_consumers(&owned.definition) {
-            (owned.recorded, owned.has_memos) = (true, true);
-            memos::append(&mut self.batch, queue, 1, &Memo::Consumed);
+        if matches!(reply, Reply::Subscribed) && self.common.is_shared && memos::notes_consumers(&owned.definition) {
+            owned.recorded = true;
+            owned.machine.note_consumed();
         }
         let deleted = matches!(reply, Reply::Deleted(_));
         if deleted && owned.dying > 0 {

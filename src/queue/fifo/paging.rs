@@ -15,11 +15,8 @@ impl Fifo {
     /// that are parked, or held by somebody who is still there. Its lease starts at `now`.
     #[must_use]
     pub fn recovered(options: Arc<QueueOptions>, now: Timestamp, queue: RecoveredQueue) -> Self {
-        let durability = match options.quorum {
-            Some(_) => Durability::Whole,
-            None if queue.is_transient => Durability::Transient,
-            None => Durability::Durable,
-        };
+        let durability =
+            if options.quorum.is_some() || queue.is_transient { Durability::Whole } else { Durability::Durable };
         let mut fifo = Self::new(options, durability, now);
         fifo.records.recover_memos(queue.next_memo, queue.memos);
         let mut chunks = queue.chunks;
@@ -79,6 +76,22 @@ impl Fifo {
     /// Indexes that follow each other come as one range, mostly; ranges do not overlap, and are in no particular order.
     pub fn take_settled(&mut self, into: &mut Vec<IndexRange>) {
         self.records.take_settled(into);
+    }
+
+    #[must_use]
+    pub fn durability(&self) -> Durability {
+        self.records.durability()
+    }
+
+    /// Has the log know that it has had a consumer.
+    pub fn note_consumed(&mut self) {
+        self.records.note_consumed();
+    }
+
+    /// Whether that was noted, here or where the queue was before.
+    #[must_use]
+    pub fn was_consumed(&self) -> bool {
+        self.records.was_consumed()
     }
 
     /// Whether the log has memos of it.
