@@ -78,14 +78,16 @@ impl Claimed {
                 continue;
             }
             self.bytes += chunk.length;
-            let stub = take_out(chunk, &held);
+            let (cost, stub) = (chunk.cost, take_out(chunk, &held));
             // Nothing is to be dropped by an estimate.
             if self.bytes > READ_MAX && chunk.deadline == u64::MAX && options.max_length_bytes.is_none() {
                 let loaded =
                     |index| Loaded { index: MessageIndex(index), message: stub.clone(), expires: None, deaths: None };
                 found.extend(held.iter().map(|index| (wanted[index], loaded(*index))));
             } else {
-                found.extend(read(*queue, log, &held, &wanted)?);
+                let read = read(*queue, log, &held, &wanted)?;
+                chunk.cost = cost.saturating_sub(read.iter().map(|(_, it)| it.message.body_length() as u64).sum());
+                found.extend(read);
             }
         }
         chunks.retain(|chunk| chunk.members.as_ref().is_none_or(|live| !live.is_empty()));

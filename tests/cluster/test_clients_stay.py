@@ -830,3 +830,19 @@ def test_a_queue_that_is_not_durable_has_its_messages_as_long_as_its_node_lives(
         for name in "abc":
             cluster.start(name)
         assert get(cluster.leader(), "queues") == []
+
+
+def test_what_is_held_counts_against_no_limit_when_another_node_leads():
+    with Cluster() as cluster:
+        channel = connect(followers(cluster)[0].amqp).channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments={"x-max-length-bytes": 50_000, "x-overflow": "reject-publish"})
+        for _ in range(4):
+            channel.basic_publish("", "q", bytes(50_000), PERSISTENT)
+            assert channel.basic_get("q")[0]
+        for _ in range(20):
+            channel.basic_publish("", "q", b"x", PERSISTENT)
+        cluster.leader().end()
+        channel.basic_publish("", "q", bytes(49_980), PERSISTENT)
+        with pytest.raises(pika.exceptions.NackError):
+            channel.basic_publish("", "q", b"x", PERSISTENT)
