@@ -600,10 +600,11 @@ impl Fifo {
         for (slot, consumer) in holding {
             let entries = self.unacked.remove_all(&held[&slot], slot, |entry| self.priorities.lane_of(&entry.message));
             let count = entries.len();
-            // It has not failed at what never reached it.
-            let how = if self.is_automatic(slot) { Return::GivenBack } else { how };
-            for (index, entry) in entries {
-                self.take_back(now, (index, entry), how, effects);
+            if self.is_automatic(slot) {
+                // They were in transit: nobody has tried them, so nothing is counted or delayed, and their order stays.
+                entries.into_iter().rev().for_each(|(index, entry)| self.ready.give_back_first(index, entry));
+            } else {
+                entries.into_iter().for_each(|message| self.take_back(now, message, how, effects));
             }
             self.released(now, slot, consumer, count, gate);
         }

@@ -17,6 +17,7 @@ mod stubs;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Range;
 
 use super::backlog::{Backlog, Entry, NEVER, Order, Standing, Taken, Totals};
 use super::census::Census;
@@ -38,6 +39,8 @@ const STALE_NOTES_MAX: usize = 64;
 
 /// Stands in notes for the lane of messages that came back to a quorum queue: above all its priorities.
 const RETURNS: u8 = 32;
+/// The place of the first of them, with room on both sides.
+const FIRST_RETURN: u64 = 1 << 52;
 
 #[derive(Debug)]
 pub(super) struct Ready {
@@ -47,7 +50,8 @@ pub(super) struct Ready {
     occupied: [u64; 4],
     /// Messages of a quorum queue that came back, by the order in which they did; served before all lanes.
     returns: BTreeMap<u64, (u64, Entry)>,
-    next_return: u64,
+    /// The places among them that were ever given.
+    return_places: Range<u64>,
     has_new_returns: bool,
     /// Of `returns`, and what has returned to the lanes.
     came_back: Census,
@@ -82,7 +86,7 @@ impl Ready {
             lanes: Vec::new(),
             occupied: [0; 4],
             returns: BTreeMap::new(),
-            next_return: 0,
+            return_places: FIRST_RETURN..FIRST_RETURN,
             has_new_returns: false,
             came_back: Census::default(),
             rules,
@@ -132,13 +136,22 @@ impl Ready {
 
     /// Puts a message back: to the place it was taken from, or behind those that came back before.
     pub(super) fn give_back(&mut self, index: u64, entry: Entry) {
+        self.return_places.end += 1;
+        self.give_back_at(self.return_places.end - 1, index, entry);
+    }
+
+    /// The same, but before those.
+    pub(super) fn give_back_first(&mut self, index: u64, entry: Entry) {
+        self.return_places.start -= 1;
+        self.give_back_at(self.return_places.start, index, entry);
+    }
+
+    fn give_back_at(&mut self, place: u64, index: u64, entry: Entry) {
         self.has_new_returns = true;
         self.came_back.add(&entry);
         self.admit(&entry);
         let expires = entry.expires;
         let (number, place) = if self.rules.returns_first {
-            let place = self.next_return;
-            self.next_return += 1;
             self.returns.insert(place, (index, entry));
             (RETURNS, place)
         } else {

@@ -25,6 +25,10 @@ impl Receipts {
         self.consumers.remove(&consumer.serial);
     }
 
+    pub(super) fn has_consumers(&self) -> bool {
+        !self.consumers.is_empty()
+    }
+
     pub(super) fn note_delivery(&mut self, queue: QueueId, delivery: &Delivery) {
         if delivery.durably && self.consumers.contains(&delivery.consumer.serial) {
             self.add(queue, delivery.consumer, delivery.index);

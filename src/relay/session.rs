@@ -272,7 +272,8 @@ impl RemoteSession {
         }
     }
 
-    /// Handles what the other node has sent.
+    /// Handles what the other node has sent. While [`Self::has_unheard`] it is to be called again, once the events are handled and
+    /// the requests submitted that come of them.
     ///
     /// # Errors
     ///
@@ -281,12 +282,25 @@ impl RemoteSession {
         self.frames.add(input);
         let outcome = loop {
             match self.frames.next() {
-                Ok(Some(event)) => self.hear(event, now, events),
+                Ok(Some(event)) => {
+                    let is_answer = matches!(event, Event::Answer { .. });
+                    self.hear(event, now, events);
+                    // The end of a channel may have waited for it: the client would not get what comes next.
+                    if is_answer && self.receipts.has_consumers() {
+                        break Ok(());
+                    }
+                }
                 end => break end.map(drop),
             }
         };
         self.send_receipts(now);
         outcome
+    }
+
+    /// Whether whole frames are left of what was received.
+    #[must_use]
+    pub fn has_unheard(&self) -> bool {
+        self.frames.has_next()
     }
 
     /// The frame that the other node has begun to send.

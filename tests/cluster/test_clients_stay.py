@@ -846,3 +846,24 @@ def test_what_is_held_counts_against_no_limit_when_another_node_leads():
         channel.basic_publish("", "q", bytes(49_980), PERSISTENT)
         with pytest.raises(pika.exceptions.NackError):
             channel.basic_publish("", "q", b"x", PERSISTENT)
+
+
+def test_what_was_on_its_way_to_a_channel_that_closes_comes_next():
+    with Cluster() as cluster:
+        connection, got = connect(followers(cluster)[0].amqp), []
+        channel = connection.channel()
+        arguments = {"x-queue-type": "quorum", "x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000}
+        channel.queue_declare("q", durable=True, arguments=arguments)
+        channel.tx_select()
+        for number in range(6000):
+            channel.basic_publish("", "q", b"%1000d" % number)
+        channel.tx_commit()
+        for _ in range(10):
+            # Below what cancels consumers before it closes.
+            short = connection.channel()._impl
+            short.basic_consume("q", lambda *delivery: got.append(int(delivery[-1])), auto_ack=True)
+            short._send_method(pika.spec.Channel.Close(200, "", 0, 0))
+            connection.sleep(0.05)
+        channel.basic_consume("q", lambda *delivery: got.append(int(delivery[-1])), auto_ack=True)
+        eventually(lambda: connection.sleep(0.2) or len(got), 6000)
+        assert got == list(range(6000))

@@ -239,7 +239,7 @@ impl Ready {
         self.delivered_before = cleared.delivered_before;
         self.delivered_before_in = cleared.delivered_before_in;
         // What is being moved may come back to its place.
-        self.next_return = cleared.next_return;
+        self.return_places = cleared.return_places;
         // What is under way is answered yet.
         self.loads.under_way = cleared.loads.under_way;
         self.loads.stubs = cleared.loads.stubs;

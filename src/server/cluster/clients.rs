@@ -597,12 +597,16 @@ impl Client {
     fn read_from_link(&mut self) -> usize {
         let now = self.clock.now();
         let Some(link) = &mut self.link else { return 0 };
-        let is_open = with_read_buffer(|buffer| match link.try_read(buffer) {
+        let mut is_open = with_read_buffer(|buffer| match link.try_read(buffer) {
             Ok(0) => None,
             Ok(length) => self.session.receive(&buffer[..length], now, &mut self.events).ok().map(|()| length),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
             Err(_) => None,
         });
+        while is_open.is_some() && self.session.has_unheard() {
+            self.work(now);
+            is_open = self.session.receive(&[], now, &mut self.events).ok().and(is_open);
+        }
         match is_open {
             None => self.break_off(),
             Some(0) => {}
