@@ -100,7 +100,8 @@ fn publishers_wait_and_consumers_go_on() {
     unaware.expect(1, (60, 11));
     unaware.expect_silence(0);
     publisher.publish(1, "", "after", "again");
-    consumer.wait_for_count(1, "after", 5);
+    // Not the consumer: it still gets what was published before the word of the alarm had arrived.
+    late.wait_for_count(2, "after", 5);
 }
 
 #[test]
