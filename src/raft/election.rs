@@ -129,6 +129,10 @@ impl Group {
         let granted = is_free && last >= self.last();
         if granted && self.promise.candidate == 0 {
             self.make_promise(Promise { candidate: from.number(), ..self.promise }, work);
+            if self.campaign_at > 0 {
+                // Its own turn may be the next beat, before the candidate has counted the votes.
+                self.campaign_in(STEP, work);
+            }
         }
         self.answer(from, Message::Voted { granted }, work);
     }

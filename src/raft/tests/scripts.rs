@@ -643,3 +643,29 @@ fn a_member_does_not_say_that_it_has_what_a_diverged_leader_sends() {
         assert_eq!(answers(&mut groups, term, process), is_same, "{term} {process}");
     }
 }
+
+#[test]
+fn who_has_voted_leaves_the_candidate_time_to_lead() {
+    let (mut cluster, log) = (Cluster::new(3), LogId::of_group(16));
+    let members = founding(&[Node(1), Node(2), Node(3)]);
+    cluster.0.iter_mut().for_each(|member| member.groups.found(log, &members));
+    cluster.beats(20);
+    assert!(cluster.0[0].groups.transfer(log, Node(2)));
+    let deliver = |cluster: &mut Cluster, frames: Vec<Frame>| {
+        for Frame { to, pieces, .. } in frames {
+            cluster.0[usize::from(to.0) - 1].groups.receive(Bytes::from(pieces.concat())).unwrap();
+        }
+    };
+    for at in [0, 1] {
+        let frames = cluster.0[at].turn();
+        deliver(&mut cluster, frames);
+    }
+    assert_eq!(cluster.0[0].groups.leader(log), None, "it was asked for its vote");
+    cluster.run_only(&[1, 3]);
+    let votes = cluster.awake().flat_map(Member::turn).collect();
+    cluster.beats(2);
+    cluster.run_only(&[1, 2, 3]);
+    deliver(&mut cluster, votes);
+    cluster.beats(20);
+    assert_eq!(cluster.0[2].groups.leader(log), Some(Node(2)));
+}
