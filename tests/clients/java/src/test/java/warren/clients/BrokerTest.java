@@ -145,6 +145,20 @@ abstract class BrokerTest {
         channel.waitForConfirmsOrDie(DEADLINE.toMillis());
     }
 
+    /**
+     * Publishes, and tells whether the answer is a nack. {@code waitForConfirms} can miss one that arrives just as it is
+     * called: the client counts a publish as answered before it notes how.
+     */
+    final boolean isRefused(String exchange, String routingKey, String body) throws Exception {
+        try (Channel own = channel.getConnection().createChannel()) {
+            CompletableFuture<Boolean> refused = new CompletableFuture<>();
+            own.confirmSelect();
+            own.addConfirmListener((tag, multiple) -> refused.complete(false), (tag, multiple) -> refused.complete(true));
+            own.basicPublish(exchange, routingKey, NO_PROPERTIES, bytes(body));
+            return refused.get(DEADLINE.toMillis(), TimeUnit.MILLISECONDS);
+        }
+    }
+
     /** Takes every ready message of the queue. */
     final List<String> drain(String queue) throws IOException {
         List<String> bodies = new ArrayList<>();

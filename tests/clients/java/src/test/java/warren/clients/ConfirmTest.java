@@ -127,8 +127,8 @@ class ConfirmTest extends BrokerTest {
             assertNotNull(outcomes.last.poll(10, TimeUnit.SECONDS));
         }
         assertEquals(List.of("ack 1", "ack 2", "nack 3", "nack 4"), outcomes.all);
-        assertFalse(channel.waitForConfirms(DEADLINE.toMillis()));
         assertEquals(List.of("0", "1"), drain(queue));
+        assertFalse(channel.waitForConfirms(DEADLINE.toMillis()));
         publish("", queue, "4");
         assertTrue(channel.waitForConfirms(DEADLINE.toMillis()));
     }
@@ -140,9 +140,7 @@ class ConfirmTest extends BrokerTest {
         String roomy = exclusiveQueue(Map.of());
         channel.queueBind(full, fanout, "");
         channel.queueBind(roomy, fanout, "");
-        channel.confirmSelect();
-        publish(fanout, "", "half");
-        assertFalse(channel.waitForConfirms(DEADLINE.toMillis()));
+        assertTrue(isRefused(fanout, "", "half"));
         assertEquals(List.of(), drain(full));
         assertEquals(List.of("half"), drain(roomy));
     }

@@ -102,8 +102,7 @@ class DeadLetterTest extends BrokerTest {
     void messageRefusedByRejectPublishDlx() throws Exception {
         Graves graves = graves(Map.of("x-max-length", 1, "x-overflow", "reject-publish-dlx"));
         publishConfirmed("", graves.source, "kept");
-        publish("", graves.source, "refused");
-        assertEquals(false, channel.waitForConfirms(DEADLINE.toMillis()));
+        assertTrue(isRefused("", graves.source, "refused"));
         GetResponse dead = awaitMessage(graves.dead);
         assertEquals("refused", text(dead));
         assertDeath(only(dead), graves.source, "maxlen", 1, "", graves.source);
