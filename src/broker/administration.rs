@@ -106,7 +106,7 @@ impl Broker {
 
     /// Keeps an offset of a stream under a name.
     pub fn store_offset(&self, stream: QueueId, reference: &str, offset: u64) {
-        let order = Box::new(StreamOrder::StoreOffset { reference: reference.into(), offset });
+        let order = Box::new(StreamOrder::StoreOffset { number: 0, reference: reference.into(), offset });
         // Nobody is told.
         let connection = ConnectionId(0);
         self.post(self.shard_of(stream), Envelope::Order { connection, queue: stream, order });

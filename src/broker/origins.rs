@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::log::{Batch, Head, Log, LogError, LogId, Range, RecoveredLog};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::narrow::narrow;
+use crate::model::stream::StreamOrder;
 
 /// The log of origins.
 pub(super) const ORIGINS: LogId = LogId(2);
@@ -61,6 +62,22 @@ pub(super) fn note_leaving(runs: &mut Vec<Run>, connection: ConnectionId, queue:
 /// same name: a run of no channel and no queue.
 pub(super) fn note_cancelled(runs: &mut Vec<Run>, consumer: ConsumerId) {
     note(runs, no_channel(consumer.connection), NO_QUEUE, consumer.serial.into());
+}
+
+/// Under which channel, queue and sequence an order of the stream protocol is noted, if it is not to be carried out twice. An offset
+/// that was stored again would take the place of a later one; it names its stream, which may be another one by then.
+pub(super) fn of_order(
+    connection: ConnectionId,
+    stream: QueueId,
+    order: &StreamOrder,
+) -> Option<(ChannelRef, QueueId, u64)> {
+    let channel = ChannelRef { connection, serial: 1, number: 1 };
+    match order {
+        StreamOrder::Append(append) => Some((channel, stream, append.serial)),
+        // 0 is an operator's.
+        StreamOrder::StoreOffset { number: number @ 1.., .. } => Some((channel, NO_QUEUE, (*number).into())),
+        _ => None,
+    }
 }
 
 fn no_channel(connection: ConnectionId) -> ChannelRef {

@@ -66,13 +66,11 @@ pub enum Request {
         progress: Progress,
     },
     /// What a client of the stream protocol wants of streams by their names. Answered under this number.
-    #[serde(skip)]
     AskOfStreams {
         number: u32,
         ask: Box<StreamAsk>,
     },
     /// What it wants of one where it has a publisher or reader.
-    #[serde(skip)]
     OrderOfStream {
         stream: QueueId,
         order: Box<StreamOrder>,
@@ -325,7 +323,6 @@ pub enum Event {
     /// `Request::Progress`.
     Referred(Box<Referred>),
     /// For clients of the stream protocol.
-    #[serde(skip)]
     Stream(Box<StreamEvent>),
     /// For the session itself, never for a front end.
     #[serde(skip)]

@@ -609,14 +609,14 @@ pub struct ConnectionFacts {
 }
 
 /// What a connection of the stream protocol has, by its own numbers.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct StreamClients {
     pub publishers: BTreeMap<u8, StreamPublisher>,
     pub readers: BTreeMap<u8, StreamReader>,
 }
 
 /// A publisher, as listings show it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StreamPublisher {
     pub stream: QueueName,
     pub reference: Option<Arc<str>>,
@@ -628,7 +628,7 @@ pub struct StreamPublisher {
 }
 
 /// A reader, as listings show it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StreamReader {
     pub consumer: super::ids::ConsumerId,
     pub stream: QueueName,

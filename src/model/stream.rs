@@ -1,6 +1,7 @@
 //! Streams as clients of the stream protocol use them: entries in the form in which they write and read them, what they ask, and
 //! what they are told.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +19,7 @@ pub const CHUNK_OVERHEAD: usize = 320;
 const INSERTED_MAX: usize = 8;
 
 /// Where in a stream somebody begins to read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OffsetSpec {
     First,
     /// With the first message of the last chunk.
@@ -33,8 +34,10 @@ pub enum OffsetSpec {
 }
 
 /// Entries behind each other as their publisher wrote them: each a length and a message, or a batch of several that it packed.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entries {
+    /// Between nodes they follow the rest as they are.
+    #[serde(skip)]
     pub bytes: Bytes,
     /// A batch counts once.
     pub count: u16,
@@ -52,7 +55,7 @@ impl Entries {
 }
 
 /// What readers can ask for among some messages.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilterValues {
     /// Of the values that there are; ascending.
     pub hashes: Vec<u64>,
@@ -110,7 +113,7 @@ fn hash(value: &[u8]) -> u64 {
 }
 
 /// A publisher or a subscription of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handle {
     /// The client's number of it, which it may give to another as soon as this one has ended.
     pub id: u8,
@@ -119,8 +122,10 @@ pub struct Handle {
 }
 
 /// Messages of a publisher.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Append {
+    /// Its place among those of its connection, from 1 on.
+    pub serial: u64,
     pub publisher: Handle,
     /// Its name, also on other connections: what it has numbered no higher than something before is there already.
     pub reference: Option<Arc<str>>,
@@ -130,7 +135,7 @@ pub struct Append {
 }
 
 /// A reader as it subscribes.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadRequest {
     /// The client's number of it.
     pub subscription: u8,
@@ -148,11 +153,78 @@ pub struct ReadRequest {
 }
 
 /// A reader that takes turns with others of the same name: one at a time gets messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupMember {
     pub name: Arc<str>,
     /// The stream's place in its super stream: the active one is spread over the members by it.
     pub partition: Option<usize>,
+    /// Members line up by this, whichever node leads. The stream sets it.
+    pub joined: Timestamp,
+}
+
+/// Whether a member of a group is the one that gets messages. Other readers are active.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Turn {
+    Waiting,
+    /// It was told that it is, and has not answered: since when.
+    Beginning(Timestamp),
+    Active,
+    /// It was told that it is not any more.
+    Ending(Timestamp),
+}
+
+impl Turn {
+    /// Of a reader that has just subscribed.
+    #[must_use]
+    pub fn first(request: &ReadRequest) -> Self {
+        if request.group.is_some() { Self::Waiting } else { Self::Active }
+    }
+
+    /// Once the reader has answered; none if it was told nothing.
+    #[must_use]
+    pub fn acknowledged(self) -> Option<Self> {
+        match self {
+            Self::Beginning(_) => Some(Self::Active),
+            Self::Ending(_) => Some(Self::Waiting),
+            Self::Waiting | Self::Active => None,
+        }
+    }
+}
+
+/// A reader as its client knows it by now.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReaderState {
+    /// From where it goes on.
+    pub request: ReadRequest,
+    /// Chunks that it still takes.
+    pub credit: i64,
+    pub turn: Turn,
+}
+
+impl From<ReadRequest> for ReaderState {
+    fn from(request: ReadRequest) -> Self {
+        Self { credit: request.credit.into(), turn: Turn::first(&request), request }
+    }
+}
+
+/// All that a connection has of one stream.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Attachment {
+    pub name: QueueName,
+    /// Their names, by the client's numbers.
+    pub publishers: BTreeMap<u8, Option<Arc<str>>>,
+    /// By the serials of their consumers.
+    pub readers: BTreeMap<u32, ReaderState>,
+}
+
+/// A host and a port, as clients are told.
+pub type Address = (String, u16);
+
+/// The nodes of a cluster that clients are told of: the one that leads, then others, each address once.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Nodes {
+    pub plain: Vec<Address>,
+    pub tls: Vec<Address>,
 }
 
 /// What a reader is to get from the replica of its own node.
@@ -167,13 +239,13 @@ pub struct Referral {
     /// As in [`ReadRequest`].
     pub values: Vec<Vec<u8>>,
     pub match_unfiltered: bool,
-    /// As in [`ChunkDelivery`], and so not for clients of AMQP. 0 from a node of an earlier release.
+    /// As in [`ChunkDelivery`], and so not for clients of AMQP: it crosses in [`StreamEvent::Referred`].
     #[serde(skip)]
     pub last_chunk: u64,
 }
 
 /// A [`Referral`] with whom it is about.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Referred {
     pub stream: QueueId,
     pub name: QueueName,
@@ -209,7 +281,7 @@ impl Progress {
 }
 
 /// What a connection wants of one stream.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StreamOrder {
     Append(Append),
     /// A publisher is there, and is to be told when the stream goes. Answered.
@@ -246,6 +318,7 @@ pub enum StreamOrder {
     },
     /// Keeps an offset under a name.
     StoreOffset {
+        number: u32,
         reference: Arc<str>,
         offset: u64,
     },
@@ -253,6 +326,12 @@ pub enum StreamOrder {
     Ask {
         number: u32,
         question: StreamQuestion,
+    },
+    /// It had this when another node led. Its groups stay as they were until [`Self::Regroup`].
+    Resume(Attachment),
+    /// All are back that come back: a member's group goes on without the others.
+    Regroup {
+        consumer: ConsumerId,
     },
 }
 
@@ -266,7 +345,7 @@ pub enum TrackedKind {
 }
 
 /// What a stream can tell.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StreamQuestion {
     /// The highest number of a publisher's messages.
     Sequence(Arc<str>),
@@ -278,7 +357,7 @@ pub enum StreamQuestion {
 }
 
 /// What a connection wants of streams by their names. All are answered but `StoreOffset` and `CheckAgain`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StreamAsk {
     Create {
         stream: QueueName,
@@ -334,10 +413,12 @@ pub enum StreamAsk {
     Partitions {
         exchange: ExchangeName,
     },
+    /// Nothing: answered when all that it has published and stored is on the disk, and confirmed.
+    Flush,
 }
 
 /// The answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamAnswer {
     Done,
     /// A publisher or reader of this stream.
@@ -345,14 +426,14 @@ pub enum StreamAnswer {
     /// An offset, or the number of a message.
     Number(u64),
     Names(Vec<String>),
-    /// In the order in which they were asked for.
-    Found(Vec<(QueueName, Result<(), StreamRefusal>)>),
+    /// In the order in which they were asked for, each with why it is not found if that is so.
+    Found(Vec<(QueueName, Option<StreamRefusal>)>),
     Statistics(ChunkStatistics),
     Refused(StreamRefusal),
 }
 
 /// Where a stream stands; nothing of an empty one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkStatistics {
     pub first: Option<u64>,
     /// The offset of the last chunk's first message.
@@ -362,7 +443,7 @@ pub struct ChunkStatistics {
 }
 
 /// Why it cannot be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamRefusal {
     NoStream,
     Exists,
@@ -374,7 +455,7 @@ pub enum StreamRefusal {
 }
 
 /// Messages as readers get them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkDelivery {
     /// The offset of its first message.
     pub first: u64,
@@ -385,7 +466,8 @@ pub struct ChunkDelivery {
     pub messages: u32,
     /// CRC-32 of all bytes.
     pub checksum: u32,
-    /// The entries, one piece behind the other.
+    /// The entries, one piece behind the other. Between nodes they follow the rest as they are.
+    #[serde(skip)]
     pub pieces: Vec<Bytes>,
 }
 
@@ -404,7 +486,7 @@ impl ChunkDelivery {
 }
 
 /// What a connection is told.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StreamEvent {
     Answer {
         number: u32,
@@ -412,17 +494,22 @@ pub enum StreamEvent {
     },
     /// These messages of a publisher are on the disk.
     Confirmed {
+        /// Of their [`Append`].
+        serial: u64,
         publisher: Handle,
         ids: Vec<u64>,
     },
     /// These are not, and will not be: the stream is gone.
     Lost {
+        serial: u64,
         publisher: Handle,
         ids: Vec<u64>,
     },
     Chunk {
         subscription: Handle,
         chunk: ChunkDelivery,
+        /// Bytes of the connection's delivery credit.
+        cost: usize,
     },
     /// A reader is to be the one that gets messages, or not any more. It has to answer.
     Activity {
@@ -438,4 +525,17 @@ pub enum StreamEvent {
         stream: QueueName,
         id: QueueId,
     },
+    /// For the node of a client: where a reader begins that has said so, in terms that mean the same later, and its place in its group.
+    Placed {
+        subscription: Handle,
+        from: OffsetSpec,
+        group: Option<GroupMember>,
+    },
+    /// Likewise: `Event::Referred` with what it lacks.
+    Referred {
+        referred: Box<Referred>,
+        last_chunk: u64,
+    },
+    /// Likewise, before it is told which streams there are.
+    Nodes(Arc<Nodes>),
 }

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Carrier, Frames, Told, append};
+use arc_swap::ArcSwap;
+
+use super::{Frames, Told, append, message_of};
 use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::output::Output;
 use crate::model::request::{Answer, Event, Request};
 use crate::model::statistics::{ChannelRecord, ConnectionRecord};
+use crate::model::stream::{Nodes, StreamAnswer, StreamEvent};
 
 /// Bytes of frames that wait, above which the socket is not read.
 const WAITING_MAX: usize = 1024 * 1024;
@@ -36,6 +39,8 @@ pub struct RemoteClient {
     /// By serial.
     channels: BTreeMap<u32, Arc<ChannelRecord>>,
     record: Arc<ConnectionRecord>,
+    /// What it is told of the cluster, if it is a client of the stream protocol.
+    nodes: Option<Arc<ArcSwap<Nodes>>>,
     is_alarmed: bool,
     departure: Departure,
     is_closed: bool,
@@ -56,6 +61,7 @@ impl RemoteClient {
             verdicts: BTreeMap::new(),
             channels: BTreeMap::new(),
             record: Arc::clone(record),
+            nodes: None,
             is_alarmed: false,
             departure: Departure::NodeLost,
             is_closed: false,
@@ -65,12 +71,19 @@ impl RemoteClient {
         }
     }
 
+    /// The same for a client of the stream protocol, which is told of these nodes.
+    #[must_use]
+    pub fn of_streams(record: &Arc<ConnectionRecord>, nodes: Arc<ArcSwap<Nodes>>) -> Self {
+        Self { nodes: Some(nodes), ..Self::new(record) }
+    }
+
     fn read(&mut self, requests: &mut Vec<Request>) {
         while requests.len() < self.requests_max && !self.is_closed {
             match self.frames.next() {
                 Ok(None) => return,
                 Ok(Some(Told::Request(request))) => self.take(request, requests),
                 Ok(Some(Told::News(news))) => news.tell(&self.record),
+                Ok(Some(Told::StreamNews(news))) => news.tell(&self.record),
                 Err(error) => {
                     self.reason = Some(error.to_string());
                     self.is_closed = true;
@@ -98,6 +111,21 @@ impl RemoteClient {
 
     fn send(&mut self, event: &Event) {
         append(&mut self.output, event, None);
+    }
+
+    /// Sends an event, which has this in it.
+    fn send_of_streams(&mut self, event: &Event, inner: &StreamEvent) {
+        match (inner, &self.nodes) {
+            (StreamEvent::Chunk { chunk, cost, .. }, _) => {
+                self.delivered += cost;
+                append(&mut self.output, event, Some(&chunk.pieces));
+            }
+            (StreamEvent::Answer { answer: StreamAnswer::Found(_), .. }, Some(nodes)) => {
+                self.send(&Event::Stream(Box::new(StreamEvent::Nodes(nodes.load_full()))));
+                self.send(event);
+            }
+            _ => self.send(event),
+        }
     }
 
     /// Tells verdicts once they are complete.
@@ -151,7 +179,12 @@ impl FrontEnd for RemoteClient {
 
     fn handle(&mut self, mut event: Event, now: Timestamp, _: &mut Vec<Request>) {
         match &event {
-            Event::Internal(_) | Event::Stream(_) => return,
+            Event::Internal(_) => return,
+            Event::Stream(inner) => return self.send_of_streams(&event, inner),
+            Event::Referred(referred) if self.nodes.is_some() => {
+                let (referred, last_chunk) = (referred.clone(), referred.referral.last_chunk);
+                return self.send(&Event::Stream(Box::new(StreamEvent::Referred { referred, last_chunk })));
+            }
             Event::Routed { verdicts: 1, .. } => return,
             Event::Routed { channel, sequence, verdicts: 0 } => {
                 let (channel, first, last, confirmed) = (*channel, *sequence, *sequence, true);
@@ -193,7 +226,7 @@ impl FrontEnd for RemoteClient {
             | Event::Referred(_)
             | Event::Synced { .. } => {}
         }
-        let body = event.message().and_then(Message::take_large_body);
+        let body = message_of(&mut event).and_then(Message::take_large_body);
         append(&mut self.output, &event, body.as_ref().map(|body| body.as_slice()));
     }
 

@@ -2,7 +2,7 @@
 //! connection stays where it is when another node leads.
 //!
 //! ```text
-//! client ⇄ amqp091::Connection ⇄ RemoteSession ══ frames ══ RemoteClient ⇄ broker::Session
+//! client ⇄     a front end     ⇄ RemoteSession ══ frames ══ RemoteClient ⇄ broker::Session
 //!          └────────── the client's node ─────┘             └── the node that leads ──┘
 //! frame: length u32, length of a large body u32, both little-endian; so many bytes as postcard writes them; the body
 //! ```
@@ -15,6 +15,7 @@ mod kept;
 mod publishes;
 mod receipts;
 mod session;
+mod streams;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +27,10 @@ use crate::model::message::Message;
 use crate::model::narrow::narrow;
 use crate::model::output::Output;
 use crate::model::request::{Answer, Event, Request};
-use crate::model::statistics::{ChannelNumber, ConnectionRecord, ConnectionState, TrafficNumber};
+use crate::model::statistics::{
+    ChannelNumber, ConnectionRecord, ConnectionState, StreamClients, StreamTotal, TrafficNumber,
+};
+use crate::model::stream::{StreamEvent, StreamOrder};
 use crate::model::table::FieldTable;
 
 pub use client::{PULSE_MS, RemoteClient};
@@ -61,6 +65,7 @@ pub struct Incoming {
 enum Told {
     Request(Request),
     News(News),
+    StreamNews(StreamNews),
 }
 
 /// The same, for writing.
@@ -68,6 +73,7 @@ enum Told {
 enum Telling<'a> {
     Request(&'a Request),
     News(&'a News),
+    StreamNews(&'a StreamNews),
 }
 
 /// What listings show of a connection and its node alone knows.
@@ -121,24 +127,65 @@ impl News {
     }
 }
 
-/// What may have a message in it, whose body is not copied if it is large.
+/// The same of a client of the stream protocol.
+#[derive(Debug, Serialize, Deserialize)]
+struct StreamNews {
+    clients: StreamClients,
+    /// What was counted since the last news.
+    totals: Vec<u64>,
+}
+
+impl StreamNews {
+    /// Of a record whose totals are its own: they begin anew.
+    fn take(record: &ConnectionRecord) -> Self {
+        let totals = record.stream_totals.snapshot().to_vec();
+        StreamTotal::ALL.iter().for_each(|total| record.stream_totals.set(*total, 0));
+        Self { clients: record.streams.lock().clone(), totals }
+    }
+
+    fn tell(self, record: &ConnectionRecord) {
+        *record.streams.lock() = self.clients;
+        StreamTotal::ALL
+            .iter()
+            .zip(self.totals)
+            .for_each(|(total, count)| record.stream_totals.add_shared(*total, count));
+    }
+}
+
+/// What may have a large message in it, or entries of a stream: those follow the rest as its body, and are not copied for that.
 trait Carrier {
-    fn message(&mut self) -> Option<&mut Message>;
+    /// None if it has no place for one.
+    fn put_body(&mut self, body: Bytes) -> Option<()>;
+}
+
+fn message_of(event: &mut Event) -> Option<&mut Message> {
+    match event {
+        Event::Deliver { delivery, .. } => Some(&mut delivery.message),
+        Event::Return { message, .. } | Event::Answer { answer: Answer::Got { message, .. }, .. } => Some(message),
+        _ => None,
+    }
 }
 
 impl Carrier for Event {
-    fn message(&mut self) -> Option<&mut Message> {
-        match self {
-            Self::Deliver { delivery, .. } => Some(&mut delivery.message),
-            Self::Return { message, .. } | Self::Answer { answer: Answer::Got { message, .. }, .. } => Some(message),
-            _ => None,
-        }
+    fn put_body(&mut self, body: Bytes) -> Option<()> {
+        let Self::Stream(event) = self else { return message_of(self).map(|message| message.put_large_body(body)) };
+        let StreamEvent::Chunk { chunk, .. } = &mut **event else { return None };
+        chunk.pieces = vec![body];
+        Some(())
     }
 }
 
 impl Carrier for Told {
-    fn message(&mut self) -> Option<&mut Message> {
-        if let Self::Request(Request::Publish(publish)) = self { Some(&mut publish.message) } else { None }
+    fn put_body(&mut self, body: Bytes) -> Option<()> {
+        match self {
+            Self::Request(Request::Publish(publish)) => publish.message.put_large_body(body),
+            Self::Request(Request::OrderOfStream { order, .. }) => {
+                let StreamOrder::Append(append) = &mut **order else { return None };
+                append.entries.bytes = body;
+            }
+            _ => return None,
+        }
+        Some(())
     }
 }
 
@@ -199,7 +246,7 @@ impl Frames {
         (self.taken, self.count) = (start + length + body, self.count + 1);
         let mut frame: T = postcard::from_bytes(&self.bytes[start..start + length]).map_err(|_| BadFrame)?;
         if body > 0 {
-            frame.message().ok_or(BadFrame)?.put_large_body(self.take_body(body));
+            frame.put_body(self.take_body(body)).ok_or(BadFrame)?;
         }
         if self.taken == self.bytes.len() {
             self.taken = 0;

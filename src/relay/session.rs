@@ -7,7 +7,8 @@ use std::mem;
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
 use super::receipts::Receipts;
-use super::{BadFrame, Frames, Incoming, News, Telling, append};
+use super::streams::Streams;
+use super::{BadFrame, Frames, Incoming, News, StreamNews, Telling, append};
 use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::{REPLY_TO, VhostName};
@@ -15,8 +16,8 @@ use crate::model::output::Output;
 use crate::model::request::{
     Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
 };
-use crate::model::statistics::ConnectionRecord;
-use crate::model::stream::{Progress, Referred};
+use crate::model::statistics::{ConnectionRecord, Protocol};
+use crate::model::stream::{ChunkDelivery, Progress, Referred, StreamAnswer, StreamEvent, StreamOrder};
 use crate::model::table::FieldValue;
 
 /// Bytes for the other node that may wait before the client is not heard.
@@ -129,6 +130,7 @@ pub struct RemoteSession {
     is_open: bool,
     secret: Option<Vec<u8>>,
     channels: BTreeMap<u32, Channel>,
+    streams: Streams,
     /// The publishes of all of them.
     kept: Kept,
     /// Consumers that have got something, by serial, and the queue it came from.
@@ -144,8 +146,8 @@ pub struct RemoteSession {
     receipts: Receipts,
     settled: VecDeque<Settlement>,
     settled_count: usize,
-    /// The number of the `Sync` that is under way, and how many of the settlements it covers.
-    syncing: Option<(u64, usize)>,
+    /// The number of the `Sync` that is under way, and how many of the settlements and of the stored offsets it covers.
+    syncing: Option<(u64, usize, usize)>,
     last_sync: (u64, Timestamp),
     /// What came while nobody heard it.
     waiting: Vec<Request>,
@@ -172,6 +174,7 @@ impl RemoteSession {
             is_open: false,
             secret: None,
             channels: BTreeMap::new(),
+            streams: Streams::default(),
             kept: Kept::default(),
             readers: BTreeMap::new(),
             last_reader: 0,
@@ -247,13 +250,27 @@ impl RemoteSession {
         }
     }
 
-    /// Asks whether the log has what was settled.
-    fn sync_if_due(&mut self, now: Timestamp) {
-        let is_due = self.settled_count >= SETTLED_MIN || now >= self.last_sync.1.plus(SETTLED_MS);
-        if self.is_current && self.syncing.is_none() && !self.settled.is_empty() && is_due {
+    /// Asks whether the log has what was settled, and the offsets that were stored.
+    pub fn sync_if_due(&mut self, now: Timestamp) {
+        let offsets = self.streams.unsynced();
+        let is_due = self.settled_count + offsets >= SETTLED_MIN || now >= self.last_sync.1.plus(SETTLED_MS);
+        if self.is_current && self.syncing.is_none() && self.settled.len() + offsets > 0 && is_due {
             let number = self.last_sync.0 + 1;
-            (self.last_sync, self.syncing) = ((number, now), Some((number, self.settled.len())));
+            (self.last_sync, self.syncing) = ((number, now), Some((number, self.settled.len(), offsets)));
             self.tell(&Request::Sync { number });
+        }
+    }
+
+    /// Whether [`Self::sync_if_due`] is to be called now and then although the client is silent: old offsets cannot be stored again.
+    #[must_use]
+    pub fn wants_sync(&self) -> bool {
+        self.streams.unsynced() > 0
+    }
+
+    fn synced(&mut self, number: u64) {
+        if let Some((_, settlements, offsets)) = self.syncing.take_if(|(awaited, ..)| *awaited == number) {
+            self.settled_count -= self.settled.drain(..settlements).map(|it| it.indexes.len()).sum::<usize>();
+            self.streams.synced(offsets, &mut self.kept);
         }
     }
 
@@ -264,11 +281,19 @@ impl RemoteSession {
         }
     }
 
+    /// Whether listings lack more than the latest numbers, since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        self.streams.take_changed()
+    }
+
     /// Tells what listings show.
     pub fn tell_news(&mut self, record: &ConnectionRecord) {
         if self.is_linked {
             let news = News::of(record);
             append(&mut self.output, &Telling::News(&news), None);
+            if record.facts.lock().protocol == Protocol::Stream {
+                append(&mut self.output, &Telling::StreamNews(&StreamNews::take(record)), None);
+            }
         }
     }
 
@@ -318,7 +343,8 @@ impl RemoteSession {
     /// The next reader of a stream that this node is to deliver to. That is to be answered before anything else is done here.
     pub fn take_referral(&mut self) -> Option<Box<Referred>> {
         while let Some(referred) = self.referrals.pop_front() {
-            if self.offsets.contains_key(&referred.consumer.serial) {
+            let serial = referred.consumer.serial;
+            if self.offsets.contains_key(&serial) || self.streams.handle_of(serial).is_some() {
                 return Some(referred);
             }
             self.tell_progress(&referred, Progress::none(&referred.referral));
@@ -333,6 +359,40 @@ impl RemoteSession {
         for delivery in deliveries {
             self.note_delivery(referred.stream, &delivery);
             events.push(Event::Deliver { queue: referred.stream, delivery });
+        }
+    }
+
+    /// The same for a client of the stream protocol.
+    pub fn answer_referral_in_chunks(
+        &mut self,
+        referred: &Referred,
+        (chunks, progress): (Vec<ChunkDelivery>, Progress),
+        now: Timestamp,
+        events: &mut Vec<Event>,
+    ) {
+        self.tell_progress(referred, progress);
+        let subscription =
+            self.streams.handle_of(referred.consumer.serial).expect("nothing was done since it was taken");
+        for chunk in chunks {
+            // The node that leads has spent no credit on it.
+            let event = StreamEvent::Chunk { subscription, chunk, cost: 0 };
+            self.streams.hear(&event, now, &mut self.kept);
+            events.push(Event::Stream(Box::new(event)));
+        }
+    }
+
+    fn hear_of_streams(&mut self, event: &StreamEvent, now: Timestamp) {
+        self.streams.hear(event, now, &mut self.kept);
+        if let StreamEvent::Referred { referred, last_chunk } = event {
+            let mut referred = referred.clone();
+            referred.referral.last_chunk = *last_chunk;
+            self.referrals.push_back(referred);
+        } else if let StreamEvent::Activity { subscription, .. } = event
+            && let Some(place) = self.referrals.iter().position(|it| it.consumer.serial == subscription.serial)
+            && let Some(referred) = self.referrals.remove(place)
+        {
+            // Nothing comes behind the word that its turn is over.
+            self.tell_progress(&referred, Progress::none(&referred.referral));
         }
     }
 
@@ -459,8 +519,10 @@ impl RemoteSession {
             let consumers = channel.resumed().map(resumed).map(|request| Step::Ask(ask(Ask::Consume(request))));
             self.steps.extend(prefetch.into_iter().chain(consumers));
         }
+        self.steps.extend(self.streams.had().map(Step::Tell));
         self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
         self.steps.extend(wanted);
+        self.steps.extend(self.streams.under_way().into_iter().map(Step::Tell));
         for Channel { reference, publishes, unasked, asked, is_closing, .. } in self.channels.values() {
             // Who asks for confirms does so from some publish on.
             let publishes = unasked.iter().chain(publishes.iter()).cloned();
@@ -475,11 +537,11 @@ impl RemoteSession {
 
     /// Why what is under way cannot be told to another node: it might happen twice.
     fn why_not_again(&self, now: Timestamp) -> Option<String> {
-        let oldest = self.channels.values().filter_map(Channel::oldest).min();
+        let oldest = self.channels.values().filter_map(Channel::oldest).chain(self.streams.oldest()).min();
         if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
             return Some("no node led for too long to say what became of the last publishes".to_owned());
         }
-        let doubt = self.channels.values().find_map(Channel::doubt)?;
+        let doubt = self.channels.values().find_map(Channel::doubt).or_else(|| self.streams.doubt())?;
         Some(format!("another node leads, and it is not known whether the one before has {doubt}"))
     }
 
@@ -518,6 +580,10 @@ impl RemoteSession {
             if let Some(body) = publish.message.take_large_body() {
                 return append(&mut self.output, &Telling::Request(&Request::Publish(publish)), Some(&body));
             }
+        } else if let Request::OrderOfStream { order, .. } = request
+            && let StreamOrder::Append(it) = &**order
+        {
+            return append(&mut self.output, &Telling::Request(request), Some(std::slice::from_ref(&it.entries.bytes)));
         }
         append(&mut self.output, &Telling::Request(request), None);
     }
@@ -585,9 +651,9 @@ impl RemoteSession {
                 self.kept.remove(self.channels.values_mut().map(|channel| channel.close(&mut self.receipts)).sum());
             }
             Request::CheckConsumer { .. } | Request::DeliveriesSent { .. } | Request::Sync { .. } => {}
-            Request::Progress { .. } | Request::AskOfStreams { .. } | Request::OrderOfStream { .. } => {
-                unreachable!("clients of the stream protocol speak with the node that leads")
-            }
+            Request::AskOfStreams { number, ask } => self.streams.note_ask(*number, ask, now, &mut self.kept),
+            Request::OrderOfStream { stream, order } => self.streams.note_order(*stream, order, now, &mut self.kept),
+            Request::Progress { .. } => unreachable!("no front end says that"),
         }
     }
 
@@ -630,7 +696,11 @@ impl RemoteSession {
                     *password = secret;
                 }
             }
-            Event::Answer { channel, answer: Answer::ChannelClosed } => _ = self.remove(channel.serial),
+            Event::Answer { channel, answer: Answer::ChannelClosed } => {
+                self.remove(channel.serial);
+                // Clients of the stream protocol have no channels, and hear so of what has waited for all shards.
+                self.streams.answered(channel.serial, &StreamAnswer::Done);
+            }
             Event::Answer { channel, answer } => self.answered(channel.serial, answer),
             Event::Exception { channel: Some(channel), .. } | Event::PublishRefused { channel, .. } => {
                 self.fail(channel.serial)
@@ -646,13 +716,8 @@ impl RemoteSession {
             }
             Event::ConsumerCancelled { consumer, .. } => self.forget(*consumer),
             Event::ConsumerTimeout { consumer, ended: Some(_), .. } => self.time_out(*consumer),
-            Event::Synced { number } => {
-                if let Some((_, count)) = self.syncing.take_if(|(awaited, _)| awaited == number) {
-                    let indexes: usize = self.settled.drain(..count).map(|settlement| settlement.indexes.len()).sum();
-                    self.settled_count -= indexes;
-                }
-                return;
-            }
+            Event::Synced { number } => return self.synced(*number),
+            Event::Stream(event) => self.hear_of_streams(event, now),
             Event::Deliver { queue, delivery } => self.note_delivery(*queue, delivery),
             Event::Referred(referred) => return self.referrals.push_back(referred.clone()),
             Event::LoginRefused
@@ -664,7 +729,6 @@ impl RemoteSession {
             | Event::Unblocked
             | Event::Shutdown { .. }
             | Event::ForceClose { .. }
-            | Event::Stream(_)
             | Event::Internal(_) => {}
         }
         events.push(event);

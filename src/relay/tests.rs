@@ -13,6 +13,7 @@ use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::message::{Envelope, Properties};
 use crate::model::names::UserName;
 use crate::model::request::{Ask, Mechanism, RESUMED, SettleOutcome};
+use crate::model::stream;
 
 proptest! {
     #[test]
@@ -163,6 +164,14 @@ fn nodes_of_two_releases_understand_each_other() {
     tracer.trace_type::<ConnectionState>(&samples).unwrap();
     tracer.trace_type::<ReplyCode>(&samples).unwrap();
     tracer.trace_type::<Destination>(&samples).unwrap();
+    tracer.trace_type::<stream::StreamAsk>(&samples).unwrap();
+    tracer.trace_type::<StreamOrder>(&samples).unwrap();
+    tracer.trace_type::<StreamEvent>(&samples).unwrap();
+    tracer.trace_type::<stream::StreamAnswer>(&samples).unwrap();
+    tracer.trace_type::<stream::StreamQuestion>(&samples).unwrap();
+    tracer.trace_type::<stream::StreamRefusal>(&samples).unwrap();
+    tracer.trace_type::<stream::OffsetSpec>(&samples).unwrap();
+    tracer.trace_type::<stream::Turn>(&samples).unwrap();
     tracer.trace_type::<SettleOutcome>(&samples).unwrap();
     tracer.trace_type::<Result<UserName, String>>(&samples).unwrap();
     let format = serde_json::to_string_pretty(&tracer.registry().unwrap()).unwrap() + "\n";

@@ -1,7 +1,8 @@
 //! Where clients of the stream protocol are told to connect to.
 
 use crate::management::{AdvertisedAddress, ClusterNode, Listener, Part};
-use crate::protocol::streams::{Address, Nodes, StreamSettings};
+use crate::model::stream::{Address, Nodes};
+use crate::protocol::streams::StreamSettings;
 
 use super::opening::Link;
 

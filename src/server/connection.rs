@@ -154,7 +154,12 @@ pub(super) async fn converse(
     let link = Link::of_guest(&guest);
     let Joined { record, outbox } = join(&shared, id, &link, guest.relay());
     record.facts.lock().node = Some(node);
-    let mut protocol = RemoteClient::new(&record);
+    let mut protocol = if guest.advertised.is_some() {
+        record.facts.lock().protocol = Protocol::Stream;
+        RemoteClient::of_streams(&record, shared.streams.nodes.clone().unwrap_or_default())
+    } else {
+        RemoteClient::new(&record)
+    };
     protocol.keep_input(&std::mem::take(&mut first));
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {
@@ -165,7 +170,7 @@ pub(super) async fn converse(
     Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, Some(enter(id))))).await;
 }
 
-/// Speaks the stream protocol with a client of another node, which passes on bytes.
+/// Speaks the stream protocol with a client of a node of an earlier release, which passes on bytes.
 pub(super) async fn converse_of_streams(
     shared: Arc<Shared>,
     (guest, node, _stay): (Guest, Arc<str>, Stay),
@@ -238,12 +243,11 @@ async fn stream_since(
     // Nodes of earlier releases do not number them.
     let (guest, node) = elsewhere.filter(|(guest, _)| guest.connection != 0).unzip();
     let id = guest.as_ref().map_or_else(|| shared.broker.new_connection_id(), |guest| ConnectionId(guest.connection));
-    let relay = guest.as_ref().map(Guest::relay).unwrap_or_default();
     let Ok(seed) = getrandom::u64() else {
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link, relay);
+    let Joined { record, outbox } = join(&shared, id, &link, Relay::default());
     record.facts.lock().node = node;
     record.facts.lock().protocol = Protocol::Stream;
     let address = guest.and_then(|guest| guest.advertised).unwrap_or_else(|| advertising::here(&shared.streams, &link));

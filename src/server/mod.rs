@@ -638,14 +638,14 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
         let source = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
         let named = format!("rabbit@{node}").into();
         match (purpose, guest) {
-            (Purpose::Amqp, Some(Guest { connection, is_lost: true, .. })) => {
+            (Purpose::Relay, Some(Guest { connection, is_lost: true, .. })) => {
                 let id = ConnectionId(connection);
                 cluster.guests.release(id, process);
                 if let Some(connection) = shared.broker.registry.get(id) {
                     connection.close("its node has lost the connection to this one");
                 }
             }
-            (Purpose::Amqp, Some(guest)) => {
+            (Purpose::Relay, Some(guest)) => {
                 if let Some(place) = shared.admission.enter(stream.socket(), source) {
                     let guests = cluster.guests.clone();
                     let enter = move |id| guests.enter(id, process);
@@ -673,7 +673,7 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
             }
             // Nobody passes on anything else.
             (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Excerpts, _) => {}
-            (Purpose::Amqp | Purpose::Stream, None) => {}
+            (Purpose::Relay | Purpose::Stream, None) => {}
         }
     })
 }

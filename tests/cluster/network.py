@@ -96,7 +96,7 @@ def _settle(node: Node, number: int) -> None:
     node.host = f"10.0.0.{number}"
     # If the tests are killed, so is it: nothing else would end it.
     node.within = ["setpriv", "--pdeathsig", "KILL", "nsenter", f"--net=/run/netns/{name}"]
-    for option in [f"amqp.bind={node.host}", f"management.bind={node.host}", "defaults.loopback_only=[]"]:
+    for option in [*(f"{listener}.bind={node.host}" for listener in ("amqp", "stream", "management")), "defaults.loopback_only=[]"]:
         node.options += ["--set", option]
     disk = _disk(node)
     with disk.open("wb") as file:

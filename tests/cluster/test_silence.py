@@ -2,10 +2,12 @@
 
 import contextlib
 import multiprocessing
+import pathlib
 import select
 import shutil
 import socket
 import subprocess
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -16,6 +18,9 @@ import network
 from nodes import Cluster, Node, free_ports, get
 from test_operation import ctl, eventually
 from traffic import PERSISTENT
+
+sys.path.append(str(pathlib.Path(__file__).parents[1] / "streams/python"))
+import wire  # noqa: E402
 
 pytestmark = pytest.mark.skipif(bool(reason := network.why_not()), reason=str(reason))
 
@@ -180,6 +185,54 @@ def a_reader_does_not_hear_that_its_stream_is_deleted(_cluster: Cluster, leader:
         other.queue_delete("s")
         write(3)
     eventually(lambda: channel.connection.sleep(0.1) or told, ["cancelled"])
+
+
+def stream_clients_with_port(leader: Node, node: Node):
+    """Two at `node` with publishers of the stream "s", which has three messages, and the port of the first one's link."""
+    other = wire.Client(5552, host=node.host)
+    other.create("s")
+    other.declare_publisher("s")
+    other.publish(range(3))
+    before, client = network.ports_towards(node, leader), wire.Client(5552, host=node.host)
+    client.declare_publisher("s")
+    (port,) = network.ports_towards(node, leader) - before
+    return client, other, port
+
+
+def a_stream_client_hears_nothing_of_what_it_has_written(_cluster: Cluster, leader: Node, node: Node) -> None:
+    client, other, port = stream_clients_with_port(leader, node)
+    client.subscribe(begin=wire.NEXT, credit=0)
+    with last_words_lost(leader, node, port):
+        client.send_batch(range(3, 6))
+        client.store_offset("s", "app", 1)
+        eventually(lambda: wire.code_of(other.stored_offset, "s", "app"), 1)
+        other.store_offset("s", "app", 2)
+        assert other.stored_offset("s", "app") == 2
+    client.expect_confirm(range(3, 6))
+    client.publish(range(6, 7))
+    assert client.stored_offset("s", "app") == 2
+    client.send(wire.CREDIT, b"\x01\x00\x02")
+    assert [client.delivered().offsets for _ in range(2)] == [[3, 4, 5], [6]]
+
+
+def a_stream_client_does_not_hear_that_its_stream_is_another(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (client, _, port), other = stream_clients_with_port(leader, node), channel_at(node)
+    client.subscribe(begin=wire.NEXT)
+    with last_words_lost(leader, node, port):
+        other.queue_delete("s")
+        other.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+    assert client.read() == (wire.METADATA_UPDATE, b"\x00\x06" + wire.texts("s"))
+    client.subscribe()
+
+
+def a_message_that_is_not_persistent_is_overtaken_in_the_log(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+    unconfirmed = channel.connection.channel()
+    with last_words_lost(leader, node, port):
+        for body, properties in ((b"1", None), (b"2", PERSISTENT), (b"3", None)):
+            unconfirmed.basic_publish("", "work", body, properties)
+        eventually(lambda: count_at(other, "work"), 3)
+    assert [unconfirmed.basic_get("work")[2] for _ in range(3)] == [b"2", b"3", None]
 
 
 def a_message_dies_at_once_and_its_confirm_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
@@ -432,6 +485,9 @@ FAULTS = [
     a_purge_is_done_and_its_answer_is_lost,
     an_exclusive_consumer_does_not_hear_that_it_has_ended,
     a_reader_does_not_hear_that_its_stream_is_deleted,
+    a_stream_client_hears_nothing_of_what_it_has_written,
+    a_stream_client_does_not_hear_that_its_stream_is_another,
+    a_message_that_is_not_persistent_is_overtaken_in_the_log,
     a_message_dies_at_once_and_its_confirm_is_lost,
     a_client_ends_while_the_leader_cannot_be_told,
     the_owner_of_a_queue_is_late_for_the_next_leader,

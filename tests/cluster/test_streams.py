@@ -21,7 +21,7 @@ from traffic import connect
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "crash"))
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "streams/python"))
 from streaming import Kept, Reader  # noqa: E402
-from wire import Client  # noqa: E402
+from wire import FIRST, NEXT, STATISTICS, Client, texts  # noqa: E402
 
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(1 << 32))
 SMALL_FILES = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
@@ -154,15 +154,13 @@ def test_any_node_takes_stream_clients(served):
     assert client.read() == (0x03, struct.pack(">BiQ", 1, 1, 4711)), "it is confirmed"
     assert [each["node"] for each in get(leader, "connections")] == [f"rabbit@{node.name}"]
     leader.end()
-    # The connection ends with the node that led; the same node takes the next one.
     cluster.leader()
-    again = client_of(node)
-    assert again.ask(0x05, struct.pack(">h3sh1s", 3, b"one", 1, b"s")) == struct.pack(">Q", 4711)
+    assert client.ask(0x05, struct.pack(">h3sh1s", 3, b"one", 1, b"s")) == struct.pack(">Q", 4711)
     # It is a client of that node, whichever one leads.
     assert ctl(node, "stop_app").returncode == 0
     with pytest.raises(ConnectionError):
         while True:
-            again.read()
+            client.read()
 
 
 def test_large_messages_of_a_stream_wait_while_a_node_is_short_of_memory():
@@ -325,15 +323,40 @@ def test_an_offset_that_was_told_outlives_the_node_that_leads(served):
     assert client_of(cluster.leader()).ask(0x0B, named) == struct.pack(">Q", 42)
 
 
-def test_a_client_that_comes_back_at_once_finds_the_next_leader(served):
-    """It is told nothing when the leader stops: the Java client would take a Close for an end that it wanted."""
+def test_a_client_of_the_leader_that_comes_back_at_once_finds_the_next_one(served):
+    """It is told nothing when its node stops: the Java client would take a Close for an end that it wanted."""
     cluster, client_of = served
     leader, follower = cluster.leader(), one_that(cluster, "follows")
-    client = client_of(follower)
+    client, staying = client_of(leader), client_of(follower)
     leader.signal(signal.SIGTERM)
     with pytest.raises(ConnectionError):
         client.read()
-    client_of(follower).ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    client_of(follower).create("s")
+    staying.declare_publisher("s")
+
+
+@pytest.mark.parametrize("served", [SMALL_FILES], indirect=True)
+def test_readers_keep_their_places_their_credit_and_their_turns_when_another_node_leads(written):
+    cluster, client_of = written
+    leader, node = cluster.leader(), one_that(cluster, "follows")
+    behind, waiting, active, heir = (client_of(node) for _ in range(4))
+    behind.subscribe(credit=2)
+    assert behind.chunk() + behind.chunk() == list(range(10))
+    for first, second, group in ((active, waiting, "stays"), (client_of(leader), heir, "goes")):
+        first.subscribe(single_active_consumer="true", name=group)
+        first.take_turn(NEXT)
+        second.subscribe(single_active_consumer="true", name=group)
+    leader.end()
+    heir.take_turn(FIRST)
+    assert heir.chunk() == list(range(5))
+    client_of(node).write(range(1000, 1005))
+    assert active.chunk() == list(range(1000, 1005))
+    for idle in (behind, waiting):
+        idle.ask(STATISTICS, texts("s"))  # Nothing comes before the answer.
+    behind.send(0x09, struct.pack(">BH", 1, 10))
+    assert behind.offsets(995) == list(range(10, 1005))
+    active.socket.close()
+    waiting.take_turn(NEXT)
 
 
 def resident_mib(node) -> int:

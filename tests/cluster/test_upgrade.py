@@ -9,9 +9,10 @@ import time
 
 import pytest
 
-from nodes import BINARY, Cluster, Node
+from nodes import BINARY, Cluster, Node, free_ports
 from test_cluster import begin
 from test_operation import ctl
+from test_streams import StreamClient
 from traffic import PERSISTENT, check, connect
 
 PREVIOUS = os.environ.get("WARREN_PREVIOUS_BIN")
@@ -28,7 +29,9 @@ def install(node: Node, binary) -> None:
 @pytest.mark.parametrize(("old", "new"), [(PREVIOUS, BINARY), (BINARY, PREVIOUS)] if PREVIOUS else [(BINARY, BINARY)])
 def test_node_after_node(old, new, order):
     with Cluster(begins=False) as cluster:
+        ports = dict(zip(cluster.nodes, free_ports(3), strict=True))
         for node in cluster.nodes.values():
+            node.options = ["--stream-port", str(ports[node.name])]
             install(node, old)
             cluster.start(node.name)
         cluster.wait_for_voters(3)
@@ -50,5 +53,12 @@ def test_node_after_node(old, new, order):
                 assert channel.basic_get("mixed", auto_ack=True)[2] == node.name.encode()
                 channel.queue_delete("mixed")
                 channel.connection.close()
+            for name, port in ports.items():
+                with StreamClient(port) as client:
+                    client.create(stream := node.name + name)
+                    client.declare_publisher(stream)
+                    client.publish(range(3))
+                    client.subscribe(stream)
+                    assert client.delivered().offsets == [0, 1, 2]
         publisher.stop()
         check(publisher, cluster.leader().amqp)

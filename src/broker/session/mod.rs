@@ -327,6 +327,8 @@ impl Session {
             }
             Request::Sync { number: RESUMED } => {
                 self.is_returning = false;
+                // Shards have what it has said before anything that others say next.
+                self.flush(self.now);
                 self.broker.resumed(self.connection);
                 events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));
             }

@@ -98,7 +98,7 @@ impl Session {
             StreamAsk::StoreOffset { stream, reference, offset } => {
                 // Nobody hears of it, whatever becomes of it.
                 if self.may(Access::Read, ResourceKind::Queue, stream.as_str()).is_ok() {
-                    let _ = self.order_by_name(&stream, StreamOrder::StoreOffset { reference, offset });
+                    let _ = self.order_by_name(&stream, StreamOrder::StoreOffset { number, reference, offset });
                 }
                 Ok(None)
             }
@@ -112,11 +112,12 @@ impl Session {
             }
             StreamAsk::Find { streams } => {
                 let found = |stream: QueueName| {
-                    let found = self.see(&stream);
-                    (stream, found)
+                    let refusal = self.see(&stream).err();
+                    (stream, refusal)
                 };
                 Ok(Some(StreamAnswer::Found(streams.into_iter().map(found).collect())))
             }
+            StreamAsk::Flush => Ok(self.answer_behind_shards(number)),
             StreamAsk::Route { exchange, key } => self.route_in_super_stream(&exchange, &key),
             StreamAsk::Partitions { exchange } => {
                 let partitions = self.partitions(&exchange).ok_or(StreamRefusal::NoStream)?;
@@ -230,11 +231,17 @@ impl Session {
         for stream in streams {
             self.delete_queue(nobody, stream, false, false).map_err(|exception| refusal_of(&exception))?;
         }
+        Ok(self.answer_behind_shards(number))
+    }
+
+    /// Answers once all is on the disk that shards were sent: now, if that is nothing.
+    fn answer_behind_shards(&mut self, number: u32) -> Option<StreamAnswer> {
         let channel = ChannelRef { connection: self.connection, serial: number, number: 1 };
         self.channels.insert(number, SessionChannel { closing: true, ..SessionChannel::default() });
         // The front end hears of it under this number.
-        let answered = self.join_with(channel, Answer::ChannelClosed, Envelope::JoinDurably);
-        Ok(answered.map(|_| StreamAnswer::Done))
+        self.join_with(channel, Answer::ChannelClosed, Envelope::JoinDurably)?;
+        self.channels.remove(&number);
+        Some(StreamAnswer::Done)
     }
 
     fn create_super_stream(

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use crate::model::ids::{ConnectionId, MessageIndex, QueueId, Timestamp};
 use crate::model::request::{Event, Internal};
-use crate::model::stream::{Append, Referred, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal};
+use crate::model::stream::{Append, Attachment, Referred, StreamAnswer, StreamEvent, StreamOrder, StreamRefusal};
 
 use super::super::link::LinkGate;
+use super::super::origins;
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::Shard;
@@ -28,23 +29,26 @@ impl Shard {
         if matches!(order, StreamOrder::Subscribe { .. } | StreamOrder::DeclarePublisher { .. }) {
             self.sweep_holdings(connection);
         }
-        let Some(owned) = self.streams.get_mut(&queue) else {
-            let event = match order {
-                StreamOrder::Append(Append { publisher, ids, .. }) => StreamEvent::Lost { publisher, ids },
-                StreamOrder::DeclarePublisher { number, .. }
-                | StreamOrder::Subscribe { number, .. }
-                | StreamOrder::Ask { number, .. } => {
-                    StreamEvent::Answer { number, answer: StreamAnswer::Refused(StreamRefusal::NoStream) }
-                }
-                StreamOrder::DeletePublisher { .. }
-                | StreamOrder::Unsubscribe { .. }
-                | StreamOrder::Credit { .. }
-                | StreamOrder::Acknowledged { .. }
-                | StreamOrder::Progress { .. }
-                | StreamOrder::StoreOffset { .. } => return,
-            };
-            return self.tell(connection, Event::Stream(Box::new(event)));
-        };
+        if self.is_repeated(connection, queue, &order) {
+            if let StreamOrder::Append(Append { serial, publisher, ids, .. }) = order {
+                self.tell_durably(
+                    connection,
+                    Event::Stream(Box::new(StreamEvent::Confirmed { serial, publisher, ids })),
+                );
+            }
+            return;
+        }
+        let Some(owned) = self.streams.get_mut(&queue) else { return self.refuse_order(connection, queue, order) };
+        if self.common.is_guest(connection)
+            && let Some((channel, queue, sequence)) = origins::of_order(connection, queue, &order)
+        {
+            origins::note(&mut self.output.origins, channel, queue, sequence);
+        }
+        if matches!(order, StreamOrder::DeclarePublisher { .. } | StreamOrder::Resume(_))
+            && let Some(link) = self.links.get_mut(&connection)
+        {
+            link.holdings.note_queue(queue);
+        }
         match &order {
             StreamOrder::Append(append) => {
                 self.arriving += append.entries.cost();
@@ -52,17 +56,18 @@ impl Shard {
                 self.work += append.ids.len() / ENTRIES_AS_ONE;
             }
             StreamOrder::Subscribe { request, .. } => note_consumer(&mut self.links, request.consumer, queue),
-            StreamOrder::DeclarePublisher { .. } => {
-                if let Some(link) = self.links.get_mut(&connection) {
-                    link.holdings.note_queue(queue);
-                }
+            StreamOrder::Resume(Attachment { readers, .. }) => {
+                readers.values().for_each(|reader| note_consumer(&mut self.links, reader.request.consumer, queue));
+                self.work += readers.len();
             }
-            StreamOrder::DeletePublisher { .. }
+            StreamOrder::DeclarePublisher { .. }
+            | StreamOrder::DeletePublisher { .. }
             | StreamOrder::Unsubscribe { .. }
             | StreamOrder::Credit { .. }
             | StreamOrder::Acknowledged { .. }
             | StreamOrder::Progress { .. }
             | StreamOrder::StoreOffset { .. }
+            | StreamOrder::Regroup { .. }
             | StreamOrder::Ask { .. } => {}
         }
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue).for_reading(topology);
@@ -70,6 +75,35 @@ impl Shard {
         self.touch_stream(queue);
         self.after(queue, now, topology);
         self.tell_told(queue);
+    }
+
+    /// Whether the node that led before has done it, and the client's node does not know that.
+    fn is_repeated(&self, connection: ConnectionId, stream: QueueId, order: &StreamOrder) -> bool {
+        self.common.known.as_ref().is_some_and(|known| {
+            origins::of_order(connection, stream, order)
+                .is_some_and(|(channel, queue, sequence)| known.has(channel, queue, sequence))
+        })
+    }
+
+    /// There is no such stream.
+    fn refuse_order(&mut self, connection: ConnectionId, id: QueueId, order: StreamOrder) {
+        let event = match order {
+            StreamOrder::Append(Append { serial, publisher, ids, .. }) => StreamEvent::Lost { serial, publisher, ids },
+            StreamOrder::DeclarePublisher { number, .. }
+            | StreamOrder::Subscribe { number, .. }
+            | StreamOrder::Ask { number, .. } => {
+                StreamEvent::Answer { number, answer: StreamAnswer::Refused(StreamRefusal::NoStream) }
+            }
+            StreamOrder::Resume(Attachment { name, .. }) => StreamEvent::Gone { stream: name, id },
+            StreamOrder::DeletePublisher { .. }
+            | StreamOrder::Unsubscribe { .. }
+            | StreamOrder::Credit { .. }
+            | StreamOrder::Acknowledged { .. }
+            | StreamOrder::Progress { .. }
+            | StreamOrder::Regroup { .. }
+            | StreamOrder::StoreOffset { .. } => return,
+        };
+        self.tell(connection, Event::Stream(Box::new(event)));
     }
 
     /// Tells connections what a stream has for them.
@@ -89,7 +123,14 @@ impl Shard {
                 }
                 // Clients go on from offsets and sequences that they are told, whatever becomes of this node.
                 StreamEvent::Answer { answer: StreamAnswer::Number(_) | StreamAnswer::Statistics(_), .. } => false,
+                StreamEvent::Placed { .. } if !self.common.is_guest(connection) => continue,
+                // Its node goes on with these offsets, and with the stream of this id, whoever leads.
+                StreamEvent::Placed { .. } | StreamEvent::Answer { answer: StreamAnswer::Joined(_), .. } => {
+                    !self.common.is_guest(connection)
+                }
                 StreamEvent::Answer { .. }
+                | StreamEvent::Referred { .. }
+                | StreamEvent::Nodes(_)
                 | StreamEvent::Lost { .. }
                 | StreamEvent::Activity { .. }
                 | StreamEvent::Overdue { .. }

@@ -4,11 +4,10 @@ mod told;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
-use std::ops::Range;
 use std::sync::Arc;
 
 use super::wire::{COMMANDS, Fields, RESPONSE, code, frame, key, put_count, put_map, put_string, total_of};
-use super::{Address, StreamSettings, publish};
+use super::{StreamSettings, publish};
 use crate::model::exception::ReplyCode;
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
@@ -17,7 +16,8 @@ use crate::model::output::Output;
 use crate::model::request::{Event, Mechanism, Request};
 use crate::model::statistics::{ConnectionRecord, ConnectionState, StreamReader, StreamTotal};
 use crate::model::stream::{
-    Append, GroupMember, Handle, OffsetSpec, ReadRequest, StreamAnswer, StreamAsk, StreamOrder, StreamQuestion,
+    Address, Append, GroupMember, Handle, Nodes, OffsetSpec, ReadRequest, StreamAnswer, StreamAsk, StreamOrder,
+    StreamQuestion,
 };
 use crate::model::table::{FieldTable, FieldValue};
 use crate::protocol::heartbeats::{HEARTBEAT_LENGTH, Heartbeats};
@@ -85,8 +85,6 @@ struct Publisher {
 struct Subscription {
     id: QueueId,
     consumer: ConsumerId,
-    /// The offsets that the client's node is asked for.
-    referred: Option<Range<u64>>,
 }
 
 /// The state machine of one connection. See [`crate::model::front_end::FrontEnd`].
@@ -122,8 +120,12 @@ pub struct Connection {
     next_update: u32,
     /// The version of `Deliver` that the client reads.
     deliver_version: u16,
-    /// Answers to referrals may come.
-    has_referred: bool,
+    /// The serial of the last [`Append`].
+    appends: u64,
+    /// It has published or stored something since it last waited for all of that.
+    has_written: bool,
+    /// As the node that leads has told them, if that is another one.
+    nodes: Option<Arc<Nodes>>,
     is_alarmed: bool,
     /// The next of its frames is a publish, and has to wait for the end of the alarm.
     is_held: bool,
@@ -166,7 +168,9 @@ impl Connection {
             updates: BTreeMap::new(),
             next_update: 0,
             deliver_version: 1,
-            has_referred: false,
+            appends: 0,
+            has_written: false,
+            nodes: None,
             is_alarmed: false,
             is_held: false,
             is_tired: false,
@@ -462,9 +466,6 @@ impl Connection {
         if matches!(key, key::PUBLISH | key::CREDIT | key::STORE_OFFSET) {
             return self.unanswered((key, version), fields, requests);
         }
-        if key == key::REFERRAL | RESPONSE {
-            return self.note_progress(fields, requests);
-        }
         let command = (key, fields.long()?);
         if key == key::CONSUMER_UPDATE | RESPONSE && version == 1 {
             let _ = fields.short()?;
@@ -475,10 +476,7 @@ impl Connection {
             return None;
         }
         match key {
-            key::CLOSE => {
-                self.respond(command, code::OK, |_| {});
-                self.state = State::Closed;
-            }
+            key::CLOSE => self.answer_end(command, requests),
             key::SASL_AUTHENTICATE => return self.authenticate_again(command, fields, now, requests),
             key::EXCHANGE_COMMAND_VERSIONS => {
                 let theirs = fields.array(|fields| Some((fields.short()?, fields.short()?, fields.short()?)))?;
@@ -523,6 +521,7 @@ impl Connection {
                 let (reference, stream, offset) = (fields.string()?, fields.string()?, fields.long_long()?);
                 if reference.len() <= NAME_MAX {
                     let (stream, reference) = (QueueName::new(stream), reference.into());
+                    self.has_written = true;
                     self.ask(None, StreamAsk::StoreOffset { stream, reference, offset }, requests);
                 }
                 Some(())
@@ -537,16 +536,33 @@ impl Connection {
         };
         self.record.streams.lock().publishers.remove(&publisher);
         order(id, StreamOrder::DeletePublisher { publisher }, requests);
-        self.respond(command, code::OK, |_| {});
+        self.answer_end(command, requests);
     }
 
     fn unsubscribe(&mut self, command: (u16, u32), subscription: u8, requests: &mut Vec<Request>) {
-        let Some(Subscription { id, consumer, .. }) = self.subscriptions.remove(&subscription) else {
+        let Some(Subscription { id, consumer }) = self.subscriptions.remove(&subscription) else {
             return self.respond(command, code::NO_SUBSCRIPTION, |_| {});
         };
         self.record.streams.lock().readers.remove(&subscription);
         order(id, StreamOrder::Unsubscribe { consumer }, requests);
+        self.answer_end(command, requests);
+    }
+
+    /// Answers the end of a publisher, a subscription or the connection once all is there that was written before: whoever takes over
+    /// asks for the last number or offset next, perhaps another node.
+    fn answer_end(&mut self, command: (u16, u32), requests: &mut Vec<Request>) {
+        if mem::take(&mut self.has_written) {
+            self.ask(Some((command, None)), StreamAsk::Flush, requests);
+        } else {
+            self.done(command);
+        }
+    }
+
+    fn done(&mut self, command: (u16, u32)) {
         self.respond(command, code::OK, |_| {});
+        if command.0 == key::CLOSE {
+            self.state = State::Closed;
+        }
     }
 
     /// Commands that are questions about names. The inner none was answered already.
@@ -690,7 +706,12 @@ impl Connection {
         }
         for (ids, entries) in published.parts {
             let (publisher, reference) = (Handle { id: publisher, serial: *serial }, reference.clone());
-            order(*id, StreamOrder::Append(Append { publisher, reference, ids, entries }), requests);
+            (self.appends, self.has_written) = (self.appends + 1, true);
+            order(
+                *id,
+                StreamOrder::Append(Append { serial: self.appends, publisher, reference, ids, entries }),
+                requests,
+            );
         }
         self.refuse_messages(publisher, &published.refused, code::PRECONDITION_FAILED);
         Some(())
@@ -745,7 +766,11 @@ impl Connection {
             credit,
             values: filters.map(|(_, value)| value.as_bytes().to_vec().into()).collect(),
             match_unfiltered: find("match-unfiltered") == Some("true"),
-            group: name.filter(|_| is_single).map(|name| GroupMember { name: name.into(), partition: None }),
+            group: name.filter(|_| is_single).map(|name| GroupMember {
+                name: name.into(),
+                partition: None,
+                joined: Timestamp(0),
+            }),
             properties: FieldTable(
                 properties.iter().map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect(),
             ),
@@ -770,7 +795,7 @@ impl Connection {
 
     fn credit(&mut self, subscription: u8, credit: i16, requests: &mut Vec<Request>) -> Option<()> {
         match self.subscriptions.get(&subscription) {
-            Some(Subscription { id, consumer, .. }) => {
+            Some(Subscription { id, consumer }) => {
                 order(*id, StreamOrder::Credit { consumer: *consumer, credit }, requests);
                 if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
                     shown.credits += i64::from(credit);
@@ -791,7 +816,7 @@ impl Connection {
 
     fn updated(&mut self, update: u32, from: Option<OffsetSpec>, requests: &mut Vec<Request>) -> Option<()> {
         let Some(subscription) = self.updates.remove(&update) else { return Some(()) };
-        if let Some(Subscription { id, consumer, .. }) = self.subscriptions.get(&subscription) {
+        if let Some(Subscription { id, consumer }) = self.subscriptions.get(&subscription) {
             order(*id, StreamOrder::Acknowledged { consumer: *consumer, from }, requests);
         }
         if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
@@ -803,7 +828,6 @@ impl Connection {
     pub(super) fn handle(&mut self, event: Event, now: Timestamp) {
         match event {
             Event::Stream(event) => self.stream_event(*event, now),
-            Event::Referred(referred) => self.refer(*referred),
             Event::LoggedIn if self.state == State::LoggingIn => {
                 self.respond(self.awaited, code::OK, |_| {});
                 let (frame_max, heartbeat) = (self.settings.frame_max, u32::from(self.settings.heartbeat));
@@ -854,6 +878,7 @@ impl Connection {
             | Event::ConsumerCancelled { .. }
             | Event::ConnectionClosed
             | Event::Synced { .. }
+            | Event::Referred(_)
             | Event::Internal(_) => {}
         }
     }

@@ -8,7 +8,6 @@
 mod connection;
 mod front_end;
 mod publish;
-pub mod replica;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -17,10 +16,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use crate::model::stream::{Address, Nodes};
 pub use connection::Connection;
-
-/// A host and a port, as clients are told.
-pub type Address = (String, u16);
 
 /// What the broker offers and demands of every connection; from the configuration.
 #[derive(Clone, Debug)]
@@ -40,15 +37,8 @@ pub struct StreamSettings {
     pub advertised_tls: Advertised,
     /// Partitions of a super stream.
     pub partitions_max: usize,
-    /// The nodes of the cluster, as they are now; none where a node is alone.
+    /// The nodes of the cluster, as they are now; none unless this one leads others.
     pub nodes: Option<Arc<ArcSwap<Nodes>>>,
-}
-
-/// The nodes of a cluster that clients are told of: the one that leads, then others, each address once.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Nodes {
-    pub plain: Vec<Address>,
-    pub tls: Vec<Address>,
 }
 
 /// An address that clients are told; what is none is where they are already.

@@ -153,7 +153,7 @@ fn a_session_as_recorded() {
     let StreamOrder::Append(append) = *order else { panic!("{order:?}") };
     assert_eq!((append.ids.as_slice(), append.reference.as_deref()), (&[1, 2, 3][..], Some("writer-1")));
     assert_eq!(
-        client.told(StreamEvent::Confirmed { publisher: append.publisher, ids: append.ids }),
+        client.told(StreamEvent::Confirmed { serial: 1, publisher: append.publisher, ids: append.ids }),
         "00000021000300010100000003000000000000000100000000000000020000000000000003"
     );
     client.says("0000001200070001000000080700037265630001000a");
@@ -161,7 +161,7 @@ fn a_session_as_recorded() {
     let chunk = recorded_chunk(append.entries.bytes);
     // RabbitMQ says besides how long the trailer is that it leaves out.
     assert_eq!(
-        client.told(StreamEvent::Chunk { subscription: Handle { id: 7, serial: 1 }, chunk }),
+        client.told(StreamEvent::Chunk { subscription: Handle { id: 7, serial: 1 }, cost: chunk.cost(), chunk }),
         "0000004c00080001075000000300000003000001a22d2fa94a0000000000000001000000000000000031ee74b4000000170000000000000000000000036f6e650000000374776f000000057468726565"
     );
     client.says("0000000700090001070001");
@@ -175,14 +175,15 @@ fn a_session_as_recorded() {
     assert_eq!(client.answered(StreamAnswer::Number(2)), "00000012800b00010000000900010000000000000002");
     client.says("00000017000f00010000000b00000002000372656300046e6f7065");
     let found = vec![
-        (QueueName::new("rec"), Ok(())),
-        (QueueName::new("nope"), Err(crate::model::stream::StreamRefusal::NoStream)),
+        (QueueName::new("rec"), None),
+        (QueueName::new("nope"), Some(crate::model::stream::StreamRefusal::NoStream)),
     ];
     assert_eq!(
         client.answered(StreamAnswer::Found(found)),
         "0000003c800f00010000000b00000001000000096c6f63616c686f7374000015b0000000020003726563000100000000000000046e6f70650002ffff00000000"
     );
-    assert_eq!(client.says("00000009000c00010000000d07"), "0000000a800c00010000000d0001");
+    assert_eq!(client.says("00000009000c00010000000d07"), "");
+    assert_eq!(client.answered(StreamAnswer::Done), "0000000a800c00010000000d0001");
     assert_eq!(client.says("00000009000600010000000e01"), "0000000a800600010000000e0001");
     assert_eq!(client.says("0000000e0016000100000010000100024f4b"), "0000000a80160001000000100001");
     assert_eq!(client.connection.status(), Status::Closed);
@@ -296,7 +297,8 @@ fn nothing_is_delivered_to_a_subscription_that_is_not_there() {
     let chunk = ChunkDelivery { first: 0, last_chunk: 0, time, count: 1, messages: 1, checksum: 0, pieces };
     let (mut client, cost) = (Client::open(), chunk.cost());
     let hears = |client: &mut Client, serial| {
-        let said = client.told(StreamEvent::Chunk { subscription: Handle { id: 7, serial }, chunk: chunk.clone() });
+        let said =
+            client.told(StreamEvent::Chunk { subscription: Handle { id: 7, serial }, chunk: chunk.clone(), cost });
         client.connection.return_credit(1, &mut client.requests);
         assert!(matches!(client.requests.pop(), Some(Request::DeliveriesSent { bytes }) if bytes == cost));
         !said.is_empty()
@@ -319,9 +321,9 @@ fn a_publisher_gets_no_confirms_of_the_one_that_had_its_number() {
     client.says(PUBLISH);
     let Some(Request::OrderOfStream { order, .. }) = client.requests.pop() else { panic!() };
     let StreamOrder::Append(append) = *order else { panic!("{order:?}") };
-    let confirmed = || StreamEvent::Confirmed { publisher: append.publisher, ids: append.ids.clone() };
-    assert_eq!(client.says("00000009000600010000000901"), "0000000a80060001000000090001");
-    assert_ne!(client.told(confirmed()), "", "who has deleted it may want to know");
+    let confirmed = || StreamEvent::Confirmed { serial: 1, publisher: append.publisher, ids: append.ids.clone() };
+    client.told(StreamEvent::Gone { stream: QueueName::new("rec"), id: QueueId(5) });
+    assert_ne!(client.told(confirmed()), "", "the client may want to know");
     client.says(DECLARE_PUBLISHER);
     assert_eq!(client.told(confirmed()), "");
     client.answered(StreamAnswer::Joined(QueueId(5)));
@@ -340,7 +342,18 @@ fn a_publish_that_was_let_in_before_an_alarm_is_finished() {
 }
 
 #[test]
-fn an_answer_to_no_referral_is_an_unknown_frame() {
-    let close = Client::open().says(&format!("0000002bff010001{}", "00".repeat(39)));
-    assert_eq!(&close[8..28], "0016000100000001000d");
+fn an_end_is_answered_when_what_was_written_before_is_there() {
+    const STORE_OFFSET: &str = "00000016000a0001000361707000037265630000000000000002";
+    for (written, end, answer, status) in [
+        (PUBLISH, "00000009000600010000000901", "0000000a80060001000000090001", Status::Open),
+        (STORE_OFFSET, "0000000e0016000100000010000100024f4b", "0000000a80160001000000100001", Status::Closed),
+    ] {
+        let mut client = Client::open();
+        client.says(DECLARE_PUBLISHER);
+        client.answered(StreamAnswer::Joined(QueueId(5)));
+        assert_eq!(client.says(&format!("{written}{end}")), "");
+        let (number, StreamAsk::Flush) = client.asked() else { panic!("it does not wait") };
+        assert_eq!(client.told(StreamEvent::Answer { number, answer: StreamAnswer::Done }), answer);
+        assert_eq!(client.connection.status(), status);
+    }
 }

@@ -41,8 +41,6 @@ pub(super) mod key {
     pub(in super::super) const CREATE_SUPER_STREAM: u16 = 29;
     pub(in super::super) const DELETE_SUPER_STREAM: u16 = 30;
     pub(in super::super) const RESOLVE_OFFSET_SPEC: u16 = 31;
-    /// Between nodes, never for a client.
-    pub(in super::super) const REFERRAL: u16 = 0x7f01;
 }
 
 /// Commands that clients may send after `Open`, each with its versions.

@@ -8,8 +8,8 @@ use super::reader::{Pace, Place, Reader};
 use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted, groups};
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::stream::{
-    Append, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder, StreamQuestion,
-    StreamRefusal,
+    Append, Attachment, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder,
+    StreamQuestion, StreamRefusal,
 };
 use crate::queue::Effect;
 
@@ -38,8 +38,15 @@ impl Stream {
             }
             StreamOrder::DeletePublisher { publisher } => _ = self.publishers.remove(&(connection, publisher)),
             StreamOrder::Subscribe { number, request } => {
+                let place = self.read(*request, now);
+                self.tell_place(place);
                 self.answer(connection, number, StreamAnswer::Joined(stream));
-                served = Some(self.read(*request, now));
+                self.regroup(place, now);
+                served = Some(place);
+            }
+            StreamOrder::Resume(attachment) => self.resume(connection, attachment, now),
+            StreamOrder::Regroup { consumer } => {
+                self.readers.place_of(consumer).into_iter().for_each(|place| self.regroup(place, now));
             }
             StreamOrder::Unsubscribe { consumer } => self.cancel(consumer, now),
             StreamOrder::Credit { consumer, credit } => {
@@ -54,12 +61,13 @@ impl Stream {
                 let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return 0 };
                 if let Some(from) = from {
                     self.readers[place].place = self.place_of_client(from, now);
+                    self.tell_place(place);
                 }
                 groups::arrange(&mut self.readers, &group, now, &mut self.told);
                 served = Some(place);
             }
             StreamOrder::Progress { consumer, progress } => self.note_progress(consumer, &progress, gate),
-            StreamOrder::StoreOffset { reference, offset } => {
+            StreamOrder::StoreOffset { reference, offset, .. } => {
                 self.untracked += u64::from(!self.tracking.set(Kind::Offset, &reference, offset));
             }
             StreamOrder::Ask { number, question } => match self.tell(&question, now) {
@@ -78,7 +86,7 @@ impl Stream {
     }
 
     fn append(&mut self, connection: ConnectionId, append: Append) {
-        let Append { publisher, reference, ids, entries } = append;
+        let Append { serial, publisher, reference, ids, entries } = append;
         let entries = match &reference {
             Some(reference) => self.new_of(reference, &ids, entries),
             None => Some(entries),
@@ -99,7 +107,7 @@ impl Stream {
                 self.arrived.push_back((Content::Packed(packed), cost));
             }
         }
-        self.told.push((connection, StreamEvent::Confirmed { publisher, ids }));
+        self.told.push((connection, StreamEvent::Confirmed { serial, publisher, ids }));
     }
 
     /// Of a publisher's entries, those that have not come before.
@@ -132,14 +140,44 @@ impl Stream {
     }
 
     /// The place of the new reader among all.
-    fn read(&mut self, request: ReadRequest, now: Timestamp) -> usize {
+    fn read(&mut self, mut request: ReadRequest, now: Timestamp) -> usize {
         let place = self.place_of_client(request.from, now);
-        let group = request.group.as_ref().map(|group| Arc::clone(&group.name));
-        self.readers.push(Reader::of_protocol(request, place));
-        if let Some(group) = group {
-            groups::arrange(&mut self.readers, &group, now, &mut self.told);
+        if let Some(group) = &mut request.group {
+            group.joined = groups::joining(&self.readers, &group.name, now);
         }
+        self.readers.push(Reader::of_protocol(request.into(), place));
         self.readers.len() - 1
+    }
+
+    /// Tells where a reader stands: `next` and `last` would mean something else to another node that leads.
+    fn tell_place(&mut self, place: usize) {
+        let reader = &self.readers[place];
+        let Pace::Chunks { subscription, group, .. } = &reader.pace else { unreachable!("it takes chunks") };
+        let from = match reader.place {
+            Place::At(offset) | Place::ChunkOf(offset) => OffsetSpec::At(offset),
+            Place::Since(time) => OffsetSpec::Since(time),
+        };
+        let placed = StreamEvent::Placed { subscription: *subscription, from, group: group.clone() };
+        self.told.push((reader.id.connection, placed));
+    }
+
+    /// Arranges the group of a reader, if it has one.
+    fn regroup(&mut self, place: usize, now: Timestamp) {
+        if let Some(name) = self.readers[place].group().map(|(group, _)| Arc::clone(&group.name)) {
+            groups::arrange(&mut self.readers, &name, now, &mut self.told);
+        }
+    }
+
+    /// The end of the turn serves the readers.
+    fn resume(&mut self, connection: ConnectionId, Attachment { publishers, readers, .. }: Attachment, now: Timestamp) {
+        self.publishers.extend(publishers.into_iter().map(|(number, reference)| ((connection, number), reference)));
+        for state in readers.into_values() {
+            let place = self.place_of_client(state.request.from, now);
+            let mut reader = Reader::of_protocol(state, place);
+            if groups::readmit(&self.readers, &mut reader, now, &mut self.told) {
+                self.readers.push(reader);
+            }
+        }
     }
 
     /// The answer, or what the log has to be asked for it.

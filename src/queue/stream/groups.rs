@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use super::reader::{Pace, Reader, Turn};
+use super::reader::{Pace, Reader};
 use crate::model::ids::{ConnectionId, ConsumerId, Timestamp};
-use crate::model::stream::{Handle, StreamEvent};
+use crate::model::stream::{GroupMember, Handle, StreamEvent, Turn};
 
 /// Milliseconds that a reader has to answer that it is, or is not any more, the one that gets messages.
 const ANSWER_MS: u64 = 60_000;
@@ -17,13 +17,9 @@ pub(super) fn arrange(
     now: Timestamp,
     told: &mut Vec<(ConnectionId, StreamEvent)>,
 ) {
-    let members: Vec<(usize, Turn, Option<usize>)> = readers
-        .iter()
-        .enumerate()
-        .filter_map(|(place, reader)| reader.group().map(|(group, turn)| (place, group, turn)))
-        .filter(|(_, group, _)| group.name == *name)
-        .map(|(place, group, turn)| (place, turn, group.partition))
-        .collect();
+    let mut members: Vec<_> = members(readers, name).collect();
+    members.sort_by_key(|(_, group, _)| group.joined);
+    let members: Vec<_> = members.into_iter().map(|(place, group, turn)| (place, turn, group.partition)).collect();
     let Some((_, _, partition)) = members.first() else { return };
     let (wanted, ..) = members[partition.unwrap_or(0) % members.len()];
     // Whoever was told something answers first.
@@ -37,6 +33,40 @@ pub(super) fn arrange(
     }
 }
 
+/// With their places among all readers.
+fn members<'a>(readers: &'a [Reader], name: &'a str) -> impl Iterator<Item = (usize, &'a GroupMember, Turn)> {
+    let all = readers.iter().enumerate();
+    let all = all.filter_map(|(place, reader)| reader.group().map(|(group, turn)| (place, group, turn)));
+    all.filter(move |(_, group, _)| *group.name == *name)
+}
+
+/// The [`GroupMember::joined`] of a new member: behind all others, whatever clocks have said.
+pub(super) fn joining(readers: &[Reader], name: &str, now: Timestamp) -> Timestamp {
+    members(readers, name).map(|(_, group, _)| group.joined.plus(1)).fold(now, Timestamp::max)
+}
+
+/// Whether a reader that comes back from another leader can stay. It keeps its turn, unless it is late and another member has that.
+pub(super) fn readmit(
+    readers: &[Reader],
+    reader: &mut Reader,
+    now: Timestamp,
+    told: &mut Vec<(ConnectionId, StreamEvent)>,
+) -> bool {
+    let Pace::Chunks { subscription, group: Some(group), turn, .. } = &mut reader.pace else { return true };
+    let is_taken = members(readers, &group.name).any(|(.., turn)| matches!(turn, Turn::Active | Turn::Beginning(_)));
+    match turn {
+        Turn::Active if is_taken => tell(reader, Turn::Ending(now), told),
+        // It cannot be told the opposite before it has answered.
+        Turn::Beginning(_) if is_taken => {
+            told.push((reader.id.connection, StreamEvent::Overdue { subscription: *subscription }));
+            return false;
+        }
+        Turn::Beginning(since) | Turn::Ending(since) => *since = now,
+        Turn::Active | Turn::Waiting => {}
+    }
+    true
+}
+
 fn tell(reader: &mut Reader, next: Turn, told: &mut Vec<(ConnectionId, StreamEvent)>) {
     if let Pace::Chunks { subscription, turn, .. } = &mut reader.pace {
         *turn = next;
@@ -48,11 +78,7 @@ fn tell(reader: &mut Reader, next: Turn, told: &mut Vec<(ConnectionId, StreamEve
 /// A reader has answered. Its group, if it is to be arranged anew.
 pub(super) fn acknowledge(reader: &mut Reader) -> Option<Arc<str>> {
     let Pace::Chunks { turn, group: Some(group), .. } = &mut reader.pace else { return None };
-    match turn {
-        Turn::Beginning(_) => *turn = Turn::Active,
-        Turn::Ending(_) => *turn = Turn::Waiting,
-        Turn::Waiting | Turn::Active => return None,
-    }
+    *turn = turn.acknowledged()?;
     Some(Arc::clone(&group.name))
 }
 

@@ -5,7 +5,7 @@ use super::referral::Replica;
 use crate::model::consumer::{ConsumerView, ReaderPosition};
 use crate::model::ids::{ConsumerId, Timestamp};
 use crate::model::names::ConsumerTag;
-use crate::model::stream::{GroupMember, Handle, ReadRequest};
+use crate::model::stream::{GroupMember, Handle, ReadRequest, ReaderState, Turn};
 use crate::queue::Subscription;
 
 /// Where a reader goes on.
@@ -36,17 +36,6 @@ pub(super) enum Pace {
         group: Option<GroupMember>,
         turn: Turn,
     },
-}
-
-/// Whether a member of a group is the one that gets messages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
-    Waiting,
-    /// It was told that it is, and has not answered: since when.
-    Beginning(Timestamp),
-    Active,
-    /// It was told that it is not any more.
-    Ending(Timestamp),
 }
 
 #[derive(Debug)]
@@ -82,16 +71,15 @@ impl Reader {
         }
     }
 
-    pub(super) fn of_protocol(request: ReadRequest, place: Place) -> Self {
-        let ReadRequest { subscription, consumer, credit, values, match_unfiltered, group, properties, .. } = request;
-        let turn = if group.is_some() { Turn::Waiting } else { Turn::Active };
+    pub(super) fn of_protocol(ReaderState { request, credit, turn }: ReaderState, place: Place) -> Self {
+        let ReadRequest { subscription, consumer, values, match_unfiltered, group, properties, .. } = request;
         Self {
             id: consumer,
             place,
             filter: Filter::new(values, match_unfiltered),
             pace: Pace::Chunks {
                 subscription: Handle { id: subscription, serial: consumer.serial },
-                credit: credit.into(),
+                credit,
                 group,
                 turn,
             },

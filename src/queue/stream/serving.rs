@@ -145,7 +145,8 @@ impl Stream {
             gate.spend(reader.id, delivery.cost(), AckMode::Automatic);
             *credit -= 1;
             self.tally.delivered += chunk.end() - chunk.first();
-            self.told.push((reader.id.connection, StreamEvent::Chunk { subscription: *subscription, chunk: delivery }));
+            let event = StreamEvent::Chunk { subscription: *subscription, cost: delivery.cost(), chunk: delivery };
+            self.told.push((reader.id.connection, event));
         }
         Visit { work: 0, is_done: true }
     }

@@ -419,16 +419,22 @@ mod protocol {
             let count = ids.len();
             let values = FilterValues { has_unfiltered: true, ..FilterValues::default() };
             let entries = Entries { bytes: bytes.into(), count: count as u16, messages: count as u32, values };
-            let append =
-                Append { publisher: PUBLISHER, reference: reference.map(Arc::from), ids: ids.to_vec(), entries };
+            let append = Append {
+                serial: 1,
+                publisher: PUBLISHER,
+                reference: reference.map(Arc::from),
+                ids: ids.to_vec(),
+                entries,
+            };
             let told = self.order(1, StreamOrder::Append(append));
-            assert_eq!(told, [(1, StreamEvent::Confirmed { publisher: PUBLISHER, ids: ids.to_vec() })]);
+            assert_eq!(told, [(1, StreamEvent::Confirmed { serial: 1, publisher: PUBLISHER, ids: ids.to_vec() })]);
         }
 
         fn subscribe(&mut self, connection: u64, group: Option<GroupMember>, credit: u16) -> Vec<(u64, StreamEvent)> {
             let request = request(connection, group, credit);
             let mut told = self.order(connection, StreamOrder::Subscribe { number: 5, request: Box::new(request) });
             let answer = StreamAnswer::Joined(QueueId(9));
+            assert!(matches!(told.remove(0).1, StreamEvent::Placed { from: OffsetSpec::At(_), .. }));
             assert_eq!(told.remove(0), (connection, StreamEvent::Answer { number: 5, answer }));
             told
         }
@@ -610,7 +616,7 @@ mod protocol {
         };
         let answer = |answer| vec![(1, StreamEvent::Answer { number: 1, answer })];
         assert_eq!(ask(&mut world), answer(StreamAnswer::Refused(StreamRefusal::NoOffset)));
-        assert_eq!(world.order(1, StreamOrder::StoreOffset { reference: "a".into(), offset: 6 }), []);
+        assert_eq!(world.order(1, StreamOrder::StoreOffset { number: 1, reference: "a".into(), offset: 6 }), []);
         assert_eq!(ask(&mut world), answer(StreamAnswer::Number(6)));
     }
 
@@ -620,7 +626,7 @@ mod protocol {
         let mut world = Protocol::new();
         world.publish(None, &[1]);
         world.end_turn();
-        let member = || Some(GroupMember { name: "g".into(), partition: Some(1) });
+        let member = || Some(GroupMember { name: "g".into(), partition: Some(1), joined: Timestamp(0) });
         let activity =
             |connection, is_active| (connection, StreamEvent::Activity { subscription: SUBSCRIPTION, is_active });
         let acknowledged = |connection| StreamOrder::Acknowledged { consumer: consumer(connection), from: None };
@@ -633,7 +639,8 @@ mod protocol {
         assert_eq!(world.end_turn(), []);
         let from = Some(OffsetSpec::At(1));
         let told = world.order(2, StreamOrder::Acknowledged { consumer: consumer(2), from });
-        assert_eq!(chunks(&told), [(2, 1, vec![2])]);
+        assert!(matches!(told[0], (2, StreamEvent::Placed { from: OffsetSpec::At(1), .. })));
+        assert_eq!(chunks(&told[1..]), [(2, 1, vec![2])]);
         assert_eq!(world.subscribe(3, member(), 5), []);
         // Who is gone is not asked.
         let down = Command::ConnectionDown(ConnectionId(2));
@@ -643,6 +650,36 @@ mod protocol {
         world.stream.apply(world.now, Command::Tick, &mut world.gate, &mut Vec::new());
         assert_eq!(world.told(), [(3, StreamEvent::Overdue { subscription: SUBSCRIPTION }), activity(1, true)]);
         assert_eq!(world.stream.lag(), 0, "nobody is behind as long as it is not their turn");
+    }
+
+    #[test]
+    fn members_that_come_back_keep_their_turns_unless_they_are_late() {
+        use crate::model::stream::{Attachment, ReaderState, Turn};
+        let back = |world: &mut Protocol, member: u64, turn| {
+            let group = Some(GroupMember { name: "g".into(), partition: None, joined: Timestamp(member) });
+            let readers = [(1, ReaderState { turn, ..request(member, group, 5).into() })].into();
+            world.order(member, StreamOrder::Resume(Attachment { name: "s".into(), publishers: [].into(), readers }))
+        };
+        let regroup = |world: &mut Protocol| world.order(2, StreamOrder::Regroup { consumer: consumer(2) });
+        let acknowledge = |world: &mut Protocol, member| {
+            world.order(member, StreamOrder::Acknowledged { consumer: consumer(member), from: None })
+        };
+        let activity = |member, is_active| (member, StreamEvent::Activity { subscription: SUBSCRIPTION, is_active });
+        let mut world = Protocol::new();
+        assert_eq!(
+            [back(&mut world, 2, Turn::Waiting), back(&mut world, 1, Turn::Active), regroup(&mut world)].concat(),
+            []
+        );
+
+        let mut world = Protocol::new();
+        back(&mut world, 2, Turn::Waiting);
+        assert_eq!(regroup(&mut world), [activity(2, true)]);
+        assert_eq!(back(&mut world, 1, Turn::Active), [activity(1, false)]);
+        let overdue = StreamEvent::Overdue { subscription: SUBSCRIPTION };
+        assert_eq!(back(&mut world, 3, Turn::Beginning(Timestamp(0))), [(3, overdue)]);
+        assert_eq!(acknowledge(&mut world, 2), []);
+        assert_eq!(acknowledge(&mut world, 1), [activity(2, false)]);
+        assert_eq!(acknowledge(&mut world, 2), [activity(1, true)]);
     }
 
     #[test]

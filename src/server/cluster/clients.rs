@@ -1,4 +1,4 @@
-//! Clients of this node, whichever one leads. Each speaks AMQP with this node, and this node speaks for it with the one that leads;
+//! Clients of this node, whichever one leads. Each speaks its protocol with this node, and this node speaks for it with the one that leads;
 //! when that is gone they wait, and go on with the next.
 //!
 //! ```text
@@ -23,21 +23,23 @@ use tokio_rustls::client::TlsStream as Tunnel;
 use crate::model::claim::{Claim, Claims};
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConnectionNumbers, Timestamp};
+use crate::model::narrow::narrow;
 use crate::model::output::Output;
 use crate::model::request::{Event, Request};
-use crate::model::statistics::{ConnectionRecord, TrafficNumber};
-use crate::protocol::amqp091::Connection;
-use crate::queue::stream::messages_for;
+use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
+use crate::queue::stream::{chunks_for, messages_for};
 use crate::relay::{KeptPool, PULSE_MS, RemoteSession};
 
 use super::super::admission::Place;
+use super::super::advertising;
 use super::super::clock::Clock;
 use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::stream::Stream;
-use super::hello::{Guest, HelloError, PULSES, Purpose};
+use super::hello::{Guest, HelloError, PULSES, Purpose, RELAYED_STREAMS};
 use super::large::{Budget, Room};
 use super::readers::Readers;
+use super::relayed::Relayed;
 use super::{Cluster, links};
 
 /// How long a client waits until somebody leads.
@@ -56,6 +58,8 @@ const RETRY: Duration = Duration::from_millis(20);
 const LEAVING: Duration = Duration::from_secs(2);
 /// Listings show what a connection does after this time.
 const NEWS: Duration = Duration::from_secs(1);
+/// For each byte of such news the next ones wait so long: readers may say megabytes about themselves.
+const NEWS_PAUSE: Duration = Duration::from_micros(5);
 /// Once fewer bytes than this wait for the socket, the deliveries among them count as sent.
 const OUTPUT_LOW: usize = 64 * 1024;
 /// With so many the node that leads is not heard: what it has once for many channels would be here for each.
@@ -266,13 +270,13 @@ pub(super) struct Settings {
 }
 
 /// One client.
-struct Client {
+struct Client<P> {
     cluster: Arc<Cluster>,
     clock: Clock,
     guest: Guest,
     credit_worth: usize,
     stream: Stream,
-    protocol: Connection,
+    protocol: P,
     session: RemoteSession,
     readers: Readers,
     room: Room,
@@ -297,6 +301,8 @@ struct Client {
     patience: Option<Instant>,
     renewals_left: u8,
     news: Option<Instant>,
+    /// None are told before.
+    news_allowed: Instant,
     timer: Pin<Box<Sleep>>,
     requests: Vec<Request>,
     events: Vec<Event>,
@@ -317,34 +323,23 @@ enum Wake {
     Time,
 }
 
-/// Speaks AMQP with a client of this node.
-pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened: Opened, place: Place) {
-    let Opened { stream, link, external } = opened;
+/// Speaks with a client of this node.
+pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, settings: Arc<Settings>, opened: Opened, place: Place) {
     let Ok(seed) = getrandom::u64() else {
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
     let (clock, id) = (cluster.clock, cluster.clients.numbers.next());
-    let now = clock.now();
     let record = Arc::new(ConnectionRecord::default());
-    *record.facts.lock() = facts(&link, now);
-    let mut protocol = Connection::new(cluster.observer.amqp.load_full(), id, seed, now).with_record(&record);
-    if let Some(user) = external {
-        protocol.offer_external(user);
-    }
-    let tls = link.tls.map(|facts| (*facts).clone());
+    *record.facts.lock() = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&opened.link, clock.now()) };
+    let protocol = P::begin(&cluster, &opened, id, seed, &record);
+    let Opened { stream, link, .. } = opened;
     let guest = Guest {
-        peer: link.peer,
-        local: link.local,
-        tls,
-        connection: id.0,
         seed: seed.rotate_left(32),
-        resumes: false,
         has_replica: true,
         sends_receipts: true,
-        advertised: None,
-        leader: None,
-        is_lost: false,
+        advertised: (P::PROTOCOL == Protocol::Stream).then(|| advertising::here(&cluster.observer.streams, &link)),
+        ..Guest::new(&link, id)
     };
     let client = Box::new(Client {
         clock,
@@ -368,6 +363,7 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
         patience: Some(Instant::now() + PATIENCE),
         renewals_left: RENEWALS,
         news: None,
+        news_allowed: Instant::now(),
         timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
         requests: Vec::new(),
         events: Vec::new(),
@@ -378,10 +374,11 @@ pub(super) async fn serve(cluster: Arc<Cluster>, settings: Arc<Settings>, opened
     client.live(id).await;
 }
 
-impl Client {
+impl<P: Relayed> Client<P> {
     async fn live(mut self: Box<Self>, id: ConnectionId) {
         self.cluster.clients.state.lock().claims.insert(id, None);
         let outcome = self.run().await;
+        self.session.tell_news(&self.record);
         self.session.leave();
         self.write_to_link();
         // Before it is waited for: writing may find that the link has ended, which is counted once.
@@ -494,10 +491,16 @@ impl Client {
         let_others_run().await;
         let Some(referred) = self.session.take_referral() else { return };
         let reader = (referred.stream, referred.consumer.serial);
-        let take = |chunks: &mut _| messages_for(&referred, chunks);
-        let (deliveries, progress) = self.readers.follow(reader, &referred.referral, take).await;
-        self.readers.set_writing(progress.bytes);
-        self.session.answer_referral(&referred, (deliveries, progress), &mut self.events);
+        let referral = &referred.referral;
+        if P::PROTOCOL == Protocol::Stream {
+            let read = self.readers.follow(reader, referral, |chunks| chunks_for(referral, chunks)).await;
+            self.readers.set_writing(read.1.bytes);
+            self.session.answer_referral_in_chunks(&referred, read, self.clock.now(), &mut self.events);
+        } else {
+            let read = self.readers.follow(reader, referral, |chunks| messages_for(&referred, chunks)).await;
+            self.readers.set_writing(read.1.bytes);
+            self.session.answer_referral(&referred, read, &mut self.events);
+        }
     }
 
     /// Handles events, and what was kept of the input, as far as the other node takes requests.
@@ -515,6 +518,9 @@ impl Client {
             }
             let input = self.protocol.go_on(now, &mut self.requests);
             self.receive(&input, now);
+        }
+        if self.session.take_changed() {
+            self.news = Some(self.news_allowed);
         }
     }
 
@@ -542,6 +548,10 @@ impl Client {
         let before = self.protocol.output().len();
         if before == 0 {
             return self.stream.flush();
+        }
+        if P::PROTOCOL == Protocol::Stream {
+            // Confirms and refusals are counted here, and make no request.
+            self.news.get_or_insert_with(|| Instant::now() + NEWS);
         }
         let stream = &mut self.stream;
         let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
@@ -684,7 +694,7 @@ impl Client {
                     (Arc::clone(&self.cluster), Guest { leader: Some(process), ..self.guest.clone() });
                 self.finding = Some(Box::pin(async move {
                     for attempt in 0.. {
-                        let way = (Purpose::Amqp, Some(guest.clone()));
+                        let way = (Purpose::Relay, Some(guest.clone()));
                         let turn = cluster.clients.opening.acquire().await;
                         let opened = links::open(&cluster, node, attempt, way).await;
                         drop(turn);
@@ -710,10 +720,7 @@ impl Client {
             self.give_up();
             return self.events.push(Event::ForceClose { text: BROKEN.to_owned() });
         }
-        let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
-        if self.guest.resumes && !self.is_known && (has_something || self.session.may_own_queues()) {
-            // All of it is back in its queues, or deleted: what the client says of it would mean nothing.
-            let text = "another node leads, which had begun before it knew what this connection has".to_owned();
+        if let Some(text) = self.why_not_there().map(str::to_owned) {
             self.give_up();
             // A connection counts there from its first byte, and so its end does. If that is lost, the client is waited for in vain.
             let _ = stream.try_write_vectored(&[io::IoSlice::new(&[0])]);
@@ -727,6 +734,18 @@ impl Client {
         self.session.tell_news(&self.record);
         // Once its channels are there.
         self.news = Some(Instant::now() + NEWS);
+    }
+
+    /// Why the client cannot go on with the node that leads now.
+    fn why_not_there(&self) -> Option<&'static str> {
+        let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
+        if self.guest.resumes && !self.is_known && (has_something || self.session.may_own_queues()) {
+            // All of it is back in its queues, or deleted: what the client says of it would mean nothing.
+            return Some("another node leads, which had begun before it knew what this connection has");
+        }
+        let is_earlier =
+            matches!(self.era, Era::Of { node, .. } if self.cluster.links.is_before(node, RELAYED_STREAMS));
+        (P::PROTOCOL == Protocol::Stream && is_earlier).then_some("another node leads, which is of an earlier release")
     }
 
     /// The client has to connect again: what it had is not its own any more.
@@ -743,6 +762,19 @@ impl Client {
         self.link.is_none() && (is_between || is_looking) && self.cluster.standing().borrow().1.is_some()
     }
 
+    /// Tells what listings show, unless it is too soon or the link is crowded.
+    fn tell_news(&mut self, now: Timestamp, instant: Instant) {
+        self.session.sync_if_due(now);
+        let before = self.session.output().len();
+        let waits = instant < self.news_allowed || before >= OUTPUT_MAX;
+        self.news = (waits || self.session.wants_sync()).then_some(instant + NEWS);
+        if !waits {
+            self.session.tell_news(&self.record);
+            self.news_allowed =
+                instant + NEWS_PAUSE * narrow(self.session.output().len() - before, "a frame is smaller");
+        }
+    }
+
     fn tick(&mut self) {
         let (now, instant) = (self.clock.now(), Instant::now());
         self.readers.tick(instant);
@@ -750,8 +782,7 @@ impl Client {
             self.break_off();
         }
         if self.news.is_some_and(|news| news <= instant) {
-            self.news = None;
-            self.session.tell_news(&self.record);
+            self.tell_news(now, instant);
         }
         let is_over = self.patience.is_some_and(|patience| patience <= instant);
         if is_over && self.renewals_left > 0 && self.is_about_to_be_let_in() {
@@ -779,7 +810,7 @@ impl Client {
             // Its end waits for the log, and it has no heartbeats any more.
             self.patience.get_or_insert_with(|| Instant::now() + CLOSING);
         }
-        let is_heard = self.protocol.wants_input() && (self.session.takes_requests() || !self.protocol.is_running());
+        let is_heard = self.protocol.wants_input() && (self.session.takes_requests() || self.protocol.is_on_its_own());
         if !is_heard {
             self.protocol.note_deaf();
         }
@@ -865,7 +896,7 @@ async fn try_to_report(cluster: &Cluster, (node, process): (u16, u64), guest: Gu
     let _turn = cluster.clients.opening.acquire().await;
     cluster.standing().borrow().1.filter(|leader| leader.0 == node)?;
     let guest = Guest { leader: Some(process), is_lost: true, ..guest };
-    let (tunnel, reply) = links::open(cluster, node, 0, (Purpose::Amqp, Some(guest))).await.ok()?;
+    let (tunnel, reply) = links::open(cluster, node, 0, (Purpose::Relay, Some(guest))).await.ok()?;
     (reply.from.process == process).then(|| Stream::of_client(tunnel))
 }
 

@@ -1,4 +1,4 @@
-//! The listeners of a node that follows. Clients of AMQP stay with this node, whoever leads; connections of HTTP and of the stream protocol
+//! The listeners of a node that follows. Clients of AMQP and of the stream protocol stay with this node, whoever leads; connections of HTTP
 //! are passed on to the node that leads, with what is known of where they come from, and end with it. TLS ends here, with this node's own certificates.
 
 use std::net::SocketAddr;
@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream as Tunnel;
 
 use crate::config::Listening;
 use crate::model::statistics::Protocol;
+use crate::protocol::amqp091::Connection as Amqp;
+use crate::protocol::streams::Connection as Streams;
 use crate::raft::Node;
 
 use super::super::admission::{Accepting, Admission, Place};
@@ -25,7 +27,7 @@ use super::super::ports::Ports;
 use super::super::stream::{Stream, TlsStream};
 use super::super::tls::{Certificates, Tls};
 use super::super::{ServerError, advertising, http, listener, settings};
-use super::hello::{Guest, Purpose};
+use super::hello::{Guest, Purpose, RELAYED_STREAMS};
 use super::large::Budget;
 use super::{Cluster, clients, leaderless, links, observer, passage};
 
@@ -39,7 +41,7 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 /// What comes before a client speaks.
 enum Entrance {
     Amqp(Opening, Arc<clients::Settings>),
-    Stream(Opening),
+    Stream(Opening, Arc<clients::Settings>),
     Http(Option<Arc<Tls>>),
     Metrics(Option<Arc<Tls>>),
 }
@@ -70,7 +72,7 @@ impl Doors {
             large: Budget::new(settings::watermark(config)),
         });
         let amqp = |tls| Entrance::Amqp(Opening::new(config, Protocol::Amqp091, tls), Arc::clone(&of_clients));
-        let stream = |tls| Entrance::Stream(Opening::new(config, Protocol::Stream, tls));
+        let stream = |tls| Entrance::Stream(Opening::new(config, Protocol::Stream, tls), Arc::clone(&of_clients));
         let (metrics, api) = (prometheus.clone().map(Some), management.clone().map(Some));
         for (protocol, addresses, entrance, places) in [
             ("amqp", config.amqp.addresses(), Some(amqp(None)), &clients),
@@ -123,7 +125,7 @@ impl Door {
     ) -> Option<TcpListener> {
         let sockets = &self.cluster.observer.sockets;
         let mut state = sockets.follow();
-        let is_for_clients = matches!(*self.entrance, Entrance::Amqp(..) | Entrance::Stream(_));
+        let is_for_clients = matches!(*self.entrance, Entrance::Amqp(..) | Entrance::Stream(..));
         loop {
             tokio::select! {
                 () = self.accept(&listener) => {}
@@ -154,7 +156,7 @@ impl Door {
 }
 
 impl Entrance {
-    async fn serve(self: Arc<Self>, cluster: Arc<Cluster>, socket: TcpStream, peer: SocketAddr, mut place: Place) {
+    async fn serve(self: Arc<Self>, cluster: Arc<Cluster>, socket: TcpStream, peer: SocketAddr, place: Place) {
         let opened = tokio::select! {
             opened = self.open(socket, peer, &place) => opened,
             () = place.is_taken() => return,
@@ -163,48 +165,28 @@ impl Entrance {
         let purpose = match &*self {
             // A task of its own is smaller than this one, and there may be very many.
             Self::Amqp(_, settings) => {
-                return drop(tokio::spawn(clients::serve(cluster, Arc::clone(settings), opened, place)));
+                return drop(tokio::spawn(clients::serve::<Amqp>(cluster, Arc::clone(settings), opened, place)));
+            }
+            Self::Stream(_, settings) if !is_led_by_one_before(&cluster, RELAYED_STREAMS) => {
+                return drop(tokio::spawn(clients::serve::<Streams>(cluster, Arc::clone(settings), opened, place)));
             }
             Self::Metrics(_) => return observer::serve_metrics(&cluster, opened.stream, &place).await,
-            Self::Stream(_) => Purpose::Stream,
+            Self::Stream(..) => Purpose::Stream,
             Self::Http(_) => Purpose::Http,
         };
         let advertised =
             (purpose == Purpose::Stream).then(|| advertising::here(&cluster.observer.streams, &opened.link));
-        let Link { peer, local, tls } = opened.link;
-        let tls = tls.map(|facts| (*facts).clone());
-        let guest = Guest {
-            peer,
-            local,
-            tls,
-            connection: cluster.clients.numbers().next().0,
-            seed: 0,
-            resumes: false,
-            has_replica: true,
-            sends_receipts: false,
-            advertised,
-            leader: None,
-            is_lost: false,
-        };
-        let (let_in, is_above) = (Notify::new(), place.is_overflow());
-        // As where the node leads: who has not logged in makes room for others, and over HTTP nobody does for longer than a request.
-        let displaced = async {
-            tokio::select! {
-                () = place.is_taken() => return,
-                () = let_in.notified() => {}
-            }
-            place.log_in();
-            std::future::pending().await
-        };
+        let guest = Guest { advertised, ..Guest::new(&opened.link, cluster.clients.numbers().next()) };
+        // Nobody is known here to have logged in, so each makes room for others.
         tokio::select! {
-            () = pass_on(&cluster, (purpose, Some(guest)), opened.stream, is_above, &let_in) => {}
-            () = displaced => {}
+            () = pass_on(&cluster, (purpose, Some(guest)), opened.stream, place.is_overflow()) => {}
+            () = place.is_taken() => {}
         }
     }
 
     async fn open(&self, socket: TcpStream, peer: SocketAddr, place: &Place) -> Option<Opened> {
         let tls = match self {
-            Self::Amqp(opening, _) | Self::Stream(opening) => return opening.open(socket, peer, place).await,
+            Self::Amqp(opening, _) | Self::Stream(opening, _) => return opening.open(socket, peer, place).await,
             Self::Http(tls) | Self::Metrics(tls) => tls,
         };
         let _ = socket.set_nodelay(true);
@@ -222,6 +204,11 @@ impl Entrance {
     }
 }
 
+fn is_led_by_one_before(cluster: &Cluster, version: u32) -> bool {
+    let leader = cluster.standing().borrow().1;
+    leader.is_some_and(|leader| cluster.links.is_before(leader.0, version))
+}
+
 async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: watch::Receiver<()>) -> UnixListener {
     let mut accepting = Accepting::new(http::SOCKET);
     let mut guests = tokio::task::JoinSet::new();
@@ -236,9 +223,7 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
                 while guests.try_join_next().is_some() {}
                 if guests.len() < http::LOCAL_CONNECTIONS {
                     let cluster = Arc::clone(&cluster);
-                    guests.spawn(async move {
-                        pass_on(&cluster, (Purpose::Local, None), stream, false, &Notify::new()).await
-                    });
+                    guests.spawn(async move { pass_on(&cluster, (Purpose::Local, None), stream, false).await });
                 }
             }
             Err(error) => accepting.failed(&error).await,
@@ -248,13 +233,12 @@ async fn serve_local(cluster: Arc<Cluster>, listener: UnixListener, mut ended: w
     listener
 }
 
-/// `is_above`: the connection is one above the limit. `let_in` is told when a client of the stream protocol has logged in.
+/// `is_above`: the connection is one above the limit.
 async fn pass_on(
     cluster: &Arc<Cluster>,
     (purpose, guest): (Purpose, Option<Guest>),
     client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     is_above: bool,
-    let_in: &Notify,
 ) {
     let peer = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
     let is_hopeless = purpose != Purpose::Stream && cluster.is_minority.load(Ordering::Relaxed);
@@ -262,8 +246,8 @@ async fn pass_on(
     if let Some((leader, tunnel)) = found {
         let passing = async {
             match purpose {
-                Purpose::Stream => passage::pass_on(cluster, client, tunnel, let_in).await,
-                _ => passage::pass_on_bytes(Impatient::new(client, http::WRITE_TIMEOUT), tunnel).await,
+                Purpose::Stream => passage::pass_on(client, tunnel).await,
+                _ => passage::pass_on(Impatient::new(client, http::WRITE_TIMEOUT), tunnel).await,
             }
         };
         tokio::select! {

@@ -14,16 +14,18 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Relay;
+use crate::model::ids::ConnectionId;
+use crate::model::stream::Address;
 use crate::model::tls::TlsFacts;
-use crate::protocol::streams::Address;
 use crate::raft::History;
 
+use super::super::opening::Link;
 use super::super::stream::{HandshakeError, Stream, TlsStream as Accepted};
 use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 7;
+const NEWEST: u32 = 8;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -32,6 +34,8 @@ pub(super) const EXCERPTS: u32 = 5;
 pub(super) const PARTS: u32 = 6;
 /// From this one on the link of a client is never silent for long.
 pub(super) const PULSES: u32 = 7;
+/// From this one on clients of the stream protocol are relayed like those of AMQP.
+pub(super) const RELAYED_STREAMS: u32 = 8;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -45,11 +49,12 @@ pub(in crate::server) enum Purpose {
     /// What clients have, for a node that begins to lead.
     Claims,
     /// A client of another node, for the one that leads.
-    Amqp,
+    #[serde(rename = "Amqp")]
+    Relay,
     Http,
     /// A client of another node's Unix socket.
     Local,
-    /// One of the stream protocol.
+    /// The bytes of a client of the stream protocol, where one of the two nodes is from before [`RELAYED_STREAMS`].
     Stream,
     /// What operators want of the node that is connected to.
     Order,
@@ -114,7 +119,7 @@ pub(in crate::server) struct Guest {
     /// Likewise [`Relay::sends_receipts`].
     #[serde(default)]
     pub(in crate::server) sends_receipts: bool,
-    /// Of a client of the stream protocol: the address that it is told of its node.
+    /// Of a client of the stream protocol, and of no other: the address that it is told of its node.
     #[serde(default)]
     pub(in crate::server) advertised: Option<Address>,
     /// The process that its node has moved its clients to, if it matters: no other one is to let it in.
@@ -126,6 +131,23 @@ pub(in crate::server) struct Guest {
 }
 
 impl Guest {
+    /// A client that has just connected, and for which its node does no more than pass on bytes.
+    pub(super) fn new(link: &Link, connection: ConnectionId) -> Self {
+        Self {
+            peer: link.peer,
+            local: link.local,
+            tls: link.tls.as_deref().cloned(),
+            connection: connection.0,
+            seed: 0,
+            resumes: false,
+            has_replica: false,
+            sends_receipts: false,
+            advertised: None,
+            leader: None,
+            is_lost: false,
+        }
+    }
+
     pub(in crate::server) fn relay(&self) -> Relay {
         Relay { has_replica: self.has_replica, sends_receipts: self.sends_receipts }
     }
@@ -350,6 +372,6 @@ mod tests {
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(NEWEST + 1, NEWEST + 2).check_version().unwrap_err().contains("speaks versions (8, 9)"));
+        assert!(greeting(100, 101).check_version().unwrap_err().contains("speaks versions (100, 101)"));
     }
 }

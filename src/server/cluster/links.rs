@@ -141,6 +141,11 @@ impl Links {
         self.0.lock().iter().filter(|(_, link)| link.version >= version).map(|(node, _)| *node).collect()
     }
 
+    /// Whether a node has said that it does not speak a version.
+    pub(super) fn is_before(&self, node: u16, version: u32) -> bool {
+        self.0.lock().get(&node).is_some_and(|link| (1..version).contains(&link.version))
+    }
+
     pub(super) fn name_of(&self, node: u16) -> Option<String> {
         self.0.lock().get(&node).map(|link| link.name.clone())
     }

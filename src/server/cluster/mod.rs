@@ -32,6 +32,7 @@ mod observer;
 mod orders;
 mod passage;
 mod readers;
+mod relayed;
 mod relief;
 mod stall;
 mod strangers;
@@ -464,7 +465,7 @@ impl Cluster {
             // It asks whether it could join.
             Purpose::Order if *is_empty => {}
             Purpose::Claims | Purpose::Order | Purpose::Excerpts => return Ok(()),
-            Purpose::Amqp | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
+            Purpose::Relay | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
         }
         // One that was taken in later has the place, although the log here may not say so yet.
         let other_since = self.reports.lock().get(&node).and_then(|(report, _)| report.since);

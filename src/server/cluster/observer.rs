@@ -45,7 +45,7 @@ pub(in crate::server) struct Observer {
     certificates: Certificates,
     /// For connections that are new.
     pub(super) amqp: ArcSwap<AmqpSettings>,
-    pub(super) streams: StreamSettings,
+    pub(super) streams: Arc<StreamSettings>,
     pub(in crate::server) scrubber: Arc<Scrubber>,
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
@@ -68,7 +68,7 @@ impl Observer {
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
             amqp: ArcSwap::from_pointee(settings::amqp(&loaded.config)),
-            streams: settings::streams(&loaded.config),
+            streams: Arc::new(settings::streams(&loaded.config)),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
             sockets: Sockets::new(adjustments.lock().service),

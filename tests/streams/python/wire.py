@@ -59,9 +59,9 @@ class Chunk(typing.NamedTuple):
 class Client:
     """An open connection, with at most one publisher and one subscription: both have the number 1."""
 
-    def __init__(self, port: int, login=plain("guest"), vhost="/", heartbeat=0, tls: ssl.SSLContext | None = None):
+    def __init__(self, port: int, login=plain("guest"), vhost="/", heartbeat=0, tls: ssl.SSLContext | None = None, host="127.0.0.1"):
         self.port = port
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=20)
+        self.socket = socket.create_connection((host, port), timeout=20)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
         self.ask(PEER_PROPERTIES, table({}))
@@ -113,8 +113,14 @@ class Client:
 
     def publish(self, numbers: range) -> None:
         """One batch of numbers that are their own ids; waits until all are confirmed."""
+        self.send_batch(numbers)
+        self.expect_confirm(numbers)
+
+    def send_batch(self, numbers: range) -> None:
         batch = (struct.pack(">Qi4s", number, 4, b"%4d" % number) for number in numbers)
         self.send(PUBLISH, struct.pack(">Bi", 1, len(numbers)) + b"".join(batch))
+
+    def expect_confirm(self, numbers: range) -> None:
         assert self.read() == (CONFIRM, struct.pack(f">Bi{len(numbers)}Q", 1, len(numbers), *numbers))
 
     def subscribe(self, stream: str = "s", begin: bytes = FIRST, credit: int = 10, **properties: str) -> None:
@@ -125,6 +131,12 @@ class Client:
         key, frame = self.read()
         assert (key, frame[0]) == (DELIVER, 1)
         return Chunk.of(frame[1:])
+
+    def take_turn(self, begin: bytes) -> None:
+        """Waits until it is the active member of its group."""
+        key, update = self.read()
+        assert (key, update[4:]) == (CONSUMER_UPDATE, b"\x01\x01")
+        self.send(CONSUMER_UPDATE | RESPONSE, update[:4] + struct.pack(">H", 1) + begin)
 
     def store_offset(self, stream: str, name: str, offset: int) -> None:
         self.send(STORE_OFFSET, texts(name, stream) + struct.pack(">Q", offset))

@@ -2,17 +2,12 @@
 
 use std::ops::Range;
 
-use super::super::Address;
-use super::super::replica::{self, Errand};
-use super::super::wire::{Fields, RESPONSE, code, frame, key, put_count, put_delivery, put_string};
+use super::super::wire::{RESPONSE, code, frame, key, put_count, put_delivery, put_string};
 use super::{Asked, Connection, Joining, Publisher, Subscription};
 use crate::model::ids::Timestamp;
 use crate::model::names::QueueName;
-use crate::model::request::Request;
-use crate::model::statistics::{StreamPublisher, StreamTotal, TrafficNumber};
-use crate::model::stream::{
-    ChunkDelivery, ChunkStatistics, Handle, Referred, StreamAnswer, StreamEvent, StreamRefusal,
-};
+use crate::model::statistics::{StreamPublisher, StreamTotal};
+use crate::model::stream::{Address, ChunkDelivery, ChunkStatistics, Handle, StreamAnswer, StreamEvent, StreamRefusal};
 
 impl Connection {
     pub(super) fn stream_event(&mut self, event: StreamEvent, now: Timestamp) {
@@ -22,7 +17,7 @@ impl Connection {
                 if self.is_replaced(publisher) => {}
             StreamEvent::Activity { subscription, .. } | StreamEvent::Overdue { subscription }
                 if !self.has(subscription) => {}
-            StreamEvent::Confirmed { publisher: Handle { id: publisher, .. }, ids } => {
+            StreamEvent::Confirmed { publisher: Handle { id: publisher, .. }, ids, .. } => {
                 self.record.stream_totals.add_shared(StreamTotal::Confirmed, ids.len() as u64);
                 if let Some(shown) = self.record.streams.lock().publishers.get_mut(&publisher) {
                     shown.confirmed += ids.len() as u64;
@@ -35,8 +30,10 @@ impl Connection {
                     });
                 });
             }
-            StreamEvent::Lost { publisher, ids } => self.refuse_messages(publisher.id, &ids, code::NO_PUBLISHER),
-            StreamEvent::Chunk { subscription, chunk } => self.deliver(subscription, &chunk),
+            StreamEvent::Lost { publisher, ids, .. } => self.refuse_messages(publisher.id, &ids, code::NO_PUBLISHER),
+            StreamEvent::Chunk { subscription, chunk, cost } => self.deliver(subscription, &chunk, cost),
+            StreamEvent::Nodes(nodes) => self.nodes = Some(nodes),
+            StreamEvent::Placed { .. } | StreamEvent::Referred { .. } => {}
             StreamEvent::Activity { subscription: Handle { id: subscription, .. }, is_active } => {
                 let update = self.next_update;
                 self.next_update = self.next_update.wrapping_add(1);
@@ -73,7 +70,7 @@ impl Connection {
         }
     }
 
-    /// Whether the client has given a publisher's number to another. Until then it hears of what a deleted one had sent.
+    /// Whether the client has given a publisher's number to another. Until then it hears of what one had sent whose stream is gone.
     fn is_replaced(&self, publisher: Handle) -> bool {
         let joins = self.asked.as_ref().and_then(|(_, asked)| asked.joins.as_ref());
         matches!(joins, Some((id, Joining::Publisher { .. })) if *id == publisher.id)
@@ -85,49 +82,20 @@ impl Connection {
         self.subscriptions.get(&subscription.id).is_some_and(|there| there.consumer.serial == subscription.serial)
     }
 
-    fn deliver(&mut self, handle: Handle, chunk: &ChunkDelivery) {
-        self.delivered += chunk.cost();
+    fn deliver(&mut self, handle: Handle, chunk: &ChunkDelivery, cost: usize) {
+        self.delivered += cost;
         if !self.has(handle) {
             return;
         }
         let subscription = handle.id;
         let messages = u64::from(chunk.messages);
-        self.count_deliveries(subscription, (1, messages), chunk.first + messages - 1);
-        put_delivery(&mut self.output, subscription, self.deliver_version, chunk);
-    }
-
-    /// A reader has got chunks with so many messages, the last of them at this offset.
-    fn count_deliveries(&self, subscription: u8, (chunks, messages): (u16, u64), last: u64) {
         self.record.stream_totals.add_shared(StreamTotal::Delivered, messages);
         if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
             shown.consumed += messages;
-            shown.credits -= i64::from(chunks);
-            shown.offset = last;
+            shown.credits -= 1;
+            shown.offset = chunk.first + messages - 1;
         }
-    }
-
-    /// Has the client's node read for a reader. One that has ended meanwhile is gone from its stream, too.
-    pub(super) fn refer(&mut self, Referred { stream, consumer, referral, .. }: Referred) {
-        let reader = self.subscriptions.iter_mut().find(|(_, reader)| reader.consumer == consumer);
-        let Some((&subscription, reader)) = reader else { return };
-        (reader.referred, self.has_referred) = (Some(referral.from..referral.to), true);
-        let (serial, version) = (consumer.serial, self.deliver_version);
-        self.output.append(|out| Errand { subscription, serial, stream, version, referral }.put(out));
-    }
-
-    /// The client's node says what has come of that. The client could say so, too: so no more is believed than was asked for.
-    pub(super) fn note_progress(&mut self, fields: Fields<'_>, requests: &mut Vec<Request>) -> Option<()> {
-        let (subscription, serial, progress) = replica::read_answer(fields).filter(|_| self.has_referred)?;
-        let reader = self.subscriptions.get_mut(&subscription).filter(|reader| reader.consumer.serial == serial);
-        let Some(Subscription { id, consumer, referred }) = reader else { return Some(()) };
-        let (stream, consumer, referred) = (*id, *consumer, referred.take()?);
-        (progress.messages <= referred.end && progress.last < referred.end).then_some(())?;
-        if progress.deliveries > 0 {
-            self.count_deliveries(subscription, (progress.deliveries, progress.messages), progress.last);
-            self.record.traffic.add(TrafficNumber::Sent, progress.bytes.min(u32::MAX.into()));
-        }
-        requests.push(Request::Progress { stream, consumer, progress });
-        Some(())
+        put_delivery(&mut self.output, subscription, self.deliver_version, chunk);
     }
 
     pub(super) fn answer(&mut self, number: u32, answer: StreamAnswer) {
@@ -135,7 +103,7 @@ impl Connection {
         let Some((_, Asked { key, correlation, joins })) = asked else { return };
         let command = (key, correlation);
         match answer {
-            StreamAnswer::Done => self.respond(command, code::OK, |_| {}),
+            StreamAnswer::Done => self.done(command),
             StreamAnswer::Joined(id) => {
                 match joins {
                     Some((publisher, Joining::Publisher { stream, reference })) => {
@@ -151,7 +119,7 @@ impl Connection {
                     }
                     Some((subscription, Joining::Subscription { consumer, reader })) => {
                         self.record.streams.lock().readers.insert(subscription, *reader);
-                        self.subscriptions.insert(subscription, Subscription { id, consumer, referred: None });
+                        self.subscriptions.insert(subscription, Subscription { id, consumer });
                     }
                     None => {}
                 }
@@ -186,8 +154,8 @@ impl Connection {
     /// Where publishers are to go, then where readers are. Each node serves both: unless nodes have addresses that clients are
     /// to be told, they stay where they are, also behind a load balancer. Those that insist on a replica find one.
     fn places(&self) -> (Vec<Address>, Range<u16>) {
-        let Some(nodes) = &self.settings.nodes else { return (vec![self.address.clone()], 0..0) };
-        let nodes = nodes.load();
+        let nodes = self.settings.nodes.as_ref().map(|nodes| nodes.load_full()).or_else(|| self.nodes.clone());
+        let Some(nodes) = nodes else { return (vec![self.address.clone()], 0..0) };
         let told = if self.record.facts.lock().tls.is_some() { &nodes.tls } else { &nodes.plain };
         match u16::try_from(told.len()) {
             Ok(count @ 2..) => (told.clone(), 1..count),
@@ -196,9 +164,9 @@ impl Connection {
     }
 
     /// Tells where streams are: all of them at the same nodes.
-    fn tell_found(&mut self, (key, correlation): (u16, u32), found: &[(QueueName, Result<(), StreamRefusal>)]) {
+    fn tell_found(&mut self, (key, correlation): (u16, u32), found: &[(QueueName, Option<StreamRefusal>)]) {
         const NOBODY: u16 = u16::MAX;
-        let is_any_there = found.iter().any(|(_, found)| found.is_ok());
+        let is_any_there = found.iter().any(|(_, refusal)| refusal.is_none());
         let (nodes, replicas) = if is_any_there { self.places() } else { (Vec::new(), 0..0) };
         self.output.append(|out| {
             frame(out, key | RESPONSE, 1, |out| {
@@ -210,11 +178,11 @@ impl Connection {
                     out.extend_from_slice(&u32::from(*port).to_be_bytes());
                 }
                 put_count(out, found.len());
-                for (stream, found) in found {
+                for (stream, refusal) in found {
                     put_string(out, stream.as_str());
-                    let (code, leader, replicas) = match found {
-                        Ok(()) => (code::OK, 0, replicas.clone()),
-                        Err(refusal) => (code_of(*refusal), NOBODY, 0..0),
+                    let (code, leader, replicas) = match refusal {
+                        None => (code::OK, 0, replicas.clone()),
+                        Some(refusal) => (code_of(*refusal), NOBODY, 0..0),
                     };
                     out.extend_from_slice(&code.to_be_bytes());
                     out.extend_from_slice(&leader.to_be_bytes());
