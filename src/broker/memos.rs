@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use crate::log::entry::control;
-use crate::log::{Batch, Log, LogError, LogId, RecoveredLog, Report, Severity};
+use crate::log::{Batch, Log, LogError, LogId, Range, RecoveredLog, Report, Severity};
 use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
-use crate::queue::stream::{Kind, Tracked};
+use crate::queue::stream::{Kind, RecoveredStream, Segment, Stream, Tracked};
 use crate::queue::{Attempts, Memo, Reason};
 
 /// The version this code writes, and the newest it reads.
@@ -23,6 +23,8 @@ const RETURNED: u8 = 2;
 const SEQUENCE: u8 = 3;
 const OFFSET: u8 = 4;
 const CONSUMED: u8 = 5;
+/// Of streams: version u8 | kind u8 | end u64 | bytes u64 | until u64 | joined u8.
+const SEGMENT: u8 = 6;
 /// What the byte `dead` stands for.
 const DEATHS: [Option<Reason>; 5] =
     [None, Some(Reason::Rejected), Some(Reason::Expired), Some(Reason::DeliveryLimit), Some(Reason::MaxLength)];
@@ -94,8 +96,24 @@ fn decode(bytes: &[u8]) -> Option<Memo> {
     }
 }
 
-/// Adds what a stream keeps under a name.
-pub(super) fn append_tracked(batch: &mut Batch, stream: QueueId, tracked: &Tracked) {
+/// Adds the new memos of a stream, and ends those that it needs no more.
+pub(super) fn append_of_stream(batch: &mut Batch, id: QueueId, stream: &mut Stream) {
+    let ((tracked, replaced), (segments, dropped)) = (stream.take_tracked(), stream.take_segments());
+    tracked.iter().for_each(|tracked| append_tracked(batch, id, tracked));
+    for Segment { memo, end, bytes, until, is_joined } in segments {
+        let numbers = [end, bytes, until.0].map(u64::to_le_bytes);
+        batch.append(
+            &control(log_of(id), memo),
+            &[&[VERSION, SEGMENT], numbers.as_flattened(), &[is_joined.into()]],
+            &[],
+        );
+    }
+    let ended: Vec<Range> =
+        replaced.into_iter().chain(dropped).map(|number| Range { first: number, last: number }).collect();
+    batch.settle(log_of(id), &ended);
+}
+
+fn append_tracked(batch: &mut Batch, stream: QueueId, tracked: &Tracked) {
     let Tracked { number, kind, name, value } = tracked;
     let head = control(log_of(stream), *number);
     let kind = match kind {
@@ -105,22 +123,43 @@ pub(super) fn append_tracked(batch: &mut Batch, stream: QueueId, tracked: &Track
     batch.append(&head, &[&[VERSION, kind], &value.to_le_bytes(), name.as_bytes()], &[]);
 }
 
-fn decode_tracked(bytes: &[u8]) -> Option<(Kind, Arc<str>, u64)> {
-    let ([version, kind], rest) = bytes.split_first_chunk::<2>()?;
-    let (value, name) = rest.split_first_chunk::<8>()?;
-    let kind = match (*version, *kind) {
-        (VERSION, SEQUENCE) => Kind::Sequence,
-        (VERSION, OFFSET) => Kind::Offset,
-        _ => return None,
-    };
-    Some((kind, std::str::from_utf8(name).ok()?.into(), u64::from_le_bytes(*value)))
+/// A memo of a stream, without its number.
+enum OfStream {
+    Tracked(Kind, Arc<str>, u64),
+    Segment(Segment),
 }
 
-/// Reads what a stream kept under names.
-pub(super) fn read_tracked(log: &Log, recovered: &RecoveredLog) -> Result<Memos<Tracked>, LogError> {
-    let Memos { memos, reports } = read_all(log, recovered, decode_tracked)?;
-    let tracked = |(number, (kind, name, value))| (number, Tracked { number, kind, name, value });
-    Ok(Memos { memos: memos.into_iter().map(tracked).collect(), reports })
+fn decode_of_stream(bytes: &[u8]) -> Option<OfStream> {
+    let ([version, kind], rest) = bytes.split_first_chunk::<2>()?;
+    let (value, rest) = rest.split_first_chunk::<8>()?;
+    let value = u64::from_le_bytes(*value);
+    let tracked = |kind| Some(OfStream::Tracked(kind, std::str::from_utf8(rest).ok()?.into(), value));
+    match (*version, *kind, rest.as_chunks::<8>()) {
+        (VERSION, SEQUENCE, _) => tracked(Kind::Sequence),
+        (VERSION, OFFSET, _) => tracked(Kind::Offset),
+        (VERSION, SEGMENT, ([bytes, until], [joined])) => {
+            let (bytes, until) = (u64::from_le_bytes(*bytes), Timestamp(u64::from_le_bytes(*until)));
+            Some(OfStream::Segment(Segment { memo: 0, end: value, bytes, until, is_joined: *joined != 0 }))
+        }
+        _ => None,
+    }
+}
+
+/// Reads the memos of a stream into what is known of it. Returns the damage that was met.
+pub(super) fn read_of_stream(
+    log: &Log,
+    recovered: &RecoveredLog,
+    stream: &mut RecoveredStream,
+) -> Result<Vec<Report>, LogError> {
+    let Memos { memos, reports } = read_all(log, recovered, decode_of_stream)?;
+    for (number, memo) in memos {
+        match memo {
+            OfStream::Tracked(kind, name, value) => stream.tracked.push(Tracked { number, kind, name, value }),
+            OfStream::Segment(segment) => stream.segments.push(Segment { memo: number, ..segment }),
+        }
+    }
+    stream.next_tracked = recovered.next_index;
+    Ok(reports)
 }
 
 /// What was read of a log of memos.

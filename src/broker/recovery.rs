@@ -581,15 +581,13 @@ fn revive_stream(
 ) -> Result<Stream, LogError> {
     let mut recovered = RecoveredStream { held: claimed.counts(queue.id), ..RecoveredStream::default() };
     if let Some(tracked) = tracked {
-        let read = memos::read_tracked(log, &tracked)?;
-        tell(&read.reports);
-        recovered.tracked = read.memos.into_iter().map(|(_, tracked)| tracked).collect();
-        recovered.next_tracked = tracked.next_index;
+        tell(&memos::read_of_stream(log, &tracked, &mut recovered)?);
     }
     if let Some(own) = own {
         // The index of an entry is the offset behind it, and what counts as delivered the first that is kept.
         (recovered.next, recovered.first) = (own.next_index - 1, own.delivered);
-        recovered.pieces = pieces_of(queue, log, own.chunks)?;
+        let known = recovered.segments.iter().map(|segment| segment.end).filter(|end| *end < recovered.next).max();
+        recovered.pieces = pieces_of(queue, log, own.chunks, known.unwrap_or_default())?;
         if recovered.next > recovered.first {
             let last = super::chunks::read_from(log, queue.id, recovered.next - 1, 1)?;
             recovered.written = last.last().map_or(Timestamp(0), |chunk| chunk.time());
@@ -599,19 +597,26 @@ fn revive_stream(
     Ok(Stream::recovered(queue.name.clone(), Arc::new(queue.options.clone()), recovered))
 }
 
-/// What a stream's segments are made of. Where they are smaller than what the index knows as one, they are looked for in the log,
-/// unless that is long.
-fn pieces_of(queue: &Queue, log: &Log, chunks: Vec<log::Chunk>) -> Result<Vec<Piece>, LogError> {
+/// What a stream has from an offset on, of which it is not known where segments end. Where they are smaller than what the index knows
+/// as one, they are looked for in the log, unless that is long.
+fn pieces_of(queue: &Queue, log: &Log, mut chunks: Vec<log::Chunk>, from: u64) -> Result<Vec<Piece>, LogError> {
     const LOOKED_AT_MAX: u64 = 16 << 20;
     let segment_bytes = queue.options.stream.unwrap_or_default().segment_bytes;
-    let is_short = chunks.iter().map(|chunk| chunk.length).sum::<u64>() <= LOOKED_AT_MAX;
+    chunks.retain(|chunk| chunk.last > from);
+    // An estimate for the one in which that offset is.
+    let bytes_of = |chunk: &log::Chunk| {
+        let all = chunk.last - chunk.first + 1;
+        let share = u128::from(chunk.length) * u128::from(all.min(chunk.last - from)) / u128::from(all);
+        u64::try_from(share).expect("it is no more than the whole")
+    };
+    let is_short = chunks.iter().map(bytes_of).sum::<u64>() <= LOOKED_AT_MAX;
     let mut pieces = Vec::with_capacity(chunks.len());
     for chunk in chunks {
         if !is_short || chunk.length <= segment_bytes {
-            pieces.push(Piece { end: chunk.last, bytes: chunk.length, since: Timestamp(chunk.deadline) });
+            pieces.push(Piece { end: chunk.last, bytes: bytes_of(&chunk), since: Timestamp(chunk.deadline) });
             continue;
         }
-        let mut next = chunk.first;
+        let mut next = chunk.first.max(from + 1);
         while next <= chunk.last {
             let read = log.read_from(LogId(queue.id.0), next, super::chunks::READ_BYTES)?;
             tell(&read.reports);

@@ -34,8 +34,6 @@ pub(super) struct OwnedStream {
     /// Its part in the shard's `held`.
     pub(super) held: u64,
     alarm: Option<Timestamp>,
-    /// The log has something under names, or had.
-    has_memos: bool,
     /// It is among those that the end of the turn looks at.
     is_touched: bool,
     /// That names are forgotten is told once.
@@ -73,13 +71,11 @@ impl Shard {
         for consumer in machine.holders() {
             self.claimed.entry(consumer.connection).or_default().note_holder(consumer, id);
         }
-        let has_memos = machine.tracked().next().is_some();
         let stream = OwnedStream {
             definition: queue,
             written: VecDeque::new(),
             held: 0,
             alarm: None,
-            has_memos,
             is_touched: false,
             has_warned: false,
             machine,
@@ -161,7 +157,12 @@ impl Shard {
         }
         note_held(&mut self.held, owned.held, 0);
         numbers::publish_counters(&owned.definition, owned.machine.tally());
-        self.output.removed.push(Removed { queue: owned.definition, user, recorded: true, has_memos: owned.has_memos });
+        self.output.removed.push(Removed {
+            queue: owned.definition,
+            user,
+            recorded: true,
+            has_memos: owned.machine.has_memos(),
+        });
     }
 
     /// Takes what the log had for a stream.
@@ -236,11 +237,7 @@ impl Shard {
                 self.batch.settle(LogId(queue.0), &[Range { first: 1, last: first }]);
                 self.batch.delivered(LogId(queue.0), first);
             }
-            let (tracked, ended) = owned.machine.take_tracked();
-            owned.has_memos |= !tracked.is_empty();
-            tracked.iter().for_each(|tracked| memos::append_tracked(&mut self.batch, queue, tracked));
-            let ended: Vec<Range> = ended.into_iter().map(|number| Range { first: number, last: number }).collect();
-            self.batch.settle(memos::log_of(queue), &ended);
+            memos::append_of_stream(&mut self.batch, queue, &mut owned.machine);
             if owned.machine.take_untracked() > 0 && !mem::replace(&mut owned.has_warned, true) {
                 tracing::warn!(
                     stream = owned.definition.name.as_str(),

@@ -45,8 +45,8 @@ pub use offset::OFFSET;
 use reader::{Pace, Place, Reader};
 use readers::Readers;
 pub use referral::{chunks_for, messages_for};
-pub use segments::Piece;
 use segments::Segments;
+pub use segments::{Piece, Segment};
 use tracking::Tracking;
 pub use tracking::{Kind, Tracked};
 
@@ -120,7 +120,9 @@ pub struct RecoveredStream {
     pub next: u64,
     /// The offset of the first that is kept.
     pub first: u64,
-    /// All of it, ascending.
+    /// Those of which the log has memos, ascending.
+    pub segments: Vec<Segment>,
+    /// All that follows them, ascending.
     pub pieces: Vec<Piece>,
     /// When the last chunk was written.
     pub written: Timestamp,
@@ -194,8 +196,8 @@ impl Stream {
     /// A stream as the log has it, which can read all of it.
     #[must_use]
     pub fn recovered(name: QueueName, options: Arc<QueueOptions>, found: RecoveredStream) -> Self {
-        let RecoveredStream { next, first, pieces, written, last_chunk, held, tracked, next_tracked } = found;
-        let segments = Segments::recovered(&pieces, written, &options);
+        let segments = Segments::recovered(&found, &options);
+        let RecoveredStream { next, first, written, last_chunk, held, tracked, next_tracked, .. } = found;
         Self {
             name,
             options,
@@ -277,6 +279,17 @@ impl Stream {
             self.forget_loaded(|chunk| chunk.end() <= first);
         }
         mem::take(&mut self.has_dropped).then_some(self.first)
+    }
+
+    /// Segments that the log is to have memos of, and the numbers of memos that it needs no more. They are numbered with what is tracked.
+    pub fn take_segments(&mut self) -> (Vec<Segment>, Vec<u64>) {
+        self.segments.take_memos(|| self.tracking.next_number())
+    }
+
+    /// Whether it has ever had a memo of either kind.
+    #[must_use]
+    pub fn has_memos(&self) -> bool {
+        self.tracking.has_log()
     }
 
     /// Carries out one command, as [`super::Fifo::apply`] does.

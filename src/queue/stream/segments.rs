@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::RecoveredStream;
 use crate::model::entity::QueueOptions;
 use crate::model::ids::Timestamp;
 
@@ -19,14 +20,19 @@ pub struct Piece {
     pub since: Timestamp,
 }
 
+/// The log has a memo of each but the last, which still grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Segment {
-    end: u64,
-    bytes: u64,
+pub struct Segment {
+    /// The number of that memo; 0 while there is none.
+    pub memo: u64,
+    /// The offset behind its last message.
+    pub end: u64,
+    /// Bytes that the log has of it.
+    pub bytes: u64,
     /// When its last chunk was written, or later.
-    until: Timestamp,
-    /// It may be several, of which nobody knows where they end: it was found at a start, or made of two.
-    is_joined: bool,
+    pub until: Timestamp,
+    /// It may be several, of which nobody knows where they end: it was found at a start without a memo, or made of two.
+    pub is_joined: bool,
 }
 
 /// See the module's documentation.
@@ -38,18 +44,29 @@ pub(super) struct Segments {
     bytes: u64,
     /// Another one was begun since it was last looked whether some can go.
     has_rolled: bool,
+    /// Memos that are needed no more.
+    ended: Vec<u64>,
 }
 
 impl Segments {
-    /// Segments as they were, about. The last chunk was `written` then.
-    pub(super) fn recovered(pieces: &[Piece], written: Timestamp, options: &QueueOptions) -> Self {
-        let mut segments = Self::default();
+    /// Segments as they were; about so, as far as there are no memos of them.
+    pub(super) fn recovered(found: &RecoveredStream, options: &QueueOptions) -> Self {
+        let (pieces, written, mut segments) = (&found.pieces, found.written, Self::default());
+        for segment in &found.segments {
+            // An earlier release drops segments and leaves their memos.
+            if segment.end > segments.all.back().map_or(found.first, |last| last.end) && segment.end < found.next {
+                segments.bytes += segment.bytes;
+                segments.all.push_back(*segment);
+            } else {
+                segments.ended.push(segment.memo);
+            }
+        }
         for (place, piece) in pieces.iter().enumerate() {
             // Its end is not known, but that it is not behind the beginning of the next.
             let until = pieces.get(place + 1).map_or_else(|| piece.since.max(written), |next| next.since);
             segments.add(piece.end, piece.bytes, until, options);
         }
-        segments.all.iter_mut().for_each(|segment| segment.is_joined = true);
+        segments.all.iter_mut().for_each(|segment| segment.is_joined |= segment.memo == 0);
         segments.has_rolled = true;
         segments
     }
@@ -58,10 +75,10 @@ impl Segments {
     pub(super) fn add(&mut self, end: u64, bytes: u64, now: Timestamp, options: &QueueOptions) {
         let segment_bytes = options.stream.unwrap_or_default().segment_bytes;
         self.bytes += bytes;
-        match self.all.back_mut().filter(|last| last.bytes < segment_bytes) {
+        match self.all.back_mut().filter(|last| last.memo == 0 && last.bytes < segment_bytes) {
             Some(last) => *last = Segment { end, bytes: last.bytes + bytes, until: now.max(last.until), ..*last },
             None => {
-                self.all.push_back(Segment { end, bytes, until: now, is_joined: false });
+                self.all.push_back(Segment { memo: 0, end, bytes, until: now, is_joined: false });
                 self.has_rolled = true;
             }
         }
@@ -72,7 +89,9 @@ impl Segments {
 
     /// Makes one of two each.
     fn join(&mut self) {
+        self.ended.extend(self.all.iter().map(|segment| segment.memo).filter(|memo| *memo != 0));
         let joined = self.all.make_contiguous().chunks(2).map(|pair| Segment {
+            memo: 0,
             end: pair[pair.len() - 1].end,
             bytes: pair.iter().map(|segment| segment.bytes).sum(),
             until: pair[pair.len() - 1].until,
@@ -97,19 +116,32 @@ impl Segments {
                 // One that is several goes when nothing is lost by that which may stay.
                 let may_go =
                     |first: &Segment| !first.is_joined || first.bytes <= usual || self.bytes - first.bytes >= limit;
-                let Some(segment) = self.all.front().copied().filter(may_go) else { break };
-                self.all.pop_front();
-                self.bytes -= segment.bytes;
-                end = Some(segment.end);
+                if !self.all.front().is_some_and(may_go) {
+                    break;
+                }
+                end = self.drop_first();
             }
         }
-        while self.next_deadline(options).is_some_and(|due| due <= now)
-            && let Some(segment) = self.all.pop_front()
-        {
-            self.bytes -= segment.bytes;
-            end = Some(segment.end);
+        while self.next_deadline(options).is_some_and(|due| due <= now) {
+            end = self.drop_first();
         }
         end
+    }
+
+    /// The offset behind it.
+    fn drop_first(&mut self) -> Option<u64> {
+        let segment = self.all.pop_front()?;
+        self.bytes -= segment.bytes;
+        self.ended.extend((segment.memo != 0).then_some(segment.memo));
+        Some(segment.end)
+    }
+
+    /// Those of which the log is to get a memo, each under the next `number`; and the numbers of memos that are needed no more.
+    pub(super) fn take_memos(&mut self, mut number: impl FnMut() -> u64) -> (Vec<Segment>, Vec<u64>) {
+        let closed = self.all.len().saturating_sub(1);
+        let noted = self.all.partition_point(|segment| segment.memo != 0).min(closed);
+        self.all.range_mut(noted..closed).for_each(|segment| segment.memo = number());
+        (self.all.range(noted..closed).copied().collect(), std::mem::take(&mut self.ended))
     }
 
     /// When the first is too old.
@@ -139,6 +171,34 @@ mod tests {
         QueueOptions { max_length_bytes: max_bytes, stream, ..QueueOptions::default() }
     }
 
+    fn found(pieces: Vec<Piece>, written: u64) -> RecoveredStream {
+        RecoveredStream { pieces, written: Timestamp(written), ..RecoveredStream::default() }
+    }
+
+    #[test]
+    fn the_log_has_a_memo_of_each_that_is_closed_and_of_no_other() {
+        let options = options(Some(20_000), None, 1);
+        let (mut segments, mut log, mut numbers) = (Segments::default(), std::collections::BTreeMap::new(), 1..);
+        for end in 1..=50_000 {
+            segments.add(end, 1, Timestamp(end), &options);
+            segments.drop_old(Timestamp(end), &options);
+            let (made, ended) = segments.take_memos(|| numbers.next().unwrap());
+            log.extend(made.into_iter().map(|segment| (segment.memo, segment)));
+            ended.iter().for_each(|memo| assert!(log.remove(memo).is_some()));
+        }
+        segments.all.pop_back();
+        // The first one goes while its memo stays.
+        let gone = segments.all.pop_front().unwrap();
+        let found = RecoveredStream {
+            first: gone.end,
+            next: 50_000,
+            segments: log.into_values().collect(),
+            ..found(vec![], 0)
+        };
+        let again = Segments::recovered(&found, &options);
+        assert_eq!((again.all, again.ended), (segments.all, vec![gone.memo]));
+    }
+
     #[test]
     fn the_newest_segments_stay_that_fit() {
         let options = options(Some(20_000), None, 10_000);
@@ -155,7 +215,7 @@ mod tests {
     fn what_may_stay_does_not_go_with_what_came_before_it() {
         let options = options(Some(300), None, 100);
         let piece = Piece { end: 227, bytes: 300, since: Timestamp(0) };
-        let mut segments = Segments::recovered(&[piece], Timestamp(0), &options);
+        let mut segments = Segments::recovered(&found(vec![piece], 0), &options);
         for offset in 227..526 {
             segments.add(offset + 1, 1, Timestamp(offset), &options);
             assert_eq!(segments.drop_old(Timestamp(offset), &options), None);
@@ -196,7 +256,7 @@ mod tests {
     fn segments_come_back_not_older_than_they_were() {
         let options = options(None, Some(100), 10);
         let piece = |end, since| Piece { end, bytes: 10, since: Timestamp(since) };
-        let mut segments = Segments::recovered(&[piece(5, 0), piece(9, 50), piece(20, 90)], Timestamp(450), &options);
+        let mut segments = Segments::recovered(&found(vec![piece(5, 0), piece(9, 50), piece(20, 90)], 450), &options);
         assert_eq!(segments.drop_old(Timestamp(150), &options), None);
         assert_eq!(segments.drop_old(Timestamp(151), &options), Some(5));
         assert_eq!(segments.drop_old(Timestamp(500), &options), Some(9));

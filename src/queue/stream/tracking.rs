@@ -149,6 +149,17 @@ impl Tracking {
         (made, std::mem::take(&mut self.ended))
     }
 
+    /// The number of an entry of another kind in the same log.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
+
+    /// Whether that log has ever had an entry.
+    pub(super) fn has_log(&self) -> bool {
+        self.next > 1
+    }
+
     /// All that is kept.
     pub(super) fn all(&self) -> impl Iterator<Item = (Kind, &str, u64)> {
         self.known.iter().map(|((kind, name), noted)| (*kind, &**name, noted.value))

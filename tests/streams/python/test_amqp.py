@@ -7,7 +7,7 @@ import time
 
 import pika
 import pytest
-from brokers import eventually, trust
+from brokers import eventually, started, trust
 
 # Each message of `fill` is a segment.
 SMALL_SEGMENTS = {"x-stream-max-segment-size-bytes": 1000}
@@ -85,6 +85,22 @@ def test_a_limit_holds_with_messages_that_are_much_larger_than_a_segment(channel
     """It is looked at when a segment begins: three of them fit."""
     fill(channel, name, {"x-stream-max-segment-size-bytes": 100, "x-max-length-bytes": 3900})
     eventually(lambda: oldest(channel, name), 7)
+
+
+def test_segments_are_the_same_after_a_start():
+    """Many share a file, and together they are more than a start reads."""
+    with started() as broker:
+        with broker.amqp() as connection:
+            declare(channel := channel_of(connection), "s", {"x-stream-max-segment-size-bytes": 100_000})
+            for _ in range(400):
+                channel.basic_publish("", "s", bytes(50_000))
+        broker = broker.restarted()
+        eventually(lambda: broker.get("queues/%2F/s")["segments"], 200)
+        broker.ctl("set_policy", "--apply-to", "streams", "short", "s", '{"max-length-bytes": 350000}')
+        with broker.amqp() as connection:
+            eventually(lambda: oldest(channel_of(connection), "s"), 394)
+        broker = broker.restarted()
+        eventually(lambda: broker.get("queues/%2F/s")["segments"], 3)
 
 
 def test_messages_go_by_their_age_but_for_the_newest_segment(channel, name):
