@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::log::{Batch, Head, Log, LogError, LogId, Range, RecoveredLog};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::narrow::narrow;
+use crate::model::request::UNASKED;
 use crate::model::stream::StreamOrder;
 
 /// The log of origins.
@@ -196,6 +197,13 @@ impl Known {
     /// Whether a consumer has ended with its queue.
     pub(super) fn is_cancelled(&self, consumer: ConsumerId) -> bool {
         self.has(no_channel(consumer.connection), NO_QUEUE, consumer.serial.into())
+    }
+
+    /// Whether a queue has got a publish that came behind this one on its channel.
+    pub(super) fn has_later(&self, channel: ChannelRef, queue: QueueId, sequence: u64) -> bool {
+        let Some(runs) = self.runs.get(&(channel.connection, channel.serial, queue)) else { return false };
+        let (asked, unasked) = runs.split_at(runs.partition_point(|(first, _)| first & UNASKED == 0));
+        asked.last().or_else(|| unasked.last()).is_some_and(|(_, last)| last ^ UNASKED > sequence ^ UNASKED)
     }
 
     /// Whether a queue has got a publish.

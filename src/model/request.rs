@@ -19,6 +19,8 @@ use super::table::FieldTable;
 /// The number of a `Sync` by which a connection tells a node that begins to lead that it has its consumers again. It is answered when
 /// all others have theirs.
 pub const RESUMED: u64 = 0;
+/// Set in the numbers of publishes whose confirms only the client's node asks for. On their channel they come before all others.
+pub const UNASKED: u64 = 1 << 63;
 
 /// From a front end to its session.
 #[derive(Clone, Debug, Serialize, Deserialize)]

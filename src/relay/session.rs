@@ -14,7 +14,7 @@ use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, Queu
 use crate::model::names::{REPLY_TO, VhostName};
 use crate::model::output::Output;
 use crate::model::request::{
-    Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
+    Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement, UNASKED,
 };
 use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::model::stream::{ChunkDelivery, Progress, Referred, StreamAnswer, StreamEvent, StreamOrder};
@@ -30,8 +30,6 @@ const SETTLED_MS: u64 = 1000;
 const SETTLED_MAX: usize = 1024 * 1024;
 /// Consumers that have timed out and are remembered.
 const TIMED_OUT_MAX: usize = 1024;
-/// Set in the numbers of publishes whose confirms the client did not ask for: they are for this side alone.
-const UNASKED: u64 = 1 << 63;
 /// How long after it was sent first a publish is sent again. So long it is known whether the queues have it.
 const AGAIN_MS: u64 = 30_000;
 

@@ -54,8 +54,11 @@ impl Shard {
         {
             self.publishing.note(channel, owned);
         }
+        let durably = owned.machine.is_logged(&publish.message);
+        // What the log does not keep was in the queue if a later publish was. It is gone like all of its kind, and would come out of order.
         if let PublishOrigin::Channel { channel, sequence } = origin
-            && self.common.known.as_ref().is_some_and(|known| known.has(channel, queue, sequence))
+            && let Some(known) = &self.common.known
+            && (known.has(channel, queue, sequence) || !durably && known.has_later(channel, queue, sequence))
         {
             return Put::Known;
         }
@@ -64,7 +67,6 @@ impl Shard {
             owned.recording = true;
             owned.machine.record_all(true);
         }
-        let durably = owned.machine.is_logged(&publish.message);
         let logged = (durably || owned.recording).then(|| (publish.message.clone(), publish.deaths.clone()));
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
         let reply = match owned.leaving {
