@@ -61,7 +61,7 @@ impl<'a> FlushSource<'a> {
     fn read(&self, gathered: &mut Gathered) -> Result<Vec<Report>, LogError> {
         let alive = match self {
             Self::All(_) => Vec::new(),
-            Self::Appended(_, appended) => gathered.places(appended),
+            Self::Appended(_, appended) => gathered.wanted(appended),
         };
         let mut visit = |record: &Record| gathered.take(record);
         match self {

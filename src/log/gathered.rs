@@ -9,7 +9,7 @@ use super::group::{Position, term_of};
 use super::index::Survivors;
 use super::segment::{Layout, Part, Reference, SHARED_MIN, SegmentWriter, SharedPayload};
 use super::state::Appended;
-use super::wal::{BatchPlace, Record};
+use super::wal::{Record, Wanted};
 use crate::model::hash::IdMap;
 use crate::model::narrow::narrow;
 
@@ -74,15 +74,18 @@ impl Gathered {
         Self { survivors, terms, ..Self::default() }
     }
 
-    /// The batches in which something lives.
-    pub(super) fn places(&self, appended: &[Appended]) -> Vec<BatchPlace> {
+    /// The batches in which something lives. No entry is longer than its run.
+    pub(super) fn wanted(&self, appended: &[Appended]) -> Vec<Wanted> {
         let lives = |run: &&Appended| {
             let Range { first, last } = run.range;
             self.survivors.get(&run.log).is_some_and(|alive| alive.any_in(first, last))
         };
-        let mut places: Vec<BatchPlace> = appended.iter().filter(lives).map(|run| run.place).collect();
-        places.dedup();
-        places
+        let of_batch = |runs: &[Appended]| {
+            let longest = runs.iter().filter(lives).map(|run| run.bytes).max()?;
+            // The records of a void proposal are known by counting.
+            Some(Wanted { place: runs[0].place, length_max: if self.terms.is_empty() { longest } else { u64::MAX } })
+        };
+        appended.chunk_by(|run, next| run.place == next.place).filter_map(of_batch).collect()
     }
 
     pub(super) fn take(&mut self, Record { header, payload, payload_at, .. }: &Record) {

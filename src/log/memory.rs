@@ -40,6 +40,8 @@ pub enum Operation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskCounts {
     pub reads: u64,
+    /// Bytes that they asked for.
+    pub bytes_asked: u64,
     pub writes: u64,
     pub written_bytes: u64,
     /// Of files, not of directories.
@@ -458,6 +460,7 @@ impl File for Handle {
         state.begin(Operation::Read)?;
         state.counts.reads += 1;
         let length = state.read_max.unwrap_or(usize::MAX).min(buffer.spare_capacity_mut().len());
+        state.counts.bytes_asked += length as u64;
         self.with(&mut state, |content| {
             let bytes =
                 usize::try_from(offset).ok().and_then(|offset| content.current.get(offset..)).unwrap_or_default();

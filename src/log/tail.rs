@@ -413,7 +413,7 @@ fn visit(
     visit: &mut dyn FnMut(&Assembled, &Header, &Bytes),
 ) -> Result<(), LogError> {
     let mut assembly = Assembly::default();
-    let reports = wal::records_of(file, &[place.batch], &mut |record| {
+    let reports = wal::records_of(file, &[wal::Wanted { place: place.batch, length_max: u64::MAX }], &mut |record| {
         visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
     })?;
     // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.

@@ -260,3 +260,61 @@ fn ranges_that_are_not_there_are_ignored() {
     assert_eq!(opened.logs.len(), 1);
     assert_eq!(indexes(&opened, 7), [1, 3]);
 }
+
+/// Twenty batches, each with 200 kB of log 7 that are dead, and an entry of log 8 among them that `add` makes.
+fn few_among_the_dead(disk: &MemoryDisk, add: impl Fn(&mut Batch, u64)) -> Opened {
+    let mut opened = Log::open(Arc::new(disk.clone()), Options { wal_file_bytes: 5 << 20, ..OPTIONS }).unwrap();
+    for number in 1..=20 {
+        let mut batch = Batch::default();
+        for index in number * 200..number * 200 + 200 {
+            batch.append(&head(7, index), &[&payload(7, index, 1000)], &[]);
+            if index % 200 == 100 {
+                add(&mut batch, number);
+            }
+        }
+        commit(&mut opened.writer, &batch);
+    }
+    settle(&mut opened.writer, 7, 0, u64::MAX);
+    opened
+}
+
+fn add_short(batch: &mut Batch, index: u64) {
+    batch.append(&head(8, index), &[&payload(8, index, 40)], &[]);
+}
+
+fn payloads(log: &Log) -> Vec<Bytes> {
+    read(log, 8, 1, 20).into_iter().map(|entry| entry.payload).collect()
+}
+
+#[test]
+fn a_flush_reads_little_for_short_entries_among_long_ones_that_are_dead() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = few_among_the_dead(&disk, add_short);
+    flush(&log, &mut writer);
+    assert!(disk.counts().bytes_asked < 1_000_000, "{:?}", disk.counts());
+    assert_eq!(payloads(&log), (1..=20).map(|index| payload(8, index, 40)).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_short_record_keeps_the_payload_of_a_long_one_that_is_dead() {
+    let add = |batch: &mut Batch, index| assert!(batch.append_again(&head(8, index)));
+    let Opened { log, mut writer, .. } = few_among_the_dead(&MemoryDisk::new(), add);
+    flush(&log, &mut writer);
+    assert_eq!(payloads(&log), (1..=20).map(|index| payload(7, index * 200 + 100, 1000)).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_short_entry_that_is_damaged_among_dead_ones_is_told() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = few_among_the_dead(&disk, add_short);
+    let sought = payload(8, 5, 40);
+    for path in disk.paths() {
+        let found = disk.bytes(&path).unwrap().windows(40).position(|bytes| bytes == sought);
+        found.inspect(|at| assert!(disk.flip_bit(&path, *at as u64, 0)));
+    }
+    maintain(&log);
+    log.seal();
+    append(&mut writer, 9, 1..2, 1);
+    assert_eq!(losses(&maintain(&log).reports).len(), 1);
+    assert_eq!(payloads(&log).len(), 19);
+}

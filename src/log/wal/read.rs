@@ -16,6 +16,17 @@ const PIECE: usize = 256 * 1024;
 /// The same where not all batches are read.
 const SPARSE_PIECE: usize = 32 * 1024;
 
+/// One more read takes as long as so many more bytes do that are read and verified.
+const READ_COST: usize = 8 * 1024;
+
+/// A batch, and what is wanted of it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::log) struct Wanted {
+    pub(in crate::log) place: BatchPlace,
+    /// Records of more bytes may be left out.
+    pub(in crate::log) length_max: u64,
+}
+
 /// A record, and where it is.
 #[derive(Clone, Debug)]
 pub(in crate::log) struct Record {
@@ -57,12 +68,12 @@ pub(in crate::log) fn records(file: &WalFile, visit: &mut Visit<'_>) -> Result<V
 /// Reads the records of some batches of a full file, in order. They are verified; what is damaged is left out and reported.
 pub(in crate::log) fn records_of(
     file: &WalFile,
-    places: &[BatchPlace],
+    batches: &[Wanted],
     visit: &mut Visit<'_>,
 ) -> Result<Vec<Report>, LogError> {
     let mut reports = Vec::new();
     let mut reader = Reader { piece_length: SPARSE_PIECE, ..Reader::new(file, file.length) };
-    for place in places {
+    for Wanted { place, length_max } in batches {
         let bytes = reader.bytes(place.offset, BATCH_HEADER)?;
         let header = match BatchHeader::read(&bytes, place.offset, file.sequence, file.salt) {
             Read::Valid(header) if header.number == place.number => header,
@@ -72,11 +83,61 @@ pub(in crate::log) fn records_of(
             }
         };
         let found = Found { offset: place.offset, header };
+        if let Some(records) = read_short_records(&mut reader, &found, *length_max)? {
+            records.iter().for_each(&mut *visit);
+            continue;
+        }
         let body = read_batch(&mut reader, &found)?;
         reports.extend(body.report(&path(file.sequence), &found));
         body.records.iter().for_each(&mut *visit);
     }
     Ok(reports)
+}
+
+/// Reads those records of a batch that have up to so many bytes. None if the whole batch is to be read: that is not much more, one of
+/// them has the payload of another, or something is damaged.
+fn read_short_records(
+    reader: &mut Reader<'_>,
+    found: &Found,
+    length_max: u64,
+) -> Result<Option<Vec<Record>>, LogError> {
+    let header = &found.header;
+    let Ok(table_length) = usize::try_from(header.table_length()) else { return Ok(None) };
+    if header.total() <= SPARSE_PIECE as u64 || length_max >= header.length / 2 {
+        return Ok(None);
+    }
+    let table = reader.bytes(found.offset + BATCH_HEADER as u64, table_length)?;
+    if table.len() != table_length || crc32c::crc32c(&table) != header.table {
+        return Ok(None);
+    }
+    let (mut at, mut short) = (found.offset + (BATCH_HEADER + table_length) as u64, Vec::new());
+    for known in table.chunks_exact(TABLE_ENTRY) {
+        let length = length_of(known);
+        short.extend((length as u64 <= length_max).then_some((at, length, known)));
+        at += length as u64;
+    }
+    let stretches = || short.chunk_by(|(at, length, _), (next, ..)| at + *length as u64 == *next);
+    let bytes_of = |stretch: &[(u64, usize, _)]| stretch.iter().map(|(_, length, _)| length).sum::<usize>();
+    if (stretches().count() * READ_COST + bytes_of(&short)) as u64 > header.length / 2 {
+        return Ok(None);
+    }
+    let mut exact = Reader { piece_length: 0, piece: reader.piece.clone(), ..*reader };
+    let mut records = Vec::with_capacity(short.len());
+    for stretch in stretches() {
+        let mut bytes = exact.bytes(stretch[0].0, bytes_of(stretch))?;
+        for &(at, _, known) in stretch {
+            let is_good = |header: &Header| bytes.starts_with(known) && header.kind != RecordKind::Again;
+            let Some(header) = entry::read(&bytes).ok().filter(is_good) else { return Ok(None) };
+            let payload = bytes.split_to(header.length).slice(header.payload_start..);
+            records.push(Record { at, header, payload, payload_at: at + header.payload_start as u64 });
+        }
+    }
+    Ok(Some(records))
+}
+
+/// Bytes of a record, by its entry in a batch's table.
+fn length_of(known: &[u8]) -> usize {
+    known.last_chunk::<4>().map_or(0, |length| u32::from_le_bytes(*length)) as usize
 }
 
 /// Reads the records of a stretch of a file that begins `start` bytes into the file and with a record, whatever batches it
@@ -259,14 +320,13 @@ pub(super) fn read_batch(reader: &mut Reader<'_>, found: &Found) -> Result<Body,
     };
     if is_table_good {
         for known in table.chunks_exact(TABLE_ENTRY) {
-            let length = known.last_chunk::<4>().map_or(0, |length| u32::from_le_bytes(*length)) as usize;
             if bytes.get(at..).is_some_and(|record| record.starts_with(known)) {
                 match body.take(&bytes, at, found.offset) {
                     Ok(header) => (good, taken) = (good + header.length as u64, taken + 1),
                     Err(error) => newer(error)?,
                 }
             }
-            at = at.saturating_add(length);
+            at = at.saturating_add(length_of(known));
         }
         body.is_complete = taken == u64::from(header.records);
     } else {
