@@ -586,8 +586,8 @@ fn revive_stream(
     if let Some(own) = own {
         // The index of an entry is the offset behind it, and what counts as delivered the first that is kept.
         (recovered.next, recovered.first) = (own.next_index - 1, own.delivered);
-        let known = recovered.segments.iter().map(|segment| segment.end).filter(|end| *end < recovered.next).max();
-        recovered.pieces = pieces_of(queue, log, own.chunks, known.unwrap_or_default())?;
+        let known = recovered.segments.iter().map(|segment| segment.end).filter(|end| *end <= recovered.next).max();
+        (recovered.pieces, recovered.is_exact) = pieces_of(queue, log, own.chunks, known.unwrap_or_default())?;
         if recovered.next > recovered.first {
             let last = super::chunks::read_from(log, queue.id, recovered.next - 1, 1)?;
             recovered.written = last.last().map_or(Timestamp(0), |chunk| chunk.time());
@@ -597,40 +597,39 @@ fn revive_stream(
     Ok(Stream::recovered(queue.name.clone(), Arc::new(queue.options.clone()), recovered))
 }
 
-/// What a stream has from an offset on, of which it is not known where segments end. Where they are smaller than what the index knows
-/// as one, they are looked for in the log, unless that is long.
-fn pieces_of(queue: &Queue, log: &Log, mut chunks: Vec<log::Chunk>, from: u64) -> Result<Vec<Piece>, LogError> {
+/// What a stream has behind the offset at which its memos end, and whether each piece is one chunk. It is little, unless an earlier release
+/// has written it: that is read only if it is short and segments may end in what the index knows as one.
+fn pieces_of(queue: &Queue, log: &Log, mut chunks: Vec<log::Chunk>, from: u64) -> Result<(Vec<Piece>, bool), LogError> {
     const LOOKED_AT_MAX: u64 = 16 << 20;
     let segment_bytes = queue.options.stream.unwrap_or_default().segment_bytes;
     chunks.retain(|chunk| chunk.last > from);
-    // An estimate for the one in which that offset is.
-    let bytes_of = |chunk: &log::Chunk| {
+    let estimate = |chunk: &log::Chunk| {
         let all = chunk.last - chunk.first + 1;
         let share = u128::from(chunk.length) * u128::from(all.min(chunk.last - from)) / u128::from(all);
-        u64::try_from(share).expect("it is no more than the whole")
+        let bytes = u64::try_from(share).expect("it is no more than the whole");
+        Piece { end: chunk.last, bytes, since: Timestamp(chunk.deadline) }
     };
-    let is_short = chunks.iter().map(bytes_of).sum::<u64>() <= LOOKED_AT_MAX;
-    let mut pieces = Vec::with_capacity(chunks.len());
+    let estimates: Vec<Piece> = chunks.iter().map(estimate).collect();
+    let is_wanted = from > 0 || estimates.iter().any(|piece| piece.bytes > segment_bytes);
+    if !is_wanted || estimates.iter().map(|piece| piece.bytes).sum::<u64>() > LOOKED_AT_MAX {
+        return Ok((estimates, false));
+    }
+    let (mut pieces, mut next) = (Vec::new(), from + 1);
     for chunk in chunks {
-        if !is_short || chunk.length <= segment_bytes {
-            pieces.push(Piece { end: chunk.last, bytes: bytes_of(&chunk), since: Timestamp(chunk.deadline) });
-            continue;
-        }
-        let mut next = chunk.first.max(from + 1);
+        next = next.max(chunk.first);
         while next <= chunk.last {
             let read = log.read_from(LogId(queue.id.0), next, super::chunks::READ_BYTES)?;
             tell(&read.reports);
-            let entries = read.entries.iter().take_while(|entry| entry.head.index <= chunk.last);
-            pieces.extend(entries.map(|entry| Piece {
+            pieces.extend(read.entries.iter().map(|entry| Piece {
                 end: entry.head.index,
-                bytes: entry.payload.len() as u64,
+                bytes: Batch::length_of_entry(entry.payload.len()) as u64,
                 since: Timestamp(entry.head.time),
             }));
             // What is missing was told.
             next = read.entries.last().map_or(chunk.last, |last| last.head.index) + 1;
         }
     }
-    Ok(pieces)
+    Ok((pieces, true))
 }
 
 fn cold_chunk(chunk: log::Chunk) -> ColdChunk {

@@ -156,6 +156,12 @@ impl Batch {
         self.record_bytes() + self.table.len()
     }
 
+    /// What an entry with so many bytes of payload adds to that.
+    #[must_use]
+    pub fn length_of_entry(payload: usize) -> usize {
+        HEADER_LENGTH + payload + TABLE_ENTRY
+    }
+
     /// How many records it has.
     #[must_use]
     pub fn records(&self) -> usize {

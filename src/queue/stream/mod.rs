@@ -124,6 +124,8 @@ pub struct RecoveredStream {
     pub segments: Vec<Segment>,
     /// All that follows them, ascending.
     pub pieces: Vec<Piece>,
+    /// Each of those is one chunk.
+    pub is_exact: bool,
     /// When the last chunk was written.
     pub written: Timestamp,
     /// Where it begins, unless it cannot be read.

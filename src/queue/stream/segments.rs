@@ -8,6 +8,9 @@ use crate::model::ids::Timestamp;
 
 /// Segments that a stream has at most. With more, two become one.
 const SEGMENTS_MAX: usize = 16 * 1024;
+/// With so many chunks or bytes more, the segment that grows gets another memo. What came since the last one is read at a start.
+const UNNOTED_CHUNKS: u64 = 16;
+const UNNOTED_BYTES: u64 = 256 * 1024;
 
 /// Bytes and time of some chunks that follow each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,10 +23,10 @@ pub struct Piece {
     pub since: Timestamp,
 }
 
-/// The log has a memo of each but the last, which still grows.
+/// The log has a memo of each; of the last one as it was a little earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// The number of that memo; 0 while there is none.
+    /// The number of that memo; 0 while there is none that is final.
     pub memo: u64,
     /// The offset behind its last message.
     pub end: u64,
@@ -44,6 +47,10 @@ pub(super) struct Segments {
     bytes: u64,
     /// Another one was begun since it was last looked whether some can go.
     has_rolled: bool,
+    /// The memo of the last one; 0 is none.
+    open_memo: u64,
+    /// Chunks and bytes since that was made.
+    unnoted: (u64, u64),
     /// Memos that are needed no more.
     ended: Vec<u64>,
 }
@@ -54,19 +61,20 @@ impl Segments {
         let (pieces, written, mut segments) = (&found.pieces, found.written, Self::default());
         for segment in &found.segments {
             // An earlier release drops segments and leaves their memos.
-            if segment.end > segments.all.back().map_or(found.first, |last| last.end) && segment.end < found.next {
+            if segment.end > segments.all.back().map_or(found.first, |last| last.end) && segment.end <= found.next {
                 segments.bytes += segment.bytes;
                 segments.all.push_back(*segment);
             } else {
                 segments.ended.push(segment.memo);
             }
         }
+        segments.open_memo = segments.all.back_mut().map_or(0, |last| std::mem::take(&mut last.memo));
         for (place, piece) in pieces.iter().enumerate() {
-            // Its end is not known, but that it is not behind the beginning of the next.
+            // Where several chunks end is not known, but that it is not behind the beginning of the next.
             let until = pieces.get(place + 1).map_or_else(|| piece.since.max(written), |next| next.since);
-            segments.add(piece.end, piece.bytes, until, options);
+            segments.add(piece.end, piece.bytes, if found.is_exact { piece.since } else { until }, options);
         }
-        segments.all.iter_mut().for_each(|segment| segment.is_joined |= segment.memo == 0);
+        segments.all.iter_mut().for_each(|segment| segment.is_joined |= segment.memo == 0 && !found.is_exact);
         segments.has_rolled = true;
         segments
     }
@@ -75,11 +83,13 @@ impl Segments {
     pub(super) fn add(&mut self, end: u64, bytes: u64, now: Timestamp, options: &QueueOptions) {
         let segment_bytes = options.stream.unwrap_or_default().segment_bytes;
         self.bytes += bytes;
-        match self.all.back_mut().filter(|last| last.memo == 0 && last.bytes < segment_bytes) {
+        self.unnoted = (self.unnoted.0 + 1, self.unnoted.1 + bytes);
+        match self.all.back_mut().filter(|last| last.bytes < segment_bytes) {
             Some(last) => *last = Segment { end, bytes: last.bytes + bytes, until: now.max(last.until), ..*last },
             None => {
                 self.all.push_back(Segment { memo: 0, end, bytes, until: now, is_joined: false });
                 self.has_rolled = true;
+                self.end_open_memo();
             }
         }
         if self.all.len() > SEGMENTS_MAX {
@@ -141,7 +151,19 @@ impl Segments {
         let closed = self.all.len().saturating_sub(1);
         let noted = self.all.partition_point(|segment| segment.memo != 0).min(closed);
         self.all.range_mut(noted..closed).for_each(|segment| segment.memo = number());
-        (self.all.range(noted..closed).copied().collect(), std::mem::take(&mut self.ended))
+        let mut made: Vec<Segment> = self.all.range(noted..closed).copied().collect();
+        if self.unnoted.0 >= UNNOTED_CHUNKS || self.unnoted.1 >= UNNOTED_BYTES {
+            self.end_open_memo();
+        }
+        if let Some(last) = self.all.back().filter(|_| self.open_memo == 0) {
+            (self.open_memo, self.unnoted) = (number(), (0, 0));
+            made.push(Segment { memo: self.open_memo, ..*last });
+        }
+        (made, std::mem::take(&mut self.ended))
+    }
+
+    fn end_open_memo(&mut self) {
+        self.ended.extend(Some(std::mem::take(&mut self.open_memo)).filter(|memo| *memo != 0));
     }
 
     /// When the first is too old.
@@ -176,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_a_memo_of_each_that_is_closed_and_of_no_other() {
+    fn the_log_has_a_memo_of_each_and_of_no_other() {
         let options = options(Some(20_000), None, 1);
         let (mut segments, mut log, mut numbers) = (Segments::default(), std::collections::BTreeMap::new(), 1..);
         for end in 1..=50_000 {
@@ -186,12 +208,12 @@ mod tests {
             log.extend(made.into_iter().map(|segment| (segment.memo, segment)));
             ended.iter().for_each(|memo| assert!(log.remove(memo).is_some()));
         }
-        segments.all.pop_back();
         // The first one goes while its memo stays.
         let gone = segments.all.pop_front().unwrap();
         let found = RecoveredStream {
             first: gone.end,
             next: 50_000,
+            is_exact: true,
             segments: log.into_values().collect(),
             ..found(vec![], 0)
         };

@@ -103,6 +103,20 @@ def test_segments_are_the_same_after_a_start():
         eventually(lambda: broker.get("queues/%2F/s")["segments"], 3)
 
 
+def test_a_start_finds_a_stream_as_long_as_it_was():
+    """A few bytes more would cost a stream that is just below its limit a segment."""
+    with started() as broker:
+        for count, size in ((45, 66_000), (7, 100), (30, 100)):
+            with broker.amqp() as connection:
+                before = declare(channel := channel_of(connection), "s").message_count
+                for _ in range(count):
+                    channel.basic_publish("", "s", bytes(size))
+            eventually(lambda: broker.get("queues/%2F/s")["messages"], before + count)
+            length = broker.get("queues/%2F/s")["message_bytes"]
+            broker = broker.restarted()
+            eventually(lambda: broker.get("queues/%2F/s")["message_bytes"], length)
+
+
 def test_messages_go_by_their_age_but_for_the_newest_segment(channel, name):
     fill(channel, f"{name}-young", {"x-max-age": "1h"})
     fill(channel, name, {"x-max-age": "1s"})
