@@ -39,7 +39,7 @@ impl Stream {
             StreamOrder::DeletePublisher { publisher } => _ = self.publishers.remove(&(connection, publisher)),
             StreamOrder::Subscribe { number, request } => {
                 let place = self.read(*request, now);
-                self.tell_place(place);
+                self.told.push(placed(&self.readers[place]));
                 self.answer(connection, number, StreamAnswer::Joined(stream));
                 self.regroup(place, now);
                 served = Some(place);
@@ -61,7 +61,7 @@ impl Stream {
                 let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return 0 };
                 if let Some(from) = from {
                     self.readers[place].place = self.place_of_client(from, now);
-                    self.tell_place(place);
+                    self.told.push(placed(&self.readers[place]));
                 }
                 groups::arrange(&mut self.readers, &group, now, &mut self.told);
                 served = Some(place);
@@ -149,18 +149,6 @@ impl Stream {
         self.readers.len() - 1
     }
 
-    /// Tells where a reader stands: `next` and `last` would mean something else to another node that leads.
-    fn tell_place(&mut self, place: usize) {
-        let reader = &self.readers[place];
-        let Pace::Chunks { subscription, group, .. } = &reader.pace else { unreachable!("it takes chunks") };
-        let from = match reader.place {
-            Place::At(offset) | Place::ChunkOf(offset) => OffsetSpec::At(offset),
-            Place::Since(time) => OffsetSpec::Since(time),
-        };
-        let placed = StreamEvent::Placed { subscription: *subscription, from, group: group.clone() };
-        self.told.push((reader.id.connection, placed));
-    }
-
     /// Arranges the group of a reader, if it has one.
     fn regroup(&mut self, place: usize, now: Timestamp) {
         if let Some(name) = self.readers[place].group().map(|(group, _)| Arc::clone(&group.name)) {
@@ -173,7 +161,16 @@ impl Stream {
         self.publishers.extend(publishers.into_iter().map(|(number, reference)| ((connection, number), reference)));
         for state in readers.into_values() {
             let place = self.place_of_client(state.request.from, now);
+            let is_placed = match state.request.from {
+                OffsetSpec::First | OffsetSpec::Since(_) => true,
+                OffsetSpec::At(offset) => offset <= self.end,
+                OffsetSpec::Last | OffsetSpec::Next | OffsetSpec::Ago(_) => false,
+            };
             let mut reader = Reader::of_protocol(state, place);
+            // A member has chosen that, and the last leader has not lived to say where it is.
+            if !is_placed {
+                self.told.push(placed(&reader));
+            }
             if groups::readmit(&self.readers, &mut reader, now, &mut self.told) {
                 self.readers.push(reader);
             }
@@ -259,4 +256,14 @@ impl Stream {
         connections.dedup();
         connections
     }
+}
+
+/// Where a reader stands, for its node: `next` and `last` would mean something else to another node that leads.
+fn placed(reader: &Reader) -> (ConnectionId, StreamEvent) {
+    let Pace::Chunks { subscription, group, .. } = &reader.pace else { unreachable!("it takes chunks") };
+    let from = match reader.place {
+        Place::At(offset) | Place::ChunkOf(offset) => OffsetSpec::At(offset),
+        Place::Since(time) => OffsetSpec::Since(time),
+    };
+    (reader.id.connection, StreamEvent::Placed { subscription: *subscription, from, group: group.clone() })
 }

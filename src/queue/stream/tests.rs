@@ -683,6 +683,20 @@ mod protocol {
     }
 
     #[test]
+    fn a_reader_that_comes_back_without_an_offset_is_told_one() {
+        use crate::model::stream::Attachment;
+        for from in [OffsetSpec::Next, OffsetSpec::At(9)] {
+            let mut world = Protocol::new();
+            world.publish(None, &[1, 2]);
+            world.end_turn();
+            let readers = [(1, ReadRequest { from, ..request(2, None, 0) }.into())].into();
+            let told =
+                world.order(2, StreamOrder::Resume(Attachment { name: "s".into(), publishers: [].into(), readers }));
+            assert!(matches!(told[..], [(2, StreamEvent::Placed { from: OffsetSpec::At(2), .. })]), "{told:?}");
+        }
+    }
+
+    #[test]
     fn a_look_at_a_stream_leaves_its_count_of_memory_right() {
         let mut world = Protocol::new();
         world.publish(None, &[1, 2]);
