@@ -1,7 +1,9 @@
 //! Looks into the logs, disks and memory of nodes, for what no client can see. It changes nothing that a history depends on.
 
+use super::chronicle::STREAM;
 use super::faults::used;
 use super::oracle::{Committed, Kind};
+use super::streamer::{GROUPS, Streamer};
 use super::tally::Seen;
 use super::{World, node};
 use crate::broker::Broker;
@@ -49,7 +51,7 @@ impl World {
         let broker = std::sync::Arc::clone(&self.house(at).unwrap().broker);
         let mut stock = Vec::new();
         for kind in Kind::ALL {
-            let Some((queue, live)) = live_of(&broker, kind) else {
+            let Some((queue, live)) = live_of(&broker, kind.name()) else {
                 assert!(!self.oracle.declared[kind as usize], "{kind:?} was declared and is lost");
                 continue;
             };
@@ -111,8 +113,8 @@ impl World {
         if processes().filter(|process| has_all(&process.log)).count() < count || house.broker.journal.bytes() > 0 {
             return false;
         }
-        let ends =
-            Kind::ALL.map(|kind| live_of(&house.broker, kind).map(|(_, live)| live.last().copied().unwrap_or(0)));
+        let ends = Kind::ALL
+            .map(|kind| live_of(&house.broker, kind.name()).map(|(_, live)| live.last().copied().unwrap_or(0)));
         let [Some(0), Some(0), Some(end)] = ends else { return false };
         members.voters().count() >= count - usize::from(count.is_multiple_of(2))
             && house.resident.client.is_content(end)
@@ -120,13 +122,38 @@ impl World {
                 .all(|it| it.guest.is_heard() && it.guest.client.term == house.term && it.guest.client.is_content(end))
     }
 
+    fn streamers(&self) -> impl Iterator<Item = &Streamer> {
+        self.machines.iter().filter_map(|machine| machine.process.as_ref()?.stream_guest.as_ref()?.streamer.as_ref())
+    }
+
+    /// The same, and clients of the stream protocol have all that they asked for.
+    pub(super) fn are_streamers_content(&self) -> bool {
+        let Some(house) = self.leader().and_then(|at| self.house(at)).filter(|_| self.is_at_rest()) else {
+            return false;
+        };
+        let end = live_of(&house.broker, STREAM).and_then(|(_, live)| live.last().copied()).unwrap_or(0);
+        let mut guests = self.machines.iter().filter_map(|machine| machine.process.as_ref()?.stream_guest.as_ref());
+        guests.all(|guest| guest.is_heard() && guest.client.term == house.term)
+            && self.streamers().all(|streamer| streamer.is_content(end, &self.oracle))
+    }
+
+    /// The same, and of each group that has members just one is active.
+    pub(super) fn are_groups_served(&self) -> bool {
+        let is_served = |group| {
+            let members = || self.streamers().filter_map(|streamer| streamer.is_active_in(group));
+            members().filter(|is_active| *is_active).count() == members().count().min(1)
+        };
+        self.are_streamers_content() && GROUPS.into_iter().all(is_served)
+    }
+
     /// Nothing is left but the stream, of which a client has read all: not in the queues, not in memory, not on the disks.
     pub(super) fn check_rest(&mut self) {
         let broker = &self.house(self.leader().unwrap()).unwrap().broker;
-        let end = live_of(broker, Kind::Stream).and_then(|(_, live)| live.last().copied()).unwrap_or(0);
+        let end = live_of(broker, Kind::Stream.name()).and_then(|(_, live)| live.last().copied()).unwrap_or(0);
         let mut stock: Vec<_> = (1..=end).map(|offset| self.oracle.before_offset(offset).unwrap()).collect();
         stock.sort_unstable();
         self.oracle.check_stock(&stock);
+        self.oracle.chronicle.check_rest();
         let (held, stream) = (broker.held(), self.oracle.bytes(&[Kind::Stream], OVERHEAD));
         assert!(held <= stream + 4096, "memory stays taken: {held} bytes for {stream}");
         for machine in self.machines.iter().filter(|machine| !machine.is_doomed && !machine.drive.is_rotten) {
@@ -145,8 +172,8 @@ impl World {
 }
 
 /// A queue, and the indexes of its committed entries.
-fn live_of(broker: &Broker, kind: Kind) -> Option<(QueueId, Vec<u64>)> {
-    let queue = broker.topology().vhost(&"/".into())?.queues.get(kind.name())?.id;
+fn live_of(broker: &Broker, name: &str) -> Option<(QueueId, Vec<u64>)> {
+    let queue = broker.topology().vhost(&"/".into())?.queues.get(name)?.id;
     let (live, _) = broker.log.live(ALL)?;
     Some((queue, live.into_iter().filter(|(log, _)| log.0 == queue.0).map(|(_, index)| index).collect()))
 }

@@ -105,7 +105,8 @@ impl World {
 
     fn is_possible(&self, fault: Fault, at: usize) -> bool {
         let machine = &self.machines[at];
-        let mut guests = self.machines.iter().filter_map(|machine| Some(&machine.process.as_ref()?.guest));
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let mut guests = processes.flat_map(|process| self.doors.iter().map(|door| process.guest_at(*door)));
         match fault {
             // They befall single frames.
             Fault::LostFrame | Fault::DelayedFrame | Fault::DoubledFrame | Fault::OvertakingFrame => false,
@@ -174,7 +175,7 @@ impl World {
             }
             Fault::ClientGone => match machine.process.as_mut().and_then(|process| process.house.as_mut()) {
                 Some(house) => house.change_resident(&mut self.oracle, machine.now),
-                None => self.change_guest(at),
+                None => self.doors.iter().for_each(|door| self.change_guest(at, *door)),
             },
         }
     }

@@ -5,14 +5,16 @@ use std::rc::Rc;
 
 use super::client::{Client, Seat};
 use super::oracle::{Kind, Oracle};
+use super::streamer::Streamer;
 use super::tally::Seen;
 use super::{World, place, watch};
 use crate::broker::read_chunks;
 use crate::log::LogError;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::output::Output;
-use crate::model::request::Event;
-use crate::queue::stream::messages_for;
+use crate::model::request::{Event, Request};
+use crate::model::stream::StreamAnswer;
+use crate::queue::stream::{chunks_for, messages_for};
 use crate::relay::RemoteSession;
 
 /// Beats that a client waits until somebody leads.
@@ -26,8 +28,17 @@ pub(super) struct Line {
     pub(super) is_cut: bool,
 }
 
+/// The protocol that a client speaks. A node has one client for each that the history has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Door {
+    Amqp,
+    Streams,
+}
+
 pub(super) struct Guest {
     pub(super) client: Client,
+    /// With this, `client` does nothing but log in.
+    pub(super) streamer: Option<Streamer>,
     session: RemoteSession,
     line: Option<Rc<RefCell<Line>>>,
     /// The machine and the life of the process that it has spoken with last.
@@ -48,15 +59,18 @@ pub(super) fn drain(output: &mut Output, into: &mut Vec<u8>) {
 }
 
 impl Guest {
-    pub(super) fn new(id: ConnectionId) -> Self {
-        let (client, session) = (Client::new(id, Seat::Relay, 0), RemoteSession::new(id));
-        Self { client, session, line: None, host: (0, 0), patience: None }
+    pub(super) fn new(id: ConnectionId, door: Door) -> Self {
+        let (mut client, session) = (Client::new(id, Seat::Relay, 0), RemoteSession::new(id));
+        let streamer = (door == Door::Streams).then(Streamer::default);
+        client.requests.retain(|request| door == Door::Amqp || !matches!(request, Request::OpenChannel(_)));
+        Self { client, streamer, session, line: None, host: (0, 0), patience: None }
     }
 
     /// It is gone, with its node or alone: what it holds is for others.
     pub(super) fn leave(self, oracle: &mut Oracle) {
         self.line.inspect(|line| line.borrow_mut().is_cut = true);
         oracle.release(|holder| holder == self.client.id);
+        oracle.chronicle.leave(self.client.id);
     }
 
     /// Whether a node that leads has heard all that it has to say.
@@ -69,6 +83,12 @@ impl Guest {
     }
 
     fn send(&mut self, now: Timestamp) {
+        if let Some(streamer) = &mut self.streamer {
+            self.client.requests.append(&mut streamer.requests);
+        }
+        if self.session.wants_sync() {
+            self.session.sync_if_due(now);
+        }
         if !self.client.requests.is_empty() {
             self.session.submit(&mut self.client.requests, now);
         }
@@ -95,7 +115,18 @@ impl Guest {
     }
 
     fn hear(&mut self, events: Vec<Event>, oracle: &mut Oracle) {
-        events.into_iter().for_each(|event| self.client.hear(event, oracle));
+        for event in events {
+            match (&mut self.streamer, event) {
+                (Some(streamer), Event::Stream(event)) => self.client.is_closed |= !streamer.hear(*event, oracle),
+                (Some(streamer), Event::VhostOpened) => streamer.is_open = true,
+                // Who makes a stream also hears of its queue, under a number that is nobody's.
+                (Some(_), Event::Answer { channel, .. }) if channel.serial == 0 => {}
+                (Some(streamer), Event::Answer { channel, .. }) => {
+                    streamer.answered(channel.serial, StreamAnswer::Done, oracle)
+                }
+                (_, event) => self.client.hear(event, oracle),
+            }
+        }
     }
 
     fn part(&mut self, oracle: &mut Oracle) {
@@ -108,13 +139,24 @@ impl Guest {
 }
 
 impl World {
-    /// A node works for its client.
+    /// A node works for its clients.
     pub(super) fn attend(&mut self, at: usize) {
-        if self.process(at).guest.session.has_referral() && self.dice.one_in(2) && !self.follow_referral(at) {
+        for door in self.doors {
+            if self.machines[at].process.is_some() {
+                self.attend_to(at, *door);
+            }
+        }
+    }
+
+    fn attend_to(&mut self, at: usize, door: Door) {
+        if self.process(at).guest_at(door).session.has_referral()
+            && self.dice.one_in(2)
+            && !self.follow_referral(at, door)
+        {
             return;
         }
-        let (now, is_open) = (self.machines[at].now, self.is_open(self.process(at).guest.host.0, at));
-        let guest = &mut self.machines[at].process.as_mut().unwrap().guest;
+        let (now, is_open) = (self.machines[at].now, self.is_open(self.process(at).guest_at(door).host.0, at));
+        let guest = self.machines[at].process.as_mut().unwrap().guest_mut(door);
         if is_open {
             guest.listen(self.dice.below(8000), &mut self.oracle, now);
             if guest.line.as_ref().is_some_and(|line| line.borrow().is_cut) {
@@ -122,7 +164,10 @@ impl World {
             }
         }
         if guest.session.takes_requests() {
-            guest.client.act(self.mood, &mut self.dice, &mut self.oracle);
+            match &mut guest.streamer {
+                Some(streamer) => streamer.act(guest.client.id, self.mood, &mut self.dice, &mut self.oracle),
+                None => guest.client.act(self.mood, &mut self.dice, &mut self.oracle),
+            }
         }
         guest.send(now);
         if guest.line.is_none() && guest.client.term > 0 {
@@ -130,51 +175,60 @@ impl World {
         }
         // The client of a node that has led ends with its process.
         if let Some(leader) = self.process(at).standing.1.map(place)
-            && self.process(at).guest.host.1 != self.process(at).life
+            && self.process(at).guest_at(door).host.1 != self.process(at).life
             && self.are_linked(at, leader)
-            && self.process(at).guest.host.1 != self.process(leader).life
+            && self.process(at).guest_at(door).host.1 != self.process(leader).life
         {
-            self.move_to(at, leader);
+            self.move_to(at, door, leader);
         }
-        if self.process(at).guest.client.is_closed {
+        if self.process(at).guest_at(door).client.is_closed {
             self.oracle.tally.note(Seen::ClientTurnedAway);
-            self.change_guest(at);
+            self.change_guest(at, door);
         }
     }
 
     /// A node reads its own log for a reader of the stream. Whether its process goes on.
-    fn follow_referral(&mut self, at: usize) -> bool {
-        let Some(referred) = self.process_mut(at).guest.session.take_referral() else { return true };
+    fn follow_referral(&mut self, at: usize, door: Door) -> bool {
+        let Some(referred) = self.process_mut(at).guest_mut(door).session.take_referral() else { return true };
         let bytes_max = self.dice.pick(&[1, 5000]);
         let chunks = match read_chunks(&self.process(at).log, referred.stream, referred.referral.from, bytes_max) {
             Ok(chunks) => chunks,
             Err(error @ LogError::Damaged { are_there: true, .. }) => return self.survives(at, Err(error.into())),
             Err(_) => Vec::new(),
         };
-        let (deliveries, progress) = messages_for(&referred, &mut chunks.into());
-        self.oracle.tally.note(if deliveries.is_empty() { Seen::ReplicaLacked } else { Seen::ReadReplica });
-        let (guest, mut events) = (&mut self.machines[at].process.as_mut().unwrap().guest, Vec::new());
-        guest.session.answer_referral(&referred, (deliveries, progress), &mut events);
+        let now = self.machines[at].now;
+        let (guest, mut events) = (self.machines[at].process.as_mut().unwrap().guest_mut(door), Vec::new());
+        match door {
+            Door::Amqp => {
+                guest.session.answer_referral(&referred, messages_for(&referred, &mut chunks.into()), &mut events)
+            }
+            Door::Streams => {
+                let read = chunks_for(&referred.referral, &mut chunks.into());
+                guest.session.answer_referral_in_chunks(&referred, read, now, &mut events);
+            }
+        }
+        self.oracle.tally.note(if events.is_empty() { Seen::ReplicaLacked } else { Seen::ReadReplica(door) });
         guest.hear(events, &mut self.oracle);
         true
     }
 
     /// The client of a node goes without a word, and another one comes.
-    pub(super) fn change_guest(&mut self, at: usize) {
+    pub(super) fn change_guest(&mut self, at: usize, door: Door) {
         let process = self.process_mut(at);
-        watch(0, &(at, "loses", process.guest.client.id));
-        std::mem::replace(&mut process.guest, Guest::new(process.numbers.next())).leave(&mut self.oracle);
+        watch(0, &(at, "loses", process.guest_at(door).client.id));
+        let next = Guest::new(process.numbers.next(), door);
+        std::mem::replace(process.guest_mut(door), next).leave(&mut self.oracle);
     }
 
     /// A client parts from whoever led, says what it has, and goes on with the next one when that lets it in.
-    fn move_to(&mut self, at: usize, leader: usize) {
-        let guest = &mut self.machines[at].process.as_mut().unwrap().guest;
+    fn move_to(&mut self, at: usize, door: Door, leader: usize) {
+        let guest = self.machines[at].process.as_mut().unwrap().guest_mut(door);
         guest.part(&mut self.oracle);
-        let Guest { client, session, .. } = &self.process(at).guest;
+        let Guest { client, session, .. } = self.process(at).guest_at(door);
         let (id, former_term) = (client.id, client.term);
         let Some(house) = self.house(leader) else {
             let claim = session.claim(former_term, client.deliveries()).filter(|_| former_term > 0);
-            self.process_mut(leader).claims.insert(at, claim);
+            self.process_mut(leader).claims.insert((at, door), claim);
             return;
         };
         if house.age.is_none() {
@@ -182,16 +236,17 @@ impl World {
         }
         let has_something = client.deliveries().next().is_some() || session.has_settled();
         if has_something && !house.known.contains(&id) {
-            self.process_mut(at).guest.client.is_closed = true;
+            self.process_mut(at).guest_mut(door).client.is_closed = true;
             return;
         }
         watch(0, &(self.beat, at, id, "goes on with", leader));
         let (term, host, line) = (house.term, (leader, self.process(leader).life), Rc::default());
         let (now, there) = (self.machines[at].now, self.machines[leader].now);
         let client = (id, former_term, self.mutation.relay());
-        self.process_mut(leader).house.as_mut().unwrap().host(at, client, Rc::clone(&line), there);
-        let (guest, mut events) = (&mut self.machines[at].process.as_mut().unwrap().guest, Vec::new());
+        self.process_mut(leader).house.as_mut().unwrap().host((at, door), client, Rc::clone(&line), there);
+        let (guest, mut events) = (self.machines[at].process.as_mut().unwrap().guest_mut(door), Vec::new());
         (guest.line, guest.host, guest.patience, guest.client.term) = (Some(line), host, None, term);
+        guest.streamer.iter_mut().for_each(|streamer| streamer.term = term);
         guest.client.has_lapsed =
             has_something && (guest.client.has_lapsed || self.oracle.has_missed(former_term, term));
         guest.session.meet(now, &mut events);

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::{Client, Seat};
-use super::guest::{Line, drain};
+use super::guest::{Door, Line, drain};
 use super::machine::End;
+use super::mutations::Mutation;
 use super::oracle::Oracle;
 use super::{Mood, World, watch};
 use crate::broker::journal::{Held, Submission};
@@ -89,10 +90,11 @@ impl Resident {
 
 impl Hosted {
     /// Passes on what has come, `limit` bytes at most. False once the client is gone.
-    fn serve(&mut self, limit: usize, now: Timestamp) -> bool {
+    fn serve(&mut self, limit: usize, mutation: Mutation, now: Timestamp) -> bool {
         let (mut line, mut requests) = (self.line.borrow_mut(), Vec::new());
         let length = line.up.len().min(limit);
         self.client.receive(line.up.drain(..length).as_slice(), now, &mut requests);
+        requests.retain_mut(|request| mutation.change_request(request));
         for event in self.connection.exchange(&mut requests, now) {
             self.client.handle(event, now, &mut requests);
         }
@@ -108,7 +110,7 @@ impl House {
     /// Lets a client of a node in.
     pub(super) fn host(
         &mut self,
-        at: usize,
+        (at, door): (usize, Door),
         client: (ConnectionId, u64, Relay),
         line: Rc<RefCell<Line>>,
         now: Timestamp,
@@ -118,7 +120,11 @@ impl House {
         if former_term > 0 {
             connection.session.resume_connection(now);
         }
-        self.hosted.push(Hosted { at, line, client: RemoteClient::new(&Arc::default()), connection });
+        let client = match door {
+            Door::Amqp => RemoteClient::new(&Arc::default()),
+            Door::Streams => RemoteClient::of_streams(&Arc::default(), Arc::default()),
+        };
+        self.hosted.push(Hosted { at, line, client, connection });
     }
 
     /// Its own client goes without a word, and another one comes.
@@ -144,7 +150,8 @@ impl World {
     pub(super) fn lead(&mut self, at: usize) {
         let shards = self.dice.pick(&[1, 2, 3]);
         let (machine, process) = (&self.machines[at], self.process(at));
-        let have_all = self.others(at).map(|(at, _)| at).chain([at]).all(|at| process.claims.contains_key(&at));
+        let has_claimed = |at| self.doors.iter().all(|door| process.claims.contains_key(&(at, *door)));
+        let have_all = self.others(at).map(|(at, _)| at).chain([at]).all(has_claimed);
         if !have_all && process.claiming > Some(self.beat) {
             return;
         }
@@ -197,7 +204,7 @@ impl World {
         }
         house.resident.client.act(self.mood, &mut self.dice, &mut self.oracle);
         house.resident.serve(&mut self.oracle, now);
-        house.hosted.retain_mut(|hosted| !heard[hosted.at] || hosted.serve(self.dice.below(5000), now));
+        house.hosted.retain_mut(|hosted| !heard[hosted.at] || hosted.serve(self.dice.below(5000), self.mutation, now));
         house.broker.finish_turns(now);
         self.mutation.change_journal(&house.broker.journal);
     }

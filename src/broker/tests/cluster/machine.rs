@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::guest::Guest;
+use super::guest::{Door, Guest};
 use super::house::House;
 use super::network::{Neighbours, Peer};
 use super::tally::Seen;
@@ -71,11 +71,12 @@ pub(super) struct Process {
     /// The commit at which its log was compared last.
     pub(super) compared: u64,
     /// What the clients of each node have, until its broker begins.
-    pub(super) claims: BTreeMap<usize, Option<Claim>>,
+    pub(super) claims: BTreeMap<(usize, Door), Option<Claim>>,
     /// It is to lead, and waits for claims until this beat.
     pub(super) claiming: Option<u64>,
     pub(super) house: Option<House>,
     pub(super) guest: Guest,
+    pub(super) stream_guest: Option<Guest>,
 }
 
 /// How a process ends.
@@ -94,18 +95,27 @@ impl Machine {
 
 impl std::fmt::Debug for Machine {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Some(Process { log, standing, guest, house, is_damaged, .. }) = &self.process else {
+        let Some(Process { log, standing, guest, stream_guest, house, is_damaged, .. }) = &self.process else {
             return write!(formatter, "down");
         };
         let group = log.group(ALL).map(|it| (it.promise.term, it.base.index, it.commit, it.last, it.is_broken));
         let members: Vec<_> = self.drive.members.iter().map(|(it, role)| (place(it.node), it.since, role)).collect();
         let is_rotten = self.drive.is_rotten;
         writeln!(formatter, "{standing:?}, {group:?}, {members:?}, rotten {is_rotten}, damaged {is_damaged}")?;
+        stream_guest.iter().try_for_each(|guest| writeln!(formatter, "  {:?}", guest.streamer))?;
         write!(formatter, "  {:?}\n  {:?}", guest.client, house.as_ref().map(|house| &house.resident.client))
     }
 }
 
 impl Process {
+    pub(super) fn guest_at(&self, door: Door) -> &Guest {
+        if door == Door::Amqp { &self.guest } else { self.stream_guest.as_ref().unwrap() }
+    }
+
+    pub(super) fn guest_mut(&mut self, door: Door) -> &mut Guest {
+        if door == Door::Amqp { &mut self.guest } else { self.stream_guest.as_mut().unwrap() }
+    }
+
     /// Whether its broker lets clients in.
     fn is_open(&self) -> bool {
         self.house.as_ref().is_some_and(|house| house.age.is_some())
@@ -174,9 +184,9 @@ impl World {
     pub(super) fn end(&mut self, at: usize, end: End) {
         watch(0, &(self.beat, at, end));
         let machine = &mut self.machines[at];
-        if let Some(Process { guest, house, log, .. }) = machine.process.take() {
+        if let Some(Process { guest, stream_guest, house, log, .. }) = machine.process.take() {
             machine.drive.members = log.group(ALL).as_ref().map(Members::of_group).unwrap_or_default();
-            guest.leave(&mut self.oracle);
+            stream_guest.into_iter().chain([guest]).for_each(|guest| guest.leave(&mut self.oracle));
             house.inspect(|house| self.oracle.release(|holder| holder == house.resident.client.id));
             self.oracle.tally.note(Seen::ClientLostNode);
         }
@@ -333,7 +343,8 @@ impl World {
             errands,
             standing: (Standing::Follows, None),
             peers: vec![Peer::default(); self.machines.len()],
-            guest: Guest::new(numbers.next()),
+            guest: Guest::new(numbers.next(), Door::Amqp),
+            stream_guest: self.doors.contains(&Door::Streams).then(|| Guest::new(numbers.next(), Door::Streams)),
             numbers,
             is_damaged,
             wants_care: true,

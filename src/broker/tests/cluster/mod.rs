@@ -5,6 +5,7 @@
 //! What `src/server/cluster` does with tasks and sockets is done here in steps, by `machine`, `network`, `house` and `guest`.
 
 mod audit;
+mod chronicle;
 mod client;
 mod faults;
 mod guest;
@@ -14,6 +15,7 @@ mod mutations;
 mod network;
 mod oracle;
 mod scripts;
+mod streamer;
 mod tally;
 
 use std::panic;
@@ -24,6 +26,7 @@ use crate::model::random::Random;
 use crate::raft::Node;
 
 use faults::Fault;
+use guest::Door;
 use machine::Machine;
 use mutations::Mutation;
 use network::Network;
@@ -41,6 +44,8 @@ const BEATS: u64 = 80;
 const STEPS: usize = 14;
 /// Beats in which everything has come to rest once there are no faults.
 const PATIENCE: u64 = 300;
+const AMQP: &[Door] = &[Door::Amqp];
+const BOTH: &[Door] = &[Door::Amqp, Door::Streams];
 
 struct World {
     dice: Dice,
@@ -56,6 +61,7 @@ struct World {
     network: Network,
     /// Those that can happen. Each seed has some kinds only: all at once would hide each other.
     faults: Vec<Fault>,
+    doors: &'static [Door],
     mood: Mood,
     lives: u64,
     oracle: Oracle,
@@ -115,6 +121,7 @@ impl World {
             founders,
             network: Network::default(),
             faults: Vec::new(),
+            doors: AMQP,
             mood: Mood::Idle,
             lives: 0,
             oracle: Oracle::default(),
@@ -159,14 +166,21 @@ impl World {
         self.heal();
         self.mood = Mood::Draining;
         self.wait_until("all is at rest", Self::is_at_rest);
+        self.wait_until("clients of the stream protocol have all", Self::are_streamers_content);
+        self.wait_until("each group has one active member", Self::are_groups_served);
         self.check_rest();
     }
 }
 
-fn run(seed: u64, mutation: Mutation) -> Tally {
+/// Clients of the stream protocol take time, so only some histories have them.
+fn run(seed: u64) -> Tally {
+    run_with(seed, if seed.is_multiple_of(3) { BOTH } else { AMQP }, Mutation::None)
+}
+
+fn run_with(seed: u64, doors: &'static [Door], mutation: Mutation) -> Tally {
     let mut dice = Dice(Random::new(seed));
     let founders = if dice.one_in(5) { 5 } else { 3 };
-    let mut world = World { mutation, mood: Mood::Busy, ..World::new(dice, founders) };
+    let mut world = World { doors, mutation, mood: Mood::Busy, ..World::new(dice, founders) };
     // Real logs are many times what is read at once, and these are short.
     if (4..=8).contains(&(seed % 10)) {
         world.piece_bytes = 2048;
@@ -212,7 +226,7 @@ fn what_a_cluster_confirmed_survives_whatever_happens() {
     let (first, count) = (variable("WARREN_SEED").unwrap_or(0), variable("WARREN_SEEDS").unwrap_or(SEEDS));
     let (mut tally, mut failed) = (Tally::default(), Vec::new());
     for seed in first..first + count {
-        match panic::catch_unwind(|| run(seed, Mutation::None)) {
+        match panic::catch_unwind(|| run(seed)) {
             Ok(more) => tally.add(&more),
             Err(_) => {
                 eprintln!("WARREN_SEED={seed} WARREN_SEEDS=1");
@@ -232,7 +246,7 @@ fn what_a_cluster_confirmed_survives_whatever_happens() {
 
 #[test]
 fn a_seed_is_the_same_history_every_time() {
-    (0..20).for_each(|seed| assert_eq!(run(seed, Mutation::None), run(seed, Mutation::None), "seed {seed}"));
+    (0..20).for_each(|seed| assert_eq!(run(seed), run(seed), "seed {seed}"));
 }
 
 /// Of long runs: a damaged node voted; a reader of the last chunk passed over messages with the next leader; a damaged
@@ -244,6 +258,6 @@ fn a_seed_is_the_same_history_every_time() {
 fn seeds_that_have_failed() {
     let (first, later) = ([109_840, 116_633, 118_113, 124_762, 134_750], [2_006_821, 2_023_649, 2_111_179]);
     for seed in first.into_iter().chain(later).chain([4_182_367, 4_047_626, 4_091_501, 5_009_720, 4_016_370]) {
-        run(seed, Mutation::None);
+        run_with(seed, AMQP, Mutation::None);
     }
 }

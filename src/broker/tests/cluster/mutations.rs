@@ -2,10 +2,12 @@
 
 use std::panic;
 
-use super::{SEEDS, run};
+use super::guest::Door;
+use super::{AMQP, BOTH, SEEDS, run_with};
 use crate::broker::{Broker, Journal, Relay};
 use crate::model::claim::Claims;
-use crate::model::request::Event;
+use crate::model::request::{Event, Request};
+use crate::model::stream::{OffsetSpec, ReaderState, StreamAsk, StreamEvent, StreamOrder, Turn};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mutation {
@@ -17,10 +19,34 @@ pub(super) enum Mutation {
     /// It forgets a message as it sends it to a consumer that acknowledges nothing.
     AwaitsNoReceipts,
     ConfirmsEarly,
+    ConfirmsAppendsEarly,
     /// Consumers of queues get what is not committed, or not committed to have been delivered.
     DeliversEarly,
     /// Readers of the stream get what is not committed.
     StreamsEarly,
+    /// It does not note who has stored an offset.
+    RepeatsOffsets,
+    /// Groups wait for members that do not come back.
+    NeverRegroups,
+    /// Readers of the stream protocol come back as something that they were not.
+    Resumes(Flaw),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flaw {
+    From(OffsetSpec),
+    Credit(i64),
+    Active,
+}
+
+impl Flaw {
+    fn spoil(self, reader: &mut ReaderState) {
+        match self {
+            Self::From(from) => reader.request.from = from,
+            Self::Credit(more) => reader.credit += more,
+            Self::Active => reader.turn = Turn::Active,
+        }
+    }
 }
 
 impl Mutation {
@@ -40,9 +66,27 @@ impl Mutation {
         }
     }
 
+    /// Whether the node that leads hears it at all.
+    pub(super) fn change_request(self, request: &mut Request) -> bool {
+        if let (Self::RepeatsOffsets, Request::AskOfStreams { number, ask }) = (self, &mut *request)
+            && matches!(**ask, StreamAsk::StoreOffset { .. })
+        {
+            *number = 0;
+        }
+        let Request::OrderOfStream { order, .. } = request else { return true };
+        if let (Self::Resumes(flaw), StreamOrder::Resume(attachment)) = (self, &mut **order) {
+            attachment.readers.values_mut().for_each(|reader| flaw.spoil(reader));
+        }
+        self != Self::NeverRegroups || !matches!(**order, StreamOrder::Regroup { .. })
+    }
+
     pub(super) fn change_journal(self, journal: &Journal) {
         journal.tell_early(match self {
             Self::None | Self::ForgetsOrigins | Self::DropsClaims | Self::AwaitsNoReceipts => return,
+            Self::RepeatsOffsets | Self::NeverRegroups | Self::Resumes(_) => return,
+            Self::ConfirmsAppendsEarly => {
+                |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
+            }
             Self::ConfirmsEarly => |event| matches!(event, Event::Confirm { .. }),
             Self::DeliversEarly => |event| match event {
                 Event::Deliver { delivery, .. } => !delivery.is_of_stream,
@@ -54,7 +98,11 @@ impl Mutation {
 }
 
 fn is_found(mutation: Mutation, verdict: &str) {
-    let mut failures = (0..SEEDS).filter_map(|seed| panic::catch_unwind(|| run(seed, mutation)).err());
+    is_found_with(AMQP, mutation, verdict);
+}
+
+fn is_found_with(doors: &'static [Door], mutation: Mutation, verdict: &str) {
+    let mut failures = (0..SEEDS).filter_map(|seed| panic::catch_unwind(|| run_with(seed, doors, mutation)).err());
     let is_found = failures.any(|failure| failure.downcast_ref::<String>().is_some_and(|text| text.contains(verdict)));
     assert!(is_found, "{mutation:?} is not found by {verdict:?}");
 }
@@ -88,4 +136,33 @@ fn a_delivery_before_the_commit_is_found() {
 #[test]
 fn a_stream_that_is_read_ahead_of_the_commit_is_found() {
     is_found(Mutation::StreamsEarly, "was seen in Stream and is lost");
+}
+
+#[test]
+fn an_append_that_is_repeated_or_lost_is_found() {
+    is_found_with(BOTH, Mutation::ForgetsOrigins, "was appended twice");
+    is_found_with(BOTH, Mutation::ConfirmsAppendsEarly, "the confirmed append");
+}
+
+#[test]
+fn an_offset_that_is_stored_again_is_found() {
+    is_found_with(BOTH, Mutation::RepeatsOffsets, "a stored offset goes back");
+}
+
+#[test]
+fn a_reader_that_goes_on_elsewhere_is_found() {
+    is_found_with(BOTH, Mutation::Resumes(Flaw::From(OffsetSpec::First)), "a gap or a repeat");
+    is_found_with(BOTH, Mutation::Resumes(Flaw::From(OffsetSpec::Next)), "a gap or a repeat");
+}
+
+#[test]
+fn a_reader_that_goes_on_with_other_credit_is_found() {
+    is_found_with(BOTH, Mutation::Resumes(Flaw::Credit(1)), "without credit");
+    is_found_with(BOTH, Mutation::Resumes(Flaw::Credit(-1)), "clients of the stream protocol have all");
+}
+
+#[test]
+fn a_group_with_the_wrong_member_active_or_none_is_found() {
+    is_found_with(BOTH, Mutation::Resumes(Flaw::Active), "is not active gets a chunk");
+    is_found_with(BOTH, Mutation::NeverRegroups, "one active member");
 }

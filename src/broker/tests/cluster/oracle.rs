@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::chronicle::{Chronicle, ENTRY};
 use super::tally::{Seen, Tally};
 use super::watch;
 use crate::log::LogId;
@@ -88,6 +89,7 @@ pub(super) struct Oracle {
     states: BTreeMap<u64, Committed>,
     /// By kind, whether somebody was told that the queue is there: all rely on that.
     pub(super) declared: [bool; 3],
+    pub(super) chronicle: Chronicle,
     pub(super) tally: Tally,
 }
 
@@ -233,10 +235,11 @@ impl Oracle {
         }
     }
 
-    /// Bytes of the messages that some queues may still have, each with `overhead` more.
+    /// Bytes of the messages that some queues and the chronicle may still have, each with `overhead` more.
     pub(super) fn bytes(&self, kinds: &[Kind], overhead: usize) -> u64 {
         let there = self.messages.iter().filter(|message| message.fate.gone.is_none() && kinds.contains(&message.kind));
-        there.map(|message| (message.size + overhead) as u64).sum()
+        there.map(|message| (message.size + overhead) as u64).sum::<u64>()
+            + self.chronicle.last() * (ENTRY + overhead) as u64
     }
 
     fn message(&mut self, number: Number) -> &mut Published {

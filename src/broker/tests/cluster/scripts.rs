@@ -2,6 +2,7 @@
 
 use super::client::{Action, Client, Start};
 use super::faults::Fault;
+use super::guest::Door;
 use super::house::FORGETTING;
 use super::machine::End;
 use super::network::Barrier;
@@ -140,7 +141,7 @@ fn a_client_that_was_given_up_does_not_take_back_what_another_holds() {
         world.fail_over();
         world.does(1, Action::Acknowledge, Kind::Quorum);
         world.does(1, Action::Declare, Kind::Quorum);
-        world.change_guest(2);
+        world.change_guest(2, Door::Amqp);
     });
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::client::{Action, Seat};
 use super::faults::Fault;
+use super::guest::Door;
 use super::oracle::Kind;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +32,21 @@ pub(super) enum Seen {
     /// The same while the stream had files of its own.
     Filed,
     /// A reader of the stream got something from the log of its own node, or that had nothing for it.
-    ReadReplica,
+    ReadReplica(Door),
     ReplicaLacked,
+    /// A member of a group was told to begin, or to end.
+    Turn {
+        is_active: bool,
+    },
+    Across(Across),
+}
+
+/// What a client of the stream protocol began with one leader, and heard of from another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Across {
+    Append { is_named: bool },
+    Reader { is_member: bool },
+    Question,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -41,6 +55,12 @@ pub(super) struct Tally(BTreeMap<Seen, u64>);
 impl Tally {
     pub(super) fn note(&mut self, seen: Seen) {
         *self.0.entry(seen).or_default() += 1;
+    }
+
+    pub(super) fn note_across(&mut self, what: Across, began: u64, term: u64) {
+        if began != term {
+            self.note(Seen::Across(what));
+        }
     }
 
     pub(super) fn count(&self, seen: Seen) -> u64 {
@@ -56,7 +76,12 @@ impl Tally {
         let mut all = vec![Seen::KnownGone, Seen::ClientLostNode, Seen::ClientTurnedAway, Seen::DiedWriting];
         all.extend([Seen::NoSpace, Seen::GaveUpData, Seen::FilledFromSegments, Seen::ComparedLogs, Seen::Filed]);
         all.extend([Kind::Classic, Kind::Quorum].map(Seen::Redelivered));
-        all.extend([Seen::ReadReplica, Seen::ReplicaLacked, Seen::LostDiskInDisagreement, Seen::Repaired]);
+        all.extend([Seen::Across(Across::Question), Seen::ReplicaLacked, Seen::LostDiskInDisagreement, Seen::Repaired]);
+        all.extend([Door::Amqp, Door::Streams].map(Seen::ReadReplica));
+        for is_so in [false, true] {
+            all.extend([Across::Append { is_named: is_so }, Across::Reader { is_member: is_so }].map(Seen::Across));
+            all.push(Seen::Turn { is_active: is_so });
+        }
         all.extend(Fault::ALL.map(Seen::Fault));
         for kind in Kind::ALL {
             all.extend([Seen::Delivered(kind), Seen::WentOn(kind)]);
