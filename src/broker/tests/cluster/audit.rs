@@ -40,7 +40,7 @@ impl World {
         }
         let Some((live, true)) = process.log.live(ALL) else { return };
         let state = Committed { term: group.term_of(group.commit), live, filed: process.log.filed() };
-        self.oracle.compare(group.commit, state);
+        self.oracle.compare(group.commit, state, drive.is_rotten);
     }
 
     /// Reads all messages of the latest leader. Of a rotten disk that is left to its broker, which has to notice by itself.

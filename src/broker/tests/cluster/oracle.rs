@@ -207,16 +207,21 @@ impl Oracle {
     }
 
     /// A node has what others had when they had committed as much. Of what either has filed only the end is known.
-    pub(super) fn compare(&mut self, commit: u64, state: Committed) {
+    pub(super) fn compare(&mut self, commit: u64, state: Committed, is_rotten: bool) {
+        // Nobody can replace a damaged entry that has ended since: a node that is behind ends it early.
+        let later = self.states.range(commit + 1..).next_back().filter(|_| is_rotten);
         if let Some(known) = self.states.get(&commit) {
             self.tally.note(if state.filed.is_empty() { Seen::ComparedLogs } else { Seen::Filed });
             let is_listed = |(log, index): &&(LogId, u64)| {
                 !known.filed.iter().chain(&state.filed).any(|(stream, last)| stream == log && index < last)
+                    && later.is_none_or(|(_, later)| later.live.contains(&(*log, *index)))
             };
             let is_alike = known.live.iter().filter(is_listed).eq(state.live.iter().filter(is_listed));
             assert!(known.term == state.term && is_alike, "logs differ at {commit}: {known:?}, {state:?}");
         }
-        self.states.insert(commit, state);
+        if later.is_none() {
+            self.states.insert(commit, state);
+        }
     }
 
     pub(super) fn highest_commit(&self) -> u64 {
