@@ -20,7 +20,6 @@ use super::Broker;
 use super::CommitError;
 use super::auth::{Permission, TopicPermission, User};
 use super::envelope::Envelope;
-use super::journal::{Held, Submission};
 use super::metadata::{Existed, Kept, Operation, Outcome};
 use super::outbox::Outbox;
 use super::policy::{Policy, PolicyKind};
@@ -145,15 +144,6 @@ impl Broker {
         }
         seen.retain(|seen| !seen.message.is_stub());
         Ok(seen)
-    }
-
-    /// Waits until all definitions so far are on the disk.
-    pub async fn settled(&self) {
-        let outbox = Arc::new(Outbox::new(0, 0));
-        let event = Event::Internal(Internal::Durable);
-        let held = Held { events: vec![(Arc::clone(&outbox), vec![event])], ..Held::default() };
-        self.submit(Submission { held, ..Submission::default() });
-        outbox.changed().await;
     }
 
     /// Makes a vhost, or changes what is said of one. A new one has what the configuration gives to vhosts of its name.

@@ -120,7 +120,7 @@ async fn carry_out(management: &Management, plan: Plan) -> Report {
     for item in &plan.items {
         refusals.push(item.apply(management, &before, &mut operations).await.err());
     }
-    management.broker.settled().await;
+    management.broker.wait_until_durable().await;
     let after = View::of(management, &vhosts);
     let outcomes =
         plan.items.iter().zip(refusals).map(|(item, refusal)| happened(item, &before, &after, refusal)).collect();

@@ -40,7 +40,7 @@ pub(crate) async fn put_of_vhost(call: Call) -> Result<Answer, Failure> {
     check_vhost_limits(&json!({(name): value}))?;
     let outcome = call.management.broker.set_vhost_limit(&vhost, name, value.as_i64());
     outcome.map_err(|_| Failure::not_found())?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn delete_of_vhost(call: Call) -> Result<Answer, Failure> {
     let (vhost, _) = call.vhost(0)?;
     let outcome = call.management.broker.set_vhost_limit(&vhost, call.name(1), None);
     outcome.map_err(|_| Failure::not_found())?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn put_of_user(call: Call) -> Result<Answer, Failure> {
     users::limit_of(&mut UserLimits::default(), call.name(1), &value)?;
     let outcome = call.management.broker.set_user_limit(&user, call.name(1), value.as_i64());
     outcome.map_err(|_| Failure::not_found())?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 
@@ -100,6 +100,6 @@ pub(crate) async fn delete_of_user(call: Call) -> Result<Answer, Failure> {
     let user = UserName::new(call.name(0));
     let outcome = call.management.broker.set_user_limit(&user, call.name(1), None);
     outcome.map_err(|_| Failure::not_found())?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }

@@ -71,7 +71,7 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     check(call.name(0), call.name(2), &value)?;
     let existed = call.management.broker.set_parameter(Some(&vhost), call.name(0), call.name(2), value);
     let existed = existed.map_err(|_| Failure::missing("vhost_not_found"))?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::put(existed == Existed::Yes))
 }
 
@@ -110,7 +110,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
     if !call.management.broker.remove_parameter(Some(&call.vhost_name(1)), call.name(0), call.name(2)) {
         return Err(Failure::not_found());
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 
@@ -145,7 +145,7 @@ pub(crate) async fn put_global(call: Call) -> Result<Answer, Failure> {
 
 async fn set_global(call: &Call, name: &str, value: Value) -> Result<Answer, Failure> {
     let existed = call.management.broker.set_parameter(None, "", name, value).map_err(|_| Failure::not_found())?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::put(existed == Existed::Yes))
 }
 
@@ -154,7 +154,7 @@ pub(crate) async fn delete_global(call: Call) -> Result<Answer, Failure> {
     if !call.management.broker.remove_parameter(None, "", call.name(0)) {
         return Err(Failure::not_found());
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 

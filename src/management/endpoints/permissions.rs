@@ -90,7 +90,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
 async fn finish(call: &Call, outcome: Outcome) -> Result<Answer, Failure> {
     match outcome {
         Ok(existed) => {
-            call.management.broker.settled().await;
+            call.management.broker.wait_until_durable().await;
             Ok(Answer::put(existed == Existed::Yes))
         }
         Err(Refusal::NoExchange) => Err(Failure::bad_request("no_such_exchange")),
@@ -102,7 +102,7 @@ async fn removed(call: &Call, outcome: Outcome) -> Result<Answer, Failure> {
     if outcome != Ok(Existed::Yes) {
         return Err(Failure::not_found());
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 

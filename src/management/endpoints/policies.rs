@@ -87,7 +87,7 @@ async fn put_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
     let policy = read(kind, call.name(1), &object)?;
     let existed = call.management.broker.set_policy(&vhost, kind, &policy);
     let existed = existed.map_err(|_| Failure::missing("vhost_not_found"))?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     let topology = call.management.broker.topology();
     let there = topology.vhost(&vhost).map(|vhost| &**vhost);
     if let Some(remark) = policy_remark(&policy, there, std::iter::empty()) {
@@ -118,6 +118,6 @@ async fn delete_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
     if !call.management.broker.remove_parameter(Some(&call.vhost_name(0)), kind.component(), call.name(1)) {
         return Err(Failure::not_found());
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }

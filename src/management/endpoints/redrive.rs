@@ -102,7 +102,7 @@ pub(crate) async fn begin_job(call: Call) -> Result<Answer, Failure> {
     job.say(now_ms, &format!("started by {user}"));
     let job = call.management.begin_redrive(job).map_err(Failure::unavailable)?;
     // After a crash it is to go on.
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::with(StatusCode::CREATED, Content::Json(job.to_json())))
 }
 
@@ -205,6 +205,6 @@ pub(crate) async fn change(call: Call) -> Result<Answer, Failure> {
         }
     });
     changed.ok_or_else(|| Failure::bad_request(format!("the job has ended: {}", job.state.name())))?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }

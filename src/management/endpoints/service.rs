@@ -94,7 +94,7 @@ pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
     call.management.broker.remove_definitions();
     call.management.history.clear();
     call.management.node.begin_anew(Arc::clone(&call.management)).await.map_err(Failure::unavailable)?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     tracing::warn!("the broker was reset: it has what a new one has");
     Ok(Answer::done())
 }
@@ -151,7 +151,7 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
 
 /// Definitions go with the node's data, as in RabbitMQ. Messages do only when somebody says so.
 async fn needs_no_messages(call: &Call) -> Result<(), Failure> {
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     let topology = call.management.broker.topology();
     let mut queues = topology.vhosts().into_iter().flat_map(|(_, vhost)| vhost.queues.values());
     let kinds = [QueueNumber::Ready, QueueNumber::Unacked, QueueNumber::Parked];

@@ -133,7 +133,7 @@ pub(crate) async fn put_offset(call: Call) -> Result<Answer, Failure> {
     operation.order_of_streams(ask).await.map_err(|exception| Failure::of_broker(&exception))?;
     // The stream's shard has it when it answers, and what it has submitted is on the disk after that.
     call.management.broker.tracked(stream.id).await;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 

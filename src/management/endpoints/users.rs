@@ -62,7 +62,7 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     let salt = call.management.node.salt();
     let user = wanted.over(&name, call.topology.user(&name).map(|user| &**user), salt);
     let existed = call.management.broker.put_user(user, wanted.kept());
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::put(existed == Ok(Existed::Yes)))
 }
 
@@ -186,7 +186,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
     if !call.management.broker.delete_user(&UserName::new(call.name(0))) {
         return Err(Failure::not_found());
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 
@@ -197,7 +197,7 @@ pub(crate) async fn bulk_delete(call: Call) -> Result<Answer, Failure> {
     for user in users.iter().filter_map(Value::as_str) {
         call.management.broker.delete_user(&UserName::new(user));
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 

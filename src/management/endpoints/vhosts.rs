@@ -83,7 +83,7 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     if let Some(tracing) = tracing {
         call.management.broker.set_tracing(&name, tracing);
     }
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::put(existed == Existed::Yes))
 }
 
@@ -126,7 +126,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
     let name = call.vhost_name(0);
     match call.management.broker.delete_vhost(&name) {
         Ok(Existed::Yes) => {
-            call.management.broker.settled().await;
+            call.management.broker.wait_until_durable().await;
             Ok(Answer::done())
         }
         Ok(Existed::No) => Err(Failure::not_found()),
@@ -164,7 +164,7 @@ async fn set_protection(call: &Call, protection: Protection) -> Result<Answer, F
     let metadata = VhostMetadata { protection, ..(*vhost.metadata).clone() };
     // It is there, or was deleted meanwhile.
     call.management.broker.put_vhost(&name, metadata).map_err(|_| Failure::not_found())?;
-    call.management.broker.settled().await;
+    call.management.broker.wait_until_durable().await;
     Ok(Answer::done())
 }
 
