@@ -174,6 +174,8 @@ impl Broker {
         let (mut metadata, definitions, is_complete) = read_shared_changes(&log, &*disk, own, &settings)?;
         let origins = logs.iter().find(|log| log.log == ORIGINS);
         let (known, led) = origins.map_or(Ok((None, None)), |origins| Known::read(&log, origins, now))?;
+        // Whose claim is void may hold nothing, and then comes back with its consumers and its turns like any other.
+        let returning = claims.claimants();
         claims.connections.retain(|claim| led.is_none_or(|led| claim.term == led));
         let streams =
             queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() == QueueType::Stream);
@@ -182,6 +184,7 @@ impl Broker {
         let was_alone = definitions.is_due;
         let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known };
         let broker = Self::begin(settings, disk, found, now)?;
+        broker.resumption.lock().wait_for(returning);
         let mut batch = Batch::default();
         broker.origins.lock().begin(&mut batch, broker.term(), now);
         batch.set_urgent();

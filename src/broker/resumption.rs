@@ -24,7 +24,7 @@ pub(super) struct Resumption {
     awaited: BTreeSet<ConnectionId>,
     /// Those of them that were waited for in vain.
     given_up: BTreeSet<ConnectionId>,
-    /// Those whose consumers all others wait for.
+    /// Connections whose consumers all others wait for.
     unready: BTreeSet<ConnectionId>,
     /// Connections and consumers that have come back.
     progress: u64,
@@ -38,8 +38,12 @@ pub(super) struct Resumption {
 
 impl Resumption {
     pub(super) fn new(claims: &Claims, consumed: Vec<QueueId>) -> Self {
-        let awaited: BTreeSet<ConnectionId> = claims.connections.iter().map(|claim| claim.connection).collect();
-        Self { unready: awaited.clone(), awaited, consumed, ..Self::default() }
+        Self { awaited: claims.claimants(), consumed, ..Self::default() }
+    }
+
+    /// Nobody goes on before these have their consumers again.
+    pub(super) fn wait_for(&mut self, connections: BTreeSet<ConnectionId>) {
+        self.unready = connections;
     }
 
     fn release(&mut self) {

@@ -61,6 +61,12 @@ impl Claims {
         self.connections.retain(|claim| !contested.contains(&claim.connection));
     }
 
+    /// Whose they are.
+    #[must_use]
+    pub fn claimants(&self) -> BTreeSet<ConnectionId> {
+        self.connections.iter().map(|claim| claim.connection).collect()
+    }
+
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest(self.connections.iter().map(Claim::digest).collect())

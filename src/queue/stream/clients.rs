@@ -9,7 +9,7 @@ use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted, groups
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::stream::{
     Append, Attachment, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder,
-    StreamQuestion, StreamRefusal,
+    StreamQuestion, StreamRefusal, Turn,
 };
 use crate::queue::Effect;
 
@@ -63,7 +63,8 @@ impl Stream {
                     self.readers[place].place = self.place_of_client(from, now);
                     self.told.push(placed(&self.readers[place]));
                 }
-                groups::arrange(&mut self.readers, &group, now, &mut self.told);
+                groups::resolve_conflict(&mut self.readers, place, now, &mut self.told);
+                self.arrange(&group, now);
                 served = Some(place);
             }
             StreamOrder::Progress { consumer, progress } => self.note_progress(consumer, &progress, gate),
@@ -149,31 +150,42 @@ impl Stream {
         self.readers.len() - 1
     }
 
-    /// Arranges the group of a reader, if it has one.
+    /// Arranges the group of a reader, if it has one. Nobody subscribes, or asks for this, before all are back.
     fn regroup(&mut self, place: usize, now: Timestamp) {
+        self.are_all_back = true;
         if let Some(name) = self.readers[place].group().map(|(group, _)| Arc::clone(&group.name)) {
-            groups::arrange(&mut self.readers, &name, now, &mut self.told);
+            self.arrange(&name, now);
+        }
+    }
+
+    /// Not while members come back, of whom the last may be the active one: each has its group arranged afterwards.
+    pub(super) fn arrange(&mut self, group: &Arc<str>, now: Timestamp) {
+        if self.are_all_back {
+            groups::arrange(&mut self.readers, group, now, &mut self.told);
         }
     }
 
     /// The end of the turn serves the readers.
     fn resume(&mut self, connection: ConnectionId, Attachment { publishers, readers, .. }: Attachment, now: Timestamp) {
         self.publishers.extend(publishers.into_iter().map(|(number, reference)| ((connection, number), reference)));
-        for state in readers.into_values() {
+        for mut state in readers.into_values() {
+            if let Turn::Beginning(since) | Turn::Ending(since) = &mut state.turn {
+                *since = now;
+            }
             let place = self.place_of_client(state.request.from, now);
             let is_placed = match state.request.from {
                 OffsetSpec::First | OffsetSpec::Since(_) => true,
                 OffsetSpec::At(offset) => offset <= self.end,
                 OffsetSpec::Last | OffsetSpec::Next | OffsetSpec::Ago(_) => false,
             };
-            let mut reader = Reader::of_protocol(state, place);
+            let reader = Reader::of_protocol(state, place);
             // A member has chosen that, and the last leader has not lived to say where it is.
             if !is_placed {
                 self.told.push(placed(&reader));
             }
-            if groups::readmit(&self.readers, &mut reader, now, &mut self.told) {
-                self.readers.push(reader);
-            }
+            let last = self.readers.len();
+            self.readers.push(reader);
+            groups::resolve_conflict(&mut self.readers, last, now, &mut self.told);
         }
     }
 

@@ -45,26 +45,19 @@ pub(super) fn joining(readers: &[Reader], name: &str, now: Timestamp) -> Timesta
     members(readers, name).map(|(_, group, _)| group.joined.plus(1)).fold(now, Timestamp::max)
 }
 
-/// Whether a reader that comes back from another leader can stay. It keeps its turn, unless it is late and another member has that.
-pub(super) fn readmit(
-    readers: &[Reader],
-    reader: &mut Reader,
+/// A member takes itself for the active one: it has answered so, or comes back so from another leader. It is told to end if it is late,
+/// and another one has the turn by now.
+pub(super) fn resolve_conflict(
+    readers: &mut [Reader],
+    place: usize,
     now: Timestamp,
     told: &mut Vec<(ConnectionId, StreamEvent)>,
-) -> bool {
-    let Pace::Chunks { subscription, group: Some(group), turn, .. } = &mut reader.pace else { return true };
-    let is_taken = members(readers, &group.name).any(|(.., turn)| matches!(turn, Turn::Active | Turn::Beginning(_)));
-    match turn {
-        Turn::Active if is_taken => tell(reader, Turn::Ending(now), told),
-        // It cannot be told the opposite before it has answered.
-        Turn::Beginning(_) if is_taken => {
-            told.push((reader.id.connection, StreamEvent::Overdue { subscription: *subscription }));
-            return false;
-        }
-        Turn::Beginning(since) | Turn::Ending(since) => *since = now,
-        Turn::Active | Turn::Waiting => {}
+) {
+    let Some((group, Turn::Active)) = readers[place].group() else { return };
+    let is_rival = |(other, _, turn)| other != place && matches!(turn, Turn::Active | Turn::Beginning(_));
+    if members(readers, &group.name).any(is_rival) {
+        tell(&mut readers[place], Turn::Ending(now), told);
     }
-    true
 }
 
 fn tell(reader: &mut Reader, next: Turn, told: &mut Vec<(ConnectionId, StreamEvent)>) {

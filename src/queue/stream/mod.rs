@@ -178,6 +178,8 @@ pub struct Stream {
     served: usize,
     /// Deliveries of consumers that are to come back.
     held: BTreeMap<ConsumerId, u64>,
+    /// No more members of groups are waited for that another leader had.
+    are_all_back: bool,
     /// Publishers of the stream protocol, by their numbers.
     publishers: BTreeMap<(ConnectionId, u8), Option<Arc<str>>>,
     tracking: Tracking,
@@ -223,6 +225,7 @@ impl Stream {
             readers: Readers::default(),
             served: 0,
             held: held.into_iter().collect(),
+            are_all_back: false,
             publishers: BTreeMap::new(),
             tracking: Tracking::recovered(next_tracked, tracked),
             untracked: 0,
@@ -379,7 +382,7 @@ impl Stream {
             self.readers.remove(place);
         }
         if let Some(group) = group {
-            groups::arrange(&mut self.readers, &group, now, &mut self.told);
+            self.arrange(&group, now);
         }
     }
 
@@ -479,7 +482,7 @@ impl Stream {
             gone().filter_map(|reader| reader.group().map(|(group, _)| Arc::clone(&group.name))).collect();
         self.readers.remove_all(&is_gone);
         self.held.retain(|consumer, _| !is_gone(*consumer));
-        groups.iter().for_each(|group| groups::arrange(&mut self.readers, group, now, &mut self.told));
+        groups.iter().for_each(|group| self.arrange(group, now));
     }
 
     /// The chunk with this offset, if it is in memory.

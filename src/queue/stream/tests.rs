@@ -666,18 +666,18 @@ mod protocol {
         };
         let activity = |member, is_active| (member, StreamEvent::Activity { subscription: SUBSCRIPTION, is_active });
         let mut world = Protocol::new();
-        assert_eq!(
-            [back(&mut world, 2, Turn::Waiting), back(&mut world, 1, Turn::Active), regroup(&mut world)].concat(),
-            []
-        );
+        assert_eq!([back(&mut world, 2, Turn::Waiting), back(&mut world, 3, Turn::Waiting)].concat(), []);
+        world.stream.apply(world.now, Command::ConnectionDown(ConnectionId(3)), &mut world.gate, &mut Vec::new());
+        assert_eq!([world.told(), back(&mut world, 1, Turn::Active), regroup(&mut world)].concat(), []);
 
         let mut world = Protocol::new();
         back(&mut world, 2, Turn::Waiting);
         assert_eq!(regroup(&mut world), [activity(2, true)]);
         assert_eq!(back(&mut world, 1, Turn::Active), [activity(1, false)]);
-        let overdue = StreamEvent::Overdue { subscription: SUBSCRIPTION };
-        assert_eq!(back(&mut world, 3, Turn::Beginning(Timestamp(0))), [(3, overdue)]);
         assert_eq!(acknowledge(&mut world, 2), []);
+        assert_eq!(back(&mut world, 3, Turn::Beginning(Timestamp(0))), [], "it answers before it hears the opposite");
+        assert_eq!(acknowledge(&mut world, 3), [activity(3, false)]);
+        assert_eq!(acknowledge(&mut world, 3), []);
         assert_eq!(acknowledge(&mut world, 1), [activity(2, false)]);
         assert_eq!(acknowledge(&mut world, 2), [activity(1, true)]);
     }

@@ -1,5 +1,7 @@
 //! Histories that seeds have found, told step by step: they stay what they are when the seeds become others.
 
+use std::sync::Arc;
+
 use super::client::{Action, Client, Start};
 use super::faults::Fault;
 use super::guest::Door;
@@ -9,7 +11,7 @@ use super::network::Barrier;
 use super::oracle::Kind;
 use super::tally::Seen;
 use super::{Dice, World, node};
-use crate::broker::Letter;
+use crate::broker::{Broker, Letter};
 use crate::log::Copies;
 use crate::model::random::Random;
 use crate::raft::ALL;
@@ -53,6 +55,20 @@ impl World {
         self.inflict(Fault::Kill, self.leader().unwrap(), u64::MAX);
         self.wait_until("another node leads", |world| world.leader().is_some());
         self.pass(10);
+    }
+
+    /// The broker that follows that of the first node, before it has let anybody in.
+    fn fail_over_unserved(&mut self) -> Arc<Broker> {
+        self.end(0, End::Kill);
+        for at in (0..3).cycle().take(600) {
+            self.tick(at);
+            self.receive(at);
+            self.write(at);
+            if self.is_awake(at) {
+                self.attend(at);
+            }
+        }
+        Arc::clone(&(0..3).find_map(|at| self.house(at)).unwrap().broker)
     }
 
     fn cut(&mut self, a: usize, b: usize) {
@@ -319,19 +335,24 @@ fn a_client_that_comes_back_after_it_was_waited_for_is_turned_away() {
         world.does(2, Action::Publish, Kind::Quorum);
         world.does(2, Action::Get, Kind::Quorum);
         let id = world.client(2).id;
-        world.end(0, End::Kill);
-        for at in (0..3).cycle().take(600) {
-            world.tick(at);
-            world.receive(at);
-            world.write(at);
-            if world.is_awake(at) {
-                world.attend(at);
-            }
-        }
-        let broker = &(0..3).find_map(|at| world.house(at)).unwrap().broker;
+        let broker = world.fail_over_unserved();
         assert!(broker.awaited().contains(&id));
         broker.await_no_more(world.machines[0].now);
         world.wait_until("it is turned away", |world| world.process(2).guest.client.id != id);
+    });
+}
+
+#[test]
+fn a_client_that_has_missed_a_leader_is_waited_for_like_others() {
+    play(|world| {
+        // Its claim is not of the term that the log knows.
+        world.client(2).term += 1;
+        let id = world.client(2).id;
+        let broker = world.fail_over_unserved();
+        assert!(!broker.awaited().contains(&id));
+        broker.awaited().into_iter().for_each(|other| broker.resumed(other));
+        broker.consumer_returned();
+        assert!(broker.look_at_resumption(), "the others go on without it");
     });
 }
 
