@@ -187,6 +187,8 @@ class Clients(threading.Thread):
             await self._tick()
             if self._has_nothing_left():
                 self.is_done.set()
+                # Or something unconfirmed could still reach some readers of the stream, and not the others.
+                break
         for client in self.all:
             client.is_stopping = True
             client.leave()

@@ -18,6 +18,7 @@ from clients import Clients
 from nodes import Cluster, Node, fetch
 from oracle import Oracle
 from report import FAULTS, Outcome, Report
+from stream_clients import STREAM, Streams
 from traffic import QUEUES
 
 NEMESIS_SECONDS = int(os.environ.get("NEMESIS_SECONDS", "60"))
@@ -25,6 +26,8 @@ SEED = int(os.environ.get("SEED", random.randrange(1_000_000)))
 SIZES = [int(size) for size in os.environ.get("NEMESIS_NODES", "3,5").split(",")]
 AGAIN = 30
 """Seconds until all clients are served again, once nothing fails any more."""
+UNANSWERED = 60
+"""Seconds for which a member that does not answer may hold up its group."""
 LONG_FREEZE = 30
 """Seconds: longer than the others keep what the clients of a silent node hold."""
 LONG_RUN = 300
@@ -77,12 +80,18 @@ def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
     with network.remote_cluster(names) as cluster:
         declare(cluster)
         with Clients(cluster, libraries, oracle, seed) as clients:
+            streams = Streams(cluster, clients)
             clients.wait_until_served(AGAIN)
             nemesis = Nemesis(cluster, clients, random.Random(f"{seed} {names}"), outcome)
             nemesis.torment(freezes_first=size == (3, 5)[seed % 2])
+            streams.are_staying = True
             again = clients.wait_until_served(AGAIN)
             members.wait_until_whole(cluster)
-            clients.finish(60)
+            streams.wait_for_group(UNANSWERED + AGAIN)
+            streams.finish()
+            # The longer the run, the more there is to read again.
+            clients.finish(60 + NEMESIS_SECONDS / 30)
+        streams.check()
         assert not oracle.violations, "\n".join(oracle.violations[:20])
         missing, left = list(oracle.missing.values()), count(cluster)
         assert not missing, f"{len(missing)} confirmed messages are lost, {left} left: {', '.join(map(str, missing[:5]))}"
@@ -202,6 +211,7 @@ def declare(cluster: Cluster) -> None:
     with connection(cluster) as channel:
         for queue, kind in QUEUES.items():
             channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind})
+        channel.queue_declare(STREAM, durable=True, arguments={"x-queue-type": "stream"})
 
 
 def count(cluster: Cluster) -> dict[str, int]:
