@@ -189,17 +189,21 @@ impl storage::Storage for Disk {
         is_spent
     }
 
-    fn restore_reserve(&self) {
+    fn restore_reserve(&self) -> u64 {
         let whole = self.whole_reserve.load(Ordering::Relaxed);
         if whole == 0 {
-            return;
+            return 0;
         }
-        let kept = fs::metadata(self.path.join(RESERVE)).map_or(0, |found| found.len());
-        let mut sizes =
-            (1..=whole.saturating_sub(kept).div_ceil(RESERVE_STEP)).map(|steps| kept + steps * RESERVE_STEP);
-        if sizes.all(|size| self.keep_reserve(size.min(whole)).is_ok()) {
-            self.whole_reserve.store(0, Ordering::Relaxed);
+        let mut kept = fs::metadata(self.path.join(RESERVE)).map_or(0, |found| found.len());
+        while kept < whole {
+            let more = whole.min(kept + RESERVE_STEP);
+            if self.keep_reserve(more).is_err() {
+                return whole - kept;
+            }
+            kept = more;
         }
+        self.whole_reserve.store(0, Ordering::Relaxed);
+        0
     }
 
     fn remove_directory(&self, directory: &str) {

@@ -24,6 +24,8 @@ use super::{
 
 /// Bytes that are read at once, where a chunk is not longer.
 const READ_BYTES: u64 = 8 << 20;
+/// Bytes that the reserve may lack after a flush. Beyond that the WAL file is removed to pay for them: a start needs the reserve.
+const BORROWED_MAX: u64 = 512 * 1024;
 /// Logs looked at while the lock is held.
 const LOGS_AT_ONCE: usize = 256;
 /// How often a read looks again for entries that were moved meanwhile.
@@ -430,15 +432,23 @@ impl Shared {
         if self.waits_for_commits(&full) {
             return Ok(None);
         }
-        let number = maintenance.next_segment;
-        maintenance.next_segment += 1;
-        let done = flush::flush(self, number, Some(FlushSource::of(&full)), &full.touched)?;
+        // Or not even the acknowledgements could be written that make room. The reserve is as large as a usual file.
+        let may_borrow =
+            self.state.lock().wal.is_starved && full.file.length < self.options.wal_file_bytes + BORROWED_MAX;
+        let done = self.write_segment(maintenance, may_borrow, |number| {
+            flush::flush(self, number, Some(FlushSource::of(&full)), &full.touched)
+        })?;
+        let owes_space = may_borrow && self.disk.restore_reserve() > BORROWED_MAX;
         let is_damaged = full.file.damaged || !done.reports.is_empty();
         let mut state = self.state.lock();
         state.wal.full.pop_front();
         state.wal.are_batches_large = done.is_kept;
         match (done.is_kept, is_damaged) {
             (true, _) => {}
+            (false, false) if owes_space => {
+                drop(state);
+                self.remove_wal_file(&full.file)?;
+            }
             (false, false) => state.wal.spare.push(full.file),
             (false, true) => {
                 drop(state);
@@ -477,13 +487,22 @@ impl Shared {
             return Ok(());
         }
         let touched = unnoted.into_keys().map(|log| (log, 0)).collect();
+        // Or nothing could ever be removed from a disk that is full.
+        self.write_segment(maintenance, true, |number| flush::flush(self, number, None, &touched)).map(drop)
+    }
+
+    /// Has a segment written under a new number; if it `may_borrow`, again with more and more of the disk's reserve.
+    fn write_segment<T>(
+        &self,
+        maintenance: &mut Maintenance,
+        may_borrow: bool,
+        write: impl Fn(u64) -> Result<T, CommitError>,
+    ) -> Result<T, CommitError> {
         loop {
-            let number = maintenance.next_segment;
             maintenance.next_segment += 1;
-            match flush::flush(self, number, None, &touched) {
-                // Or nothing could ever be removed from a disk that is full.
-                Err(CommitError::NoSpace { error, .. }) if is_full(&error) && self.disk.spend_reserve() => {}
-                flushed => return flushed.map(drop),
+            let written = write(maintenance.next_segment - 1);
+            if !(may_borrow && finds_no_room(&written) && self.disk.spend_reserve()) {
+                return written;
             }
         }
     }
@@ -498,10 +517,14 @@ impl Shared {
             state.wal.spare.pop()
         };
         let Some(file) = file else { return Ok(None) };
+        self.remove_wal_file(&file)?;
+        Ok(Some(Maintained::default()))
+    }
+
+    fn remove_wal_file(&self, file: &WalFile) -> Result<(), LogError> {
         let path = wal::path(file.sequence);
         let removed = self.disk.remove(&path).and_then(|()| self.disk.sync_directory(wal::DIRECTORY));
-        removed.map_err(|error| LogError::Io { path, action: "remove", error })?;
-        Ok(Some(Maintained::default()))
+        removed.map_err(|error| LogError::Io { path, action: "remove", error })
     }
 
     fn merge(&self, maintenance: &mut Maintenance) -> Step {
@@ -514,24 +537,20 @@ impl Shared {
         if chosen.is_empty() {
             return Ok(None);
         }
-        let mut attempt = |inputs: &[u64]| {
-            maintenance.next_segment += 1;
-            merge::merge(self, maintenance.next_segment - 1, inputs)
-        };
-        let finds_no_room = |merged: &_| matches!(merged, Err(CommitError::NoSpace { error, .. }) if is_full(error));
-        let mut merged = attempt(&chosen);
+        let mut merged = self.write_segment(maintenance, false, |number| merge::merge(self, number, &chosen));
         // Or one message that lives would keep a whole segment of a deleted queue on a disk that is full.
         if finds_no_room(&merged)
             && let Some(cheapest) = merge::choose_cheapest(&candidates, self.options.wal_file_bytes)
         {
-            merged = attempt(&[cheapest]);
-            while finds_no_room(&merged) && self.disk.spend_reserve() {
-                merged = attempt(&[cheapest]);
-            }
+            merged = self.write_segment(maintenance, true, |number| merge::merge(self, number, &[cheapest]));
         }
         let reports = merged?;
         Ok(Some(Maintained { worked: true, flushed: Vec::new(), reports }))
     }
+}
+
+fn finds_no_room<T>(written: &Result<T, CommitError>) -> bool {
+    matches!(written, Err(CommitError::NoSpace { error, .. }) if is_full(error))
 }
 
 /// Whether one more file of so many bytes can be prepared. Room for ripening is counted in bytes: a large batch makes its file larger.

@@ -58,8 +58,10 @@ pub trait Storage: fmt::Debug + Send + Sync {
     fn spend_reserve(&self) -> bool {
         false
     }
-    /// Sets apart again what was spent so, as far as there is space.
-    fn restore_reserve(&self) {}
+    /// Sets apart again what was spent so, as far as there is space. How many bytes it still lacks.
+    fn restore_reserve(&self) -> u64 {
+        0
+    }
 }
 
 /// An open file. A removed file can be read until its last handle is dropped.

@@ -188,6 +188,26 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
     again.join(10)
 
 
+@pytest.mark.parametrize("count", [300, 325])
+def test_consuming_makes_room_after_many_small_writes(small_disk, count):
+    """Each takes a block of the write-ahead log, whose files have to be used again. The counts leave more or less alive in them."""
+    broker, filler = small_disk
+    channel = Publisher(broker).channel
+    for number in range(count):
+        channel.basic_publish("", "q", b"%08d" % number + b"x" * BODY, PERSISTENT)
+    wait_until(lambda: (broker.data / "reserve").exists(), "the reserve")
+    keep_full(broker, filler)
+    channel = pika.BlockingConnection(pika.URLParameters(broker.url)).channel()
+    for _ in range(600):
+        channel.queue_declare("other", durable=True)
+        channel.queue_delete("other")
+    take(broker, range(count))
+    wait_until(lambda: os.statvfs(filler).f_bavail > 500, "room", 30)
+    broker.kill()
+    broker.start()
+    assert Publisher(broker).channel.basic_get("q")[0] is None
+
+
 def keep_full(broker, filler):
     """Takes the room that the broker makes by itself, from files that it needs no longer, until it has noticed."""
 
