@@ -265,10 +265,12 @@ impl RemoteSession {
         self.streams.unsynced() > 0
     }
 
-    fn synced(&mut self, number: u64) {
+    fn synced(&mut self, number: u64, now: Timestamp) {
         if let Some((_, settlements, offsets)) = self.syncing.take_if(|(awaited, ..)| *awaited == number) {
             self.settled_count -= self.settled.drain(..settlements).map(|it| it.indexes.len()).sum::<usize>();
             self.streams.synced(offsets, &mut self.kept);
+            // What has come meanwhile may be so much that the client is not heard, and asks for nothing.
+            self.sync_if_due(now);
         }
     }
 
@@ -714,7 +716,7 @@ impl RemoteSession {
             }
             Event::ConsumerCancelled { consumer, .. } => self.forget(*consumer),
             Event::ConsumerTimeout { consumer, ended: Some(_), .. } => self.time_out(*consumer),
-            Event::Synced { number } => return self.synced(*number),
+            Event::Synced { number } => return self.synced(*number, now),
             Event::Stream(event) => self.hear_of_streams(event, now),
             Event::Deliver { queue, delivery } => self.note_delivery(*queue, delivery),
             Event::Referred(referred) => return self.referrals.push_back(referred.clone()),

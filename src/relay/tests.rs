@@ -143,6 +143,26 @@ fn a_vhost_that_was_only_asked_for_is_not_among_what_a_client_had() {
     assert!(matches!(requests[..], [Request::Sync { number: RESUMED }, Request::OpenVhost(_)]), "{requests:?}");
 }
 
+#[test]
+fn offsets_that_came_during_a_sync_are_asked_for_behind_it() {
+    let store = |number| {
+        let ask = stream::StreamAsk::StoreOffset { stream: "s".into(), reference: "r".into(), offset: 0 };
+        Request::AskOfStreams { number, ask: Box::new(ask) }
+    };
+    let mut session = RemoteSession::new(ConnectionId(1));
+    session.meet(Timestamp(0), &mut Vec::new());
+    for numbers in [1..2000, 2000..4000] {
+        session.submit(&mut numbers.map(store).collect(), Timestamp(0));
+    }
+    for number in [1, 2] {
+        assert!(session.wants_sync());
+        let mut answer = Output::default();
+        append(&mut answer, &Event::Synced { number }, None);
+        session.receive(&answer.take_piece().unwrap(), Timestamp(0), &mut Vec::new()).unwrap();
+    }
+    assert!(!session.wants_sync());
+}
+
 /// What nodes tell each other in the versions that `server/cluster/hello.rs` names, as types.
 const FORMAT: &str = include_str!("format.json");
 
