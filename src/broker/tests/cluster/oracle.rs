@@ -214,9 +214,11 @@ impl Oracle {
             self.tally.note(if state.filed.is_empty() { Seen::ComparedLogs } else { Seen::Filed });
             let is_listed = |(log, index): &&(LogId, u64)| {
                 !known.filed.iter().chain(&state.filed).any(|(stream, last)| stream == log && index < last)
-                    && later.is_none_or(|(_, later)| later.live.contains(&(*log, *index)))
             };
-            let is_alike = known.live.iter().filter(is_listed).eq(state.live.iter().filter(is_listed));
+            let is_needed =
+                |entry: &&_| later.is_none_or(|(_, it)| it.live.contains(entry) || state.live.contains(entry));
+            let is_alike =
+                known.live.iter().filter(is_listed).filter(is_needed).eq(state.live.iter().filter(is_listed));
             assert!(known.term == state.term && is_alike, "logs differ at {commit}: {known:?}, {state:?}");
         }
         if later.is_none() {
