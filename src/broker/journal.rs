@@ -59,7 +59,7 @@ pub(super) struct Held {
     pub(super) letters: Vec<(u16, Vec<u64>)>,
     /// Shards, the numbers of letters, and the queues that refused them.
     pub(super) refused: Vec<(u16, u64, QueueId)>,
-    /// The shard's turn that all this is of.
+    /// The turn that all this is of: a shard's, or that of the definitions.
     pub(super) turn: Option<TurnMark>,
 }
 

@@ -47,6 +47,7 @@ mod stored;
 mod tests;
 mod topology;
 pub mod trace_route;
+mod uncommitted;
 mod vhost_defaults;
 
 use std::collections::VecDeque;
@@ -279,13 +280,24 @@ impl Broker {
         self.settings.connections.next()
     }
 
+    /// Waits until the definitions that the caller has seen are durable; mostly they are.
+    pub async fn wait_for_definitions(&self) {
+        if self.common.uncommitted.any() {
+            self.wait_until_durable().await;
+        }
+    }
+
     /// Waits until all that was submitted to the log is there.
     pub async fn wait_until_durable(&self) {
         let outbox = Arc::new(Outbox::new(0, 0));
-        let events = vec![(Arc::clone(&outbox), vec![Event::Internal(Internal::Durable)])];
-        let held = journal::Held { events, ..journal::Held::default() };
-        self.submit(Submission { held, ..Submission::default() });
+        self.tell_durably(&outbox, Event::Internal(Internal::Durable));
         outbox.changed().await;
+    }
+
+    /// The outbox gets the event when all that was submitted to the log is there.
+    fn tell_durably(&self, outbox: &Arc<Outbox>, event: Event) {
+        let held = journal::Held { events: vec![(Arc::clone(outbox), vec![event])], ..journal::Held::default() };
+        self.submit(Submission { held, ..Submission::default() });
     }
 
     /// Open connections, and how many there may be; 0 is no limit.
@@ -591,6 +603,12 @@ impl Broker {
     #[must_use]
     pub fn log_is_due(&self) -> bool {
         self.journal.is_due()
+    }
+
+    /// Whether nothing can be written, and not for a moment only.
+    #[must_use]
+    pub fn log_is_stuck(&self) -> bool {
+        self.journal.is_stuck()
     }
 
     /// Whether something is written here that most nodes do not have yet.

@@ -20,7 +20,6 @@ use crate::model::stream::StreamOrder;
 pub(super) const ORIGINS: LogId = LogId(2);
 const RUNS: u8 = 1;
 const BEGINS: u8 = 2;
-const NO_QUEUE: QueueId = QueueId(0);
 /// How long it is known where a publish came from: longer than anybody publishes it again.
 const LIFETIME_MS: u64 = 60_000;
 /// How long the next node that leads keeps that: what is published again may take minutes to cross a slow network.
@@ -62,7 +61,7 @@ pub(super) fn note_leaving(runs: &mut Vec<Run>, connection: ConnectionId, queue:
 /// A consumer of another node ends with its queue. Should that node not hear of it, the consumer is not to go on in a later queue of the
 /// same name: a run of no channel and no queue.
 pub(super) fn note_cancelled(runs: &mut Vec<Run>, consumer: ConsumerId) {
-    note(runs, no_channel(consumer.connection), NO_QUEUE, consumer.serial.into());
+    note(runs, no_channel(consumer.connection), QueueId::NONE, consumer.serial.into());
 }
 
 /// Under which channel, queue and sequence an order of the stream protocol is noted, if it is not to be carried out twice. An offset
@@ -76,7 +75,7 @@ pub(super) fn of_order(
     match order {
         StreamOrder::Append(append) => Some((channel, stream, append.serial)),
         // 0 is an operator's.
-        StreamOrder::StoreOffset { number: number @ 1.., .. } => Some((channel, NO_QUEUE, (*number).into())),
+        StreamOrder::StoreOffset { number: number @ 1.., .. } => Some((channel, QueueId::NONE, (*number).into())),
         _ => None,
     }
 }
@@ -196,7 +195,7 @@ impl Known {
 
     /// Whether a consumer has ended with its queue.
     pub(super) fn is_cancelled(&self, consumer: ConsumerId) -> bool {
-        self.has(no_channel(consumer.connection), NO_QUEUE, consumer.serial.into())
+        self.has(no_channel(consumer.connection), QueueId::NONE, consumer.serial.into())
     }
 
     /// Whether a queue has got a publish that came behind this one on its channel.

@@ -28,7 +28,7 @@ use super::claims::Claimed;
 use super::definitions::{self, Change, DecodeError, FileError};
 use super::envelope::Envelope;
 use super::events::{EVENT_EXCHANGE, EVENT_VHOST};
-use super::journal::{Journal, Submission};
+use super::journal::{Held, Journal, Submission};
 use super::loads::Loads;
 use super::mailbox::Mailbox;
 use super::memos;
@@ -308,7 +308,7 @@ impl Broker {
         let mut log = self.definitions.lock();
         let mut batch = self.journal.spare();
         let mut encoded = Vec::new();
-        for change in changes {
+        for change in &changes {
             encoded.clear();
             change.encode(&mut encoded);
             batch.append(&head(log.next_index, encoded.len()), &[&encoded], &[]);
@@ -316,7 +316,10 @@ impl Broker {
             log.since_snapshot += 1;
         }
         batch.set_urgent();
-        self.submit(Submission { batch, ..Submission::default() });
+        self.submit(Submission {
+            batch,
+            held: Held { turn: Some(self.common.uncommitted.add(&changes)), ..Held::default() },
+        });
     }
 
     /// Stores a snapshot when enough has changed since the last, or when changes have left the WAL: they are in two files

@@ -28,6 +28,8 @@ const STREAM: &str = "/api/events/stream";
 const PATIENCE_MS: u64 = 30_000;
 /// How long a request's body may take to arrive, in milliseconds.
 const BODY_PATIENCE_MS: u64 = 60_000;
+/// How long an answer waits for definitions that others have changed: longer than a node leads whom nobody hears.
+const DEFINITIONS_PATIENCE_MS: u64 = 2000;
 /// Bytes of a request's body where no login is asked for.
 const STRANGERS_BODY_MAX: usize = 64 * 1024;
 /// An import of many definitions, which is not to be left half done.
@@ -92,7 +94,7 @@ pub async fn serve(
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
     let accepts_gzip = accepts_gzip(request.headers());
-    let is_head = request.method() == Method::HEAD;
+    let method = request.method().clone();
     let asked = Asked::of(request.headers(), request.method() == Method::OPTIONS);
     let found = find(&path).filter(|(route, _)| scope.has(route));
     let Some((route, names)) = found else {
@@ -106,10 +108,13 @@ pub async fn serve(
         dispatch((&management, target), route, names, request, origin).await
     };
     let mut answer = match &management.leaderless {
-        None => answer.unwrap_or_else(Failure::into_answer),
+        None if is_about_a_node(route) || !route.path.starts_with("/api/") => {
+            answer.unwrap_or_else(Failure::into_answer)
+        }
+        None => once_durable(&management, &method, answer.unwrap_or_else(Failure::into_answer)).await,
         Some(leaderless) => leaderless.mark(answer),
     };
-    if is_head {
+    if method == Method::HEAD {
         // As the answer to GET would be, without its body.
         let kind = match &answer.content {
             Content::Json(_) | Content::JsonText(_) => Some("application/json"),
@@ -198,6 +203,22 @@ async fn dispatch(
     tokio::select! {
         answer = acting_for(Some(user), (endpoint.handler)(call)) => answer,
         () = patience => Err(Failure::unavailable(unfinished(management, route.patience_ms()))),
+    }
+}
+
+/// Holds an answer back until the definitions are durable that it may tell of: tools that find something there, or gone, take it for
+/// done. While the disk takes nothing operators have to see what there is; but no deletion is told 404.
+async fn once_durable(management: &Management, method: &Method, answer: Answer) -> Answer {
+    let is_promise = method == Method::DELETE && answer.status == StatusCode::NOT_FOUND;
+    if !is_promise && management.broker.log_is_stuck() {
+        return answer;
+    }
+    tokio::select! {
+        biased;
+        () = management.broker.wait_for_definitions() => answer,
+        () = management.node.pause(DEFINITIONS_PATIENCE_MS) => {
+            if is_promise { Failure::unavailable(unfinished(management, DEFINITIONS_PATIENCE_MS)).into_answer() } else { answer }
+        }
     }
 }
 

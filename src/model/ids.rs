@@ -64,6 +64,8 @@ pub struct QueueId(pub u64);
 impl QueueId {
     /// No queue: a direct reply goes from connection to connection.
     pub const DIRECT_REPLY: Self = Self(0);
+    /// No shard has it.
+    pub const NONE: Self = Self(0);
 }
 
 /// A message's place in its queue: assigned at enqueue from 1, kept across requeues.

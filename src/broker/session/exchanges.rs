@@ -28,7 +28,11 @@ impl Session {
         refuse_default(name)?;
         self.check_any(ResourceKind::Exchange, name.as_str())?;
         let exists = self.vhost()?.exchanges.contains_key(name);
-        if exists { Ok(Some(Answer::Done)) } else { Err(Exception::no_exchange(name, vhost)) }
+        if exists {
+            Ok(self.unchanged(channel, name.as_str(), Answer::Done))
+        } else {
+            Err(Exception::no_exchange(name, vhost))
+        }
     }
 
     /// Makes an exchange, unless the same is there.
@@ -96,7 +100,7 @@ impl Session {
         }
         self.check(Access::Configure, ResourceKind::Exchange, name.as_str())?;
         if !self.vhost()?.exchanges.contains_key(name) {
-            return Ok(Some(Answer::Done));
+            return Ok(self.unchanged(channel, name.as_str(), Answer::Done));
         }
         let operation = Operation::RemoveExchange { vhost: vhost.clone(), exchange: name.clone(), if_unused };
         let refused = |refusal| refused(refusal, ResourceKind::Exchange, name.as_str(), &vhost);

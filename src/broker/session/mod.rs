@@ -37,7 +37,6 @@ use super::authority::{Authority, Identity};
 use super::described;
 use super::envelope::{AskKind, Envelope};
 use super::events;
-use super::journal::{Held, Submission};
 use super::link::ChannelLimit;
 use super::outbox::Outbox;
 use super::topology::{Topology, VhostTopology};
@@ -610,9 +609,16 @@ impl Session {
         if answers == Answers::Now && !self.broker.common.is_shared {
             return Some(Answer::Done);
         }
-        let event = Event::Answer { channel, answer: Answer::Done };
-        let held = Held { events: vec![(Arc::clone(&self.outbox), vec![event])], ..Held::default() };
-        self.broker.submit(Submission { held, ..Submission::default() });
+        self.broker.tell_durably(&self.outbox, Event::Answer { channel, answer: Answer::Done });
+        None
+    }
+
+    /// The same where there was nothing to change, perhaps since somebody else has just done it.
+    fn unchanged(&self, channel: ChannelRef, name: &str, answer: Answer) -> Option<Answer> {
+        if !self.broker.common.uncommitted.any_of(name) {
+            return Some(answer);
+        }
+        self.broker.tell_durably(&self.outbox, Event::Answer { channel, answer });
         None
     }
 

@@ -8,7 +8,7 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::model::entity::{EXPIRY_MAX_MS, Exchange, ExchangeKind};
 use crate::model::exception::{Exception, ReplyCode};
-use crate::model::ids::ChannelRef;
+use crate::model::ids::{ChannelRef, QueueId};
 use crate::model::message::{Envelope as Address, Message, Properties};
 use crate::model::names::{ExchangeName, QueueName, REPLY_TO, RoutingKey, VhostName};
 use crate::model::narrow::narrow;
@@ -380,7 +380,7 @@ impl Session {
         self.run.count(exchange, *queues);
         let Some((last, others)) = recipients.split_last() else {
             self.count_unroutable(channel, exchange, mandatory);
-            return unroutable(channel, publish, mandatory, events);
+            return self.unroutable(channel, publish, mandatory, events);
         };
         let copies = self.copies_for(route, &publish);
         let verdicts = recipients.len().max(copies.len());
@@ -397,6 +397,18 @@ impl Session {
             self.send_publish(recipients, publish.clone());
         }
         self.send_publish(last, publish);
+    }
+
+    fn unroutable(&mut self, channel: ChannelRef, publish: Publish, mandatory: bool, events: &mut Vec<Event>) {
+        if mandatory {
+            events.push(Event::Return { channel, message: publish.message.clone() });
+        }
+        if self.broker.common.uncommitted.any_of_routes() {
+            // As for a queue that has just been deleted: confirm and commit wait for the log, under credit.
+            self.send_publish(&(0, Recipients::One(QueueId::NONE)), publish);
+        } else if let PublishOrigin::Channel { sequence, .. } = publish.origin {
+            events.push(Event::Routed { channel, sequence, verdicts: 0 });
+        }
     }
 
     fn count_unroutable(&self, channel: ChannelRef, exchange: &ExchangeStatistics, mandatory: bool) {
@@ -508,16 +520,6 @@ fn publish_of(request: PublishRequest, expiration_ms: Option<u64>, deaths: Optio
     let origin =
         sequence.map_or(PublishOrigin::Unconfirmed(channel), |sequence| PublishOrigin::Channel { channel, sequence });
     Publish { message, expiration_ms, origin, deaths }
-}
-
-fn unroutable(channel: ChannelRef, publish: Publish, mandatory: bool, events: &mut Vec<Event>) {
-    let origin = publish.origin;
-    if mandatory {
-        events.push(Event::Return { channel, message: publish.message });
-    }
-    if let PublishOrigin::Channel { sequence, .. } = origin {
-        events.push(Event::Routed { channel, sequence, verdicts: 0 });
-    }
 }
 
 /// Milliseconds in the text of an expiration property.

@@ -236,7 +236,7 @@ impl Session {
     ) -> Result<Option<Answer>, Exception> {
         self.check(Access::Configure, ResourceKind::Queue, name.as_str())?;
         if !self.vhost()?.queues.contains_key(name) {
-            return Ok(Some(Answer::Messages(0)));
+            return Ok(self.unchanged(channel, name.as_str(), Answer::Messages(0)));
         }
         let queue = self.usable_queue(name)?;
         self.command(channel, queue.id, Command::Delete { if_unused, if_empty }, AskKind::Delete)

@@ -16,7 +16,6 @@ use crate::model::table::{FieldTable, FieldValue};
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
-use super::super::journal::{Held, Submission};
 use super::super::metadata::{Bounds, Existed, NewQueue, Operation, Refusal};
 use super::super::topology::VhostTopology;
 use super::{Session, SessionChannel};
@@ -37,9 +36,20 @@ type Outcome = Result<Option<StreamAnswer>, StreamRefusal>;
 
 impl Session {
     pub(super) fn ask_of_streams(&mut self, number: u32, ask: StreamAsk, events: &mut Vec<Event>) {
+        let made_or_deleted = match &ask {
+            StreamAsk::Create { stream, .. } | StreamAsk::Delete { stream } => Some(stream.to_string()),
+            StreamAsk::CreateSuper { name, .. } | StreamAsk::DeleteSuper { name } => Some(name.to_string()),
+            _ => None,
+        };
         let answer = match self.carry_out(number, ask, events) {
             Ok(None) => return,
             Ok(Some(answer)) => answer,
+            // To a client that is as good as done.
+            Err(refusal @ (StreamRefusal::Exists | StreamRefusal::NoStream))
+                if made_or_deleted.as_ref().is_some_and(|name| self.broker.common.uncommitted.any_of(name)) =>
+            {
+                return self.answer_durably(number, StreamAnswer::Refused(refusal));
+            }
             Err(refusal) => StreamAnswer::Refused(refusal),
         };
         events.push(Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
@@ -173,9 +183,7 @@ impl Session {
 
     /// Answers once the definitions so far are on the disk.
     fn answer_durably(&self, number: u32, answer: StreamAnswer) {
-        let event = Event::Stream(Box::new(StreamEvent::Answer { number, answer }));
-        let held = Held { events: vec![(Arc::clone(&self.outbox), vec![event])], ..Held::default() };
-        self.broker.submit(Submission { held, ..Submission::default() });
+        self.broker.tell_durably(&self.outbox, Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
     }
 
     /// Who is told of what is a part of something: nobody.

@@ -10,7 +10,7 @@ use super::super::envelope::{Arrival, Envelope, FanOut, Replayed, Run, Ticket};
 use super::super::topology::Topology;
 use super::Shard;
 use super::ledger::Put;
-use super::tickets::{Waits, owed_for};
+use super::tickets::{Owed, Waits, owed_for};
 
 impl Shard {
     /// Gives a message to a queue; of a dead letter the ticket.
@@ -23,16 +23,16 @@ impl Shard {
         topology: &Topology,
     ) {
         self.resume_postponed_in(queue, now, topology);
-        let came = (publish.origin, publish.message.is_persistent());
+        let origin = publish.origin;
         let put = self.put(queue, publish, now);
-        self.arrived(queue, (came, put), ticket, now, topology);
+        self.arrived(queue, (origin, put), ticket, now, topology);
     }
 
-    /// Does what follows from what became of a message, of which is told where it came from and whether it is persistent.
+    /// Does what follows from what became of a message.
     fn arrived(
         &mut self,
         queue: QueueId,
-        ((origin, is_persistent), put): ((PublishOrigin, bool), Put),
+        (origin, put): (PublishOrigin, Put),
         ticket: Option<Ticket>,
         now: Timestamp,
         topology: &Topology,
@@ -50,16 +50,11 @@ impl Shard {
                 return self.died_as_it_came(queue, (origin, Verdict::Rejected), ticket, now, topology);
             }
             Put::Died => return self.died_as_it_came(queue, (origin, Verdict::Confirmed), ticket, now, topology),
-            Put::Nowhere if !is_persistent => {
-                self.confirm_origin(origin, Verdict::Confirmed);
-                return self.keep_letter(ticket, now, topology);
-            }
+            // Persistent or not: quorum queues and streams keep all, and what the queue was is not known any more.
+            Put::Nowhere if ticket.is_none() => return self.hold_confirm(origin, Verdict::Confirmed),
             Put::Nowhere => {
-                if let Some(owed) = owed_for(ticket, origin, Verdict::Confirmed) {
-                    let number = self.came_too_late(&mut Arrival::None);
-                    self.owe(number, Some(owed), now, topology);
-                }
-                return;
+                let number = self.came_too_late(&mut Arrival::None);
+                return self.owe(number, ticket.map(Owed::Letter), now, topology);
             }
         }
         self.after(queue, now, topology);
@@ -72,11 +67,11 @@ impl Shard {
         let queue = run.queue;
         self.resume_postponed_in(queue, now, topology);
         while let Some(publish) = run.publishes.pop_front() {
-            let (origin, is_persistent, before) = (publish.origin, publish.message.is_persistent(), self.effects.len());
+            let (origin, before) = (publish.origin, self.effects.len());
             match (self.put(queue, publish, now), &self.effects[before..]) {
                 (Put::Durably, [] | [Effect::Deliver(_)]) => self.hold_confirm(origin, Verdict::Confirmed),
                 (Put::Otherwise, [] | [Effect::Deliver(_)]) => self.confirm_origin(origin, Verdict::Confirmed),
-                (put, _) => self.arrived(queue, ((origin, is_persistent), put), None, now, topology),
+                (put, _) => self.arrived(queue, (origin, put), None, now, topology),
             }
             if run.publishes.is_empty() {
                 break;
@@ -103,7 +98,7 @@ impl Shard {
             self.resume_postponed_in(queue, now, topology);
             let put = self.put(queue, fan_out.publish.clone(), now);
             if matches!(put, Put::Nowhere) {
-                if is_awaited && fan_out.publish.message.is_persistent() {
+                if is_awaited {
                     self.came_too_late(&mut fan_out.arrival);
                 }
                 continue;

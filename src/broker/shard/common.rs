@@ -8,6 +8,7 @@ use crate::model::ids::ConnectionId;
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
 use super::super::stirred::StirredFlags;
+use super::super::uncommitted::Uncommitted;
 use super::rationing::UnackedPool;
 
 /// See the module's documentation.
@@ -26,6 +27,7 @@ pub(in crate::broker) struct Common {
     /// What clients of other nodes may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
+    pub(in crate::broker) uncommitted: Arc<Uncommitted>,
 }
 
 impl Common {
@@ -45,6 +47,7 @@ impl Default for Common {
             node: 0,
             known: None,
             stirred: Arc::default(),
+            uncommitted: Arc::default(),
         }
     }
 }

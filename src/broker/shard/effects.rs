@@ -115,8 +115,11 @@ impl Shard {
         !delivery.redelivered && owned.machine.is_usual(&delivery.message) && marks.allow(delivery.index.0, self.turns)
     }
 
-    /// Adds a verdict to the connection's events.
+    /// Adds the verdict on a message without a record to the connection's events. By definitions that come back it might have had one.
     pub(super) fn confirm(&mut self, channel: ChannelRef, sequence: u64, verdict: Verdict) {
+        if self.common.uncommitted.any_of_routes() {
+            return self.confirm_durably(channel, sequence, verdict);
+        }
         let Some(link) = self.links.get_mut(&channel.connection) else { return };
         touch(&mut self.touched, link, channel.connection);
         join_confirm(link.next_events(self.turns), channel, sequence, verdict);

@@ -142,6 +142,7 @@ impl Shard {
         if let Some(link) = self.links.get_mut(&channel.connection) {
             touch(&mut self.touched, link, channel.connection);
             join_confirm(&mut link.held, channel, sequence, verdict);
+            self.holds_verdicts = true;
         }
     }
 

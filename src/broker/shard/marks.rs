@@ -35,7 +35,7 @@ pub(in crate::broker) struct TurnMark {
 }
 
 impl TurnMark {
-    pub(super) fn new(durable: &Arc<AtomicU64>, turn: u64) -> Self {
+    pub(in crate::broker) fn new(durable: &Arc<AtomicU64>, turn: u64) -> Self {
         Self { durable: Arc::clone(durable), turn }
     }
 

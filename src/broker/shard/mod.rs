@@ -167,6 +167,8 @@ pub(super) struct Shard {
     last_logged: Option<(Message, Option<Arc<DeathHistory>>)>,
     /// The last turn ended early, so that publishes of it may wait for the log.
     cut_short: bool,
+    /// Verdicts of this turn wait for the log.
+    holds_verdicts: bool,
     /// Other shards that got messages from here since credit last followed these, and whether there are any.
     sent: Vec<bool>,
     has_sent: bool,
@@ -223,6 +225,7 @@ impl Shard {
             batch: Batch::default(),
             last_logged: None,
             cut_short: false,
+            holds_verdicts: false,
             sent: vec![false; usize::from(shards)],
             has_sent: false,
             settled: Vec::new(),

@@ -85,7 +85,7 @@ impl Shard {
         })
     }
 
-    /// There is no such stream.
+    /// There is no such stream. That is told when it stays so: a publisher that went on after all would have a gap.
     fn refuse_order(&mut self, connection: ConnectionId, id: QueueId, order: StreamOrder) {
         let event = match order {
             StreamOrder::Append(Append { serial, publisher, ids, .. }) => StreamEvent::Lost { serial, publisher, ids },
@@ -103,7 +103,8 @@ impl Shard {
             | StreamOrder::Regroup { .. }
             | StreamOrder::StoreOffset { .. } => return,
         };
-        self.tell(connection, Event::Stream(Box::new(event)));
+        self.holds_verdicts = true;
+        self.tell_durably(connection, Event::Stream(Box::new(event)));
     }
 
     /// Tells connections what a stream has for them.

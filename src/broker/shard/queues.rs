@@ -185,14 +185,16 @@ impl Shard {
 
     pub(super) fn missing(&mut self, ask: Option<(ChannelRef, AskKind)>) {
         let Some((channel, kind)) = ask else { return };
-        let event = match kind {
-            AskKind::Delete => Event::Answer { channel, answer: Answer::Messages(0) },
+        match kind {
+            // Whoever has deleted it may not have heard so yet.
+            AskKind::Delete => {
+                self.tell_durably(channel.connection, Event::Answer { channel, answer: Answer::Messages(0) })
+            }
             // The session looks for the queue again and finds it gone.
             AskKind::Declare | AskKind::Inspect | AskKind::Consume | AskKind::Other => {
-                Event::Internal(Internal::DeclareAgain { channel })
+                self.tell(channel.connection, Event::Internal(Internal::DeclareAgain { channel }));
             }
-        };
-        self.tell(channel.connection, event);
+        }
     }
 
     pub(super) fn reply(&mut self, queue: &Queue, reply: Reply, ask: Option<(ChannelRef, AskKind)>) {
@@ -235,6 +237,10 @@ impl Shard {
             }
             // The reader goes on from this offset with the next node that leads: that one has to have all before it.
             Ok(answer @ Answer::Reading(_)) if self.common.is_shared => {
+                self.tell_in_order(channel.connection, Event::Answer { channel, answer });
+            }
+            // The next node that leads would cancel a consumer whose queue it does not have.
+            Ok(answer) if self.common.is_shared && self.common.uncommitted.any_of(name.as_str()) => {
                 self.tell_in_order(channel.connection, Event::Answer { channel, answer });
             }
             Ok(answer) => self.tell(channel.connection, Event::Answer { channel, answer }),

@@ -40,7 +40,7 @@ const EXPIRY_PAUSE_MS: u64 = 2;
 impl Shard {
     /// Handles the inbox, up to a bound, and whatever time is due.
     pub(in crate::broker) fn turn(&mut self, now: Timestamp, topology: &Topology) {
-        self.work = 0;
+        (self.work, self.holds_verdicts) = (0, false);
         self.output.at = now;
         self.common.known.take_if(|known| known.until <= now);
         self.turns = Turns { current: self.turns.current + 1, durable: self.durable.load(Ordering::Acquire) };
@@ -203,7 +203,7 @@ impl Shard {
             let spent = Arc::new(spent);
             self.unrouted.hold_credit(&spent, 0);
             self.forward(self.index, Envelope::Followed { spent, passed: 0 });
-        } else if self.has_sent || self.logged_bytes() > 0 || self.cut_short {
+        } else if self.has_sent || self.waits_for_log() {
             self.follow(Arc::new(spent), 0);
         }
     }
@@ -219,9 +219,14 @@ impl Shard {
                 }
             }
         }
-        if self.logged_bytes() > 0 || self.cut_short {
+        if self.waits_for_log() {
             self.output.submission.held.credit.push(spent);
         }
+    }
+
+    /// Whether something that came of publishes may be on its way to the log, or wait for it.
+    fn waits_for_log(&self) -> bool {
+        self.logged_bytes() > 0 || self.cut_short || self.holds_verdicts
     }
 
     /// Whether the shards are behind with what they have made themselves.

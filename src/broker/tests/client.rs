@@ -227,6 +227,8 @@ impl Client {
     fn handle(&mut self, event: Event, oracle: &mut Oracle) {
         match event {
             Event::Deliver { queue, delivery } => self.on_deliver(queue, &delivery, oracle),
+            // It has waited for the log, which the end of a channel does not; front ends know it by its serial.
+            Event::Confirm { channel, .. } if self.closed.contains(&channel.serial) => {}
             Event::Confirm { channel, first, last, confirmed } => {
                 for sequence in first..=last {
                     self.verdict(channel, sequence, confirmed, oracle);

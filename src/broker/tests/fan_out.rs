@@ -825,3 +825,76 @@ fn a_shard_forgets_readers_of_a_stream_that_have_ended() {
         assert!((1..=512).contains(&bench.holdings()), "{} notes", bench.holdings());
     }
 }
+
+/// A quorum queue that amq.fanout leads to.
+fn bound_quorum_queue() -> Bench {
+    let mut bench = Bench::new(2);
+    bench.declare("kept", true, &[("x-queue-type", FieldValue::string("quorum"))]);
+    bench.bind("kept");
+    bench
+}
+
+fn deletion() -> Ask {
+    Ask::DeleteQueue { queue: "kept".into(), if_unused: false, if_empty: false }
+}
+
+/// Another client asks for that, and the log is not written.
+fn delete_beside(broker: &Arc<Broker>) -> Client {
+    let mut other = Client::new(broker);
+    other.open(1, Mode::Plain);
+    other.ask(1, deletion());
+    other.work(&mut Oracle::default());
+    other
+}
+
+#[test]
+fn nothing_is_promised_by_a_deletion_that_is_not_durable() {
+    for (other_queues, is_routed_before) in [(0, false), (0, true), (3, false), (3, true)] {
+        let mut bench = bound_quorum_queue();
+        bench.queues(other_queues);
+        let (broker, shard) = (Arc::clone(&bench.broker), bench.shard_of("kept"));
+        let busy = is_routed_before.then(|| broker.shards[usize::from(shard)].state.lock());
+        let mut deleters = [delete_beside(&broker), delete_beside(&broker)];
+        let verdicts = match bench.publish("amq.fanout", "", &[0, 0]).last() {
+            Some(Event::Routed { verdicts, .. }) => *verdicts as usize,
+            _ => 1,
+        };
+        drop(busy);
+        let mut answered = || {
+            while broker.finish_turns(NOW) {}
+            deleters.iter_mut().for_each(|deleter| _ = deleter.work(&mut Oracle::default()));
+            deleters.iter().filter(|deleter| deleter.channels[&1].asked.is_none()).count()
+        };
+        assert_eq!(answered(), 0);
+        let early = bench.verdicts().len();
+        assert!(early < verdicts, "a crash would bring the queue back without a confirmed message");
+        bench.write();
+        assert_eq!(answered(), 2);
+        assert_eq!(early + bench.verdicts().len(), verdicts);
+        assert!(matches!(bench.publish("", "kept", &[0, 0])[..], [_, Event::Routed { verdicts: 0, .. }]));
+    }
+}
+
+#[test]
+fn confirms_that_wait_for_definitions_hold_their_credit() {
+    for other_queues in [0, 1] {
+        let mut bench = bound_quorum_queue();
+        bench.queues(other_queues);
+        let _deleter = delete_beside(&bench.broker);
+        while bench.client.session.has_credit() {
+            assert!(bench.sequence < 100_000, "they pile up");
+            bench.publish("amq.fanout", "", &[0, 0]);
+        }
+        bench.write();
+        assert!(bench.client.session.has_credit());
+    }
+}
+
+#[test]
+fn a_deletion_that_is_not_durable_holds_up_no_answer_about_another_name() {
+    let mut bench = bound_quorum_queue();
+    let _deleter = delete_beside(&bench.broker);
+    bench.client.ask(1, Ask::DeleteExchange { exchange: "other".into(), if_unused: false });
+    bench.client.work(&mut Oracle::default());
+    assert!(bench.client.channels[&1].asked.is_none());
+}

@@ -209,8 +209,6 @@ impl Streamer {
             (Asked::Create, StreamAnswer::Done | StreamAnswer::Refused(StreamRefusal::Exists)) => {
                 self.has_created = true
             }
-            // That it exists is said before that is committed.
-            (Asked::Publisher, StreamAnswer::Refused(StreamRefusal::NoStream)) => self.has_created = false,
             (Asked::Publisher | Asked::Subscribe, StreamAnswer::Joined(id)) => {
                 assert_eq!(*self.stream.get_or_insert(id), id)
             }
