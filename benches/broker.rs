@@ -84,6 +84,7 @@ fn broker() -> Arc<Broker> {
     let options = Options {
         sync: SyncMode::Always,
         wal_file_bytes: 1 << 20,
+        reserve_bytes: 0,
         segment_bytes: 1 << 20,
         stream_bytes: 32 * 1024,
         keeping: Keeping::USUAL,

@@ -6,7 +6,6 @@ use std::io::{self, IoSlice, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
@@ -17,10 +16,6 @@ use crate::log::storage;
 /// Pieces that the system takes with one write.
 const PIECES_MAX: usize = 1024;
 const LOCK: &str = "lock";
-/// Space that is kept for a start on a full disk.
-const RESERVE: &str = "reserve";
-/// Bytes of it that are given back at once to a log that runs.
-const RESERVE_STEP: u64 = 256 * 1024;
 /// What every data directory has one of at least.
 const OWN_DIRECTORIES: [&str; 3] = ["wal", "segments", "definitions"];
 const DIRECTORY_MODE: u32 = 0o700;
@@ -45,8 +40,6 @@ pub struct Disk {
     lock: Arc<File>,
     /// Directories that were synced, kept open: a sync is not to fail because too many files are open.
     directories: Mutex<BTreeMap<String, Arc<File>>>,
-    /// Bytes that the reserve had before some of it was spent; 0 when it has them again.
-    whole_reserve: AtomicU64,
 }
 
 /// What a data directory is opened for.
@@ -76,7 +69,7 @@ impl Disk {
             .and_then(|()| lock.write_all(owner.as_bytes()))
             .and_then(|()| lock.set_len(owner.len() as u64));
         let (lock, directories) = (Arc::new(lock), Mutex::default());
-        Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories, whole_reserve: AtomicU64::new(0) })
+        Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories })
     }
 
     /// Opens what is there, to read it alone, while no broker uses it. Nothing is changed.
@@ -93,33 +86,7 @@ impl Disk {
         let lock = File::open(path.join(LOCK)).or_else(|_| File::open(path)).map_err(failed("lock"))?;
         held(lock.try_lock_shared(), &lock, path)?;
         let (lock, directories) = (Arc::new(lock), Mutex::default());
-        Ok(Self { path: path.to_owned(), purpose: Purpose::Look, lock, directories, whole_reserve: AtomicU64::new(0) })
-    }
-
-    /// Keeps so many bytes of the disk for a start that finds it full: what is in the write-ahead log has to be written
-    /// elsewhere before the log can go on. Does nothing when they are kept already.
-    ///
-    /// # Errors
-    /// When there is not so much space, or the file system cannot set space apart.
-    pub fn keep_reserve(&self, bytes: u64) -> io::Result<()> {
-        let path = self.path.join(RESERVE);
-        let kept = fs::metadata(&path).map_or(0, |found| found.len());
-        if kept >= bytes {
-            return Ok(());
-        }
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(false).mode(FILE_MODE).open(&path)?;
-        let enlarged = rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes);
-        enlarged.map_err(|error| {
-            // What there was before stays; a part of more is of no use.
-            let _ = if kept == 0 { fs::remove_file(&path) } else { file.set_len(kept) };
-            error.into()
-        })
-    }
-
-    /// Gives the reserve back to the disk. Whether there was one.
-    pub fn release_reserve(&self) -> bool {
-        fs::remove_file(self.path.join(RESERVE)).is_ok()
+        Ok(Self { path: path.to_owned(), purpose: Purpose::Look, lock, directories })
     }
 
     fn entries(
@@ -177,33 +144,6 @@ impl storage::Storage for Disk {
         let mut names = Vec::new();
         self.entries(directory, FileType::is_dir, &mut |name| names.push(name.to_owned()))?;
         Ok(names)
-    }
-
-    fn spend_reserve(&self) -> bool {
-        let Ok(file) = OpenOptions::new().write(true).open(self.path.join(RESERVE)) else { return false };
-        let kept = file.metadata().map_or(0, |found| found.len());
-        // A file system may give nobody the space before it has noted that it is free.
-        let is_spent =
-            kept > 0 && file.set_len(kept.saturating_sub(RESERVE_STEP)).and_then(|()| file.sync_all()).is_ok();
-        self.whole_reserve.fetch_max(kept, Ordering::Relaxed);
-        is_spent
-    }
-
-    fn restore_reserve(&self) -> u64 {
-        let whole = self.whole_reserve.load(Ordering::Relaxed);
-        if whole == 0 {
-            return 0;
-        }
-        let mut kept = fs::metadata(self.path.join(RESERVE)).map_or(0, |found| found.len());
-        while kept < whole {
-            let more = whole.min(kept + RESERVE_STEP);
-            if self.keep_reserve(more).is_err() {
-                return whole - kept;
-            }
-            kept = more;
-        }
-        self.whole_reserve.store(0, Ordering::Relaxed);
-        0
     }
 
     fn remove_directory(&self, directory: &str) {
@@ -586,24 +526,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_takes_space_until_it_is_released() {
+    fn what_is_allocated_takes_space() {
         use std::os::unix::fs::MetadataExt;
         let directory = Directory::new();
-        let disk = Disk::open(&directory.0).unwrap();
-        assert!(!disk.release_reserve());
-        disk.keep_reserve(1 << 20).unwrap();
-        disk.keep_reserve(1 << 19).unwrap();
-        let found = fs::metadata(directory.0.join("reserve")).unwrap();
+        assert!(Disk::open(&directory.0).unwrap().create("file").unwrap().allocate(1 << 20).unwrap());
+        let found = fs::metadata(directory.0.join("file")).unwrap();
         assert!(found.len() == 1 << 20 && found.blocks() * 512 >= 1 << 20);
-        // One of another configuration is made larger.
-        disk.keep_reserve(1 << 21).unwrap();
-        assert_eq!(fs::metadata(directory.0.join("reserve")).unwrap().len(), 1 << 21);
-        assert!(disk.spend_reserve() && disk.spend_reserve());
-        assert_eq!(fs::metadata(directory.0.join("reserve")).unwrap().len(), (1 << 21) - 2 * RESERVE_STEP);
-        disk.restore_reserve();
-        assert_eq!(fs::metadata(directory.0.join("reserve")).unwrap().len(), 1 << 21);
-        assert!(disk.release_reserve() && !directory.0.join("reserve").exists());
-        assert!(disk.keep_reserve(1 << 60).is_err() && !directory.0.join("reserve").exists());
     }
 
     #[test]

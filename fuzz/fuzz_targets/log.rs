@@ -15,6 +15,7 @@ const KEEPING: Keeping = Keeping { share_min: 1, stretch_min: 400, batch_min: 0 
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 8192,
+    reserve_bytes: 0,
     segment_bytes: 64 * 1024,
     stream_bytes: 32 * 1024,
     keeping: KEEPING,

@@ -298,7 +298,7 @@ mod tests {
             first in 0u64..1000,
         ) {
             let options =
-                Options { sync: SyncMode::Always, wal_file_bytes: 1 << 20, segment_bytes: 1 << 22, stream_bytes: 32 * 1024, keeping: Keeping::USUAL };
+                Options { sync: SyncMode::Always, wal_file_bytes: 1 << 20, segment_bytes: 1 << 22, stream_bytes: 32 * 1024, keeping: Keeping::USUAL, reserve_bytes: 0 };
             let opened = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
             let (log, mut writer) = (opened.log, opened.writer);
             let messages: Vec<Message> =

@@ -20,6 +20,7 @@ use super::{Broker, BrokerSettings};
 const UNUSED: Options = Options {
     sync: SyncMode::Os,
     wal_file_bytes: 64 << 10,
+    reserve_bytes: 0,
     segment_bytes: 64 << 10,
     stream_bytes: 64 << 10,
     keeping: Keeping::USUAL,

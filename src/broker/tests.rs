@@ -25,6 +25,7 @@ const NOW: Timestamp = Timestamp(1_000_000);
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 64 * 1024,
+    reserve_bytes: 0,
     segment_bytes: 1024 * 1024,
     stream_bytes: 32 * 1024,
     keeping: Keeping::USUAL,

@@ -11,21 +11,19 @@ use super::entry::{LogId, RecordKind, Stored};
 use super::flush::FlushSource;
 use super::index::{Extent, LogState};
 use super::segment::{self, Reference};
-use super::state::{Full, Maintenance, Shared, WalFiles};
+use super::state::{Full, Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
-use super::storage::is_full;
 use super::stream::{Cache, Files};
 use super::tail;
-use super::wal::{PrepareError, WalFile};
+use super::wal::{Fresh, WalFile};
 use super::writer::Writer;
 use super::{
-    CommitError, Copies, LogError, Maintained, Options, RecoveredLog, Report, Usage, flush, merge, recovery, wal,
+    CommitError, Copies, LogError, Maintained, Options, RecoveredLog, Report, Usage, finds_no_room, flush, merge,
+    recovery, wal,
 };
 
 /// Bytes that are read at once, where a chunk is not longer.
 const READ_BYTES: u64 = 8 << 20;
-/// Bytes that the reserve may lack after a flush. Beyond that the WAL file is removed to pay for them: a start needs the reserve.
-const BORROWED_MAX: u64 = 512 * 1024;
 /// Logs looked at while the lock is held.
 const LOGS_AT_ONCE: usize = 256;
 /// How often a read looks again for entries that were moved meanwhile.
@@ -200,22 +198,17 @@ impl Log {
     /// `NoSpace`: to be tried again later, nothing half done stays behind. `Failed`: the broker stops.
     pub fn maintain(&self) -> Result<Maintained, CommitError> {
         let mut maintenance = self.shared.maintenance.lock();
-        let steps = [
-            Shared::remove,
-            Shared::prepare_first,
-            Shared::flush,
-            Shared::prepare,
-            Shared::trim,
-            Shared::remove_filed,
-            Shared::rewrite,
-            Shared::file,
-            Shared::merge,
-        ];
-        let mut no_space = None;
-        for step in steps {
+        let of_wal = [Shared::remove, Shared::prepare_first, Shared::flush, Shared::prepare, Shared::prepare_small];
+        let others = [Shared::trim, Shared::remove_filed, Shared::rewrite, Shared::file, Shared::merge];
+        let (mut no_space, mut is_short) = (None, self.shared.reserve().restore() > 0);
+        for (number, step) in of_wal.into_iter().chain(others).enumerate() {
             let outcome = step(&self.shared, &mut maintenance);
             // Before another step takes the space for new entries: without the reserve a start may not be possible.
-            self.shared.disk.restore_reserve();
+            is_short |= !matches!(outcome, Ok(None)) && self.shared.reserve().restore() > 0;
+            is_short |= number < of_wal.len() && finds_no_room(&outcome);
+            if is_short || number == of_wal.len() {
+                self.shared.state.lock().wal.is_short = is_short;
+            }
             match outcome {
                 Ok(Some(done)) => {
                     self.shared.check(&done.reports)?;
@@ -228,6 +221,13 @@ impl Log {
             }
         }
         no_space.map_or_else(|| Ok(Maintained::default()), Err)
+    }
+
+    /// Whether the WAL or the reserve lacks space on the disk: from the first step of maintenance that finds none until both are whole.
+    /// Meanwhile no new entries are to be let in: what room there is, is for those that are on their way, and for their deaths.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.shared.state.lock().wal.is_short
     }
 
     /// Says whether other nodes have all that this log has.
@@ -416,10 +416,25 @@ impl Shared {
             Some(file) => file.recycle(&*self.disk, sequence, bytes),
             None => WalFile::make(&*self.disk, sequence, bytes, fresh),
         };
-        let file = prepared.map_err(|error| match error {
-            PrepareError::NoSpace { path, error } => CommitError::NoSpace { path, error },
-            PrepareError::Failed(error) => CommitError::Failed(error),
-        })?;
+        self.add_prepared(prepared?)
+    }
+
+    /// Gives the writer a small file where there is no space for a usual one: for the acknowledgements that make room. The file that
+    /// it leaves can then be flushed, and pays for it.
+    fn prepare_small(&self, maintenance: &mut Maintenance) -> Step {
+        let is_wanted = {
+            let State { wal, again, .. } = &*self.state.lock();
+            wal.is_short && wal.is_starved && wal.prepared.is_empty() && (wal.full.is_empty() || !again.is_empty())
+        };
+        let bytes = self.reserve().step();
+        if !(is_wanted && self.reserve().affords(bytes)) {
+            return Ok(None);
+        }
+        let make = |sequence| Ok(WalFile::make(&*self.disk, sequence, bytes, Fresh::Zeroed)?);
+        self.add_prepared(self.write_file(&mut maintenance.next_sequence, self.reserve().debt_max(), make)?)
+    }
+
+    fn add_prepared(&self, file: WalFile) -> Step {
         let mut state = self.state.lock();
         state.wal.prepared.push_back(file);
         state.wal.is_starved = false;
@@ -432,13 +447,18 @@ impl Shared {
         if self.waits_for_commits(&full) {
             return Ok(None);
         }
-        // Or not even the acknowledgements could be written that make room. The reserve is as large as a usual file.
-        let may_borrow =
-            self.state.lock().wal.is_starved && full.file.length < self.options.wal_file_bytes + BORROWED_MAX;
-        let done = self.write_segment(maintenance, may_borrow, |number| {
+        let debt_max = self.reserve().debt_max();
+        // Or not even the acknowledgements could be written that make room. The reserve is as large as a usual file; a larger one mostly
+        // stays as it is, and needs little.
+        let loan = match self.state.lock().wal.is_starved {
+            true if full.file.length < self.options.wal_file_bytes + debt_max => u64::MAX,
+            true => debt_max,
+            false => 0,
+        };
+        let done = self.write_file(&mut maintenance.next_segment, loan, |number| {
             flush::flush(self, number, Some(FlushSource::of(&full)), &full.touched)
         })?;
-        let owes_space = may_borrow && self.disk.restore_reserve() > BORROWED_MAX;
+        let owes_space = loan > 0 && self.reserve().restore() > debt_max;
         let is_damaged = full.file.damaged || !done.reports.is_empty();
         let mut state = self.state.lock();
         state.wal.full.pop_front();
@@ -488,22 +508,25 @@ impl Shared {
         }
         let touched = unnoted.into_keys().map(|log| (log, 0)).collect();
         // Or nothing could ever be removed from a disk that is full.
-        self.write_segment(maintenance, true, |number| flush::flush(self, number, None, &touched)).map(drop)
+        self.write_file(&mut maintenance.next_segment, u64::MAX, |number| flush::flush(self, number, None, &touched))
+            .map(drop)
     }
 
-    /// Has a segment written under a new number; if it `may_borrow`, again with more and more of the disk's reserve.
-    fn write_segment<T>(
+    /// Has a file written under the next number; where there is no room, again with more and more of the reserve, up to `loan` bytes.
+    fn write_file<T>(
         &self,
-        maintenance: &mut Maintenance,
-        may_borrow: bool,
+        next: &mut u64,
+        mut loan: u64,
         write: impl Fn(u64) -> Result<T, CommitError>,
     ) -> Result<T, CommitError> {
+        let reserve = self.reserve();
         loop {
-            maintenance.next_segment += 1;
-            let written = write(maintenance.next_segment - 1);
-            if !(may_borrow && finds_no_room(&written) && self.disk.spend_reserve()) {
+            *next += 1;
+            let written = write(*next - 1);
+            if !(loan > 0 && finds_no_room(&written) && reserve.spend(reserve.step())) {
                 return written;
             }
+            loan = loan.saturating_sub(reserve.step());
         }
     }
 
@@ -537,20 +560,18 @@ impl Shared {
         if chosen.is_empty() {
             return Ok(None);
         }
-        let mut merged = self.write_segment(maintenance, false, |number| merge::merge(self, number, &chosen));
+        let mut merged =
+            self.write_file(&mut maintenance.next_segment, 0, |number| merge::merge(self, number, &chosen));
         // Or one message that lives would keep a whole segment of a deleted queue on a disk that is full.
         if finds_no_room(&merged)
             && let Some(cheapest) = merge::choose_cheapest(&candidates, self.options.wal_file_bytes)
         {
-            merged = self.write_segment(maintenance, true, |number| merge::merge(self, number, &[cheapest]));
+            merged = self
+                .write_file(&mut maintenance.next_segment, u64::MAX, |number| merge::merge(self, number, &[cheapest]));
         }
         let reports = merged?;
         Ok(Some(Maintained { worked: true, flushed: Vec::new(), reports }))
     }
-}
-
-fn finds_no_room<T>(written: &Result<T, CommitError>) -> bool {
-    matches!(written, Err(CommitError::NoSpace { error, .. }) if is_full(error))
 }
 
 /// Whether one more file of so many bytes can be prepared. Room for ripening is counted in bytes: a large batch makes its file larger.

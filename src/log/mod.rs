@@ -30,6 +30,7 @@ mod peers;
 mod proposal;
 mod recovery;
 mod repair;
+mod reserve;
 mod scrub;
 mod segment;
 mod state;
@@ -54,6 +55,7 @@ pub use outcome::{NextEntries, Outcome};
 pub use peers::PEERS;
 pub use proposal::Proposal;
 pub use repair::Replicas;
+pub use reserve::{release_reserve, reserve_for};
 pub use scrub::{Scrub, Scrubbed};
 pub use segment::STREAMS;
 pub use storage::{File, Storage};
@@ -83,6 +85,8 @@ pub struct Options {
     /// With so many bytes in segments the oldest entries of a stream go to files of its own.
     pub stream_bytes: u64,
     pub keeping: Keeping,
+    /// Bytes that are set apart for a full disk, see [`reserve_for`]; 0 for a log that does without.
+    pub reserve_bytes: u64,
 }
 
 /// Which full WAL files become part of a segment as they are, so that what is in them is written once. All others are copied
@@ -231,6 +235,10 @@ pub struct Usage {
     pub segments: u64,
     /// Of the entries in segments, those that are live.
     pub live: u64,
+}
+
+fn finds_no_room<T>(written: &Result<T, CommitError>) -> bool {
+    matches!(written, Err(CommitError::NoSpace { error, .. }) if storage::is_full(error))
 }
 
 /// What an operation's error means for whoever wanted it.

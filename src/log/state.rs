@@ -93,8 +93,10 @@ pub(super) struct WalFiles {
     pub(super) are_batches_large: bool,
     /// Entries die about as fast as they come: the last file that became full settles half as many as it has records, or more.
     pub(super) keeps_up: bool,
-    /// The writer wanted a file, and there was none.
+    /// The writer waits for a file, or for a flush.
     pub(super) is_starved: bool,
+    /// See `Log::is_short`.
+    pub(super) is_short: bool,
     pub(super) is_sealed: bool,
     /// The oldest full file waits for commits.
     pub(super) is_blocked: bool,
@@ -123,6 +125,13 @@ impl WalFiles {
     pub(super) fn has_prepared(&mut self) -> bool {
         self.is_starved |= self.prepared.is_empty();
         !self.prepared.is_empty()
+    }
+
+    /// Whether a batch that would make its file larger is to wait for a flush: it would take the space that is borrowed for that.
+    pub(super) fn defers_growth(&mut self) -> bool {
+        let defers = self.is_short && !self.full.is_empty();
+        self.is_starved |= defers;
+        defers
     }
 
     pub(super) fn take_prepared(&mut self) -> Option<WalFile> {

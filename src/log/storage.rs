@@ -54,14 +54,6 @@ pub trait Storage: fmt::Debug + Send + Sync {
     fn remove(&self, path: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in the directory durable.
     fn sync_directory(&self, directory: &str) -> io::Result<()>;
-    /// Gives back a little of the space that was set apart for a full disk. Whether any was left.
-    fn spend_reserve(&self) -> bool {
-        false
-    }
-    /// Sets apart again what was spent so, as far as there is space. How many bytes it still lacks.
-    fn restore_reserve(&self) -> u64 {
-        0
-    }
 }
 
 /// An open file. A removed file can be read until its last handle is dropped.

@@ -10,7 +10,7 @@ use super::group::Place;
 use super::state::{Appended, Shared};
 use super::tail;
 use super::wal::{self, BatchPlace, WalWriter};
-use super::{CommitError, LogError, SyncMode};
+use super::{CommitError, LogError, SyncMode, finds_no_room};
 
 /// Records in a file, about: what they say takes memory until the file is flushed, however small they are.
 const RECORDS_MAX: usize = 64 * 1024;
@@ -90,8 +90,16 @@ impl Writer {
         if !self.wal.fits(bytes) || (is_begun && (is_full || self.shared.state.lock().wal.is_sealed())) {
             self.roll()?;
         }
-        let place = self.wal.place();
-        if let Err(error) = self.wal.write(batches) {
+        let (place, growth) = (self.wal.place(), self.wal.growth(bytes));
+        // What is written again is what a flush waits for.
+        if growth > 0 && again == 0 && self.shared.state.lock().wal.defers_growth() {
+            return Err(CommitError::Full);
+        }
+        let mut written = self.wal.write(batches);
+        if growth > 0 && finds_no_room(&written) && self.borrow(bytes as u64) {
+            written = self.wal.write(batches);
+        }
+        if let Err(error) = written {
             self.has_failed |= matches!(error, CommitError::Failed(_));
             return Err(error);
         }
@@ -103,11 +111,18 @@ impl Writer {
         }
         let mut state = self.shared.state.lock();
         state.wal.grow(self.wal.offset());
+        state.wal.is_starved = false;
         let place = Place { file: self.wal.sequence(), batch: place };
         let (moved, new) = batches.split_at(again);
         moved.iter().for_each(|batch| state.index.move_proposals(&batch.changes, place));
         new.iter().for_each(|batch| state.index.apply_all(&batch.changes, place));
         Ok(Committed(()))
+    }
+
+    /// Takes space for a batch from the reserve, if no flush needs that: the acknowledgements that make room wait behind it.
+    fn borrow(&self, bytes: u64) -> bool {
+        let (reserve, is_flushed) = (self.shared.reserve(), self.shared.state.lock().wal.full.is_empty());
+        is_flushed && reserve.affords(bytes) && reserve.spend(bytes)
     }
 
     /// Proposals that are to be written once more.

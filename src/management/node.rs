@@ -108,6 +108,8 @@ pub struct NodeReport {
     pub can_leave: bool,
     /// The entry of the common log that took it in, if it knows.
     pub since: Option<u64>,
+    /// Bytes on its disk that are still needed, as far as it knows. Earlier releases do not tell.
+    pub live_bytes: Option<u64>,
 }
 
 /// What a node is in its cluster.

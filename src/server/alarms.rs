@@ -236,6 +236,18 @@ fn check_memory(shared: &Shared) {
     shared.alarms.set(Cause::Memory, alarm, &shared.broker);
 }
 
+/// The log has taken space.
+pub(super) fn check_disk_again(shared: &Shared, data_dir: &Path) {
+    if is_below(data_dir, shared.alarms.disk().1) {
+        check_disk(shared, data_dir);
+    }
+}
+
+/// Whether fewer bytes than that are known to be free where a directory is.
+pub(super) fn is_below(directory: &Path, limit: u64) -> bool {
+    free_space(directory).is_ok_and(|free| free < limit)
+}
+
 /// Bytes free; none when they cannot be measured.
 fn check_disk(shared: &Shared, data_dir: &Path) -> Option<u64> {
     let _checking = shared.alarms.disk_check.lock();

@@ -1,6 +1,7 @@
 //! Those who wait for the disk: a task writes the log, a thread keeps it in order, some read for queues that page in. When
 //! one of them fails the broker stops.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -9,12 +10,12 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::task::JoinHandle;
 
-use crate::log::storage::is_shortage;
-use crate::log::{self, CommitError, LogError};
+use crate::config::Config;
+use crate::log::{CommitError, LogError};
 
-use super::alarms::Cause;
+use super::alarms::{self, Cause};
 use super::ripening::Ripening;
-use super::{Shared, wal_writer};
+use super::{Shared, settings, wal_writer};
 
 /// Threads that read for queues.
 const READERS: usize = 2;
@@ -22,8 +23,6 @@ const READERS: usize = 2;
 const RECLAIMING: Duration = Duration::from_millis(20);
 /// How long the log is left alone when there is nothing to do.
 const WAIT: Duration = Duration::from_secs(1);
-/// Bytes of the reserve for what a segment has besides its entries.
-const RESERVE_MORE: u64 = 1 << 20;
 /// And when the disk is full.
 const FULL: Duration = Duration::from_millis(100);
 
@@ -52,15 +51,14 @@ impl Care {
 /// Starts them, and returns the one that writes. `failed` hears of the first error.
 pub(super) fn start(
     shared: &Arc<Shared>,
-    options: &log::Options,
+    config: &Config,
     failed: &tokio::sync::mpsc::Sender<LogError>,
 ) -> std::io::Result<JoinHandle<()>> {
-    let mode = options.sync;
-    let reserve = reserve_bytes(options);
+    let (mode, data_dir) = (settings::log(config).sync, config.node.data_dir.clone());
     let (writing, heard) = (Arc::clone(shared), failed.clone());
     let writer = tokio::spawn(async move { report(wal_writer::run(&writing, mode).await, &heard) });
     let (keeper, heard) = (Arc::clone(shared), failed.clone());
-    spawn("log", move || report(maintain(&keeper, reserve), &heard))?;
+    spawn("log", move || report(maintain(&keeper, &data_dir), &heard))?;
     for _ in 0..READERS {
         let (shared, failed) = (Arc::clone(shared), failed.clone());
         spawn("reader", move || report(read(&shared), &failed))?;
@@ -79,34 +77,26 @@ fn report(outcome: Result<(), LogError>, failed: &tokio::sync::mpsc::Sender<LogE
     }
 }
 
-/// As much as a file of the WAL can become in a segment.
-pub(super) fn reserve_bytes(options: &log::Options) -> u64 {
-    options.wal_file_bytes + options.wal_file_bytes / 8 + RESERVE_MORE
-}
-
-/// Whether the disk's reserve is there, or cannot be had on this file system at all.
-fn keeps_reserve(shared: &Shared, bytes: u64) -> bool {
-    shared.disk.keep_reserve(bytes).err().is_none_or(|error| !is_shortage(&error))
-}
-
-fn maintain(shared: &Arc<Shared>, reserve: u64) -> Result<(), LogError> {
-    let (mut full, mut ripening) = (shared.has_spent_reserve, Ripening::new(Instant::now()));
-    if full {
-        shared.alarms.set(Cause::LogFull, true, &shared.broker);
-    }
+fn maintain(shared: &Arc<Shared>, data_dir: &Path) -> Result<(), LogError> {
+    let (mut full, mut ripening) = (false, Ripening::new(Instant::now()));
     // The one who writes needs it to the last.
     while !shared.written.load(Ordering::Acquire) {
         ripening.wait(shared.broker.log());
         match shared.broker.maintain_log() {
             Ok(worked) => {
-                // What a start used of it comes first.
-                let is_kept = (full || !worked) && keeps_reserve(shared, reserve);
-                if full && (is_kept || !shared.has_spent_reserve) {
-                    full = false;
-                    shared.alarms.set(Cause::LogFull, false, &shared.broker);
-                    tracing::info!("the log is kept in order again");
+                if full != shared.broker.log().is_short() {
+                    full = !full;
+                    shared.alarms.set(Cause::LogFull, full, &shared.broker);
+                    if full {
+                        tracing::error!("no space left on the disk: the log waits for some");
+                    } else {
+                        tracing::info!("the log is kept in order again");
+                    }
                 }
-                if !worked {
+                if worked {
+                    // Between two looks by the clock a fast disk takes more than the limit leaves.
+                    alarms::check_disk_again(shared, data_dir);
+                } else {
                     take_back_memory(shared);
                     shared.care.wait(WAIT);
                     ripening = Ripening::new(Instant::now());

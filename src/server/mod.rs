@@ -140,8 +140,6 @@ const RESUMING: Duration = Duration::from_millis(500);
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
 /// How long a node that does not lead any more has for telling its clients.
 const SEEING_OFF: Duration = Duration::from_millis(200);
-/// Bytes of the disk's reserve that are worth keeping.
-const RESERVE_MIN: u64 = 16 * 1024;
 
 /// What all connections share.
 struct Shared {
@@ -161,9 +159,6 @@ struct Shared {
     stopping: AtomicBool,
     /// Nothing more is written to the log.
     written: AtomicBool,
-    disk: Arc<Disk>,
-    /// The start found the disk full.
-    has_spent_reserve: bool,
     /// Of the threads that read the log, those that cannot for now.
     stalled_readers: AtomicUsize,
     listening: Sockets,
@@ -252,7 +247,7 @@ fn open(
             config.storage.sync.name()
         );
     }
-    let (broker, has_spent_reserve) = open_broker(config, &disk, options, clock, cluster)?;
+    let broker = open_broker(config, &disk, options, clock, cluster)?;
     // Definitions to import take the place of the usual ones.
     if broker.is_new() && config.definitions.load.is_none() {
         definitions::define(&broker, config)?;
@@ -272,8 +267,6 @@ fn open(
         stopping: AtomicBool::new(false),
         written: AtomicBool::new(false),
         stalled_readers: AtomicUsize::new(0),
-        has_spent_reserve,
-        disk,
         listening: cluster.map_or_else(Sockets::default, |(cluster, _)| Sockets::new(cluster.observer().service())),
         scrubber,
         care: log_threads::Care::default(),
@@ -297,15 +290,14 @@ fn open_disk(path: &Path) -> Result<Disk, ServerError> {
     }
 }
 
-/// Opens the broker, also on a full disk: with the reserve, or else once there is space. Whether the reserve was needed.
+/// Opens the broker, also on a full disk: with the reserve, or else once there is space.
 fn open_broker(
     config: &Config,
     disk: &Arc<Disk>,
     options: log::Options,
     clock: Clock,
     cluster: Option<(&Arc<Cluster>, &Claims)>,
-) -> Result<(Arc<Broker>, bool), ServerError> {
-    let mut has_spent_reserve = false;
+) -> Result<Arc<Broker>, ServerError> {
     let mut waiting = Waiting::default();
     let mut settings = settings::broker(config).map_err(ServerError::Random)?;
     if let Some((cluster, _)) = cluster {
@@ -320,19 +312,9 @@ fn open_broker(
             }
         };
         match opened {
-            Ok(broker) => {
-                if has_spent_reserve {
-                    // The next start may find the disk as full, and has less to write.
-                    let sizes =
-                        std::iter::successors(Some(log_threads::reserve_bytes(&options)), |size| Some(size / 2));
-                    let mut sizes = sizes.take_while(|size| *size >= RESERVE_MIN);
-                    let _ = sizes.any(|size| disk.keep_reserve(size).is_ok());
-                }
-                return Ok((broker, has_spent_reserve));
-            }
+            Ok(broker) => return Ok(broker),
             Err(error) if error.is_shortage() => {
-                has_spent_reserve = true;
-                if disk.release_reserve() {
+                if log::release_reserve(&**disk) {
                     tracing::warn!(%error, "the disk is full: its reserve is used to open the log");
                 } else if !waiting.pause(&error) {
                     return Err(ServerError::Open { path: config.node.data_dir.clone(), error });
@@ -393,7 +375,7 @@ async fn serve(
     let config = &loaded.config;
     let shared = open(config, clock, (disk, scrubber), cluster.as_ref().map(|cluster| (cluster, &claims)))?;
     let (failed, mut failure) = mpsc::channel(1);
-    let writer = log_threads::start(&shared, &settings::log(config), &failed).map_err(ServerError::Thread)?;
+    let writer = log_threads::start(&shared, config, &failed).map_err(ServerError::Thread)?;
     let shard_tasks = shards::start(&shared);
     let (stop, stopped) = watch::channel(false);
     let (process, management) = tokio::select! {

@@ -97,6 +97,7 @@ pub(super) fn log(config: &Config) -> log::Options {
         segment_bytes: storage.segment_size,
         stream_bytes: 2 * storage.segment_size,
         keeping: Keeping::USUAL,
+        reserve_bytes: log::reserve_for(storage.wal_file_size),
     }
 }
 

@@ -9,6 +9,7 @@ const MIB: u64 = 1 << 20;
 const SMALL: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: MIB,
+    reserve_bytes: 0,
     segment_bytes: 8 * MIB,
     stream_bytes: 32 * 1024,
     keeping: Keeping { share_min: 75, stretch_min: 16 << 10, batch_min: 32 << 10 },

@@ -3,6 +3,7 @@
 mod basic;
 mod churn;
 mod damage;
+mod full;
 mod groups;
 mod long;
 mod model;
@@ -20,6 +21,7 @@ use super::{Batch, CommitError, Head, Keeping, Log, LogId, Maintained, Opened, O
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 16 * 1024,
+    reserve_bytes: 0,
     segment_bytes: 16 * 1024,
     stream_bytes: 32 * 1024,
     keeping: Keeping::USUAL,

@@ -77,6 +77,15 @@ pub(super) enum PrepareError {
     Failed(#[from] LogError),
 }
 
+impl From<PrepareError> for CommitError {
+    fn from(error: PrepareError) -> Self {
+        match error {
+            PrepareError::NoSpace { path, error } => Self::NoSpace { path, error },
+            PrepareError::Failed(error) => Self::Failed(error),
+        }
+    }
+}
+
 impl WalFile {
     /// Makes a file of at least `bytes`, durably. Leaves nothing behind when there is no space.
     pub(super) fn make(disk: &dyn Storage, sequence: u64, bytes: u64, fresh: Fresh) -> Result<Self, PrepareError> {
@@ -191,8 +200,12 @@ impl WalWriter {
 
     /// Whether batches whose lengths add up to `bytes` go into the file. An empty file takes any number.
     pub(super) fn fits(&self, bytes: usize) -> bool {
-        let end = self.offset.saturating_add(round_up((bytes + BATCH_HEADER) as u64));
-        self.offset == BLOCK || end <= self.file.length
+        self.offset == BLOCK || self.growth(bytes) == 0
+    }
+
+    /// By how many bytes they would make it larger.
+    pub(super) fn growth(&self, bytes: usize) -> u64 {
+        self.offset.saturating_add(round_up((bytes + BATCH_HEADER) as u64)).saturating_sub(self.file.length)
     }
 
     /// Writes the batches as one, with one write. Not durable before `sync`. When there is no space nothing has happened,

@@ -26,6 +26,7 @@ pub(super) fn founding(nodes: &[Node]) -> Members {
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 8 * 1024,
+    reserve_bytes: 0,
     segment_bytes: 16 * 1024,
     stream_bytes: 32 * 1024,
     keeping: Keeping { share_min: 30, stretch_min: 200, batch_min: 0 },

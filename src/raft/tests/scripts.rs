@@ -20,6 +20,7 @@ use crate::raft;
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 64 * 1024,
+    reserve_bytes: 0,
     segment_bytes: 64 * 1024,
     stream_bytes: 32 * 1024,
     keeping: Keeping::USUAL,

@@ -49,7 +49,7 @@ pub(super) fn open_log(
     let Opened { log, mut writer, reports, logs } = loop {
         match Log::open(Arc::clone(disk) as _, options) {
             Err(LogError::Io { error, .. })
-                if is_shortage(&error) && (disk.release_reserve() || waiting.pause(&error)) => {}
+                if is_shortage(&error) && (log::release_reserve(&**disk) || waiting.pause(&error)) => {}
             opened => break opened?,
         }
     };

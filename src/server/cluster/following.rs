@@ -10,8 +10,9 @@ use crate::model::claim::Claims;
 use crate::raft::ALL;
 
 use super::super::ports::Ports;
-use super::super::{ServerError, announce, log_threads, notify, settings, wal_writer};
+use super::super::{ServerError, announce, notify, settings, wal_writer};
 use super::doors::Doors;
+use super::space::Clog;
 use super::upkeep::Upkeep;
 use super::{BEAT, Cluster, RETRY, data, failed, forcing, number_of};
 
@@ -34,14 +35,21 @@ impl Cluster {
         let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
             Ok(Upkeep::default())
         } else {
-            Upkeep::start(self.log.clone(), Arc::clone(&self.disk), log_threads::reserve_bytes(&options))
+            let cluster = Arc::clone(self);
+            Upkeep::start(self.log.clone(), move || cluster.look_at_disk())
         };
         let mut upkeep = upkeep.map_err(ServerError::Thread)?;
+        let mut clog = Clog::default();
         while !self.is_to_lead() && !upkeep.has_failed() {
             // One that was only unfinished may have got the rest since, and count.
-            if self.is_damaged && !data::is_whole(&self.log) && self.detector.lock().has_leader() {
+            let needs_repair = self.is_damaged && !data::is_whole(&self.log) && self.detector.lock().has_leader();
+            if needs_repair || clog.has_lasted(self) {
                 drop(upkeep);
                 self.begin_with_nothing()?;
+                if needs_repair {
+                    self.observer.scrubber.note_repair();
+                }
+                self.begins_anew.send_replace(true);
                 return std::future::pending().await;
             }
             self.journal.wait(if self.is_damaged { BEAT } else { REST }.min(interval.unwrap_or(REST))).await;
@@ -95,8 +103,8 @@ impl Cluster {
         self.is_unwritable.store(is_short, Ordering::Relaxed);
         match (was_short, is_short) {
             (false, true) => tracing::error!(
-                "no room for what other nodes send. A node that was away for long keeps what it had until it has all that is \
-                 new: if both do not fit, start it with an empty node.data_dir while the others run"
+                "no room for what other nodes send: this node waits for space, or until they have so much less than it has that it \
+                 can get everything anew"
             ),
             (true, false) => tracing::info!("what other nodes send is written again"),
             (false, false) | (true, true) => {}

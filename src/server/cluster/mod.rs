@@ -34,6 +34,7 @@ mod passage;
 mod readers;
 mod relayed;
 mod relief;
+mod space;
 mod stall;
 mod strangers;
 mod upkeep;
@@ -174,6 +175,10 @@ pub(super) struct Cluster {
     is_minority: AtomicBool,
     /// What the others have said of themselves, and how many entries they lacked then.
     reports: Mutex<BTreeMap<u16, (NodeReport, u64)>>,
+    /// Held from a look at this node until the others are told, so that an older look does not undo a newer one.
+    reporting: Mutex<()>,
+    /// Likewise from a look at their alarms until those are in force here.
+    heeding: Mutex<()>,
     data_dir: PathBuf,
     /// Until then (milliseconds) no other node leads if this one does. Whoever was not running for a while finds it in the past.
     pub(super) lease: Arc<AtomicU64>,
@@ -273,6 +278,8 @@ impl Cluster {
                 api: leaderless::Api::default(),
                 is_minority: AtomicBool::new(false),
                 reports: Mutex::default(),
+                reporting: Mutex::default(),
+                heeding: Mutex::default(),
                 data_dir: config.node.data_dir.clone(),
                 lease: Arc::default(),
                 has_begun: Mutex::default(),
@@ -739,12 +746,11 @@ impl Cluster {
 
     /// Removes what this node has: all of it is with the others, one of whom leads.
     fn begin_with_nothing(&self) -> Result<(), ServerError> {
+        // That begins with notes, also on a disk that is full.
+        log::release_reserve(&*self.disk);
         self.remember_others().and_then(|()| data::remove_all(&self.data_dir)).map_err(|error| {
-            ServerError::Cluster(format!("{}: what is damaged cannot be removed: {error}", self.data_dir.display()))
-        })?;
-        self.observer.scrubber.note_repair();
-        self.begins_anew.send_replace(true);
-        Ok(())
+            ServerError::Cluster(format!("{}: its data cannot be removed: {error}", self.data_dir.display()))
+        })
     }
 
     /// Returns when the process is to begin anew: another node leads, or what this one has is damaged.
@@ -760,6 +766,7 @@ impl Cluster {
 
     /// Tells the others how this one is.
     fn report(&self) {
+        let _alone = self.reporting.lock();
         let report = self.own_report();
         if self.house.get().is_none() {
             self.observer.tell_alarms(&report);
@@ -787,7 +794,8 @@ impl Cluster {
         let position = self.position();
         let cluster = self.house.get().map(|house| (house.names)());
         let mut report = self.observer.report(self);
-        report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed);
+        report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
+        report.live_bytes = Some(self.log.usage().live);
         NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
     }
 
@@ -803,6 +811,7 @@ impl Cluster {
         let before = self.reports.lock().insert(node, (report, behind));
         if before.map(|(report, _)| alarms(&report)).unwrap_or_default() != (memory, disk) {
             tracing::warn!(node = self.name_of(Node(node)), memory, disk, "the alarms of another node have changed");
+            self.heed_alarms();
         }
     }
 

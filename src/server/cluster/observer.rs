@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -49,6 +50,8 @@ pub(in crate::server) struct Observer {
     pub(in crate::server) scrubber: Arc<Scrubber>,
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
+    /// Bytes, as of the last report.
+    disk_limit: AtomicU64,
     pub(super) sockets: Sockets,
 }
 
@@ -71,6 +74,7 @@ impl Observer {
             streams: Arc::new(settings::streams(&loaded.config)),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
+            disk_limit: AtomicU64::new(0),
             sockets: Sockets::new(adjustments.lock().service),
         }
     }
@@ -145,6 +149,7 @@ impl Observer {
             cluster: None,
             can_leave: false,
             since: None,
+            live_bytes: None,
         }
     }
 
@@ -153,8 +158,14 @@ impl Observer {
         self.alarms.lock().0
     }
 
+    /// The limit of free disk space in bytes, unless the last report has told of an alarm there.
+    pub(super) fn unreached_disk_limit(&self) -> Option<u64> {
+        (!self.alarms.lock().1).then(|| self.disk_limit.load(Ordering::Relaxed))
+    }
+
     /// Logs when they have changed.
     pub(super) fn tell_alarms(&self, report: &NodeReport) {
+        self.disk_limit.store(report.facts.disk_limit, Ordering::Relaxed);
         let (memory, disk) = (report.facts.memory_alarm, report.facts.disk_alarm);
         if std::mem::replace(&mut *self.alarms.lock(), (memory, disk)) != (memory, disk) {
             tracing::warn!(memory, disk, "the alarms of this node have changed");

@@ -13,6 +13,10 @@ use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
+/// Bytes above its limit with which a node has more room for sure than one below: the files of two nodes are never the same.
+const AMPLE: u64 = 128 << 20;
+/// Looks for which only the node that leads is short of space before one leads that has little more: ten seconds.
+const ALONE_SHORT: u32 = 50;
 /// How long a node that gives way waits for its log, at most.
 const LAST_WRITE: Duration = Duration::from_millis(500);
 /// How long the queues stand still for a transfer: as long as the group proposes nothing for it.
@@ -39,10 +43,16 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter with disk space that is to lead next: one in service before others, then the one that lacks least.
+/// The voter with disk space that is to lead next: one in service before others, then one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm);
-    able.min_by_key(|(node, report)| (report.service.drained, report.service.is_closed(), node.behind))
+    able.min_by_key(|(node, report)| {
+        (report.service.drained, report.service.is_closed(), !has_ample_space(report), node.behind)
+    })
+}
+
+fn has_ample_space(report: &NodeReport) -> bool {
+    report.facts.disk_free.saturating_sub(report.facts.disk_limit) >= AMPLE
 }
 
 /// Whether most voters are there and can write, without the one that leads.
@@ -57,19 +67,28 @@ impl Cluster {
         alarms(&self.nodes())
     }
 
+    /// Puts them in force.
+    pub(super) fn heed_alarms(&self) {
+        let _alone = self.heeding.lock();
+        self.house.get().into_iter().for_each(|house| (house.heed)(self.other_alarms()));
+    }
+
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>) {
         let Some(house) = self.house.get() else { return };
-        let (mut was_drained, mut was_short) = (false, false);
+        let (mut was_drained, mut was_short, mut alone_short) = (false, false, 0);
         loop {
             tokio::time::sleep(OVERSIGHT).await;
             let nodes = self.nodes();
             (house.advertise)(&nodes);
-            (house.heed)(alarms(&nodes));
+            self.heed_alarms();
             // Not at the first look: who has asked for it gets an answer before.
             let is_drained = std::mem::replace(&mut was_drained, (house.is_drained)()) && was_drained;
             let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
+            alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
             let Some((heir, report)) = heir(&nodes) else { continue };
+            // Disks that are alike run short together: the lead would go round, and each time cost clients their connections.
+            let is_short = is_short && (has_ample_space(report) || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or cannot be read"
             } else if is_drained && !report.service.drained && !house.broker.is_stopping() {
@@ -187,6 +206,7 @@ mod tests {
             let mut report = NodeReport::default();
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
             report.service.drained = word == "drained";
+            report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
             ClusterNode {
@@ -215,6 +235,7 @@ mod tests {
             ("behind well", false, false, Some("well")),
             ("well memory", true, false, Some("well")),
             ("drained behind", false, false, Some("behind")),
+            ("tight behind", false, false, Some("behind")),
             ("disk drained", false, false, Some("drained")),
             ("disk disk", false, true, None),
             ("disk away", false, true, None),

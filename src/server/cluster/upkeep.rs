@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::disk::Disk;
 use crate::log::{CommitError, Log, LogError};
 
 use super::super::ripening::Ripening;
@@ -29,11 +28,11 @@ struct Flags {
 }
 
 impl Upkeep {
-    /// It keeps a reserve of so many bytes on the disk, as that of a node that leads does.
-    pub(super) fn start(log: Log, disk: Arc<Disk>, reserve: u64) -> std::io::Result<Self> {
+    /// After each step it has the disk looked at.
+    pub(super) fn start(log: Log, look_at_disk: impl Fn() + Send + 'static) -> std::io::Result<Self> {
         let flags = Arc::<Flags>::default();
         let its = Arc::clone(&flags);
-        let work = move || maintain(&log, &its, || _ = disk.keep_reserve(reserve));
+        let work = move || maintain(&log, &its, look_at_disk);
         let thread = thread::Builder::new().name("log".to_owned()).spawn(work)?;
         Ok(Self { thread: Some(thread), flags })
     }
@@ -72,16 +71,16 @@ impl Drop for Upkeep {
     }
 }
 
-fn maintain(log: &Log, Flags { is_ending, is_short }: &Flags, keep_reserve: impl Fn()) -> Result<(), LogError> {
+fn maintain(log: &Log, Flags { is_ending, is_short }: &Flags, look_at_disk: impl Fn()) -> Result<(), LogError> {
     let mut ripening = Ripening::new(Instant::now());
     while !is_ending.load(Ordering::Acquire) {
         ripening.wait(log);
         let maintained = log.maintain();
         is_short.store(matches!(maintained, Err(CommitError::NoSpace { .. })), Ordering::Relaxed);
+        look_at_disk();
         match maintained {
             Ok(done) if done.worked => tell_all(&done.reports),
             Ok(_) => {
-                keep_reserve();
                 thread::park_timeout(REST);
                 ripening = Ripening::new(Instant::now());
             }

@@ -114,6 +114,7 @@ impl World {
                 segment_bytes: 128 * 1024,
                 stream_bytes: wal_file_bytes / 16,
                 keeping,
+                reserve_bytes: if wal_file_bytes == 32 * 1024 { 2 * wal_file_bytes } else { 0 },
             },
             piece_bytes: 1 << 20,
             relapses: 0,

@@ -41,6 +41,7 @@ const KEEPING: Keeping = Keeping { share_min: 2, stretch_min: 200, batch_min: 0 
 const OPTIONS: Options = Options {
     sync: SyncMode::Always,
     wal_file_bytes: 64 * 1024,
+    reserve_bytes: 0,
     segment_bytes: 256 * 1024,
     stream_bytes: 32 * 1024,
     keeping: KEEPING,
