@@ -20,6 +20,7 @@ mod described;
 mod envelope;
 pub mod events;
 mod firehose;
+mod headroom;
 mod holdings;
 mod journal;
 mod link;
@@ -97,6 +98,7 @@ pub use recovery::OpenError;
 
 use envelope::{Envelope, LoadRequest};
 use events::{EVENT_EXCHANGE, EVENT_VHOST, News};
+pub use headroom::Headroom;
 use journal::Submission;
 pub use journal::{Journal, Letter};
 use loads::Loads;
@@ -665,6 +667,12 @@ impl Broker {
         }
         let stored = self.store_definitions_if_due(definitions_left)?;
         Ok(done.worked || stored)
+    }
+
+    /// How much more the disks can take.
+    #[must_use]
+    pub fn headroom(&self) -> &Arc<Headroom> {
+        &self.credit_pool().headroom
     }
 
     /// Reads what some queue asked the log for, waiting for a request at most `timeout`. Whether there was one.

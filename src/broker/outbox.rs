@@ -18,6 +18,8 @@ use crate::model::ids::QueueId;
 use crate::model::narrow::narrow;
 use crate::model::request::{Delivery, Event};
 
+use super::headroom::Headroom;
+
 /// Bytes of direct replies that may wait for a requester that does not read; more are dropped (they are at-most-once).
 const REPLIES_MAX: usize = 1024 * 1024;
 
@@ -48,6 +50,7 @@ pub struct CreditPool {
     /// part. A shard counts its part once a turn.
     own: AtomicI64,
     is_memory_short: AtomicBool,
+    pub(super) headroom: Arc<Headroom>,
 }
 
 impl Default for CreditPool {
@@ -59,6 +62,7 @@ impl Default for CreditPool {
             delivery_share: AtomicI64::new(POOL_BYTES),
             own: AtomicI64::new(0),
             is_memory_short: AtomicBool::new(false),
+            headroom: Arc::default(),
         }
     }
 }
@@ -276,6 +280,7 @@ impl Outbox {
     }
 
     pub(super) fn spend_publish_credit(&self, bytes: usize) {
+        self.pool.headroom.spend(bytes as u64);
         let bytes = signed(bytes);
         let before = self.publish_credit.fetch_sub(bytes, Ordering::SeqCst);
         if before == self.publish_max && bytes > 0 {
@@ -284,6 +289,7 @@ impl Outbox {
     }
 
     pub(super) fn return_publish_credit(&self, bytes: usize) {
+        self.pool.headroom.note_returned(bytes as u64);
         let bytes = signed(bytes);
         let credit = self.publish_credit.fetch_add(bytes, Ordering::SeqCst) + bytes;
         assert!(credit <= self.publish_max, "only credit that was spent returns");

@@ -3,17 +3,17 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use crate::broker::Broker;
 use crate::broker::events::Notice;
-use crate::config::{Memory, Storage, machine_memory};
+use crate::config::{Config, machine_memory};
 use crate::model::request::Event;
 
-use super::Shared;
+use super::{Cluster, Shared};
 
 /// What may be wrong; each is a bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +31,18 @@ pub(super) enum Cause {
     OtherMemory = 32,
     /// Of so many other nodes that the rest is no majority.
     OtherDisks = 64,
+    /// Some publish waits for space, here or on such nodes.
+    Headroom = 128,
 }
 
 /// The causes that are about memory, and those that are about this node's disk.
 const MEMORY: u8 = Cause::Memory as u8 | Cause::OtherMemory as u8;
-const OWN_DISK: u8 = !(MEMORY | Cause::OtherDisks as u8);
+const OWN_DISK: u8 = !(MEMORY | Cause::OtherDisks as u8 | Cause::Headroom as u8);
 
 /// The free space is measured at least this often when there is little left.
 const CHECK_MIN: Duration = Duration::from_millis(100);
+/// Between two looks at it, whoever wants one.
+const LOOK_PAUSE: Duration = Duration::from_millis(2);
 /// How often threads give back what is free during a memory alarm.
 const RELEASING: Duration = Duration::from_secs(1);
 /// As fast as disks are filled, in bytes a second.
@@ -60,6 +64,8 @@ pub(super) struct Alarms {
     disk_limit: AtomicU64,
     /// Bytes free, as of the last look.
     disk_free: AtomicU64,
+    /// It is the disk of this node that bounds the headroom.
+    is_fullest: AtomicBool,
 }
 
 impl Alarms {
@@ -105,11 +111,12 @@ impl Alarms {
     /// Whether publishers are blocked for want of memory here, and of disk.
     pub(super) fn are_set(&self) -> (bool, bool) {
         let memory = self.holds(Cause::Memory);
-        (memory, self.causes.load(Ordering::Acquire) & OWN_DISK != 0)
+        let lacks_headroom = self.holds(Cause::Headroom) && self.is_fullest.load(Ordering::Relaxed);
+        (memory, lacks_headroom || self.causes.load(Ordering::Acquire) & OWN_DISK != 0)
     }
 
     /// Every cause by name, and whether it holds.
-    pub(super) fn causes(&self) -> [(&'static str, bool); 7] {
+    pub(super) fn causes(&self) -> [(&'static str, bool); 8] {
         [
             ("memory", Cause::Memory),
             ("disk_free_space", Cause::FreeSpace),
@@ -118,6 +125,7 @@ impl Alarms {
             ("reads_stalled", Cause::ReadsStalled),
             ("other_node_memory", Cause::OtherMemory),
             ("other_node_disks", Cause::OtherDisks),
+            ("disk_headroom", Cause::Headroom),
         ]
         .map(|(name, cause)| (name, self.holds(cause)))
     }
@@ -158,7 +166,8 @@ fn reason(causes: u8) -> Option<&'static str> {
     }
 }
 
-pub(super) fn start(shared: &Arc<Shared>, memory: &Memory, storage: &Storage, data_dir: &Path) {
+pub(super) fn start(shared: &Arc<Shared>, config: &Config, cluster: Option<&Arc<Cluster>>) {
+    let (memory, storage, data_dir) = (&config.memory, &config.storage, &config.node.data_dir);
     let total = machine_memory();
     match total {
         None => tracing::warn!("the machine's memory is not known: there is no memory alarm"),
@@ -173,8 +182,8 @@ pub(super) fn start(shared: &Arc<Shared>, memory: &Memory, storage: &Storage, da
     tracing::info!(limit_mib = limit >> 20, "with less free disk space than this publishers will be blocked");
     shared.alarms.disk_limit.store(limit, Ordering::Relaxed);
     // Before the first client comes.
-    if let Some(free) = check_disk(shared, data_dir) {
-        tokio::spawn(watch_disk(Arc::clone(shared), data_dir.to_owned(), storage.disk_check_interval, free));
+    if measure_headroom(shared, cluster.map(AsRef::as_ref), data_dir).is_some() {
+        tokio::spawn(watch_disk(Arc::clone(shared), cluster.cloned(), data_dir.clone(), storage.disk_check_interval));
     }
 }
 
@@ -236,13 +245,6 @@ fn check_memory(shared: &Shared) {
     shared.alarms.set(Cause::Memory, alarm, &shared.broker);
 }
 
-/// The log has taken space.
-pub(super) fn check_disk_again(shared: &Shared, data_dir: &Path) {
-    if is_below(data_dir, shared.alarms.disk().1) {
-        check_disk(shared, data_dir);
-    }
-}
-
 /// Whether fewer bytes than that are known to be free where a directory is.
 pub(super) fn is_below(directory: &Path, limit: u64) -> bool {
     free_space(directory).is_ok_and(|free| free < limit)
@@ -279,16 +281,41 @@ pub(super) fn free_space(directory: &Path) -> rustix::io::Result<u64> {
     rustix::fs::statvfs(directory).map(|system| system.f_bavail.saturating_mul(system.f_frsize))
 }
 
-async fn watch_disk(shared: Arc<Shared>, data_dir: PathBuf, interval: Duration, free: u64) {
-    let mut free = free;
-    loop {
-        let (_, limit) = shared.alarms.disk();
-        tokio::time::sleep(next_check(free, limit, interval)).await;
-        match check_disk(&shared, &data_dir) {
-            Some(measured) => free = measured,
-            None => return,
+/// Looks at the disk by the clock, and whenever the log or publishers have taken much.
+async fn watch_disk(shared: Arc<Shared>, cluster: Option<Arc<Cluster>>, data_dir: PathBuf, interval: Duration) {
+    let (headroom, mut awaited) = (shared.broker.headroom(), None);
+    while let Some(free) = measure_headroom(&shared, cluster.as_deref(), &data_dir) {
+        awaited = awaited.or_else(|| Some(Instant::now())).filter(|_| headroom.is_awaited());
+        // Not for those who had only used up what the last look had found.
+        let is_lacking = awaited.is_some_and(|since| since.elapsed() >= CHECK_MIN);
+        if shared.alarms.holds(Cause::Headroom) != is_lacking {
+            if is_lacking {
+                tracing::warn!(
+                    free_mib = free >> 20,
+                    "more is published than the disks can take: publishers are blocked"
+                );
+            } else {
+                tracing::info!("no publish waits for disk space any more");
+            }
+            shared.alarms.set(Cause::Headroom, is_lacking, &shared.broker);
         }
+        let pause = if awaited.is_some() { CHECK_MIN } else { next_check(free, shared.alarms.disk().1, interval) };
+        tokio::time::sleep(LOOK_PAUSE).await;
+        let _ = tokio::time::timeout(pause, headroom.look_wanted()).await;
     }
+    shared.alarms.set(Cause::Headroom, false, &shared.broker);
+}
+
+/// Bytes that are free for messages, here and on most nodes; none when they cannot be measured.
+fn measure_headroom(shared: &Shared, cluster: Option<&Cluster>, data_dir: &Path) -> Option<u64> {
+    let mut least = None;
+    shared.broker.headroom().measure(|| {
+        let own = check_disk(shared, data_dir).map(|free| if shared.broker.log().is_short() { 0 } else { free });
+        least = own.map(|own| own.min(cluster.map_or(u64::MAX, Cluster::others_space)));
+        shared.alarms.is_fullest.store(least == own, Ordering::Relaxed);
+        least.unwrap_or(u64::MAX)
+    });
+    least
 }
 
 /// Half the time in which the space above the limit could be filled; while the alarm is set, often, so that it ends soon.

@@ -37,6 +37,8 @@ const FIRST_READ: usize = 1024;
 const REQUESTS_MAX: usize = 32;
 /// Who sends as many bytes at once is likely to send more.
 pub(super) const FLOOD: usize = 16 * 1024;
+/// How often publishes that wait for disk space are tried again.
+const DEFERRED_MS: u64 = 50;
 /// Once fewer bytes than this wait for the socket, the deliveries among them count as sent.
 const OUTPUT_LOW: usize = 64 * 1024;
 /// How long what a client had sent before the broker stopped is still taken.
@@ -342,6 +344,10 @@ impl<P: FrontEnd> Driver<P> {
             if self.protocol.status() == Status::Closed || self.end_of_input {
                 return Ok(());
             }
+            // A client has to be able to leave, and close-ok would say that all has arrived.
+            if self.session.defers_its_end() && self.protocol.is_alarmed() {
+                return Err(io::Error::other("closed while publishes waited for disk space: they are dropped"));
+            }
             if let Some((_, until)) = self.farewell {
                 self.take_leave(until).await?;
                 continue;
@@ -384,6 +390,9 @@ impl<P: FrontEnd> Driver<P> {
     /// Handles events and requests until there are none.
     fn work(&mut self, now: Timestamp) {
         self.outbox.take(&mut self.events);
+        if self.session.defers() && !self.is_for_next_leader() {
+            self.session.go_on_with_deferred(&mut self.immediate, now);
+        }
         loop {
             self.session.submit(&mut self.requests, &mut self.immediate, now);
             for event in self.immediate.drain(..) {
@@ -498,7 +507,12 @@ impl<P: FrontEnd> Driver<P> {
     /// need credit, and acknowledgements are to get through; searches it does not hold back.
     fn takes_requests(&self) -> bool {
         let is_exempt = || self.protocol.is_alarmed() && !self.session.is_searching();
-        (self.session.has_credit() || is_exempt()) && !self.session.is_waiting() && !self.is_for_next_leader()
+        let has_room = if self.session.defers() {
+            is_exempt() && self.session.can_defer_more()
+        } else {
+            self.session.has_credit() || is_exempt()
+        };
+        has_room && !self.session.is_waiting() && !self.is_for_next_leader()
     }
 
     /// Whether its input is left unread: it would cause deliveries to clients that have gone to the next node already.
@@ -535,7 +549,7 @@ impl<P: FrontEnd> Driver<P> {
     /// Takes some of what the client sent before the broker stopped; the farewell comes after all of it. After that
     /// nothing more is looked at.
     async fn take_leave(&mut self, until: Instant) -> io::Result<()> {
-        let is_late = Instant::now() >= until || self.is_for_next_leader();
+        let is_late = Instant::now() >= until || self.is_for_next_leader() || self.session.defers();
         self.take_pending();
         if let Some(pending) = &mut self.pending
             && !is_late
@@ -597,7 +611,8 @@ impl<P: FrontEnd> Driver<P> {
             (false, true) => Some(Interest::WRITABLE),
             (false, false) => None,
         };
-        let (stream, is_blocked) = (&self.stream, self.protocol.is_alarmed() && !self.protocol.wants_input());
+        let wants_input = self.protocol.wants_input() && self.session.can_defer_more();
+        let (stream, is_blocked) = (&self.stream, self.protocol.is_alarmed() && !wants_input);
         let socket = async {
             match interest {
                 Some(interest) => stream.socket().ready(interest).await,
@@ -628,7 +643,8 @@ impl<P: FrontEnd> Driver<P> {
 
     /// Sets the timer to the protocol's deadline. A deadline that moved later is left: the early wake-up sets it anew.
     fn arm(&mut self) {
-        let deadline = self.protocol.deadline().into_iter().chain(self.session.expires()).min();
+        let retry = self.session.defers().then(|| self.shared.clock.now().plus(DEFERRED_MS));
+        let deadline = self.protocol.deadline().into_iter().chain(self.session.expires()).chain(retry).min();
         match (self.armed, deadline) {
             (Some(armed), Some(deadline)) if armed <= deadline => {}
             (_, Some(deadline)) => {

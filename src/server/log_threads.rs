@@ -1,7 +1,6 @@
 //! Those who wait for the disk: a task writes the log, a thread keeps it in order, some read for queues that page in. When
 //! one of them fails the broker stops.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -10,12 +9,11 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::task::JoinHandle;
 
-use crate::config::Config;
-use crate::log::{CommitError, LogError};
+use crate::log::{CommitError, LogError, SyncMode};
 
-use super::alarms::{self, Cause};
+use super::alarms::Cause;
 use super::ripening::Ripening;
-use super::{Shared, settings, wal_writer};
+use super::{Shared, wal_writer};
 
 /// Threads that read for queues.
 const READERS: usize = 2;
@@ -51,14 +49,13 @@ impl Care {
 /// Starts them, and returns the one that writes. `failed` hears of the first error.
 pub(super) fn start(
     shared: &Arc<Shared>,
-    config: &Config,
+    mode: SyncMode,
     failed: &tokio::sync::mpsc::Sender<LogError>,
 ) -> std::io::Result<JoinHandle<()>> {
-    let (mode, data_dir) = (settings::log(config).sync, config.node.data_dir.clone());
     let (writing, heard) = (Arc::clone(shared), failed.clone());
     let writer = tokio::spawn(async move { report(wal_writer::run(&writing, mode).await, &heard) });
     let (keeper, heard) = (Arc::clone(shared), failed.clone());
-    spawn("log", move || report(maintain(&keeper, &data_dir), &heard))?;
+    spawn("log", move || report(maintain(&keeper), &heard))?;
     for _ in 0..READERS {
         let (shared, failed) = (Arc::clone(shared), failed.clone());
         spawn("reader", move || report(read(&shared), &failed))?;
@@ -77,7 +74,7 @@ fn report(outcome: Result<(), LogError>, failed: &tokio::sync::mpsc::Sender<LogE
     }
 }
 
-fn maintain(shared: &Arc<Shared>, data_dir: &Path) -> Result<(), LogError> {
+fn maintain(shared: &Arc<Shared>) -> Result<(), LogError> {
     let (mut full, mut ripening) = (false, Ripening::new(Instant::now()));
     // The one who writes needs it to the last.
     while !shared.written.load(Ordering::Acquire) {
@@ -94,8 +91,7 @@ fn maintain(shared: &Arc<Shared>, data_dir: &Path) -> Result<(), LogError> {
                     }
                 }
                 if worked {
-                    // Between two looks by the clock a fast disk takes more than the limit leaves.
-                    alarms::check_disk_again(shared, data_dir);
+                    shared.broker.headroom().want_look();
                 } else {
                     take_back_memory(shared);
                     shared.care.wait(WAIT);
@@ -107,6 +103,7 @@ fn maintain(shared: &Arc<Shared>, data_dir: &Path) -> Result<(), LogError> {
                     tracing::error!(path, %error, "{}: the log waits for some", wal_writer::shortage(&error));
                 }
                 full = true;
+                shared.broker.headroom().want_look();
                 shared.alarms.set(Cause::LogFull, true, &shared.broker);
                 thread::sleep(FULL);
             }

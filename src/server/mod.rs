@@ -375,7 +375,7 @@ async fn serve(
     let config = &loaded.config;
     let shared = open(config, clock, (disk, scrubber), cluster.as_ref().map(|cluster| (cluster, &claims)))?;
     let (failed, mut failure) = mpsc::channel(1);
-    let writer = log_threads::start(&shared, config, &failed).map_err(ServerError::Thread)?;
+    let writer = log_threads::start(&shared, settings::log(config).sync, &failed).map_err(ServerError::Thread)?;
     let shard_tasks = shards::start(&shared);
     let (stop, stopped) = watch::channel(false);
     let (process, management) = tokio::select! {
@@ -456,7 +456,7 @@ async fn begin(
             shared.scrubber.start(shared.broker.log().clone(), &config.storage, |_| {}).map_err(ServerError::Thread)?
         }
     }
-    alarms::start(shared, &config.memory, &config.storage, &config.node.data_dir);
+    alarms::start(shared, config, cluster);
     let process =
         Process::new(shared, loaded, logging, certificates.clone(), cluster).map_err(ServerError::Authorities)?;
     reload::watch(shared, &process);

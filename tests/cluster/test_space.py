@@ -2,9 +2,11 @@
 
 import contextlib
 import os
+import shutil
 import subprocess
 import time
 
+import pika
 import pytest
 
 import network
@@ -39,7 +41,7 @@ def on_small_disks(names: str, *options: str):
 
 
 def perf(node: Node, options: str) -> list:
-    usual = "--keep --size 16KiB --persistent --queue-argument x-queue-type=quorum"
+    usual = "--keep --persistent --queue-argument x-queue-type=quorum"
     return [BINARY, "perf", "--uri", f"amqp://guest:guest@127.0.0.1:{node.amqp}/", *f"{usual} {options}".split()]
 
 
@@ -56,15 +58,15 @@ def running(command: list):
             process.kill()
 
 
-def flood(node: Node, publishers: int) -> None:
+def flood(node: Node, publishers: int, size: str = "16KiB") -> None:
     """Until publishers have been blocked for two seconds."""
 
     def stands_still() -> bool:
         before = messages(node)
         time.sleep(2)
-        return messages(node) == before > 5000
+        return messages(node) == before > 5
 
-    with running(perf(node, f"--publishers {publishers} --consumers 0 --confirms 1000 --duration 100")) as publishing:
+    with running(perf(node, f"--publishers {publishers} --size {size} --consumers 0 --confirms 1000 --duration 100")) as publishing:
         eventually(stands_still, True, seconds=60)
         assert publishing.poll() is None, "the publishers have lost their connections"
 
@@ -75,12 +77,14 @@ def consume_all(node: Node) -> None:
         eventually(lambda: any(other["disk_free_alarm"] for other in get(node, "nodes")), False, seconds=60)
 
 
-@pytest.mark.parametrize("names", ["a", "abc"])
-@pytest.mark.parametrize(("limit", "publishers"), [("50MiB", 20), ("0B", 1)])
-def test_consumers_empty_disks_that_are_alike(names, limit, publishers):
+@pytest.mark.parametrize(
+    ("names", "limit", "publishers", "size"),
+    [("a", "50MiB", 200, "64KiB"), ("a", "0B", 20, "8MiB"), ("abc", "50MiB", 20, "16KiB"), ("abc", "0B", 1, "16KiB")],
+)
+def test_consumers_empty_disks_that_are_alike(names, limit, publishers, size):
     with on_small_disks(names, "--set", f"storage.disk_free_limit={limit}") as cluster:
         node = cluster.leader() if len(names) > 1 else cluster.nodes[names]
-        flood(node, publishers)
+        flood(node, publishers, size)
         consume_all(node)
         assert "is to lead" not in cluster.says(node.name)
 
@@ -88,9 +92,9 @@ def test_consumers_empty_disks_that_are_alike(names, limit, publishers):
 def test_the_disks_of_those_that_follow_block_publishers_in_time():
     with on_small_disks("abc") as cluster:
         resize(leader := cluster.leader(), 1000)
-        flood(leader, 4)
+        flood(follower := one_that(cluster, "follows"), 12, "4MiB")
         assert not any("no room for what" in cluster.says(name) for name in cluster.nodes)
-        consume_all(leader)
+        consume_all(follower)
 
 
 def test_the_node_with_the_smallest_disk_is_back_when_the_backlog_is_gone():
@@ -111,3 +115,52 @@ def test_the_node_with_the_smallest_disk_is_back_when_the_backlog_is_gone():
         leader.end()
         cluster.leader()
         assert connect(small.amqp).channel().basic_get("stays")[2] == b"kept"
+
+
+def test_a_node_that_had_no_room_for_being_filled_begins_again():
+    with on_small_disks("abc") as cluster:
+        leader, small = cluster.leader(), one_that(cluster, "follows")
+        small.end()
+        shutil.rmtree(small.data)
+        for node in cluster.running():
+            resize(node, 450)
+        flood(leader, 1)
+        cluster.start(small.name)
+        eventually(lambda: "no room for what" in cluster.says(small.name), True, seconds=30)
+        time.sleep(2)
+        connect(leader.amqp).channel().queue_delete("perf-0")
+        cluster.wait_for_voters(3, seconds=40)
+
+
+def test_first_messages_wait_for_space_and_acknowledgements_overtake_them():
+    """An alarm blocks a connection once it has published."""
+    with on_small_disks("a") as cluster:
+        node = cluster.nodes["a"]
+        flood(node, 1, "1MiB")
+        holder, leaver = connect(node.amqp).channel(), connect(node.amqp).channel()
+        holder.queue_declare("late", durable=True)
+        while (method := holder.basic_get("perf-0")[0]).message_count:
+            pass
+        others = [connect(node.amqp).channel() for _ in range(12)]
+        for channel in others:
+            channel.basic_publish("", "late", bytes(8 << 20), PERSISTENT)
+        eventually(lambda: "more is published than the disks can take" in cluster.says("a"), True)
+        for channel in (holder, leaver):
+            channel.basic_publish("", "late", bytes(15 << 20), PERSISTENT)
+        leaver.connection._impl._send_connection_close(200, "")
+        with pytest.raises(pika.exceptions.StreamLostError):
+            leaver.connection.sleep(10)
+        holder.basic_ack(method.delivery_tag, multiple=True)
+        eventually(lambda: get(node, "queues/%2F/late")["messages"], 13, seconds=30)
+
+
+def test_a_transaction_that_is_larger_than_the_disk_is_refused_as_a_whole():
+    with on_small_disks("a") as cluster:
+        channel = connect(cluster.nodes["a"].amqp).channel()
+        channel.queue_declare("q", durable=True)
+        channel.tx_select()
+        for _ in range(240):
+            channel.basic_publish("", "q", bytes(1 << 20), PERSISTENT)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="506.*low on disk"):
+            channel.tx_commit()
+        assert connect(cluster.nodes["a"].amqp).channel().basic_get("q")[0] is None

@@ -167,7 +167,6 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
         # It says that it is full, ...
         blocked = Blocked(broker)
         assert blocked.reason() == "low on disk"
-        blocked.connection.close()
         # ... and serves consumers, whose acknowledgements count.
         take(broker, range(life * 10, life * 10 + 10))
     delete_in_vain = pika.BlockingConnection(pika.URLParameters(broker.url))

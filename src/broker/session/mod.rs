@@ -7,6 +7,7 @@ mod batch;
 mod bindings;
 mod consuming;
 mod copies;
+mod deferred;
 mod exchanges;
 mod login;
 mod publishing;
@@ -43,6 +44,7 @@ use super::topology::{Topology, VhostTopology};
 
 use batch::ShardBatch;
 use copies::{Copies, Pacing};
+use deferred::Deferred;
 use routes::RouteCache;
 pub(super) use transaction::Transactions;
 use transaction::{Commit, HeldBytes, Transaction};
@@ -118,6 +120,7 @@ pub struct Session {
     /// The one that commits at present.
     committing: Option<Commit>,
     copies: Option<Box<Copies>>,
+    deferred: Option<Box<Deferred>>,
     pacing: Pacing,
     /// For each shard, what is to be pushed.
     batches: Vec<ShardBatch>,
@@ -173,6 +176,7 @@ impl Session {
             held_bytes: HeldBytes::new(&broker.transactions),
             committing: None,
             copies: None,
+            deferred: None,
             pacing: Pacing::ByCredit,
             batches: (0..shards).map(|_| ShardBatch::default()).collect(),
             gathered: 0,
@@ -291,6 +295,9 @@ impl Session {
         self.has_gathered = true;
         self.now = now;
         self.refresh();
+        if !self.has_headroom_for(requests) {
+            return requests.drain(..).for_each(|request| self.handle_or_defer(request, events));
+        }
         let mut requests = requests.drain(..);
         while !self.is_waiting() {
             self.publish_runs(&mut requests);
@@ -393,6 +400,7 @@ impl Session {
         self.send_copies();
         self.commit_all();
         self.hold_nothing();
+        self.deferred = None;
         if self.closing.is_none() {
             let mut events = Vec::new();
             self.close_connection(&mut events);

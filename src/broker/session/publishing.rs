@@ -471,7 +471,8 @@ impl Session {
         assert!(self.committing.is_none(), "requests wait for the end of a commit");
         let mut held = self.channels.get_mut(&channel.serial).and_then(|state| state.transaction.take());
         let publishes = held.as_mut().map(Transaction::take_publishes).unwrap_or_default().into_iter();
-        self.committing = Some(Commit { channel, publishes, settlements, _held: held });
+        let _earmark = self.broker.headroom().earmark(held.as_ref().map_or(0, Transaction::bytes));
+        self.committing = Some(Commit { channel, publishes, settlements, _held: held, _earmark });
     }
 
     /// Sends some of what the transaction held that commits, as far as there is credit for it.

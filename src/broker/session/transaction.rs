@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::model::ids::ChannelRef;
 use crate::model::request::Settlement;
 
+use super::super::headroom::Earmark;
 use super::publishing::HeldPublish;
 
 /// Bytes of publishes that the transactions of a connection may hold.
@@ -49,6 +50,11 @@ impl HeldBytes {
     pub(super) fn new(all: &Arc<Transactions>) -> Self {
         Self { connection: Arc::default(), all: Arc::clone(all) }
     }
+
+    /// Those of the one connection.
+    pub(super) fn own(&self) -> u64 {
+        self.connection.load(Ordering::Relaxed)
+    }
 }
 
 /// The publishes of a channel's open transaction, which count until they are taken out or dropped.
@@ -63,6 +69,10 @@ pub(super) struct Transaction {
 impl Transaction {
     pub(super) fn new(held: &HeldBytes) -> Self {
         Self { publishes: Vec::new(), routes: HashSet::new(), bytes: 0, held: held.clone() }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Adds a publish; or says why that would be too much.
@@ -103,6 +113,7 @@ pub(super) struct Commit {
     pub(super) settlements: Vec<Settlement>,
     /// Counts them until they are sent.
     pub(super) _held: Option<Transaction>,
+    pub(super) _earmark: Earmark,
 }
 
 impl Drop for Transaction {

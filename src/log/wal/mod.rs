@@ -91,8 +91,9 @@ impl WalFile {
     pub(super) fn make(disk: &dyn Storage, sequence: u64, bytes: u64, fresh: Fresh) -> Result<Self, PrepareError> {
         let path = path(sequence);
         let made = disk.create(&path).and_then(|file| {
-            let is_allocated = fresh == Fresh::Allocated && file.allocate(round_up(bytes.max(BLOCK)))?;
-            if !is_allocated {
+            // Also before zeros: on a full disk they would be written in vain with each attempt.
+            let is_allocated = file.allocate(round_up(bytes.max(BLOCK)))?;
+            if fresh == Fresh::Zeroed || !is_allocated {
                 fill(&*file, 0, bytes)?;
             }
             // A file that has a header is complete.

@@ -681,8 +681,11 @@ impl Cluster {
 
     /// For the log, and for whoever asks this node anything meanwhile.
     fn why_nobody_leads(&self) -> String {
-        let there: Vec<String> =
-            self.nodes().into_iter().filter(|node| node.is_running).map(|node| node.name).collect();
+        let named = |node: ClusterNode| {
+            let is_short = node.report.map_or_else(|| self.log.is_short(), |report| report.facts.disk_alarm);
+            node.name + if is_short { " (low on disk)" } else { "" }
+        };
+        let there: Vec<String> = self.nodes().into_iter().filter(|node| node.is_running).map(named).collect();
         let refused = |(node, why): (&u16, &String)| format!("; {} refuses it: {why}", self.name_of(Node(*node)));
         let refusals: String = self.refusals.lock().iter().map(refused).collect();
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));

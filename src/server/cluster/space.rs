@@ -13,10 +13,27 @@ use super::{Cluster, data};
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two looks at that.
 const LOOK: Duration = Duration::from_millis(500);
-/// Bytes above its limit that are to be free by it, at least: room for the WAL and the reserve.
+/// Bytes that are to be free by it, at least: room for the WAL and the reserve.
 const GAIN_MIN: u64 = 64 << 20;
+/// Bytes that a node that follows needs besides messages: it writes again what is not committed when a file is full.
+const MARGIN: u64 = 16 << 20;
+/// Bytes by which its report may be behind, at most. Beyond that the same messages may just lie differently there.
+const LAG_MAX: u64 = 256 << 20;
 
 impl Cluster {
+    /// Bytes that as many other nodes can take as this one needs for a majority; no bound where that is not known.
+    pub(in crate::server) fn others_space(&self) -> u64 {
+        let (nodes, live, position) = (self.nodes(), self.log.usage().live, self.position());
+        let space = |report: &NodeReport| {
+            let had = report.live_bytes.filter(|_| report.position < position).unwrap_or(live);
+            report.facts.disk_free.saturating_sub(MARGIN + live.saturating_sub(had).min(LAG_MAX))
+        };
+        let mut all: Vec<u64> =
+            voters(&nodes).filter(|node| node.is_running).flat_map(|node| &node.report).map(space).collect();
+        all.sort_unstable_by(|one, other| other.cmp(one));
+        (voters(&nodes).count() / 2).checked_sub(1).and_then(|last| all.get(last).copied()).unwrap_or(u64::MAX)
+    }
+
     /// Tells the others of a disk alarm that is new: until the next report a fast disk takes more than its limit leaves.
     pub(super) fn look_at_disk(&self) {
         let is_short = |limit| self.log.is_short() || alarms::is_below(&self.data_dir, limit);
@@ -31,6 +48,8 @@ impl Cluster {
 pub(super) struct Clog {
     since: Option<Instant>,
     looked: Option<Instant>,
+    /// The most bytes that the node that leads has had meanwhile.
+    most_needed: u64,
 }
 
 impl Clog {
@@ -44,11 +63,14 @@ impl Clog {
             return false;
         }
         let now = *self.looked.insert(Instant::now());
-        // One that is being filled would only come to the same point again.
-        let holds = cluster.log.is_short()
-            && data::is_whole(&cluster.log)
-            && cluster.copies(&cluster.members()) == Copies::There
-            && is_clogged(&cluster.own_report(), &cluster.nodes());
+        let (own, nodes) = (cluster.own_report(), cluster.nodes());
+        let needed = needed_instead(&own, &nodes);
+        self.most_needed = self.most_needed.max(nodes.iter().find_map(leaders_bytes).unwrap_or(0));
+        let holds = needed.is_some_and(|needed| match data::is_whole(&cluster.log) {
+            true => cluster.copies(&cluster.members()) == Copies::There,
+            // It is being filled, and would only come to the same point again unless there is less to get by now.
+            false => needed < self.most_needed / 4 * 3,
+        }) && cluster.log.is_short();
         self.since = self.since.or(Some(now)).filter(|_| holds);
         let has_lasted = self.since.is_some_and(|since| now - since >= PATIENCE);
         if has_lasted {
@@ -60,16 +82,22 @@ impl Clog {
     }
 }
 
-/// Whether most voters are well and ahead of a node, and what they have would leave room on its disk, a quarter at least.
-fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
-    let voters = || nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes));
-    let heard = voters().filter(|node| node.is_running).filter_map(|node| node.report.as_ref());
-    let well: Vec<_> = heard.filter(|report| !report.facts.disk_alarm && report.position > own.position).collect();
-    // Only the node that leads tells the cluster's name.
-    let needed = well.iter().find(|report| report.cluster.is_some()).and_then(|leader| leader.live_bytes);
-    let (Some(needed), Some(kept)) = (needed, own.live_bytes) else { return false };
-    well.len() > voters().count() / 2
-        && kept.saturating_sub(needed) >= (kept / 4).max(own.facts.disk_limit.saturating_add(GAIN_MIN))
+/// What a node has, if it is the one that leads: only that tells the cluster's name.
+fn leaders_bytes(node: &ClusterNode) -> Option<u64> {
+    node.report.as_ref().filter(|report| node.is_running && report.cluster.is_some())?.live_bytes
+}
+
+/// Bytes that a node would get in place of its own, if most voters are well and ahead of it, and that is a quarter less at least.
+fn needed_instead(own: &NodeReport, nodes: &[ClusterNode]) -> Option<u64> {
+    let is_well = |report: &NodeReport| !report.facts.disk_alarm && report.position > own.position;
+    let well = || voters(nodes).filter(|node| node.is_running && node.report.as_ref().is_some_and(is_well));
+    let (needed, kept) = (well().find_map(leaders_bytes)?, own.live_bytes?);
+    (well().count() > voters(nodes).count() / 2 && kept.saturating_sub(needed) >= GAIN_MIN.max(kept / 4))
+        .then_some(needed)
+}
+
+fn voters(nodes: &[ClusterNode]) -> impl Iterator<Item = &ClusterNode> {
+    nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes))
 }
 
 #[cfg(test)]
@@ -109,7 +137,7 @@ mod tests {
                 }
             };
             let nodes: Vec<_> = others.split(' ').chain(["own"]).map(node).collect();
-            assert_eq!(is_clogged(&report(10, kept), &nodes), expected, "{others} {kept} {needed}");
+            assert_eq!(needed_instead(&report(10, kept), &nodes).is_some(), expected, "{others} {kept} {needed}");
         }
     }
 }

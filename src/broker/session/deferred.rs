@@ -1,0 +1,147 @@
+//! Publishes that wait for space on the disks, and the requests behind them. Acknowledgements overtake them, as during an alarm.
+
+use std::collections::VecDeque;
+
+use crate::model::exception::{Exception, ReplyCode};
+use crate::model::ids::Timestamp;
+use crate::model::request::{Ask, Event, Request};
+use crate::model::stream::StreamOrder;
+
+use super::super::headroom::Waiter;
+use super::{Pacing, Session, Transaction};
+
+/// With so many bytes of headroom nobody adds up what requests need.
+const PLENTY: u64 = 4 << 30;
+/// Requests other than publishes that may wait before no more are read. Publishes are held back by the alarm that comes of the wait.
+const OTHERS_MAX: usize = 256;
+/// Bytes of a transaction that waits for space. A larger one is refused: all publishers would wait with it, perhaps for ever.
+const TRANSACTION_MAX: u64 = 32 << 20;
+
+pub(super) struct Deferred {
+    /// Never empty.
+    requests: VecDeque<Request>,
+    /// Those that publish nothing.
+    others: usize,
+    /// Those that nothing overtakes.
+    barriers: usize,
+    has_end: bool,
+    _waiter: Waiter,
+}
+
+/// Bytes of the messages in a request.
+fn published(request: &Request) -> u64 {
+    if let Request::Publish(publish) = request {
+        publish.message.cost() as u64
+    } else if let Request::OrderOfStream { order, .. } = request
+        && let StreamOrder::Append(append) = &**order
+    {
+        append.entries.cost() as u64
+    } else {
+        0
+    }
+}
+
+/// Whether a later acknowledgement may be about what the request brings about. A channel that has asked sends none until it is answered.
+fn is_barrier(request: &Request) -> bool {
+    matches!(request, Request::Settle(_) | Request::CloseChannel(_) | Request::CloseConnection)
+}
+
+impl Session {
+    /// Whether requests wait for space: then [`Self::go_on_with_deferred`] is to be called now and then.
+    #[must_use]
+    pub fn defers(&self) -> bool {
+        self.deferred.is_some()
+    }
+
+    /// Whether more requests may wait behind those.
+    #[must_use]
+    pub fn can_defer_more(&self) -> bool {
+        self.deferred.as_ref().is_none_or(|deferred| deferred.others < OTHERS_MAX)
+    }
+
+    /// Whether the end of the connection is among them.
+    #[must_use]
+    pub fn defers_its_end(&self) -> bool {
+        self.deferred.as_ref().is_some_and(|deferred| deferred.has_end)
+    }
+
+    /// Whether all of them can be handled, whichever transactions they commit.
+    #[inline]
+    pub(super) fn has_headroom_for(&self, requests: &[Request]) -> bool {
+        let left = self.headroom_left();
+        !self.defers()
+            && (left >= PLENTY || requests.iter().map(published).sum::<u64>() + self.held_bytes.own() <= left)
+    }
+
+    fn headroom_left(&self) -> u64 {
+        self.broker.headroom().left().saturating_sub(self.gathered as u64)
+    }
+
+    /// Bytes that a request has the log write.
+    fn needs(&self, request: &Request) -> u64 {
+        let Request::Ask { channel, ask: Ask::Commit { .. } } = request else { return published(request) };
+        self.channels.get(&channel.serial).and_then(|state| state.transaction.as_ref()).map_or(0, Transaction::bytes)
+    }
+
+    /// Handles a request, or has it wait.
+    #[cold]
+    pub(super) fn handle_or_defer(&mut self, request: Request, events: &mut Vec<Event>) {
+        let is_next = self.deferred.as_ref().is_none_or(|deferred| {
+            matches!(request, Request::DeliveriesSent { .. }) && !deferred.has_end
+                || matches!(request, Request::Settle(_)) && deferred.barriers == 0
+        });
+        let Some(request) = (if is_next { self.handle_if_it_fits(request, events) } else { Some(request) }) else {
+            return;
+        };
+        let deferred = self.deferred.get_or_insert_with(|| {
+            let _waiter = self.broker.headroom().wait();
+            Box::new(Deferred { requests: VecDeque::new(), others: 0, barriers: 0, has_end: false, _waiter })
+        });
+        deferred.others += usize::from(published(&request) == 0);
+        deferred.barriers += usize::from(is_barrier(&request));
+        deferred.has_end |= matches!(request, Request::CloseConnection);
+        deferred.requests.push_back(request);
+    }
+
+    /// Returns the request if it has to wait.
+    fn handle_if_it_fits(&mut self, request: Request, events: &mut Vec<Event>) -> Option<Request> {
+        let (needs, space) = (self.needs(&request), self.broker.headroom().space());
+        let can_wait = self.pacing == Pacing::ByCredit;
+        let refused = match &request {
+            Request::Ask { channel, .. } if needs > TRANSACTION_MAX => Some(*channel),
+            Request::Publish(publish) if !can_wait => Some(publish.channel),
+            _ => None,
+        };
+        if let Some(channel) = refused.filter(|_| needs > space) {
+            let text = format!("low on disk: there is space for {space} bytes of messages, not for {needs}");
+            self.refuse(channel, Exception::new(ReplyCode::ResourceError, text), events);
+        } else if can_wait && needs > self.headroom_left() {
+            return Some(request);
+        } else if self.is_waiting() {
+            self.hold(std::iter::once(request));
+        } else {
+            self.handle(request, events);
+        }
+        None
+    }
+
+    /// Handles what has waited, as far as there is space and credit; the next `submit` pushes that.
+    pub fn go_on_with_deferred(&mut self, events: &mut Vec<Event>, now: Timestamp) {
+        let Some(mut deferred) = self.deferred.take() else { return };
+        (self.now, self.has_gathered) = (now, true);
+        self.refresh();
+        while !self.is_waiting()
+            && self.has_credit()
+            && let Some(request) = deferred.requests.pop_front()
+        {
+            let (is_other, is_barrier) = (published(&request) == 0, is_barrier(&request));
+            if let Some(request) = self.handle_if_it_fits(request, events) {
+                deferred.requests.push_front(request);
+                break;
+            }
+            deferred.others -= usize::from(is_other);
+            deferred.barriers -= usize::from(is_barrier);
+        }
+        self.deferred = Some(deferred).filter(|deferred| !deferred.requests.is_empty());
+    }
+}
