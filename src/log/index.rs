@@ -45,6 +45,12 @@ impl Run {
         let share = u128::from(self.bytes) * u128::from(self.live) / u128::from(self.entries.max(1));
         u64::try_from(share).unwrap_or(u64::MAX).min(self.bytes)
     }
+
+    /// Likewise, how many more they would take if each had its own payload.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        let alone: u64 = self.places.iter().map(ChunkPlace::read_length).sum();
+        alone.saturating_sub(self.bytes) / self.entries.max(1) * self.live
+    }
 }
 
 #[derive(Debug, Default)]

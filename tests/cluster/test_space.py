@@ -106,9 +106,15 @@ def test_the_node_with_the_smallest_disk_is_back_when_the_backlog_is_gone():
         channel.confirm_delivery()
         channel.queue_declare("stays", durable=True)
         channel.basic_publish("", "stays", b"kept", PERSISTENT)
+        fanout = "--name fan --exchange fanout --queues 10 --size 64KiB --consumers 0 --confirms 10 --messages 480"
+        subprocess.run(perf(leader, fanout), check=True, capture_output=True)
         flood(leader, 1)
         assert "no room for what" in cluster.says(small.name)
         connect(leader.amqp).channel().queue_delete("perf-0")
+        time.sleep(13)
+        assert "gets everything anew" not in cluster.says(small.name), "ten copies would not fit"
+        for number in range(9):
+            channel.queue_delete(f"fan-{number}")
         eventually(lambda: "gets everything anew" in cluster.says(small.name), True, seconds=40)
         eventually(lambda: get(leader, f"nodes/rabbit@{small.name}").get("disk_free_alarm"), False)
         cluster.wait_for_voters(3)
@@ -127,7 +133,8 @@ def test_a_node_that_had_no_room_for_being_filled_begins_again():
         flood(leader, 1)
         cluster.start(small.name)
         eventually(lambda: "no room for what" in cluster.says(small.name), True, seconds=30)
-        time.sleep(2)
+        # Until it has used up its reserve as well.
+        time.sleep(8)
         connect(leader.amqp).channel().queue_delete("perf-0")
         cluster.wait_for_voters(3, seconds=40)
 
@@ -145,11 +152,12 @@ def test_first_messages_wait_for_space_and_acknowledgements_overtake_them():
         for channel in others:
             channel.basic_publish("", "late", bytes(8 << 20), PERSISTENT)
         eventually(lambda: "more is published than the disks can take" in cluster.says("a"), True)
-        for channel in (holder, leaver):
+        for channel in (holder.connection.channel(), leaver):
             channel.basic_publish("", "late", bytes(15 << 20), PERSISTENT)
         leaver.connection._impl._send_connection_close(200, "")
         with pytest.raises(pika.exceptions.StreamLostError):
             leaver.connection.sleep(10)
+        holder.basic_qos(prefetch_count=1)
         holder.basic_ack(method.delivery_tag, multiple=True)
         eventually(lambda: get(node, "queues/%2F/late")["messages"], 13, seconds=30)
 

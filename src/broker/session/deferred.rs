@@ -1,10 +1,10 @@
-//! Publishes that wait for space on the disks, and the requests behind them. Acknowledgements overtake them, as during an alarm.
+//! Publishes that wait for space on the disks, and the requests behind them. Acknowledgements and other channels overtake them, as during an alarm.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::Timestamp;
-use crate::model::request::{Ask, Event, Request};
+use crate::model::request::{Ask, Event, PublishRequest, Request, Settlement};
 use crate::model::stream::StreamOrder;
 
 use super::super::headroom::Waiter;
@@ -22,8 +22,9 @@ pub(super) struct Deferred {
     requests: VecDeque<Request>,
     /// Those that publish nothing.
     others: usize,
-    /// Those that nothing overtakes.
-    barriers: usize,
+    /// The numbers of the channels that have had one among them, and of those that have had their end there.
+    channels: BTreeSet<u16>,
+    closing: BTreeSet<u16>,
     has_end: bool,
     _waiter: Waiter,
 }
@@ -41,9 +42,45 @@ fn published(request: &Request) -> u64 {
     }
 }
 
-/// Whether a later acknowledgement may be about what the request brings about. A channel that has asked sends none until it is answered.
-fn is_barrier(request: &Request) -> bool {
-    matches!(request, Request::Settle(_) | Request::CloseChannel(_) | Request::CloseConnection)
+/// The number of the channel in whose order a request stands. Not its serial: queues know channels by their numbers.
+fn channel_of(request: &Request) -> Option<u16> {
+    match request {
+        Request::Publish(PublishRequest { channel, .. })
+        | Request::Ask { channel, .. }
+        | Request::OpenChannel(channel)
+        | Request::CloseChannel(channel) => Some(channel.number),
+        _ => None,
+    }
+}
+
+impl Deferred {
+    fn new(waiter: Waiter) -> Self {
+        let (requests, channels, closing) = Default::default();
+        Self { requests, others: 0, channels, closing, has_end: false, _waiter: waiter }
+    }
+
+    fn push(&mut self, request: Request) {
+        self.others += usize::from(published(&request) == 0);
+        self.channels.extend(channel_of(&request));
+        self.closing.extend(channel_of(&request).filter(|_| matches!(request, Request::CloseChannel(_))));
+        self.has_end |= matches!(request, Request::CloseConnection);
+        self.requests.push_back(request);
+    }
+
+    /// Whether a request that needs no space goes before them.
+    fn lets_pass(&self, request: &Request) -> bool {
+        match request {
+            _ if self.has_end => false,
+            Request::DeliveriesSent { .. } | Request::UpdateSecret(_) => true,
+            // A client of the stream protocol has no channels, and one order.
+            _ if self.channels.is_empty() => false,
+            // A channel that has asked something acknowledges nothing until it is answered.
+            Request::Settle(Settlement { consumer, .. })
+            | Request::Progress { consumer, .. }
+            | Request::CheckConsumer { consumer, .. } => !self.closing.contains(&consumer.channel),
+            _ => channel_of(request).is_some_and(|number| !self.channels.contains(&number)),
+        }
+    }
 }
 
 impl Session {
@@ -86,21 +123,12 @@ impl Session {
     /// Handles a request, or has it wait.
     #[cold]
     pub(super) fn handle_or_defer(&mut self, request: Request, events: &mut Vec<Event>) {
-        let is_next = self.deferred.as_ref().is_none_or(|deferred| {
-            matches!(request, Request::DeliveriesSent { .. }) && !deferred.has_end
-                || matches!(request, Request::Settle(_)) && deferred.barriers == 0
-        });
-        let Some(request) = (if is_next { self.handle_if_it_fits(request, events) } else { Some(request) }) else {
-            return;
-        };
-        let deferred = self.deferred.get_or_insert_with(|| {
-            let _waiter = self.broker.headroom().wait();
-            Box::new(Deferred { requests: VecDeque::new(), others: 0, barriers: 0, has_end: false, _waiter })
-        });
-        deferred.others += usize::from(published(&request) == 0);
-        deferred.barriers += usize::from(is_barrier(&request));
-        deferred.has_end |= matches!(request, Request::CloseConnection);
-        deferred.requests.push_back(request);
+        let is_next =
+            self.deferred.as_ref().is_none_or(|deferred| self.needs(&request) == 0 && deferred.lets_pass(&request));
+        let left = if is_next { self.handle_if_it_fits(request, events) } else { Some(request) };
+        if let Some(request) = left {
+            self.deferred.get_or_insert_with(|| Box::new(Deferred::new(self.broker.headroom().wait()))).push(request);
+        }
     }
 
     /// Returns the request if it has to wait.
@@ -134,13 +162,12 @@ impl Session {
             && self.has_credit()
             && let Some(request) = deferred.requests.pop_front()
         {
-            let (is_other, is_barrier) = (published(&request) == 0, is_barrier(&request));
+            let is_other = published(&request) == 0;
             if let Some(request) = self.handle_if_it_fits(request, events) {
                 deferred.requests.push_front(request);
                 break;
             }
             deferred.others -= usize::from(is_other);
-            deferred.barriers -= usize::from(is_barrier);
         }
         self.deferred = Some(deferred).filter(|deferred| !deferred.requests.is_empty());
     }

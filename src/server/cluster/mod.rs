@@ -798,7 +798,9 @@ impl Cluster {
         let cluster = self.house.get().map(|house| (house.names)());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
-        report.live_bytes = Some(self.log.usage().live);
+        let live = self.log.usage().live;
+        let is_asked = cluster.is_some() && self.reports.lock().values().any(|(other, _)| other.facts.disk_alarm);
+        (report.live_bytes, report.filling_bytes) = (Some(live), is_asked.then(|| live + self.log.saved_bytes()));
         NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
     }
 

@@ -150,6 +150,7 @@ impl Observer {
             can_leave: false,
             since: None,
             live_bytes: None,
+            filling_bytes: None,
         }
     }
 

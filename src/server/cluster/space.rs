@@ -48,8 +48,6 @@ impl Cluster {
 pub(super) struct Clog {
     since: Option<Instant>,
     looked: Option<Instant>,
-    /// The most bytes that the node that leads has had meanwhile.
-    most_needed: u64,
 }
 
 impl Clog {
@@ -63,14 +61,9 @@ impl Clog {
             return false;
         }
         let now = *self.looked.insert(Instant::now());
-        let (own, nodes) = (cluster.own_report(), cluster.nodes());
-        let needed = needed_instead(&own, &nodes);
-        self.most_needed = self.most_needed.max(nodes.iter().find_map(leaders_bytes).unwrap_or(0));
-        let holds = needed.is_some_and(|needed| match data::is_whole(&cluster.log) {
-            true => cluster.copies(&cluster.members()) == Copies::There,
-            // It is being filled, and would only come to the same point again unless there is less to get by now.
-            false => needed < self.most_needed / 4 * 3,
-        }) && cluster.log.is_short();
+        // One that is being filled knows of no members, and counts for nothing.
+        let is_dispensable = !data::is_whole(&cluster.log) || cluster.copies(&cluster.members()) == Copies::There;
+        let holds = cluster.log.is_short() && is_dispensable && is_clogged(&cluster.own_report(), &cluster.nodes());
         self.since = self.since.or(Some(now)).filter(|_| holds);
         let has_lasted = self.since.is_some_and(|since| now - since >= PATIENCE);
         if has_lasted {
@@ -82,18 +75,14 @@ impl Clog {
     }
 }
 
-/// What a node has, if it is the one that leads: only that tells the cluster's name.
-fn leaders_bytes(node: &ClusterNode) -> Option<u64> {
-    node.report.as_ref().filter(|report| node.is_running && report.cluster.is_some())?.live_bytes
-}
-
-/// Bytes that a node would get in place of its own, if most voters are well and ahead of it, and that is a quarter less at least.
-fn needed_instead(own: &NodeReport, nodes: &[ClusterNode]) -> Option<u64> {
-    let is_well = |report: &NodeReport| !report.facts.disk_alarm && report.position > own.position;
-    let well = || voters(nodes).filter(|node| node.is_running && node.report.as_ref().is_some_and(is_well));
-    let (needed, kept) = (well().find_map(leaders_bytes)?, own.live_bytes?);
-    (well().count() > voters(nodes).count() / 2 && kept.saturating_sub(needed) >= GAIN_MIN.max(kept / 4))
-        .then_some(needed)
+/// Whether most voters are well and ahead of a node, and it would get a quarter less than it has, at least.
+fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
+    let heard = voters(nodes).filter(|node| node.is_running).flat_map(|node| &node.report);
+    let well: Vec<_> = heard.filter(|report| !report.facts.disk_alarm && report.position > own.position).collect();
+    let Some((needed, kept)) = well.iter().find_map(|report| report.filling_bytes).zip(own.live_bytes) else {
+        return false;
+    };
+    well.len() > voters(nodes).count() / 2 && kept.saturating_sub(needed) >= GAIN_MIN.max(kept / 4)
 }
 
 fn voters(nodes: &[ClusterNode]) -> impl Iterator<Item = &ClusterNode> {
@@ -123,9 +112,9 @@ mod tests {
             ("leader well away full", 1000, 0, false),
         ] {
             let node = |word: &str| {
-                let mut report = report(if word == "behind" { 9 } else { 11 }, needed);
+                let mut report = report(if word == "behind" { 9 } else { 11 }, 0);
                 report.facts.disk_alarm = word == "full";
-                report.cluster = (word == "leader").then(Default::default);
+                report.filling_bytes = (word == "leader").then_some(needed << 20);
                 ClusterNode {
                     name: word.to_owned(),
                     address: String::new(),
@@ -137,7 +126,7 @@ mod tests {
                 }
             };
             let nodes: Vec<_> = others.split(' ').chain(["own"]).map(node).collect();
-            assert_eq!(needed_instead(&report(10, kept), &nodes).is_some(), expected, "{others} {kept} {needed}");
+            assert_eq!(is_clogged(&report(10, kept), &nodes), expected, "{others} {kept} {needed}");
         }
     }
 }
