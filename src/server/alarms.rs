@@ -108,11 +108,15 @@ impl Alarms {
         self.causes.load(Ordering::Acquire) & cause as u8 != 0
     }
 
-    /// Whether publishers are blocked for want of memory here, and of disk.
+    /// Whether publishers are blocked for want of memory here, and of disk. Headroom counts whoever lacks it: no other node knows of that.
     pub(super) fn are_set(&self) -> (bool, bool) {
-        let memory = self.holds(Cause::Memory);
+        (self.holds(Cause::Memory), self.holds(Cause::Headroom) || self.is_own_disk_short())
+    }
+
+    /// Whether that is for the disk of this node, so that another one might lead better.
+    pub(super) fn is_own_disk_short(&self) -> bool {
         let lacks_headroom = self.holds(Cause::Headroom) && self.is_fullest.load(Ordering::Relaxed);
-        (memory, lacks_headroom || self.causes.load(Ordering::Acquire) & OWN_DISK != 0)
+        lacks_headroom || self.causes.load(Ordering::Acquire) & OWN_DISK != 0
     }
 
     /// Every cause by name, and whether it holds.

@@ -578,7 +578,7 @@ fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Manageme
         broker: Arc::clone(&shared.broker),
         clock: shared.clock,
         names: Box::new(move || named.cluster_names()),
-        is_short: Box::new(move || watched.alarms.are_set().1),
+        is_short: Box::new(move || watched.alarms.is_own_disk_short()),
         is_drained: Box::new(move || {
             serving.listening.state().drained
                 && serving.broker.registry.all().iter().all(|connection| connection.id.node() != own)

@@ -11,7 +11,7 @@ import pytest
 
 import network
 from nodes import BINARY, Cluster, Node, get
-from test_operation import eventually, one_that
+from test_operation import ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
 pytestmark = pytest.mark.skipif(bool(reason := network.why_not()), reason=str(reason))
@@ -172,3 +172,16 @@ def test_a_transaction_that_is_larger_than_the_disk_is_refused_as_a_whole():
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="506.*low on disk"):
             channel.tx_commit()
         assert connect(cluster.nodes["a"].amqp).channel().basic_get("q")[0] is None
+
+
+def test_the_health_check_fails_while_a_publish_waits_for_disks_that_are_above_their_limits():
+    with on_small_disks("abc", "--set", "storage.disk_free_limit=1MiB") as cluster:
+        leader = cluster.leader()
+        for node in set(cluster.running()) - {leader}:
+            resize(node, 60)
+            eventually(lambda node=node: get(leader, f"nodes/rabbit@{node.name}")["disk_free"] < 30 << 20, True)
+        # Until the node that leads has looked again.
+        time.sleep(1)
+        with running(perf(leader, "--size 15MiB --consumers 0 --confirms 1 --duration 100")):
+            eventually(lambda: "more is published than the disks can take" in cluster.says(leader.name), True)
+            assert ctl(leader, "check_alarms").returncode != 0

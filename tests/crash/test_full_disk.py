@@ -165,8 +165,8 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
         broker.start()
         keep_full(broker, filler)
         # It says that it is full, ...
-        blocked = Blocked(broker)
-        assert blocked.reason() == "low on disk"
+        leaving = Blocked(broker)
+        assert leaving.reason() == "low on disk"
         # ... and serves consumers, whose acknowledgements count.
         take(broker, range(life * 10, life * 10 + 10))
     delete_in_vain = pika.BlockingConnection(pika.URLParameters(broker.url))
@@ -179,6 +179,8 @@ def test_a_broker_that_finds_the_disk_full_starts_and_goes_on(small_disk, end):
     assert blocked.reason() == "low on disk"
     filler.unlink()
     blocked.wait_for_the_end()
+    # Not before: pika closes its channel first, and that waits behind the publish.
+    leaving.wait_for_the_end()
     take(broker, range(20, confirmed))
     again = Publisher(broker)
     again.start()
