@@ -325,17 +325,21 @@ impl Batch {
         self.changes.push(LogChange::Cut { log, from });
     }
 
-    /// Adds entries of a group that another member has sent without their proposals, as records. All proposals before are
-    /// committed.
+    /// Adds entries of a group that another member has sent without their proposals, as records; some may have the payload of the
+    /// one before. All proposals before are committed.
     ///
     /// # Errors
     ///
     /// When something in there is no entry of this group. Nothing was added.
     pub fn stage(&mut self, group: LogId, records: &[u8]) -> Result<(), RecordError> {
         let (mut at, mut table, mut changes) = (0, Vec::new(), Vec::new());
+        let mut last_entry = None;
         while at < records.len() {
             let header = entry::read(&records[at..])?;
-            if header.head.log.group() != group || header.kind != RecordKind::Entry {
+            last_entry = if header.kind == RecordKind::Entry { Some(at) } else { last_entry };
+            let is_again =
+                header.kind == RecordKind::Again && last_entry.is_some_and(|it| at - it == header.back as usize);
+            if header.head.log.group() != group || !(header.kind == RecordKind::Entry || is_again) {
                 return Err(RecordError::Kind(header.kind as u8));
             }
             table.extend_from_slice(&records[at..at + TABLE_ENTRY]);

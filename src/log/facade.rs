@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::batch::Range;
 use super::entry::{LogId, RecordKind, Stored};
 use super::flush::FlushSource;
-use super::index::{Extent, LogState, Run};
+use super::index::{Extent, LogState};
 use super::segment::{self, Reference};
 use super::state::{Full, Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
@@ -267,12 +267,6 @@ impl Log {
         let (segments, live) = state.index.usage();
         let filed: u64 = state.index.streams.iter().filter_map(|log| state.index.files(*log)).map(Files::bytes).sum();
         Usage { wal: state.wal.bytes(), segments: segments + filed, live: live + filed }
-    }
-
-    /// Bytes that live entries save by sharing payloads, about. That takes a walk through the whole index.
-    #[must_use]
-    pub fn saved_bytes(&self) -> u64 {
-        self.shared.state.lock().index.logs.values().flat_map(|log| &log.runs).map(Run::saved_bytes).sum()
     }
 
     /// Bytes of memory that it takes to know what lives where.

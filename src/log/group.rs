@@ -445,8 +445,8 @@ impl Index {
     pub(super) fn is_of_group(&self, header: &Header) -> bool {
         match header.kind {
             RecordKind::Promise | RecordKind::Members | RecordKind::Cut | RecordKind::Installed => true,
-            RecordKind::Entry => self.is_grouped(header.head.log),
-            RecordKind::Again | RecordKind::Settled | RecordKind::Delivered => false,
+            RecordKind::Entry | RecordKind::Again => self.is_grouped(header.head.log),
+            RecordKind::Settled | RecordKind::Delivered => false,
             RecordKind::Dropped | RecordKind::Proposal | RecordKind::Reference | RecordKind::Payload => false,
         }
     }

@@ -45,12 +45,6 @@ impl Run {
         let share = u128::from(self.bytes) * u128::from(self.live) / u128::from(self.entries.max(1));
         u64::try_from(share).unwrap_or(u64::MAX).min(self.bytes)
     }
-
-    /// Likewise, how many more they would take if each had its own payload.
-    pub(super) fn saved_bytes(&self) -> u64 {
-        let alone: u64 = self.places.iter().map(ChunkPlace::read_length).sum();
-        alone.saturating_sub(self.bytes) / self.entries.max(1) * self.live
-    }
 }
 
 #[derive(Debug, Default)]
@@ -434,32 +428,38 @@ impl Index {
         self.dropped_files.contains_key(&log) || others.any(|(_, segment)| segment.logs.contains(log.0))
     }
 
-    /// Where entries of a log lie, ascending.
+    /// Whether a segment has entries or a checkpoint of a log.
+    pub(super) fn has_something_of(&self, segment: u64, log: LogId) -> bool {
+        self.segments.get(&segment).is_some_and(|segment| segment.logs.contains(log.0))
+    }
+
+    /// The runs of a log that reach an index or lie behind it.
+    pub(super) fn runs_from(&self, log: LogId, first: u64) -> &[Run] {
+        let runs = self.logs.get(&log).map_or(&[][..], |state| &state.runs);
+        &runs[runs.partition_point(|run| run.last < first)..]
+    }
+
+    /// Where entries of a log lie from an index on, ascending.
+    pub(super) fn extents_from(&self, log: LogId, first: u64) -> impl Iterator<Item = Extent> {
+        self.runs_from(log, first).iter().flat_map(move |run| {
+            let places = &run.places[run.places.partition_point(|place| place.last < first)..];
+            places.iter().map(|place| Extent { segment: run.segment, place: *place })
+        })
+    }
+
+    /// The same up to another.
     pub(super) fn extents(&self, log: LogId, first: u64, last: u64) -> Vec<Extent> {
-        let Some(state) = self.logs.get(&log) else { return Vec::new() };
-        let start = state.runs.partition_point(|run| run.last < first);
-        let runs = state.runs[start..].iter().take_while(|run| run.first <= last);
-        let mut extents = Vec::new();
-        for run in runs {
-            let start = run.places.partition_point(|place| place.last < first);
-            let places = run.places[start..].iter().take_while(|place| place.first <= last);
-            extents.extend(places.map(|place| Extent { segment: run.segment, place: *place }));
-        }
-        extents
+        self.extents_from(log, first).take_while(|extent| extent.place.first <= last).collect()
     }
 
     /// The last index of a read from `first` on that brings about so many bytes; where sizes are not known, so many entries.
     pub(super) fn reach(&self, log: LogId, first: u64, bytes_max: u64) -> u64 {
         let Some(state) = self.logs.get(&log) else { return first };
-        let start = state.runs.partition_point(|run| run.last < first);
         let mut bytes = 0;
-        for run in &state.runs[start..] {
-            let start = run.places.partition_point(|place| place.last < first);
-            for place in &run.places[start..] {
-                bytes += u64::from(place.length) + u64::from(place.referred);
-                if bytes >= bytes_max {
-                    return place.last;
-                }
+        for Extent { place, .. } in self.extents_from(log, first) {
+            bytes += place.read_length();
+            if bytes >= bytes_max {
+                return place.last;
             }
         }
         let mut beyond = state.live.iter();

@@ -9,7 +9,7 @@ use super::abridged;
 use super::entry::{Header, LogId, RecordKind, put_record};
 use super::index::{Candidate, Extent, Survivors};
 use super::repair::{has_loss, rewritten};
-use super::segment::{self, ChunkPlace, Damage, Identity, Part, Reference, SHARED_MIN, SegmentWriter, Written};
+use super::segment::{self, ChunkPlace, Damage, Identity, Part, Reference, SegmentWriter, Written};
 use super::state::Shared;
 use super::storage::File;
 use super::{CommitError, LogError, Report, Severity};
@@ -381,15 +381,13 @@ impl<'a> Copying<'a> {
 }
 
 impl Found {
-    /// Notes the payload if others may have it: what a reference leads to, or what a WAL file has that references lead to.
+    /// Notes the payload if others may have it.
     fn look_for_payload(&mut self, segment: u64, place: &ChunkPlace, bytes: &Bytes) {
         self.reference = Reference::of(&self.header, &bytes[self.range.clone()]);
-        let payload = self.range.start + self.header.payload_start..self.range.end;
-        if let Some(reference) = &self.reference {
-            self.place = Some((segment, reference.part, reference.offset));
-        } else if place.part == Part::Wal && payload.len() >= SHARED_MIN {
-            self.place = Some((segment, Part::Wal, place.offset + payload.start as u64));
-            self.payload = Some(bytes.slice(payload));
+        let shared = segment::shared_place(&self.header, place, bytes, self.range.clone());
+        self.place = shared.map(|(part, offset)| (segment, part, offset));
+        if self.place.is_some() && self.reference.is_none() {
+            self.payload = Some(bytes.slice(self.range.start + self.header.payload_start..self.range.end));
         }
     }
 }

@@ -33,6 +33,7 @@ mod repair;
 mod reserve;
 mod scrub;
 mod segment;
+mod sharers;
 mod state;
 pub mod storage;
 mod stream;

@@ -5,7 +5,7 @@
 //! admission: only if the flags say so: 0 u64, 8 u32, index u64. Who does not know the flag takes it for members of the past.
 //! outcome: base term u64, base index u64, settled u64, terms, members, logs
 //! logs:    count u32, that many: log u64, through u64, delivered u64, length u32, live set in Roaring's 64-bit format
-//! next:    count u32, that many: log u64, index u64
+//! next:    count u32, that many: log u64, index u64; then flags u8, which earlier releases neither write nor read
 //! terms:   count u32, that many: term u64, index u64
 //! members: index u64, length u32, that many bytes
 //! ```
@@ -22,6 +22,8 @@ use crate::model::narrow::narrow;
 const BROKEN: u8 = 1;
 /// The proposal that took the member in is behind the base.
 const JOINING: u8 = 2;
+/// Of [`NextEntries`].
+const SHARES: u8 = 1;
 
 /// What a group's logs are after some proposal, without their entries: for members who have the entries, and not the proposals.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -53,18 +55,23 @@ impl LogOutcome {
 
 /// Of each log of a group, the first entry that a member does not have. Logs that it does not know are not there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NextEntries(pub(super) BTreeMap<LogId, u64>);
+pub struct NextEntries {
+    pub(super) logs: BTreeMap<LogId, u64>,
+    /// It takes entries that have the payload of the one before.
+    pub(super) shares: bool,
+}
 
 impl NextEntries {
     /// For another member.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(4 + self.0.len() * 16);
-        put_length(&mut out, self.0.len());
-        for (log, next) in &self.0 {
+        let mut out = Vec::with_capacity(5 + self.logs.len() * 16);
+        put_length(&mut out, self.logs.len());
+        for (log, next) in &self.logs {
             put(&mut out, log.0);
             put(&mut out, *next);
         }
+        out.push(if self.shares { SHARES } else { 0 });
         out
     }
 
@@ -73,7 +80,19 @@ impl NextEntries {
     pub fn read(mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
         let count = take_length(rest)?;
-        (0..count).map(|_| Some((LogId(take(rest)?), take(rest)?))).collect::<Option<_>>().map(Self)
+        let logs = (0..count).map(|_| Some((LogId(take(rest)?), take(rest)?))).collect::<Option<_>>()?;
+        Some(Self { logs, shares: rest.first().is_some_and(|flags| flags & SHARES != 0) })
+    }
+
+    pub(super) fn of(&self, log: LogId) -> u64 {
+        self.logs.get(&log).copied().unwrap_or(1)
+    }
+
+    pub(super) fn set(&mut self, log: LogId, index: u64) {
+        // Or a log without progress would look like some.
+        if index != self.of(log) {
+            self.logs.insert(log, index);
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::chunks::{self, chunks_of};
 use super::entry::{HEADER_LENGTH, Head, Header, LogId, RecordKind, Stored, put_record};
 use super::facade::Log;
 use super::group::{GroupState, Place, Position, Promise};
-use super::index::Index;
+use super::index::{Extent, Index};
 use super::outcome::{LogOutcome, NextEntries, Outcome};
 use super::proposal::{Assembled, Assembly, Proposal};
 use super::segment::{self, StreamFile};
@@ -22,6 +22,9 @@ use super::{CommitError, LogError, RecoveredLog, Report, adopt};
 
 /// Proposals looked at for one read.
 const PROPOSALS_MAX: usize = 4096;
+
+/// Entries of a log, and the file that has them if it is one of a stream's own.
+type Wanted = (LogId, Range, Option<StreamFile>);
 
 /// What a member needs next.
 #[derive(Clone, Debug, PartialEq)]
@@ -56,7 +59,7 @@ impl Log {
     pub fn next_entries(&self, group: LogId) -> NextEntries {
         let state = self.shared().state.lock();
         let next = |log| (log, state.index.logs.get(&log).map_or(1, |state| state.next_index.max(1)));
-        NextEntries(state.index.logs_of_group(group).into_iter().map(next).collect())
+        NextEntries { logs: state.index.logs_of_group(group).into_iter().map(next).collect(), shares: true }
     }
 
     /// Whether a group that was dropped can begin anew under its number.
@@ -89,15 +92,28 @@ impl Log {
         }
         self.seal_outcome(group);
         let Some(next) = next else { return Ok(Some(Missing::Question)) };
-        let wanted = {
-            let state = self.shared().state.lock();
-            let wanted = state.index.entries_from(group, next, bytes_max as u64);
-            if wanted.is_empty() {
-                return Ok(state.outcome(group).map(Missing::Outcome));
+        let state = self.shared().state.lock();
+        let mut wanted = state.index.entries_from(group, next, bytes_max as u64);
+        let sharers = wanted.is_empty().then(|| state.index.sharers(group, next)).flatten();
+        if wanted.is_empty() && sharers.is_none() {
+            return Ok(state.outcome(group).map(Missing::Outcome));
+        }
+        drop(state);
+        if let Some(sharers) = sharers {
+            let mut behind = next.clone();
+            let records = self.shared_entries(&sharers, &mut behind, bytes_max)?;
+            if behind != *next {
+                return Ok(Some(Missing::Entries { records: records.into(), next: behind }));
             }
-            wanted
-        };
-        let (mut records, mut next) = (Vec::new(), next.clone());
+            let (log, last) = sharers.first_chunk();
+            wanted.push((log, Range { first: next.of(log), last }, None));
+        }
+        self.whole_entries(wanted, next.clone(), bytes_max).map(Some)
+    }
+
+    /// Reads entries log after log, each with its payload.
+    fn whole_entries(&self, wanted: Vec<Wanted>, mut next: NextEntries, bytes_max: usize) -> Result<Missing, LogError> {
+        let mut records = Vec::new();
         for (log, Range { first, mut last }, file) in wanted {
             let mut read = match file {
                 Some(file) => {
@@ -120,12 +136,12 @@ impl Log {
             for Stored { head, payload } in &read.entries {
                 put_record(&mut records, RecordKind::Entry, 0, head, payload);
             }
-            next.0.insert(log, last + 1);
+            next.set(log, last + 1);
             if file.is_some_and(|file| last < file.last) {
                 break;
             }
         }
-        Ok(Some(Missing::Entries { records: records.into(), next }))
+        Ok(Missing::Entries { records: records.into(), next })
     }
 
     /// Has the WAL file flushed soon if an outcome was installed in it: until then there is nothing to bring others as far.
@@ -227,17 +243,12 @@ impl Log {
 
 impl Index {
     /// Entries of a group's logs that are in segments and that somebody lacks, `bytes_max` of them or a little more; or the next files of
-    /// a stream.
-    fn entries_from(
-        &self,
-        group: LogId,
-        next: &NextEntries,
-        bytes_max: u64,
-    ) -> Vec<(LogId, Range, Option<StreamFile>)> {
+    /// a stream. For whoever shares payloads, those before the first chunk of each log that does.
+    fn entries_from(&self, group: LogId, next: &NextEntries, bytes_max: u64) -> Vec<Wanted> {
         let (mut wanted, mut bytes) = (Vec::new(), 0);
         for log in self.logs_of_group(group) {
             let Some(through) = self.logs.get(&log).map(|known| known.through) else { continue };
-            let first = next.0.get(&log).copied().unwrap_or(1);
+            let first = next.of(log);
             if let Some(file) = self.file_from(log, first) {
                 let mut room = bytes_max.saturating_sub(file.bytes);
                 let more = std::iter::successors(Some(file), |file| {
@@ -248,12 +259,12 @@ impl Index {
                 return more.map(|file| (log, Range { first, last: file.last }, Some(file))).collect();
             }
             let mut last = None;
-            for extent in self.extents(log, first, through) {
-                if bytes >= bytes_max {
+            for Extent { place, .. } in self.extents_from(log, first) {
+                if place.first > through || bytes >= bytes_max || next.shares && place.shares() {
                     break;
                 }
-                bytes += u64::from(extent.place.length) + u64::from(extent.place.referred);
-                last = Some(extent.place.last.min(through));
+                bytes += place.read_length();
+                last = Some(place.last.min(through));
             }
             wanted.extend(last.map(|last| (log, Range { first, last }, None)));
         }
@@ -392,7 +403,7 @@ fn unflushed(
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
         visit(shared, file, *place, &mut |assembled, header, payload| match assembled {
-            Assembled::Alone if header.kind == RecordKind::Entry && header.head.log.group() == group => {
+            Assembled::Alone if is_entry(header.kind) && header.head.log.group() == group => {
                 take(header, payload);
             }
             Assembled::Whole(parts) if same.iter().any(|(_, wanted, _)| *wanted == Some(parts.position())) => {

@@ -110,7 +110,7 @@ pub struct NodeReport {
     pub since: Option<u64>,
     /// Bytes on its disk that are still needed, as far as it knows. Earlier releases do not tell.
     pub live_bytes: Option<u64>,
-    /// What they take on a node that is filled, where messages share nothing; told by the node that leads while another is low on disk.
+    /// What they take on a node that is filled, told by the node that leads: as many, unless that is of a release which sends a message once for each queue.
     pub filling_bytes: Option<u64>,
 }
 

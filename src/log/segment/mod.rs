@@ -39,7 +39,7 @@ pub use self::name::STREAMS;
 use self::name::temporary_path;
 pub(super) use self::name::{Name, StreamFile, number_of, part_path, path, stream_directory, wal_number_of, wal_path};
 pub(super) use self::scan::Damage;
-pub(super) use self::shared::{Reference, SHARED_MIN, lost_payload, payloads};
+pub(super) use self::shared::{Reference, SHARED_MIN, lost_payload, payloads, shared_place};
 pub(super) use self::writer::{Reading, SegmentWriter, Written};
 use super::entry::LogId;
 use super::group::GroupState;

@@ -11,13 +11,14 @@
 //! 20 sharers  u32  entries that had the payload when this was written
 //! ```
 
+use std::ops;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::footer::{u32_at, u64_at};
 use super::load::read_up_to;
-use super::{Part, part_path};
+use super::{ChunkPlace, Part, part_path};
 use crate::log::entry::{HEADER_LENGTH, Header, LogId, RecordKind};
 use crate::log::storage::File;
 use crate::log::{LogError, Report, Severity};
@@ -84,6 +85,22 @@ impl Reference {
     pub(super) fn end(&self) -> u64 {
         self.offset.saturating_add(u64::from(self.length))
     }
+}
+
+/// Where the payload of a record in a chunk is, if others may have it: what a reference leads to, or what a WAL file has that references
+/// lead to. `bytes` are those of the chunk.
+pub(in crate::log) fn shared_place(
+    header: &Header,
+    chunk: &ChunkPlace,
+    bytes: &[u8],
+    record: ops::Range<usize>,
+) -> Option<(Part, u64)> {
+    if let Some(reference) = Reference::of(header, &bytes[record.clone()]) {
+        return Some((reference.part, reference.offset));
+    }
+    let payload = record.start + header.payload_start..record.end;
+    let may_be_shared = chunk.shares() && chunk.part == Part::Wal && payload.len() >= SHARED_MIN;
+    may_be_shared.then_some((Part::Wal, chunk.offset + payload.start as u64))
 }
 
 /// Reads the payloads that references of the segment `number` lead to, those that lie together at once. None for one that is

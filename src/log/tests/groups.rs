@@ -1,7 +1,7 @@
 //! Logs that several nodes keep: what is proposed, committed, cut off, flushed, and told to others.
 
 use super::*;
-use crate::log::{Missing, Position, Promise, Proposal, Range};
+use crate::log::{Missing, NextEntries, Position, Promise, Proposal, Range};
 
 const GROUP: LogId = LogId(7 << 48);
 /// A log that it keeps besides its own.
@@ -230,9 +230,9 @@ fn a_member_gets_what_it_lacks_in_pieces() {
     assert_eq!(opened.logs[0].group.as_ref().unwrap().commit, outcome.base().index);
 }
 
-/// A payload that a member's logs share is elsewhere in another member's files.
+/// It does not say that it takes records of kind Again.
 #[test]
-fn a_member_gets_whole_payloads_in_pieces() {
+fn a_member_of_an_earlier_release_gets_whole_payloads_in_pieces() {
     const SIZE: usize = 400_000;
     let (disk, other) = (MemoryDisk::new(), MemoryDisk::new());
     let Opened { log, mut writer, .. } = open(&disk);
@@ -248,9 +248,9 @@ fn a_member_gets_whole_payloads_in_pieces() {
     let Opened { log: to, writer: mut into, .. } = open(&other);
     batch.clear();
     batch.members(GROUP, &bytes::Bytes::new());
-    let (mut next, mut pieces) = (to.next_entries(GROUP), 0);
+    let (mut next, mut pieces) = (NextEntries::read(&0_u32.to_le_bytes()).unwrap(), 0);
     while let Some(Missing::Entries { records, next: behind }) = log.missing(GROUP, 0, Some(&next), SIZE / 2).unwrap() {
-        assert!(records.len() < 3 * (SIZE + 1_000), "{} bytes at once", records.len());
+        assert_eq!(records.len(), SIZE + crate::log::entry::HEADER_LENGTH);
         batch.stage(GROUP, &records).unwrap();
         (next, pieces) = (behind, pieces + 1);
     }

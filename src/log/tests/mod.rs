@@ -3,6 +3,7 @@
 mod basic;
 mod churn;
 mod damage;
+mod filling;
 mod full;
 mod groups;
 mod long;

@@ -15,7 +15,7 @@ use crate::model::random::Random;
 
 type Harm = fn(&MemoryDisk, &str, u64) -> bool;
 
-const HARMS: [Harm; 7] = [
+pub(super) const HARMS: [Harm; 7] = [
     |disk, path, length| disk.flip_bit(path, length / 2, 3),
     |disk, path, _| disk.flip_bit(path, 9, 0),
     |disk, path, length| disk.flip_bit(path, length - 50, 0),
@@ -28,7 +28,7 @@ const HARMS: [Harm; 7] = [
 const COPIED: Options = Options { keeping: Keeping { share_min: 101, ..Keeping::USUAL }, ..KEEPING };
 
 #[derive(Clone, Debug, Default)]
-struct Others(Arc<Mutex<Vec<Log>>>);
+pub(super) struct Others(Arc<Mutex<Vec<Log>>>);
 
 impl Replicas for Others {
     fn there(&self) -> Vec<u16> {
@@ -44,7 +44,7 @@ impl Replicas for Others {
     }
 }
 
-fn among(log: &Log, others: &[&Log]) -> Others {
+pub(super) fn among(log: &Log, others: &[&Log]) -> Others {
     let others = Others(Arc::new(Mutex::new(others.iter().copied().cloned().collect())));
     log.set_replicas(Box::new(others.clone()));
     log.set_copies(Copies::Away);
@@ -55,11 +55,11 @@ fn opened(disk: &MemoryDisk, options: Options) -> Log {
     Log::open(Arc::new(disk.clone()), options).unwrap().log
 }
 
-fn harm(disk: &MemoryDisk, path: &str, harm: Harm) {
+pub(super) fn harm(disk: &MemoryDisk, path: &str, harm: Harm) {
     assert!(harm(disk, path, disk.bytes(path).unwrap().len() as u64));
 }
 
-fn segments(disk: &MemoryDisk) -> Vec<String> {
+pub(super) fn segments(disk: &MemoryDisk) -> Vec<String> {
     disk.paths().into_iter().filter(|path| path.starts_with("segments/")).collect()
 }
 

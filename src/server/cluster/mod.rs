@@ -799,8 +799,7 @@ impl Cluster {
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
         let live = self.log.usage().live;
-        let is_asked = cluster.is_some() && self.reports.lock().values().any(|(other, _)| other.facts.disk_alarm);
-        (report.live_bytes, report.filling_bytes) = (Some(live), is_asked.then(|| live + self.log.saved_bytes()));
+        (report.live_bytes, report.filling_bytes) = (Some(live), cluster.is_some().then_some(live));
         NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
     }
 

@@ -1,0 +1,192 @@
+//! A member that is filled gets what many logs share once, and keeps it once.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::repair::{HARMS, among, harm, segments};
+use super::*;
+use crate::log::entry::{RecordError, put_again, put_record};
+use crate::log::{Missing, Position, Proposal, Range};
+use crate::model::random::Random;
+
+const GROUP: LogId = LogId(7 << 48);
+const LOGS: u64 = 24;
+const PIECE: usize = 32 << 10;
+const KEPT: Options = Options { wal_file_bytes: 256 << 10, segment_bytes: 1 << 20, ..OPTIONS };
+/// No WAL file becomes part of a segment.
+const COPIED: Options = Options { keeping: Keeping { share_min: 101, ..Keeping::USUAL }, ..KEPT };
+
+/// The payloads of live entries, by log and index.
+type Contents = BTreeMap<(u64, u64), Bytes>;
+
+struct Member {
+    disk: MemoryDisk,
+    log: Log,
+    writer: Writer,
+    options: Options,
+}
+
+impl Member {
+    fn new(options: Options) -> Self {
+        let disk = MemoryDisk::new();
+        let Opened { log, mut writer, .. } = Log::open(Arc::new(disk.clone()), options).unwrap();
+        let mut batch = Batch::default();
+        batch.members(GROUP, &Bytes::new());
+        commit(&mut writer, &batch);
+        Self { disk, log, writer, options }
+    }
+
+    fn propose(&mut self, records: &Batch) {
+        let (index, mut batch) = (self.log.group(GROUP).unwrap().last + 1, Batch::default());
+        batch.propose(GROUP, &Proposal::new(GROUP, Position { term: 1, index }, index, &[records]));
+        commit(&mut self.writer, &batch);
+        maintain(&self.log);
+    }
+
+    /// Messages for all logs, for some and for one, a few of them too short to be shared. With `settles`, most of some rounds die, so that
+    /// segments are merged.
+    fn with_messages(options: Options, seed: u64, settles: bool) -> (Self, Contents) {
+        let (mut member, mut random, mut contents) = (Self::new(options), Random::new(seed), Contents::new());
+        let mut next = [1; LOGS as usize];
+        for round in 0..60 {
+            let (mut records, before) = (Batch::default(), next);
+            for number in 0..8 {
+                let bits = random.next_bits();
+                let size = if bits.is_multiple_of(8) { 100 } else { 600 + (bits >> 8) as usize % 12_000 };
+                let body = Bytes::from(payload(round, number, size));
+                let takers = [u64::MAX, random.next_bits(), 1 << ((bits >> 32) % LOGS)][(bits >> 4) as usize % 3];
+                for (place, log) in (0..LOGS).filter(|log| takers >> log & 1 == 1).enumerate() {
+                    let head = head(GROUP.0 + 1 + log, next[log as usize]);
+                    next[log as usize] += 1;
+                    assert!(place == 0 || records.append_again(&head));
+                    (place == 0).then(|| records.append(&head, &[&body], &[]));
+                    contents.insert((head.log.0, head.index), body.clone());
+                }
+            }
+            member.propose(&records);
+            if settles && round % 10 == 9 {
+                let mut records = Batch::default();
+                for (log, last) in (GROUP.0 + 1..).zip(before) {
+                    let dead = Range { first: last.saturating_sub(28), last: last - 1 };
+                    records.settle(LogId(log), &[dead]);
+                    contents.retain(|(other, index), _| *other != log || !(dead.first..=dead.last).contains(index));
+                }
+                member.propose(&records);
+            }
+        }
+        flush(&member.log, &mut member.writer);
+        (member, contents)
+    }
+
+    /// Takes so many pieces, or all and the outcome. The bytes of each.
+    fn fill_from(&mut self, other: &Log, pieces_max: usize) -> Vec<usize> {
+        let (mut next, mut pieces) = (self.log.next_entries(GROUP), Vec::new());
+        while pieces.len() < pieces_max {
+            let mut batch = Batch::default();
+            match other.missing(GROUP, 0, Some(&next), PIECE).unwrap().unwrap() {
+                Missing::Entries { records, next: behind } => {
+                    assert_ne!(std::mem::replace(&mut next, behind), next, "a piece brings it no further");
+                    batch.stage(GROUP, &records).unwrap();
+                    commit(&mut self.writer, &batch);
+                    maintain(&self.log);
+                    pieces.push(records.len());
+                }
+                Missing::Outcome(outcome) => {
+                    batch.install(GROUP, &outcome);
+                    commit(&mut self.writer, &batch);
+                    break;
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        pieces
+    }
+
+    fn restart(&mut self) {
+        self.disk.kill();
+        let opened = Log::open(Arc::new(self.disk.clone()), self.options).unwrap();
+        assert_eq!(opened.reports, []);
+        (self.log, self.writer) = (opened.log, opened.writer);
+    }
+
+    fn check(&self, contents: &Contents) {
+        let live: Vec<(u64, u64)> =
+            self.log.live(GROUP).unwrap().0.iter().map(|(log, index)| (log.0, *index)).collect();
+        assert!(live.iter().eq(contents.keys()));
+        let read = (1..=LOGS).flat_map(|log| self.log.read(LogId(GROUP.0 + log), 1, u64::MAX).unwrap().entries);
+        let found: BTreeMap<_, _> = read.map(|entry| ((entry.head.log.0, entry.head.index), entry)).collect();
+        for (&(log, index), body) in contents {
+            let entry = &found[&(log, index)];
+            assert!(entry.head == head(log, index) && entry.payload == body, "{index} of {log}");
+        }
+    }
+}
+
+/// Bytes of all payloads, each counted once, and a record for each entry.
+fn stored(contents: &Contents) -> usize {
+    let payloads: BTreeMap<_, _> = contents.values().map(|body| (body.as_ptr(), body.len())).collect();
+    payloads.values().sum::<usize>() + contents.len() * 100
+}
+
+#[test]
+fn what_logs_share_is_sent_once_and_kept_once() {
+    for (seed, options) in (0..8).zip([KEPT, COPIED].into_iter().cycle()) {
+        let (mut from, contents) = Member::with_messages(options, seed, seed >= 4);
+        // Whoever was filled fills others in the same way.
+        for _ in 0..2 {
+            let mut to = Member::new(options);
+            let pieces = to.fill_from(&from.log, usize::MAX);
+            let (sent, stored) = (pieces.iter().sum::<usize>(), stored(&contents));
+            assert!(sent < stored * 5 / 4, "seed {seed}: {sent} bytes for {stored}");
+            assert!(pieces.iter().all(|bytes| *bytes as u64 <= options.segment_bytes / 3), "{pieces:?}");
+            to.check(&contents);
+            to.restart();
+            to.check(&contents);
+            let kept = to.log.usage().segments as usize;
+            assert!(kept < stored * 3 / 2, "seed {seed}: {kept} bytes for {stored}");
+            from = to;
+        }
+    }
+}
+
+#[test]
+fn it_goes_on_after_a_crash_and_from_a_member_with_other_files() {
+    let [(one, contents), (other, _)] = [KEPT, COPIED].map(|options| Member::with_messages(options, 1, true));
+    let (mut to, mut sent) = (Member::new(KEPT), 0);
+    for from in [&one, &other].into_iter().cycle() {
+        let pieces = to.fill_from(&from.log, 3);
+        sent += pieces.iter().sum::<usize>();
+        to.restart();
+        if pieces.len() < 3 {
+            break;
+        }
+    }
+    to.check(&contents);
+    assert!(sent < stored(&contents) * 3 / 2, "{sent} bytes for {}", stored(&contents));
+}
+
+#[test]
+fn what_is_damaged_where_it_comes_from_is_got_from_a_third_member() {
+    let (third, contents) = Member::with_messages(COPIED, 2, false);
+    for (how, options) in HARMS.into_iter().flat_map(|how| [(how, KEPT), (how, COPIED)]) {
+        let (from, _) = Member::with_messages(options, 2, false);
+        let path = segments(&from.disk).into_iter().max_by_key(|path| from.disk.bytes(path).unwrap().len()).unwrap();
+        harm(&from.disk, &path, how);
+        among(&from.log, &[&third.log]);
+        let mut to = Member::new(options);
+        to.fill_from(&from.log, usize::MAX);
+        to.check(&contents);
+    }
+}
+
+#[test]
+fn an_entry_with_the_payload_of_none_is_refused() {
+    for (has_entry, back) in [(false, 0), (true, 0), (true, 70), (true, 75)] {
+        let mut records = Vec::new();
+        has_entry
+            .then(|| put_record(&mut records, crate::log::entry::RecordKind::Entry, 0, &head(GROUP.0, 1), &[0; 10]));
+        put_again(&mut records, 0, &head(GROUP.0 + 1, 1), back);
+        assert_eq!(Batch::default().stage(GROUP, &records), Err(RecordError::Kind(2)));
+    }
+}
