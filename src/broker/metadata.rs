@@ -17,7 +17,7 @@ pub use operation::{Existed, Kept, Outcome, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::model::entity::{Binding, Destination, Exchange, ExchangeKind, Queue, QueueOptions};
+use crate::model::entity::{Binding, Destination, Exchange, ExchangeKind, Queue, QueueOptions, QueueType};
 use crate::model::ids::{ChannelRef, QueueId};
 use crate::model::names::{ExchangeName, QueueName, VhostName};
 use crate::model::narrow::narrow;
@@ -335,6 +335,7 @@ impl Metadata {
         self.change(&queue.vhost, |snapshot| {
             snapshot.routing.insert_queue(queue.name.clone(), target);
             snapshot.names.insert_mut(queue.id, queue.name.clone());
+            snapshot.streams += u64::from(queue.queue_type() == QueueType::Stream);
             snapshot.queues.insert_mut(queue.name.clone(), Arc::clone(&queue));
         });
         queue
@@ -361,6 +362,7 @@ impl Metadata {
         self.change(vhost, |snapshot| {
             snapshot.routing.remove_queue(name);
             snapshot.names.remove_mut(&id);
+            snapshot.streams -= u64::from(queue.queue_type() == QueueType::Stream);
             snapshot.queues.remove_mut(name);
         });
         Arc::make_mut(&mut self.topology.removed).add_queue(queue.queue_type(), &queue.statistics);

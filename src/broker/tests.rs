@@ -6,6 +6,7 @@ mod cluster;
 mod events;
 mod fan_out;
 mod simulation;
+mod space;
 mod vhosts;
 mod waiting;
 mod world;

@@ -40,6 +40,8 @@ pub struct VhostTopology {
     pub exchanges: HashTrieMapSync<ExchangeName, Arc<Exchange>>,
     pub queues: HashTrieMapSync<QueueName, Arc<Queue>>,
     pub names: HashTrieMapSync<QueueId, QueueName>,
+    /// How many of the queues are streams.
+    pub(super) streams: u64,
     pub exchange_statistics: HashTrieMapSync<ExchangeName, Arc<ExchangeStatistics>>,
     pub metadata: Arc<VhostMetadata>,
     /// Messages are copied to the trace exchange.

@@ -3,10 +3,14 @@
 
 use crate::model::entity::QueueType;
 use crate::model::ids::QueueId;
+use crate::model::message::Message;
 use crate::queue::Publish;
+use crate::routing::{Facts, Targets};
 
 use super::super::envelope::Recipients;
+use super::super::headroom::Earmark;
 use super::Session;
+use super::publishing::more_keys;
 use super::routes::Found;
 
 /// Bytes of a message from which on its copies are counted; below, what any recipient costs is near enough.
@@ -24,6 +28,7 @@ pub(super) enum Pacing {
 pub(super) struct Copies {
     publish: Publish,
     left: Vec<(u16, Recipients)>,
+    _earmark: Earmark,
 }
 
 impl Session {
@@ -43,6 +48,25 @@ impl Session {
         })
     }
 
+    /// How often a message is written, at most, wherever it goes.
+    #[inline]
+    pub(super) fn copies_max(&self) -> u64 {
+        self.vhost.as_ref().map_or(1, |vhost| vhost.streams.max(1))
+    }
+
+    /// How often this one is, by a route that changes nothing. Where chance decides, it has as many queues.
+    pub(super) fn count_copies(&self, message: &Message) -> u64 {
+        let Some(vhost) = self.vhost.as_ref().filter(|vhost| vhost.streams > 1) else { return 1 };
+        let properties = message.properties();
+        let more_keys = more_keys(&properties);
+        let keys: Vec<&[u8]> = [message.routing_key()].into_iter().chain(more_keys.iter().map(Vec::as_slice)).collect();
+        let mut targets = Targets::default();
+        targets.clear_for(keys.len());
+        // What is wrong with it is told when it is published.
+        let _ = vhost.routing.route(message.exchange(), &keys, &Facts::new(&properties, 0), &mut targets);
+        (targets.queues().iter().filter(|target| self.is_stream(target.id)).count() as u64).max(1)
+    }
+
     fn is_stream(&self, id: QueueId) -> bool {
         let queue = self.vhost.as_ref().and_then(|vhost| vhost.queues.get(vhost.names.get(&id)?));
         queue.is_some_and(|queue| queue.queue_type() == QueueType::Stream)
@@ -51,7 +75,8 @@ impl Session {
     /// Requests wait until all of them are sent.
     pub(super) fn begin_copies(&mut self, publish: Publish, recipients: &[(u16, Recipients)]) {
         assert!(self.copies.is_none(), "requests wait for the last copy");
-        self.copies = Some(Box::new(Copies { publish, left: recipients.to_vec() }));
+        let _earmark = self.broker.headroom().earmark((publish.message.cost() * recipients.len()) as u64);
+        self.copies = Some(Box::new(Copies { publish, left: recipients.to_vec(), _earmark }));
         self.send_copies();
     }
 

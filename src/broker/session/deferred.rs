@@ -14,8 +14,9 @@ use super::{Pacing, Session, Transaction};
 const PLENTY: u64 = 4 << 30;
 /// Requests other than publishes that may wait before no more are read. Publishes are held back by the alarm that comes of the wait.
 const OTHERS_MAX: usize = 256;
-/// Bytes of a transaction that waits for space. A larger one is refused: all publishers would wait with it, perhaps for ever.
-const TRANSACTION_MAX: u64 = 32 << 20;
+/// Bytes of a transaction, or of a message's copies for streams, that wait for space. More are refused: all publishers would wait with them,
+/// perhaps for ever.
+const WAITING_MAX: u64 = 32 << 20;
 
 pub(super) struct Deferred {
     /// Never empty.
@@ -105,9 +106,9 @@ impl Session {
     /// Whether all of them can be handled, whichever transactions they commit.
     #[inline]
     pub(super) fn has_headroom_for(&self, requests: &[Request]) -> bool {
-        let left = self.headroom_left();
-        !self.defers()
-            && (left >= PLENTY || requests.iter().map(published).sum::<u64>() + self.held_bytes.own() <= left)
+        let (left, copies) = (self.headroom_left(), self.copies_max());
+        let fits = |bytes: u64| bytes.saturating_mul(copies) <= left;
+        !self.defers() && (fits(PLENTY) || fits(requests.iter().map(published).sum::<u64>() + self.held_bytes.own()))
     }
 
     fn headroom_left(&self) -> u64 {
@@ -116,15 +117,23 @@ impl Session {
 
     /// Bytes that a request has the log write.
     fn needs(&self, request: &Request) -> u64 {
-        let Request::Ask { channel, ask: Ask::Commit { .. } } = request else { return published(request) };
-        self.channels.get(&channel.serial).and_then(|state| state.transaction.as_ref()).map_or(0, Transaction::bytes)
+        match request {
+            Request::Ask { channel, ask: Ask::Commit { .. } } => {
+                let state = self.channels.get(&channel.serial);
+                state.and_then(|state| state.transaction.as_ref()).map_or(0, Transaction::written_bytes)
+            }
+            Request::Publish(publish) if !publish.transactional => {
+                published(request) * self.count_copies(&publish.message)
+            }
+            _ => published(request),
+        }
     }
 
     /// Handles a request, or has it wait.
     #[cold]
     pub(super) fn handle_or_defer(&mut self, request: Request, events: &mut Vec<Event>) {
-        let is_next =
-            self.deferred.as_ref().is_none_or(|deferred| self.needs(&request) == 0 && deferred.lets_pass(&request));
+        let needs_nothing = || published(&request) == 0 && self.needs(&request) == 0;
+        let is_next = self.deferred.as_ref().is_none_or(|deferred| needs_nothing() && deferred.lets_pass(&request));
         let left = if is_next { self.handle_if_it_fits(request, events) } else { Some(request) };
         if let Some(request) = left {
             self.deferred.get_or_insert_with(|| Box::new(Deferred::new(self.broker.headroom().wait()))).push(request);
@@ -136,8 +145,10 @@ impl Session {
         let (needs, space) = (self.needs(&request), self.broker.headroom().space());
         let can_wait = self.pacing == Pacing::ByCredit;
         let refused = match &request {
-            Request::Ask { channel, .. } if needs > TRANSACTION_MAX => Some(*channel),
-            Request::Publish(publish) if !can_wait => Some(publish.channel),
+            Request::Ask { channel, .. } if needs > WAITING_MAX => Some(*channel),
+            Request::Publish(publish) if !can_wait || needs > WAITING_MAX.max(published(&request)) => {
+                Some(publish.channel)
+            }
             _ => None,
         };
         if let Some(channel) = refused.filter(|_| needs > space) {
@@ -146,7 +157,7 @@ impl Session {
         } else if can_wait && needs > self.headroom_left() {
             return Some(request);
         } else if self.is_waiting() {
-            self.hold(std::iter::once(request));
+            self.hold_with(request, self.broker.headroom().earmark(needs));
         } else {
             self.handle(request, events);
         }

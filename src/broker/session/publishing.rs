@@ -157,10 +157,12 @@ impl Session {
         route: Route,
     ) -> Result<(), Exception> {
         let PublishRequest { channel, mandatory, .. } = request;
+        let publish = publish_of(request, expiration_ms, deaths);
+        let copied = publish.message.cost() * self.copies_for(&route, &publish).len().saturating_sub(1);
         let Some(state) = self.channels.get_mut(&channel.serial) else { return Ok(()) };
-        let held = HeldPublish { route, publish: publish_of(request, expiration_ms, deaths), mandatory };
+        let held = HeldPublish { route, publish, mandatory };
         let transaction = state.transaction.get_or_insert_with(|| Transaction::new(&self.held_bytes));
-        transaction.add(held).map_err(|text| Exception::new(ReplyCode::ResourceError, text))
+        transaction.add(held, copied as u64).map_err(|text| Exception::new(ReplyCode::ResourceError, text))
     }
 
     fn check_exchange(&mut self, message: &Message) -> Result<(), Exception> {
@@ -471,7 +473,7 @@ impl Session {
         assert!(self.committing.is_none(), "requests wait for the end of a commit");
         let mut held = self.channels.get_mut(&channel.serial).and_then(|state| state.transaction.take());
         let publishes = held.as_mut().map(Transaction::take_publishes).unwrap_or_default().into_iter();
-        let _earmark = self.broker.headroom().earmark(held.as_ref().map_or(0, Transaction::bytes));
+        let _earmark = self.broker.headroom().earmark(held.as_ref().map_or(0, Transaction::written_bytes));
         self.committing = Some(Commit { channel, publishes, settlements, _held: held, _earmark });
     }
 
@@ -537,6 +539,16 @@ fn expiration(text: &[u8]) -> Result<u64, Exception> {
         _ => format!("{{value_too_large,{digits}}}"),
     };
     Err(Exception::precondition_failed(format!("invalid expiration '{shown}': {reason}")))
+}
+
+/// The keys in CC and BCC; none of a header that is refused.
+pub(super) fn more_keys(properties: &Properties<'_>) -> Vec<Vec<u8>> {
+    let table = properties.headers.filter(|raw| contains(raw, b"CC")).and_then(|_| properties.header_table().ok());
+    table
+        .iter()
+        .flat_map(|table| ["CC", "BCC"].map(|name| keys_of(table, name).unwrap_or_default()))
+        .flatten()
+        .collect()
 }
 
 /// The keys in a CC or BCC header: the strings of its array.

@@ -63,20 +63,23 @@ pub(super) struct Transaction {
     /// Where the routes lie that they share. One lies there as long as a publish has it.
     routes: HashSet<usize>,
     bytes: u64,
+    /// Bytes that streams write besides, each its own copy.
+    copied: u64,
     held: HeldBytes,
 }
 
 impl Transaction {
     pub(super) fn new(held: &HeldBytes) -> Self {
-        Self { publishes: Vec::new(), routes: HashSet::new(), bytes: 0, held: held.clone() }
+        Self { publishes: Vec::new(), routes: HashSet::new(), bytes: 0, copied: 0, held: held.clone() }
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+    /// Bytes that its commit has the log write, about.
+    pub(super) fn written_bytes(&self) -> u64 {
+        self.bytes + self.copied
     }
 
-    /// Adds a publish; or says why that would be too much.
-    pub(super) fn add(&mut self, publish: HeldPublish) -> Result<(), String> {
+    /// Adds a publish, of which so many bytes are written as copies; or says why that would be too much.
+    pub(super) fn add(&mut self, publish: HeldPublish, copied: u64) -> Result<(), String> {
         let (place, memory) = publish.route().place_and_memory();
         let is_first = self.routes.insert(place);
         let bytes = publish.memory() + if is_first { memory } else { 0 };
@@ -91,6 +94,7 @@ impl Transaction {
             ));
         }
         self.bytes += bytes;
+        self.copied += copied;
         self.held.connection.fetch_add(bytes, Ordering::Relaxed);
         self.held.all.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.publishes.push(publish);

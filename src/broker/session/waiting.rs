@@ -15,6 +15,7 @@ use crate::model::request::{Event, Request};
 use super::super::auth::{Access, ResourceKind};
 use super::super::authority::{AuthError, Authority, Credentials, Eventually, Identity, Occasion, Question};
 use super::super::described;
+use super::super::headroom::Earmark;
 use super::super::login_attempts::Outcome;
 use super::{Session, Timestamp};
 
@@ -56,6 +57,8 @@ pub(super) struct Waiting {
     pending: Option<Pending>,
     /// In order; the first one is asked again once its question is answered.
     requests: VecDeque<Request>,
+    /// The space that they need, where there is little.
+    earmarks: Vec<Earmark>,
     /// What a check had to ask. A cell, since checks change nothing else.
     question: Cell<Option<Question>>,
     /// Answers for the request at hand, which may have more questions than the service's memory holds for long enough.
@@ -128,11 +131,20 @@ impl Session {
         }
         // What has to be asked again stands before what was held behind it.
         self.waiting.requests.append(&mut held);
+        if self.waiting.requests.is_empty() {
+            self.waiting.earmarks.clear();
+        }
     }
 
     /// Keeps requests until the wait is over.
     pub(super) fn hold(&mut self, requests: impl Iterator<Item = Request>) {
         self.waiting.requests.extend(requests);
+    }
+
+    /// The same for one that has been promised its space.
+    pub(super) fn hold_with(&mut self, request: Request, earmark: Earmark) {
+        self.waiting.requests.push_back(request);
+        self.waiting.earmarks.push(earmark);
     }
 
     /// Drops what is held: the connection has ended.

@@ -79,7 +79,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(broker: &Arc<Broker>) -> Self {
         let id = broker.new_connection_id();
-        let outbox = Arc::new(Outbox::new(PUBLISH_CREDIT, DELIVERY_CREDIT));
+        let outbox = Arc::new(Outbox::new(PUBLISH_CREDIT, DELIVERY_CREDIT).sharing(broker.credit_pool()));
         let mut session = Session::new(broker, &outbox, id, PEER, id.0);
         let mechanism =
             Mechanism::Password { user: "guest".into(), password: b"guest".to_vec(), mechanism: "PLAIN".into() };

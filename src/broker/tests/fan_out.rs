@@ -17,15 +17,15 @@ use crate::model::request::{
 use crate::model::table::{FieldTable, FieldValue};
 
 /// A broker and a client with a channel in confirm mode.
-struct Bench {
-    broker: Arc<Broker>,
-    client: Client,
-    channel: ChannelRef,
+pub(super) struct Bench {
+    pub(super) broker: Arc<Broker>,
+    pub(super) client: Client,
+    pub(super) channel: ChannelRef,
     sequence: u64,
 }
 
 impl Bench {
-    fn new(shards: u16) -> Self {
+    pub(super) fn new(shards: u16) -> Self {
         let broker = broker(shards, Limits::default());
         let mut client = Client::new(&broker);
         client.open(1, Mode::Plain);
@@ -41,14 +41,14 @@ impl Bench {
         assert!(self.client.channels[&1].asked.is_none());
     }
 
-    fn declare(&mut self, queue: &str, durable: bool, arguments: &[(&str, FieldValue)]) {
+    pub(super) fn declare(&mut self, queue: &str, durable: bool, arguments: &[(&str, FieldValue)]) {
         let mut table = FieldTable::default();
         arguments.iter().for_each(|(key, value)| table.push(key, value.clone()));
         let (queue, passive, exclusive, auto_delete) = (QueueName::new(queue), false, false, false);
         self.ask(Ask::DeclareQueue(DeclareQueue { queue, passive, durable, exclusive, auto_delete, arguments: table }));
     }
 
-    fn bind(&mut self, queue: &str) {
+    pub(super) fn bind(&mut self, queue: &str) {
         self.ask(Ask::Bind(BindingRequest {
             source: "amq.fanout".into(),
             destination: Destination::Queue(queue.into()),
@@ -66,13 +66,13 @@ impl Bench {
     }
 
     /// Has the log written, and kept in order when it is full.
-    fn write(&self) {
+    pub(super) fn write(&self) {
         while self.broker.write_log().unwrap_or(true) {
             while self.broker.maintain_log().unwrap() {}
         }
     }
 
-    fn request(&mut self, exchange: &str, key: &str, raw: &[u8]) -> Request {
+    pub(super) fn request(&mut self, exchange: &str, key: &str, raw: &[u8]) -> Request {
         let properties = Properties::parse(raw).unwrap();
         let address = Address { exchange: exchange.as_bytes(), routing_key: key.as_bytes() };
         let message = Message::new(&mut Vec::new(), address, &properties, b"");
@@ -90,7 +90,7 @@ impl Bench {
     }
 
     /// Verdicts as they came: the range of publishes, and whether they were confirmed.
-    fn verdicts(&self) -> Vec<(u64, u64, bool)> {
+    pub(super) fn verdicts(&self) -> Vec<(u64, u64, bool)> {
         let mut events = Vec::new();
         self.client.outbox.take(&mut events);
         let verdict = |event| match event {

@@ -1,0 +1,95 @@
+//! What is let in while the disks have little space.
+
+use super::NOW;
+use super::fan_out::Bench;
+use crate::model::exception::ReplyCode;
+use crate::model::request::{Ask, Event, Request};
+use crate::model::table::{FieldTable, FieldValue};
+
+const STREAMS: usize = 20;
+const NO_PROPERTIES: &[u8] = &[0, 0];
+
+/// Streams behind the fanout exchange, and one more beside it.
+fn with_streams() -> Bench {
+    let mut bench = Bench::new(1);
+    for name in (0..=STREAMS).map(|number| format!("s{number}")) {
+        bench.declare(&name, true, &[("x-queue-type", FieldValue::string("stream"))]);
+        (name != "s0").then(|| bench.bind(&name));
+        while bench.broker.maintain_log().unwrap() {}
+    }
+    bench
+}
+
+fn large(bench: &mut Bench, (exchange, key): (&str, &str), raw: &[u8], bytes: usize) -> Request {
+    let Request::Publish(mut publish) = bench.request(exchange, key, raw) else { unreachable!() };
+    publish.message.put_large_body(vec![0; bytes].into());
+    Request::Publish(publish)
+}
+
+/// With so many bytes of headroom, until nothing more happens: what the session says, and how many copies are confirmed.
+fn run(bench: &mut Bench, headroom: u64, mut requests: Vec<Request>) -> (Vec<Event>, u64) {
+    bench.broker.headroom().measure(|| headroom / 3 * 4);
+    let (mut events, mut confirmed) = (Vec::new(), 0);
+    for _ in 0..100 {
+        bench.client.session.go_on_with_deferred(&mut events, NOW);
+        bench.client.session.submit(&mut requests, &mut events, NOW);
+        bench.write();
+        confirmed += bench.verdicts().iter().map(|(first, last, _)| last - first + 1).sum::<u64>();
+    }
+    (events, confirmed)
+}
+
+fn is_refused(events: &[Event]) -> bool {
+    matches!(events, [Event::Exception { exception, .. }] if exception.code == ReplyCode::ResourceError)
+}
+
+#[test]
+fn a_message_waits_until_there_is_space_for_the_copies_of_all_its_streams() {
+    let mut bench = with_streams();
+    let alone = large(&mut bench, ("", "s0"), NO_PROPERTIES, 30_000);
+    assert_eq!(run(&mut bench, 40_000, vec![alone]).1, 1);
+    let three = (0..3).map(|_| large(&mut bench, ("amq.fanout", ""), NO_PROPERTIES, 30_000)).collect();
+    assert_eq!(run(&mut bench, 500_000, three).1, 0);
+    assert_eq!(run(&mut bench, 700_000, Vec::new()).1, 20);
+    assert!(bench.broker.headroom().is_awaited());
+    assert_eq!(run(&mut bench, 1_300_000, Vec::new()).1, 40);
+    assert!(!bench.broker.headroom().is_awaited());
+}
+
+#[test]
+fn publishes_of_one_read_do_not_count_on_the_same_space() {
+    let mut bench = with_streams();
+    let five = (0..5).map(|_| large(&mut bench, ("amq.fanout", ""), NO_PROPERTIES, 30_000)).collect();
+    assert_eq!(run(&mut bench, 1_500_000, five).1, 40);
+}
+
+#[test]
+fn streams_in_cc_count() {
+    let mut bench = with_streams();
+    let (mut headers, mut raw) = (FieldTable::default(), vec![0x20, 0]);
+    headers.push("CC", FieldValue::Array((1..10).map(|number| FieldValue::string(&format!("s{number}"))).collect()));
+    headers.encode(&mut raw);
+    let publish = large(&mut bench, ("", "s0"), &raw, 30_000);
+    assert_eq!(run(&mut bench, 280_000, vec![publish]).1, 0);
+    assert_eq!(run(&mut bench, 320_000, Vec::new()).1, 10);
+}
+
+#[test]
+fn copies_that_would_have_everybody_wait_for_long_are_refused() {
+    let mut bench = with_streams();
+    let publish = large(&mut bench, ("amq.fanout", ""), NO_PROPERTIES, 2 << 20);
+    let (events, confirmed) = run(&mut bench, 30 << 20, vec![publish]);
+    assert!(is_refused(&events) && confirmed == 0, "{events:?}");
+}
+
+#[test]
+fn so_is_a_transaction_with_them() {
+    let mut bench = with_streams();
+    let Request::Publish(mut publish) = large(&mut bench, ("amq.fanout", ""), NO_PROPERTIES, 2 << 20) else {
+        unreachable!()
+    };
+    (publish.transactional, publish.sequence) = (true, None);
+    let commit = Request::Ask { channel: bench.channel, ask: Ask::Commit { settlements: Vec::new() } };
+    let (events, _) = run(&mut bench, 30 << 20, vec![Request::Publish(publish), commit]);
+    assert!(is_refused(&events), "{events:?}");
+}
