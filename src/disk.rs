@@ -128,7 +128,20 @@ impl Disk {
     }
 }
 
+/// Bytes that are free where a directory is.
+///
+/// # Errors
+///
+/// When the system does not tell.
+pub fn free_space(directory: &Path) -> rustix::io::Result<u64> {
+    rustix::fs::statvfs(directory).map(|system| system.f_bavail.saturating_mul(system.f_frsize))
+}
+
 impl storage::Storage for Disk {
+    fn free_bytes(&self) -> Option<u64> {
+        free_space(&self.path).ok()
+    }
+
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         self.visit(directory, &mut |name| names.push(name.to_owned()))?;

@@ -34,6 +34,8 @@ const PREPARED: usize = 2;
 const FILES: usize = PREPARED + 2;
 /// So many more while consumers keep up and the writer is fast: what is in a file has time to die before it would be copied.
 const RIPENING_FILES: usize = 2;
+/// With less free space than so many WAL files take, dead entries are not left to wait until they are half of their segment.
+const TIGHT_FILES: u64 = 8;
 
 /// Durable entries of many owners. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -198,7 +200,14 @@ impl Log {
     /// `NoSpace`: to be tried again later, nothing half done stays behind. `Failed`: the broker stops.
     pub fn maintain(&self) -> Result<Maintained, CommitError> {
         let mut maintenance = self.shared.maintenance.lock();
-        let of_wal = [Shared::remove, Shared::prepare_first, Shared::flush, Shared::prepare, Shared::prepare_small];
+        let of_wal = [
+            Shared::remove,
+            Shared::compact,
+            Shared::prepare_first,
+            Shared::flush,
+            Shared::prepare,
+            Shared::prepare_small,
+        ];
         let others = [Shared::trim, Shared::remove_filed, Shared::rewrite, Shared::file, Shared::merge];
         let (mut no_space, mut is_short) = (None, self.shared.reserve().restore() > 0);
         for (number, step) in of_wal.into_iter().chain(others).enumerate() {
@@ -389,6 +398,18 @@ impl Shared {
         Ok(Some(Maintained::default()))
     }
 
+    /// Gives back the space of dead entries on a disk that is nearly full. It comes before all that gives the writer room, who so waits
+    /// for it: what the broker writes by itself, as when messages go round between queues, is held back by nothing else.
+    fn compact(&self, maintenance: &mut Maintenance) -> Step {
+        let file_bytes = self.options.wal_file_bytes;
+        let Some(free) = self.disk.free_bytes().filter(|free| *free < TIGHT_FILES * file_bytes) else {
+            return Ok(None);
+        };
+        let candidates = self.state.lock().index.candidates();
+        let chosen = merge::choose_for_space(&candidates, free / 4 * 3, file_bytes);
+        chosen.map_or(Ok(None), |chosen| self.merge_these(maintenance, &[chosen], 0))
+    }
+
     /// Prepares a WAL file when the writer will want one soon and there is none.
     fn prepare_first(&self, maintenance: &mut Maintenance) -> Step {
         let is_wanted = {
@@ -557,19 +578,20 @@ impl Shared {
             candidates.retain(|candidate| !candidate.damaged);
         }
         let chosen = merge::choose(&candidates, self.options.segment_bytes);
-        if chosen.is_empty() {
-            return Ok(None);
-        }
-        let mut merged =
-            self.write_file(&mut maintenance.next_segment, 0, |number| merge::merge(self, number, &chosen));
+        let merged = if chosen.is_empty() { Ok(None) } else { self.merge_these(maintenance, &chosen, 0) };
+        let is_full = finds_no_room(&merged) || chosen.is_empty() && self.state.lock().wal.is_short;
+        let file_bytes = self.options.wal_file_bytes;
         // Or one message that lives would keep a whole segment of a deleted queue on a disk that is full.
-        if finds_no_room(&merged)
-            && let Some(cheapest) = merge::choose_cheapest(&candidates, self.options.wal_file_bytes)
-        {
-            merged = self
-                .write_file(&mut maintenance.next_segment, u64::MAX, |number| merge::merge(self, number, &[cheapest]));
+        match is_full.then(|| merge::choose_for_space(&candidates, file_bytes, file_bytes)).flatten() {
+            Some(chosen) => self.merge_these(maintenance, &[chosen], u64::MAX),
+            None => merged,
         }
-        let reports = merged?;
+    }
+
+    /// With up to `loan` bytes of the reserve.
+    fn merge_these(&self, maintenance: &mut Maintenance, segments: &[u64], loan: u64) -> Step {
+        let reports =
+            self.write_file(&mut maintenance.next_segment, loan, |number| merge::merge(self, number, segments))?;
         Ok(Some(Maintained { worked: true, flushed: Vec::new(), reports }))
     }
 }

@@ -140,7 +140,10 @@ impl SegmentState {
     fn useful(&self) -> u64 {
         let live = self.live_entries + self.current + self.dropped.len() as u64;
         let share = u128::from(self.footer) * u128::from(live.min(self.units)) / u128::from(self.units.max(1));
-        self.live_bytes.min(self.data) + u64::try_from(share).unwrap_or(0)
+        // Stretches of a WAL file lie in each other, and each weighs what is in it of the others as well.
+        let records = u128::from(self.live_bytes.min(self.data)) * u128::from(self.length)
+            / u128::from(self.data.max(self.length).max(1));
+        u64::try_from(records + share).unwrap_or(u64::MAX)
     }
 }
 

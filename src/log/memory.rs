@@ -273,6 +273,11 @@ impl MemoryDisk {
 }
 
 impl Storage for MemoryDisk {
+    fn free_bytes(&self) -> Option<u64> {
+        let state = self.state.lock();
+        state.capacity.map(|_| state.space())
+    }
+
     fn list(&self, directory: &str) -> io::Result<Vec<String>> {
         let state = self.state.lock();
         let names = state.names.keys().filter(|path| parent(path) == directory);

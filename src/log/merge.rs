@@ -17,6 +17,8 @@ use crate::model::hash::IdMap;
 
 /// Useless bytes in mergeable segments that make a merge worth it, at most.
 const GARBAGE: u64 = 8 << 20;
+/// Where space is short, a segment is copied if one of so many parts of it is of no use.
+const GAIN_MIN: u64 = 8;
 /// So many small segments are merged.
 const SMALL_COUNT: usize = 8;
 /// Segments merged at once: each has a read buffer.
@@ -55,11 +57,14 @@ pub(super) fn choose(candidates: &[Candidate], segment_bytes: u64) -> Vec<u64> {
     numbers
 }
 
-/// Chooses for a disk that is full: the segment that takes least to copy, of those that give back more and take at most so many bytes.
-pub(super) fn choose_cheapest(candidates: &[Candidate], bytes_max: u64) -> Option<u64> {
-    let is_worth = |it: &&Candidate| !it.damaged && it.copied <= bytes_max && it.copied.saturating_mul(2) < it.length;
-    let large = candidates.iter().filter(|candidate| candidate.length >= bytes_max / 32);
-    large.filter(is_worth).min_by_key(|candidate| (candidate.copied, candidate.number)).map(|cheapest| cheapest.number)
+/// Chooses for a disk that is nearly full: the segment that gives back most for what it takes to copy, which is `bytes_max` at most. Small
+/// ones, of less than a 32nd of a WAL file, are left to [`choose`].
+pub(super) fn choose_for_space(candidates: &[Candidate], bytes_max: u64, wal_file_bytes: u64) -> Option<u64> {
+    let is_worth =
+        |it: &&Candidate| !it.damaged && it.copied <= bytes_max && it.copied <= it.length - it.length / GAIN_MIN;
+    let large = candidates.iter().filter(|candidate| candidate.length >= (wal_file_bytes / 32).max(GAIN_MIN));
+    let share = |it: &Candidate| u128::from(it.copied) * 1024 / u128::from(it.length);
+    large.filter(is_worth).min_by_key(|candidate| (share(candidate), candidate.number)).map(|best| best.number)
 }
 
 /// Merges segments into the segment `number`, and removes them. Damaged ones are kept apart, unless other nodes have made

@@ -54,6 +54,10 @@ pub trait Storage: fmt::Debug + Send + Sync {
     fn remove(&self, path: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in the directory durable.
     fn sync_directory(&self, directory: &str) -> io::Result<()>;
+    /// Bytes that files can still get; none where that is not known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// An open file. A removed file can be read until its last handle is dropped.

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use crate::broker::Broker;
 use crate::broker::events::Notice;
 use crate::config::{Config, machine_memory};
+use crate::disk::free_space;
 use crate::model::request::Event;
 
 use super::{Cluster, Shared};
@@ -278,11 +279,6 @@ fn check_disk(shared: &Shared, data_dir: &Path) -> Option<u64> {
         shared.alarms.set(Cause::FreeSpace, alarm, &shared.broker);
     }
     Some(free)
-}
-
-/// Bytes that are free where a directory is.
-pub(super) fn free_space(directory: &Path) -> rustix::io::Result<u64> {
-    rustix::fs::statvfs(directory).map(|system| system.f_bavail.saturating_mul(system.f_frsize))
 }
 
 /// Looks at the disk by the clock, and whenever the log or publishers have taken much.

@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 
 use crate::broker::Eventually;
 use crate::config::{Config, Loaded, machine_memory};
+use crate::disk::free_space;
 use crate::logging::Logging;
 use crate::management::{
     Certificate, ClusterNode, Form, Listener, Management, Node, NodeFacts, Order, ServiceState, Target, TargetNode,
@@ -312,7 +313,7 @@ pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, upti
     let memory_total = machine_memory().unwrap_or_default();
     let memory_limit = config.memory.high_watermark.bytes(memory_total);
     let disk_limit = config.storage.disk_free_limit.bytes(memory_total);
-    let disk_free = alarms::free_space(&config.node.data_dir).unwrap_or(u64::MAX);
+    let disk_free = free_space(&config.node.data_dir).unwrap_or(u64::MAX);
     NodeFacts {
         uptime_ms,
         memory_used: resident,

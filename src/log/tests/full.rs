@@ -103,3 +103,30 @@ fn deaths_make_room_on_a_full_disk() {
         life.restart();
     }
 }
+
+/// As a queue whose messages are rejected, wait in another one and come back: each file has both, and a little more than half of it lives for long.
+#[test]
+fn entries_that_go_round_between_two_logs_do_not_fill_the_disk() {
+    for seed in 0..6 {
+        let mut life = Life::new(seed);
+        while life.live.end < 1500 {
+            life.append();
+        }
+        life.disk.set_capacity(Some(life.files().iter().map(|(bytes, _)| bytes).sum::<u64>() + (6 + seed) * FILE));
+        for waiting in 1..3000 {
+            let (mut batch, (first, next)) = (Batch::default(), (life.live.start, life.live.end));
+            let back = waiting - waiting.min(150);
+            batch.append(&head(2, waiting), &[&payload(2, waiting, ENTRY * 2 / 3)], &[]);
+            batch.settle(LogId(1), &[Range { first, last: first }]);
+            life.live.start += 1;
+            if back > 0 {
+                batch.append(&head(1, next), &[&payload(1, next, ENTRY)], &[]);
+                batch.settle(LogId(2), &[Range { first: back, last: back }]);
+                life.live.end += 1;
+            }
+            life.commit(&batch);
+            assert!(!life.opened.log.is_short(), "seed {seed}: full after {waiting}, with {:?}", life.files());
+        }
+        life.restart();
+    }
+}
