@@ -126,6 +126,32 @@ def test_the_node_that_leads_leaves_and_joins_again(apart):
         assert connection.channel().basic_get("orders")[2] == b"kept"
 
 
+def test_no_node_leaves_unless_the_others_show_that_they_can_write(apart):
+    a, b, c = apart.nodes.values()
+    join(b, a)
+    join(c, a)
+    apart.wait_for_voters(3)
+    does(c, "set_disk_free_limit", "100000GB")
+    assert "could not go on without rabbit@b, since rabbit@c is low on disk" in refuses(b, "force_reset")
+    does(c, "set_disk_free_limit", "1MB")
+    # Nobody has missed it yet.
+    c.freeze()
+    assert "could not go on without rabbit@b" in refuses(b, "force_reset")
+    keep_a_message(a, "orders")
+    assert names(a) == ["a", "b", "c"]
+
+
+def test_one_of_two_voters_is_not_forgotten_while_a_third_node_is_to_count():
+    with Cluster("abcd") as cluster:
+        eventually(lambda: sorted(cluster.parts().values()), ["leader", "learner", "voter", "voter"])
+        leader, learner, gone, stays = (cluster.nodes[name] for name, _ in sorted(cluster.parts().items(), key=lambda it: it[1]))
+        learner.end()
+        gone.end()
+        eventually(lambda: len(cluster.parts()), 2)
+        does(leader, "forget_cluster_node", f"rabbit@{gone.name}")
+        assert "is one of two nodes that count" in refuses(leader, "forget_cluster_node", f"rabbit@{stays.name}")
+
+
 def test_a_node_that_cannot_join_keeps_what_it_has(apart):
     a, b, c = apart.nodes.values()
     keep_a_message(b, "orders")

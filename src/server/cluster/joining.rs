@@ -22,6 +22,8 @@ use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name
 pub(super) const TAKEN_OUT: &str = "was taken out of the cluster";
 /// Beats until a node that names no others begins alone.
 const ALONE_BEATS: u64 = 20;
+/// How long the others have to show that they can do without a node: each tells of itself once a second.
+const HEARING: Duration = Duration::from_millis(2500);
 /// How long it may take to take a node out.
 const REMOVAL: Duration = Duration::from_secs(5);
 /// How long a node is given that is to be joined, and has just started or joined itself.
@@ -70,13 +72,18 @@ fn address_of(node: &str, usual_port: u16) -> String {
     if has_port { host.to_owned() } else { format!("{host}:{usual_port}") }
 }
 
+/// The voters without a node.
+fn remaining<'a>(nodes: &'a [ClusterNode], name: &'a str) -> impl Iterator<Item = &'a ClusterNode> {
+    nodes.iter().filter(move |node| node.name != name && matches!(node.part, Part::Leads | Part::Votes))
+}
+
 /// Whether the other voters could go on without a node.
 ///
 /// # Errors
 ///
 /// Why not.
 fn check_others(nodes: &[ClusterNode], name: &str) -> Result<(), String> {
-    let voters = || nodes.iter().filter(|node| node.name != name && matches!(node.part, Part::Leads | Part::Votes));
+    let voters = || remaining(nodes, name);
     let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
     if voters().next().is_none() {
         return Err(format!(
@@ -208,6 +215,12 @@ impl Cluster {
         if is_needed && name == self.own.0 {
             return Err(format!("{name} leads: drain it first, and leave it running until it is taken out"));
         }
+        if let Some(learner) = self.nodes().iter().find(|node| is_needed && node.part == Part::Learns) {
+            return Err(format!(
+                "{name} is one of two nodes that count: wait until {} has everything and is a voter, or take that one out first",
+                learner.name
+            ));
+        }
         if !is_needed && (name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0)) {
             check_others(&self.nodes(), &format!("rabbit@{name}"))?;
             return Err(format!("{name} is running: stop it first (shutdown; stop_app leaves its process running)"));
@@ -242,9 +255,39 @@ impl Cluster {
         self.take_out(short_name(name)).await
     }
 
+    /// Waits until the voters without a node have shown that they can write. Its removal holds as soon as it is proposed, and only they can
+    /// commit it: that they were well a moment ago is not enough.
+    async fn hear_others(&self, name: &str) -> Result<(), String> {
+        let (name, position, until) =
+            (format!("rabbit@{name}"), self.position(), tokio::time::Instant::now() + HEARING);
+        let before = self.nodes();
+        let uptime = |node: &ClusterNode| node.report.as_ref().map(|report| report.facts.uptime_ms);
+        let objection = |node: &ClusterNode| match &node.report {
+            _ if node.part == Part::Leads => None,
+            Some(report) if node.is_running && report.facts.disk_alarm => Some("is low on disk"),
+            _ if before.iter().any(|old| old.name == node.name && uptime(old) == uptime(node)) => Some("says nothing"),
+            Some(report) if report.position >= position => None,
+            Some(_) | None => Some("is behind"),
+        };
+        loop {
+            let nodes = self.nodes();
+            let unable =
+                remaining(&nodes, &name).filter_map(|node| Some(format!("{} {}", node.name, objection(node)?)));
+            let unable: Vec<String> = unable.collect();
+            if 2 * unable.len() < remaining(&nodes, &name).count() {
+                return Ok(());
+            }
+            if tokio::time::Instant::now() >= until {
+                return Err(format!("the others could not go on without {name}, since {}", unable.join(", ")));
+            }
+            tokio::time::sleep(BEAT / 5).await;
+        }
+    }
+
     /// Returns once that is committed: until then the node may be needed.
     async fn take_out(&self, name: &str) -> Result<(), String> {
         let node = Node(number_of(name));
+        self.hear_others(name).await?;
         let committed = async {
             let mut removed_by = None;
             loop {
@@ -261,7 +304,11 @@ impl Cluster {
                 tokio::time::sleep(BEAT / 10).await;
             }
         };
-        let unanswered = |_| "most of the nodes have to agree, and they do not answer".to_owned();
+        let unanswered = |_| {
+            format!(
+                "most of the nodes have to agree, and they do not answer: {name} may be out all the same, as cluster_status will show"
+            )
+        };
         tokio::time::timeout(REMOVAL, committed).await.map_err(unanswered)?;
         tracing::info!(node = name, "a node was taken out of the cluster");
         Ok(())

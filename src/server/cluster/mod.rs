@@ -459,7 +459,7 @@ impl Cluster {
         self.check_data(greeting)?;
         if !is_empty && self.has_taken_out(node) {
             return Err(format!(
-                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir, or reset it and have it join. \
+                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir; or, if it has no cluster.peers or cluster.dns, reset it and have it join. \
                  If it was not, but had another node.name before, give it that again"
             ));
         }
