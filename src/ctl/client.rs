@@ -100,6 +100,9 @@ impl Reply {
                 "the broker refused the user or the password; name them: --uri http://user:password@host:15672"
                     .to_owned()
             }
+            (401, reason) if reason.ends_with("via localhost") => format!(
+                "{reason}. Over the network the tools need another user than guest: --uri http://user:password@host:15672"
+            ),
             (_, reason) => reason,
         };
         Err(CtlError::Refused { status: self.status, reason })

@@ -140,16 +140,28 @@ fn attempt(
     let arguments = Arguments::parse(words, Some(at), shape)?;
     arguments.count(shape)?;
     let call = Call::new(tool, verb, &arguments, surroundings)?;
-    if let (Some(data_dir), Some(node)) = (arguments.option("data-dir"), arguments.option("node"))
-        && target::remote_host(node, &surroundings.node).is_some_and(|host| !call.node().ends_with(&format!("@{host}")))
-    {
-        return Err(CtlError::BadArgument(format!(
-            "{data_dir} is the data directory of {}, not of {node}",
-            call.node()
-        )));
-    }
+    check_node(&call, surroundings)?;
     (verb.run)(&call)?;
     call.end();
+    Ok(())
+}
+
+/// Refuses a node's name beside the address or the directory of another one: the command would be carried out there.
+fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlError> {
+    let Some(node) = call.arguments.option("node") else { return Ok(()) };
+    let (place, host) = match (call.arguments.option("uri"), call.arguments.option("data-dir")) {
+        (Some(_), _) => {
+            let host = node.split_once('@').map(|(_, host)| host).filter(|host| *host != "localhost");
+            (format!("{} is the address", call.client.target.name()), host)
+        }
+        (None, Some(data_dir)) => {
+            (format!("{data_dir} is the data directory"), target::remote_host(node, &surroundings.node))
+        }
+        (None, None) => return Ok(()),
+    };
+    if host.is_some_and(|host| !call.node().ends_with(&format!("@{host}"))) {
+        return Err(CtlError::BadArgument(format!("{place} of {}, not of {node}", call.node())));
+    }
     Ok(())
 }
 

@@ -264,14 +264,12 @@ fn shrink(call: &Call<'_>) -> Done {
     changed(call, &queues)
 }
 
-/// What became of the replicas of queues: each stays, as the last one or as every node has one.
+/// What became of the replicas of queues: each stays, as the last one.
 fn changed(call: &Call<'_>, queues: &[Value]) -> Done {
     let mut rows = Rows { empty: Empty::Line, ..Rows::new(&["vhost", "name", "size", "result"]) };
     for queue in queues {
         let (vhost, name) = (Cell::Value(queue["vhost"].clone()), Cell::Value(queue["name"].clone()));
-        let size = queue["members"].as_array().map_or(1, Vec::len);
-        let result = if size == 1 { "error: last_node" } else { "error: every node has a member" };
-        rows.rows.push(vec![vhost, name, Cell::Value(json!(size)), Cell::text(result)]);
+        rows.rows.push(vec![vhost, name, Cell::Value(json!(1)), Cell::text("error: last_node")]);
     }
     call.rows(&rows)
 }

@@ -102,6 +102,11 @@ pub(crate) fn alarms(node: &Value) -> Vec<String> {
     raised.map(|(_, kind)| format!("{kind} alarm on node {name}")).collect()
 }
 
+/// Those of the node that was asked.
+pub(crate) fn own_listeners(overview: &Value) -> Vec<Value> {
+    listeners(overview).into_iter().filter(|listener| listener["node"] == overview["node"]).collect()
+}
+
 /// The listeners of an overview in the form of RabbitMQ's tools.
 pub(crate) fn listeners(overview: &Value) -> Vec<Value> {
     let listeners = overview["listeners"].as_array();

@@ -88,7 +88,7 @@ impl Node {
     }
 
     fn listeners(&self) -> Vec<Value> {
-        report::listeners(&self.overview)
+        report::own_listeners(&self.overview)
     }
 }
 
@@ -283,7 +283,7 @@ fn full_report(call: &Call<'_>) -> Done {
 fn listeners(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Asking node {node} to report its protocol listeners ..."));
     let overview = call.client.get("/api/overview")?;
-    let listeners = report::listeners(&overview);
+    let listeners = report::own_listeners(&overview);
     let document = json!({"node": overview["node"], "result": "ok", "listeners": listeners});
     call.document(&document, || listeners.iter().map(|listener| listener_line("Interface", listener) + "\n").collect())
 }

@@ -265,7 +265,7 @@ fn reconcile_vhosts(call: &Call<'_>) -> Done {
     call.banner("Will try to initiate virtual host reconciliation on all reachable cluster nodes...");
     let vhosts = call.client.get("/api/vhosts")?;
     for vhost in vhosts.as_array().into_iter().flatten() {
-        let stopped = vhost["cluster_state"].as_object().into_iter().flatten().filter(|(_, state)| *state != "running");
+        let stopped = vhost["cluster_state"].as_object().into_iter().flatten().filter(|(_, state)| *state == "stopped");
         for (node, _) in stopped {
             let name = vhost["name"].as_str().unwrap_or_default();
             call.client.post(&path(&["vhosts", name, "start", node]), &json!({}))?.success()?;

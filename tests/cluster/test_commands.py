@@ -2,12 +2,13 @@
 
 import json
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from pika.exceptions import AMQPError, ConnectionClosedByBroker
 
-from nodes import BINARY, Cluster, Node
+from nodes import BINARY, Cluster, Node, get
 from test_operation import UNAVAILABLE, check, cluster, ctl, eventually, one_that  # noqa: F401
 from traffic import PERSISTENT, connect
 
@@ -143,3 +144,37 @@ def test_a_node_has_not_finished_its_first_sync_until_it_counts():
         cluster.start(third.name)
         cluster.wait_for_voters(3)
         assert [ctl(node, SYNCED).returncode for node in cluster.running()] == [0] * 3
+
+
+def test_what_is_said_of_one_node_is_true_of_that_one():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        asked, away = (node for node in cluster.running() if node is not leader)
+        for verb in ("listeners", "status"):
+            told = ctl(asked, verb).stdout
+            assert [f"port: {node.amqp}," in told for node in (leader, asked, away)] == [False, True, False], told
+        told = subprocess.run(
+            [BINARY, "ctl", "--uri", f"http://127.0.0.1:{asked.http}", "-n", f"rabbit@{away.name}", "shutdown"], capture_output=True, text=True
+        )
+        assert f"is the address of rabbit@{asked.name}, not of rabbit@{away.name}" in told.stderr, told
+        assert "forget_cluster_node takes a node out" in (told := ctl(asked, "shrink", f"rabbit@{away.name}")).stderr, told
+
+        away.end()
+        with connect(leader.amqp) as connection:
+            channel = connection.channel()
+            for number in range(20):
+                channel.queue_declare(f"q{number}", durable=True)
+        eventually(lambda: get(asked, f"nodes/rabbit@{away.name}")["entries_behind"] >= 20, True)
+        states = {f"rabbit@{node.name}": "nodedown" if node is away else "running" for node in (leader, asked, away)}
+        assert get(asked, "vhosts/%2F")["cluster_state"] == states
+
+
+def test_a_client_that_does_not_answer_keeps_no_drained_node_in_the_lead():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        _silent = connect(leader.amqp)
+        since = time.monotonic()
+        assert ctl(leader, "drain").returncode == 0
+        assert cluster.leader() is not leader and time.monotonic() - since < 20

@@ -181,9 +181,13 @@ pub(crate) async fn grow(call: Call) -> Result<Answer, Failure> {
     Ok(Answer::done())
 }
 
-/// Removes the members on a node, apart from those that have to stay, which all do.
+/// Removes the members on a node, apart from those that have to stay: the last ones. In a cluster it is refused, or whoever asks would take
+/// the node for one that is not needed any more.
 pub(crate) async fn shrink(call: Call) -> Result<Answer, Failure> {
     check_node(&call)?;
+    if !other_members(&call).is_empty() {
+        return Err(Failure::unavailable(why_members_stay(&call)));
+    }
     Ok(Answer::status(axum::http::StatusCode::ACCEPTED))
 }
 

@@ -13,9 +13,11 @@ use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, boolean};
 use super::super::history::Subject;
 use super::super::listing::{self, Listing};
+use super::super::node::ClusterNode;
 use super::super::rates::{Rates, VHOST};
 use super::super::sampler::{VhostSums, vhost_row};
 use super::permissions;
+use super::quorum::other_members;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
@@ -25,8 +27,9 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let mut vhosts = call.topology.vhosts();
     vhosts.retain(|(name, _)| call.identity.may_monitor() || call.identity.has_vhost(name));
     let listing = Listing { items: vhosts, name: |(name, _)| name.as_str() };
+    let others = other_members(&call);
     listing.answer(&call.query, |(name, vhost)| {
-        render(&call, &rates, name, vhost, &sums.get(*name).copied().unwrap_or_default())
+        render(&call, &rates, name, vhost, &sums.get(*name).copied().unwrap_or_default(), &others)
     })
 }
 
@@ -34,11 +37,18 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
     let (name, vhost) = call.vhost(0)?;
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
     let sums = call.management.vhost_sums().remove(&name).unwrap_or_default();
-    let shown = render(&call, &rates, &name, vhost, &sums);
+    let shown = render(&call, &rates, &name, vhost, &sums, &other_members(&call));
     Ok(listing::one(shown, &call.query))
 }
 
-fn render(call: &Call, rates: &Rates<'_>, name: &VhostName, vhost: &VhostTopology, sums: &VhostSums) -> Value {
+fn render(
+    call: &Call,
+    rates: &Rates<'_>,
+    name: &VhostName,
+    vhost: &VhostTopology,
+    sums: &VhostSums,
+    others: &[ClusterNode],
+) -> Value {
     let mut map = Map::new();
     let described = metadata(call, &vhost.metadata);
     map.insert("name".into(), name.as_str().into());
@@ -49,7 +59,10 @@ fn render(call: &Call, rates: &Rates<'_>, name: &VhostName, vhost: &VhostTopolog
     map.insert("metadata".into(), described);
     map.insert("tracing".into(), vhost.tracing.into());
     let state = if call.management.leaderless.is_some() { "stopped" } else { "running" };
-    map.insert("cluster_state".into(), json!({(call.management.settings.node_name.as_str()): state}));
+    let mut states = Map::from_iter([(call.management.settings.node_name.as_str().to_owned(), state.into())]);
+    states
+        .extend(others.iter().map(|node| (node.name.clone(), if node.is_running { state } else { "nodedown" }.into())));
+    map.insert("cluster_state".into(), states.into());
     if !call.query.is_true("disable_stats") {
         let row = vhost_row(sums);
         let subject = Subject::Vhost(name.as_str());

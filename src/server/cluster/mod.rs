@@ -832,7 +832,7 @@ impl Cluster {
             (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
         };
         let is_taken_out = leader.is_none() && self.is_taken_out();
-        let refusals = self.refusals.lock().clone();
+        let (refusals, position) = (self.refusals.lock().clone(), self.position());
         let reports = self.reports.lock();
         let mut places = self.links.places();
         places.push(self.own.clone());
@@ -852,6 +852,9 @@ impl Cluster {
             // Whoever has not said yet what it has may have lost all it had; then it is no voter for much longer.
             let has_lost_all = part == Part::Votes && empty.contains(&node);
             let is_running = is_own || alive.contains(&node) && report.is_some() && !has_lost_all;
+            // One that is away falls behind without a word. Of one that has said nothing, nothing is known to be there.
+            let behind =
+                if is_running { behind } else { position.saturating_sub(report.as_ref().map_or(0, |it| it.position)) };
             let has_other_data = refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
             ClusterNode { name: format!("rabbit@{name}"), address, part, is_running, has_other_data, behind, report }
         };

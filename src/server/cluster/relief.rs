@@ -17,6 +17,8 @@ const RELIEF: Duration = Duration::from_secs(5);
 const AMPLE: u64 = 128 << 20;
 /// Looks for which only the node that leads is short of space before one leads that has little more: ten seconds.
 const ALONE_SHORT: u32 = 50;
+/// Looks for which a drained node waits for clients that do not answer its close: five seconds.
+const DRAINING: u32 = 25;
 /// How long a node that gives way waits for its log, at most.
 const LAST_WRITE: Duration = Duration::from_millis(500);
 /// How long the queues stand still for a transfer: as long as the group proposes nothing for it.
@@ -76,14 +78,15 @@ impl Cluster {
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>) {
         let Some(house) = self.house.get() else { return };
-        let (mut was_drained, mut was_short, mut alone_short) = (false, false, 0);
+        let (mut drained, mut was_short, mut alone_short) = (0_u32, false, 0);
         loop {
             tokio::time::sleep(OVERSIGHT).await;
             let nodes = self.nodes();
             (house.advertise)(&nodes);
             self.heed_alarms();
             // Not at the first look: who has asked for it gets an answer before.
-            let is_drained = std::mem::replace(&mut was_drained, (house.is_drained)()) && was_drained;
+            drained = if self.observer.adjustments.lock().service.drained { drained.saturating_add(1) } else { 0 };
+            let is_drained = drained > 1 && ((house.is_drained)() || drained > DRAINING);
             let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
             alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
             let Some((heir, report)) = heir(&nodes) else { continue };
