@@ -32,6 +32,7 @@ mod types;
 mod units;
 mod users;
 mod vhost_defaults;
+mod written;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -56,6 +57,7 @@ pub use types::{
     LogonType, Mechanism, Network, Permission, PolicyScope, ResourceServerLogin, Secret, Sync, TlsCertificate,
     TlsCipher, TlsVerify, TlsVersion, TokenAlgorithm, User,
 };
+pub use written::Written;
 
 use origin::Problems;
 use raw::{Raw, RawValue};
@@ -75,6 +77,8 @@ pub struct Loaded {
     pub files: Vec<PathBuf>,
     /// From what it was read, to be read again.
     pub sources: Sources,
+    /// What they said.
+    pub written: Written,
 }
 
 /// Where each value came from.
@@ -155,18 +159,29 @@ impl Config {
         settings.extend(of_rabbitmq);
         settings.extend(sources::environment_settings(environment, &mut problems));
         settings.extend(sources::flag_settings(&sources.flags, &mut problems));
+        let (loaded, errors) = Self::of(sources, Written::new(settings, &read.files), problems);
+        warnings.extend(loaded.warnings);
+        (Loaded { warnings, taken_over, files: read.files, ..loaded }, errors)
+    }
 
+    /// The configuration that an earlier process of this program had from these sources, whatever they say now. Files with passwords
+    /// and the name in the data directory are read anew.
+    #[must_use]
+    pub fn resume(sources: &Sources, written: Written) -> (Loaded, Vec<ConfigError>) {
+        Self::of(sources, written, Problems::default())
+    }
+
+    fn of(sources: &Sources, written: Written, mut problems: Problems) -> (Loaded, Vec<ConfigError>) {
         let mut config = Self::default();
         let mut origins = Origins::default();
-        for (key, raw) in settings {
-            (key.set)(&mut config, &raw, &mut problems);
-            origins.set(key.path, &raw);
+        for (key, raw) in written.settings() {
+            (key.set)(&mut config, raw, &mut problems);
+            origins.set(key.path, raw);
         }
         let host = if config.node.name.is_empty() { machine::host_name() } else { config.node.name.clone() };
         rules::complete(&mut config, &host, &mut origins, &mut problems);
-        warnings.extend(rules::warnings(&config));
-        let loaded =
-            Loaded { config, origins, host, warnings, taken_over, files: read.files, sources: sources.clone() };
+        let (warnings, taken_over, files) = (rules::warnings(&config), Vec::new(), written.files());
+        let loaded = Loaded { config, origins, host, warnings, taken_over, files, sources: sources.clone(), written };
         (loaded, problems.into_errors())
     }
 

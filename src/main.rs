@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use clap::Parser;
 use warren::cli::{self, Command, CommandLine, Settings};
+use warren::config::Config;
 use warren::ctl::Tool;
 use warren::logging::Logging;
-use warren::server::{Ended, Signals};
+use warren::server::{Adjustments, Ended, Signals};
 
 #[global_allocator]
 static ALLOCATOR: warren_allocator::Allocator = warren_allocator::Allocator;
 /// How long freed memory is kept for what comes next, in milliseconds. With mimalloc's 10 a third of the time of a busy broker went
 /// into giving memory back and getting it again; more than this makes it hardly faster, and larger.
 const KEEP_FREED_MS: u16 = 50;
-/// The variable by which a process that begins anew knows what operators had changed.
-const ADJUSTMENTS: &str = "_WARREN_ADJUSTMENTS";
+/// The variable by which a process knows that it begins anew, and has what it goes on with on its standard input.
+const ANEW: &str = "_WARREN_ANEW";
 
 fn main() -> ExitCode {
     warren_allocator::keep_freed_memory(KEEP_FREED_MS);
@@ -58,9 +59,15 @@ fn main() -> ExitCode {
 
 /// Reads the configuration, starts the log, serves.
 fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
-    let adjustments = environment.iter().find(|(name, _)| name == ADJUSTMENTS);
-    let mut adjustments = adjustments.and_then(|(_, text)| serde_json::from_str(text).ok()).unwrap_or_default();
-    let (loaded, errors) = cli::read(&settings.sources(environment), warren::server::check);
+    let is_anew = environment.iter().any(|(name, _)| name == ANEW);
+    let sources = settings.sources(environment);
+    let before: Option<Adjustments> = is_anew.then(|| serde_json::from_reader(std::io::stdin().lock()).ok()).flatten();
+    let (loaded, errors) = match &before {
+        Some(before) => Config::resume(&sources, before.configuration.clone()),
+        None => cli::read(&sources, warren::server::check),
+    };
+    let mut adjustments = before.unwrap_or_default();
+    adjustments.configuration.clone_from(&loaded.written);
     if !errors.is_empty() {
         return cli::refuse(&errors);
     }
@@ -94,14 +101,14 @@ fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
     }
     logging.finish();
     match outcome {
-        Ok(Ended::Deposed) if !is_to_stop => begin_anew(&serde_json::json!(adjustments).to_string()),
+        Ok(Ended::Deposed) if !is_to_stop => begin_anew(&adjustments),
         Ok(Ended::Deposed | Ended::Stopped) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
 }
 
 /// The same program with the same arguments, in this process. It returns only when that is not possible.
-fn begin_anew(adjustments: &str) -> ExitCode {
+fn begin_anew(adjustments: &Adjustments) -> ExitCode {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let program = match std::env::current_exe() {
@@ -110,7 +117,9 @@ fn begin_anew(adjustments: &str) -> ExitCode {
         Ok(_) => "/proc/self/exe".into(),
         Err(_) => name.clone().into(),
     };
-    let error = std::process::Command::new(program).arg0(name).args(arguments).env(ADJUSTMENTS, adjustments).exec();
+    let mut command = std::process::Command::new(program);
+    command.arg0(name).args(arguments).env(ANEW, "1");
+    let error = adjustments.to_file().map_or_else(|error| error, |file| command.stdin(file).exec());
     eprintln!("the broker cannot begin anew: {error}");
     ExitCode::FAILURE
 }

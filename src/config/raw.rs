@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::origin::{Origin, Problems};
 
 /// A value as written, and where.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Raw {
     pub(crate) origin: Origin,
     pub(crate) value: RawValue,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RawValue {
     /// The text of an environment variable or a flag, which has no type of its own.
     Plain(String),
@@ -28,7 +29,7 @@ pub(crate) enum RawValue {
 }
 
 /// A key and its value inside a table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RawEntry {
     pub(crate) name: String,
     /// The place of the name, not of the value.

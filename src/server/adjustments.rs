@@ -1,15 +1,24 @@
-//! What operators have changed of a running node. It holds until they restart the node: also when its process begins anew by itself,
-//! which is no restart to them.
+//! What operators have changed of a running node, and what its start has read and done. It holds until they restart the node: also when its
+//! process begins anew by itself, which is no restart to them.
+
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{FreeLimit, HighWatermark, Loaded};
+use crate::config::{FreeLimit, HighWatermark, Loaded, Written};
 use crate::logging::Logging;
 use crate::management::{Order, Reloaded, ServiceState};
 
 /// See the module's documentation. A start begins with none.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Adjustments {
+    /// The configuration that is in force.
+    pub configuration: Written,
+    /// When the node was started, in milliseconds since the epoch.
+    pub(super) started_ms: Option<u64>,
+    /// What `definitions.load` names is imported.
+    pub(super) has_imported: bool,
     pub(super) service: ServiceState,
     memory_limit: Option<u64>,
     disk_limit: Option<u64>,
@@ -29,6 +38,17 @@ pub(super) enum Departure {
 }
 
 impl Adjustments {
+    /// For the standard input of the next process: the environment has too little room, and is no place for secrets.
+    ///
+    /// # Errors
+    ///
+    /// When the system has no memory or no descriptor left.
+    pub fn to_file(&self) -> io::Result<File> {
+        let mut file = File::from(rustix::fs::memfd_create("adjustments", rustix::fs::MemfdFlags::CLOEXEC)?);
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.rewind().map(|()| file)
+    }
+
     /// To be called before the order is carried out: it may be the reason why the process ends.
     pub(super) fn note(&mut self, order: &Order) {
         match order {
@@ -42,7 +62,8 @@ impl Adjustments {
     }
 
     /// What the configuration has changed since is the later word.
-    pub(super) fn note_reload(&mut self, reloaded: &Reloaded) {
+    pub(super) fn note_reload(&mut self, reloaded: &Reloaded, loaded: &Loaded) {
+        self.configuration.clone_from(&loaded.written);
         self.memory_limit.take_if(|_| reloaded.changed.contains(&"memory.high_watermark"));
         self.disk_limit.take_if(|_| reloaded.changed.contains(&"storage.disk_free_limit"));
         self.log_level.take_if(|_| reloaded.changed.contains(&"log.level"));

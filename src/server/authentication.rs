@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::clock::{Clock, wall_clock};
 use super::http_backend::{HttpBackend, HttpBackendError, Refusal};
-use super::http_client::check_certificates;
+use super::http_client::{CertificatesError, HttpClient, check_certificates};
 use super::introspection::{Introspection, IntrospectionError};
 use super::token_keys::{self, TokenKeys, TokenKeysError, TokenRefusal};
 use crate::broker::{AuthError, Authenticate, Authority, Broker, Credentials, Eventually, Identity, Occasion, User};
@@ -23,13 +23,37 @@ pub enum AuthenticationError {
     Introspection(#[from] IntrospectionError),
     #[error(transparent)]
     Http(#[from] HttpBackendError),
+    #[error("oauth2.cacertfile {0}")]
+    Authorities(CertificatesError),
 }
 
-/// Where the broker has more backends than its own users, sets who is asked.
-pub(super) fn start(broker: &Broker, config: &Config, clock: Clock) -> Result<(), AuthenticationError> {
+/// Who is asked about users besides the broker. Its files are read when the process begins: a node that comes to lead, with the others
+/// depending on it, is not to find one of them gone.
+#[derive(Clone)]
+pub(super) struct Authentication {
+    /// None where the broker's own users are all.
+    chain: Option<Arc<Chain>>,
+    /// For providers of logins to the page. Of its own: whoever keeps it busy holds up nothing else.
+    pub(super) providers: Arc<HttpClient>,
+}
+
+impl Authentication {
+    pub(super) fn open(config: &Config, clock: Clock) -> Result<Self, AuthenticationError> {
+        let chain = chain(config, clock)?.map(Arc::new);
+        let providers = HttpClient::new(config.oauth2.cacertfile.as_deref(), config.oauth2.timeout);
+        Ok(Self { chain, providers: Arc::new(providers.map_err(AuthenticationError::Authorities)?) })
+    }
+
+    /// Has a broker ask them.
+    pub(super) fn serve(&self, broker: &Broker) {
+        self.chain.iter().for_each(|chain| broker.set_authenticator(Arc::clone(chain) as _));
+    }
+}
+
+fn chain(config: &Config, clock: Clock) -> Result<Option<Chain>, AuthenticationError> {
     let backends = &config.auth.backends;
     if backends.iter().all(|backend| *backend == AuthBackend::Internal) {
-        return Ok(());
+        return Ok(None);
     }
     let links: Vec<Link> = backends.iter().map(|backend| link(*backend)).collect();
     let is_used = |backend| links.iter().any(|link| link.who == backend || link.what == backend);
@@ -39,8 +63,7 @@ pub(super) fn start(broker: &Broker, config: &Config, clock: Clock) -> Result<()
     if let Some(tokens) = &tokens {
         tokens.start();
     }
-    broker.set_authenticator(Arc::new(Chain(Arc::new(Backends { links, tokens, introspection, http, clock }))));
-    Ok(())
+    Ok(Some(Chain(Arc::new(Backends { links, tokens, introspection, http, clock }))))
 }
 
 /// What the backends in use cannot read or use of their files: the key of each file, and why.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use crate::config::{ConfigError, Listening, Loaded};
 
 use super::tls::{Certificates, TlsError, read_for_nodes};
-use super::{authentication, management};
+use super::{authentication, imports};
 
 /// All that a broker with this configuration would not start with, each with the place that names it.
 #[must_use]
@@ -26,7 +26,7 @@ pub fn check(loaded: &Loaded) -> Vec<ConfigError> {
     for (key, problem) in authentication::check(config) {
         tell(&key, problem);
     }
-    for problem in management::check(config) {
+    for problem in imports::check(config) {
         tell("definitions.load", problem);
     }
     let all: Vec<Listening> = [

@@ -1,6 +1,5 @@
 //! The management API: what it is made of, its listeners, and the task that takes samples.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +7,7 @@ use fancy_regex::Regex;
 use tokio::sync::watch;
 
 use crate::broker::Broker;
-use crate::config::{Config, LogonType, reason};
-use crate::log::CommitError;
+use crate::config::{Config, LogonType};
 use crate::management::attention::Attention;
 use crate::management::history::{History, Report};
 use crate::management::prometheus::Scrapes;
@@ -17,7 +15,6 @@ use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
     Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin,
-    check_text, import_text,
 };
 
 use super::admission::Admission;
@@ -86,73 +83,13 @@ fn logins(config: &Config) -> Logins {
     Logins { with_password: !config.management.oauth_disable_basic_auth, with_token: with_token.collect() }
 }
 
-fn password_rules(config: &Config) -> PasswordRules {
+pub(super) fn password_rules(config: &Config) -> PasswordRules {
     let pattern = Some(&config.auth.password_pattern).filter(|text| !text.is_empty());
     PasswordRules {
         min_length: config.auth.password_min_length as usize,
         // The configuration has none that is not one.
         pattern: pattern.and_then(|text| Regex::new(text).ok()),
     }
-}
-
-/// All that is wrong with the definitions that the configuration names.
-pub(super) fn check(config: &Config) -> Vec<String> {
-    let Some(path) = &config.definitions.load else { return Vec::new() };
-    let unreadable = |path: &Path, error: &std::io::Error| format!("cannot read {}: {}", path.display(), reason(error));
-    let files = match files_of(path) {
-        Ok(files) => files,
-        Err(error) => return vec![unreadable(path, &error)],
-    };
-    let passwords = password_rules(config);
-    let problems = |file: &PathBuf| match std::fs::read(file) {
-        Ok(text) => {
-            let checked = check_text(&text, &passwords, config.queues.default_type.name()).err().unwrap_or_default();
-            checked.lines().map(|error| format!("{}: {error}", file.display())).collect()
-        }
-        Err(error) => vec![unreadable(file, &error)],
-    };
-    files.iter().flat_map(problems).collect()
-}
-
-/// Imports the definitions that the configuration names.
-pub(super) async fn import(management: &Arc<Management>, config: &Config) -> Result<(), ServerError> {
-    let Some(path) = &config.definitions.load else { return Ok(()) };
-    let failed = |path: &Path, error: String| ServerError::Import { path: path.to_owned(), error };
-    for file in files_of(path).map_err(|error| failed(path, error.to_string()))? {
-        let text = std::fs::read(&file).map_err(|error| failed(&file, error.to_string()))?;
-        let name = format!("internal_definitions_of_{}", file.display());
-        let hash = format!("{:016x}", crc32c::crc32c(&text)) + &text.len().to_string();
-        let known = management.broker.topology().global(&name).and_then(|hash| hash.as_str().map(str::to_owned));
-        if config.definitions.skip_if_unchanged && known.as_ref() == Some(&hash) {
-            tracing::info!(file = %file.display(), "definitions have not changed since they were imported");
-            continue;
-        }
-        let report = import_text(management, &text).await.map_err(|error| failed(&file, error))?;
-        report.log(&file.display().to_string());
-        if config.definitions.skip_if_unchanged {
-            // It has a name that is never exported.
-            let _ = management.broker.set_parameter(None, "", &name, hash.into());
-        }
-    }
-    match management.broker.store_definitions() {
-        // The log has them as well, once it is written.
-        Err(CommitError::NoSpace { path, error }) => {
-            tracing::warn!(path, %error, "the imported definitions wait for space on the disk");
-            Ok(())
-        }
-        stored => stored.map_err(|error| failed(path, error.to_string())),
-    }
-}
-
-fn files_of(path: &Path) -> std::io::Result<Vec<PathBuf>> {
-    if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
-    }
-    let entries = std::fs::read_dir(path)?.collect::<Result<Vec<_>, _>>()?;
-    let mut files: Vec<PathBuf> = entries.into_iter().map(|entry| entry.path()).collect();
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
-    files.sort();
-    Ok(files)
 }
 
 /// Starts the listeners and the task that takes samples, in the runtime given.

@@ -15,6 +15,7 @@ mod definitions;
 mod http;
 mod http_backend;
 mod http_client;
+mod imports;
 mod introspection;
 mod listener;
 mod listening;
@@ -66,6 +67,7 @@ use crate::protocol::streams::StreamSettings;
 pub use adjustments::Adjustments;
 use admission::{Accepting, Admission};
 use alarms::{Alarms, Cause};
+use authentication::Authentication;
 pub use check::check;
 use clock::Clock;
 use cluster::{Cluster, Door, Guest, House, Observer, Purpose};
@@ -108,8 +110,6 @@ pub enum ServerError {
     Random(getrandom::Error),
     #[error(transparent)]
     Authentication(#[from] authentication::AuthenticationError),
-    #[error("oauth2.cacertfile {0}")]
-    Authorities(http_client::CertificatesError),
     #[error(transparent)]
     Definition(#[from] DefinitionError),
 }
@@ -163,6 +163,8 @@ struct Shared {
     stalled_readers: AtomicUsize,
     listening: Sockets,
     scrubber: Arc<Scrubber>,
+    authentication: Authentication,
+    imported: imports::Imported,
     /// The log has work for the thread that maintains it.
     care: log_threads::Care,
     /// Until then (milliseconds) no other node leads.
@@ -236,7 +238,7 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
 fn open(
     config: &Config,
     clock: Clock,
-    (disk, scrubber): (Arc<Disk>, Arc<Scrubber>),
+    (disk, scrubber, authentication): (Arc<Disk>, Arc<Scrubber>, Authentication),
     cluster: Option<(&Arc<Cluster>, &Claims)>,
 ) -> Result<Arc<Shared>, ServerError> {
     let options = settings::log(config);
@@ -253,7 +255,7 @@ fn open(
         definitions::define(&broker, config)?;
     }
     broker.set_clock(move || clock.now());
-    authentication::start(&broker, config, clock)?;
+    authentication.serve(&broker);
     Ok(Arc::new(Shared {
         broker,
         clock,
@@ -269,6 +271,8 @@ fn open(
         stalled_readers: AtomicUsize::new(0),
         listening: cluster.map_or_else(Sockets::default, |(cluster, _)| Sockets::new(cluster.observer().service())),
         scrubber,
+        authentication,
+        imported: imports::Imported::default(),
         care: log_threads::Care::default(),
         lease: cluster.map_or_else(|| Arc::new(AtomicU64::new(u64::MAX)), |(cluster, _)| Arc::clone(&cluster.lease)),
         is_deposed: AtomicBool::new(false),
@@ -355,8 +359,8 @@ async fn serve(
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
     let (disk, clock) = (Arc::new(open_disk(&config.node.data_dir)?), Clock::start());
-    let observer = Observer::new(clock, loaded, logging, &certificates, adjustments);
-    let scrubber = Arc::clone(&observer.scrubber);
+    let observer = Observer::new(clock, loaded, logging, &certificates, adjustments)?;
+    let (scrubber, authentication) = (Arc::clone(&observer.scrubber), observer.authentication.clone());
     let cluster = tokio::select! {
         biased;
         joined = Cluster::join(config, &disk, settings::log(config), observer, between) => joined?,
@@ -373,7 +377,7 @@ async fn serve(
     // What has changed while it followed.
     let loaded = &cluster.as_ref().map_or_else(|| loaded.clone(), |cluster| cluster.observer().loaded());
     let config = &loaded.config;
-    let shared = open(config, clock, (disk, scrubber), cluster.as_ref().map(|cluster| (cluster, &claims)))?;
+    let shared = open(config, clock, (disk, scrubber, authentication), cluster.as_ref().zip(Some(&claims)))?;
     let (failed, mut failure) = mpsc::channel(1);
     let writer = log_threads::start(&shared, settings::log(config).sync, &failed).map_err(ServerError::Thread)?;
     let shard_tasks = shards::start(&shared);
@@ -457,11 +461,14 @@ async fn begin(
         }
     }
     alarms::start(shared, config, cluster);
-    let process =
-        Process::new(shared, loaded, logging, certificates.clone(), cluster).map_err(ServerError::Authorities)?;
+    let process = Process::new(shared, loaded, logging, certificates.clone(), cluster);
     reload::watch(shared, &process);
     let management = management::open(shared, config, &process).await;
-    management::import(&management, config).await?;
+    let has_imported = process.adjustments.lock().has_imported;
+    if !has_imported || shared.broker.is_new() {
+        imports::import(shared, &management, config).await?;
+        process.adjustments.lock().has_imported = true;
+    }
     Ok((process, management))
 }
 
@@ -486,6 +493,9 @@ async fn follow(cluster: &Arc<Cluster>, config: &Config) -> Result<Followed, Ser
             tokio::time::sleep(ANSWERING).await;
         }
     };
+    // It ends with this function: a node that leads imports for itself.
+    let mut importing = tokio::task::JoinSet::new();
+    importing.spawn(Arc::clone(cluster).offer_definitions());
     tokio::select! {
         biased;
         () = stopping => cluster.end(config).await.map(Followed::Ends),
@@ -652,6 +662,12 @@ fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Managemen
                         }
                     });
                 }
+            }
+            (Purpose::Definitions, _) => {
+                let (shared, management) = (Arc::clone(&shared), Arc::clone(&management));
+                tokio::spawn(cluster::take_definitions(stream, move |files, waited| async move {
+                    imports::import_for_other(&shared, &management, files, waited).await
+                }));
             }
             // Nobody passes on anything else.
             (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Excerpts, _) => {}

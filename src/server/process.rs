@@ -19,12 +19,12 @@ use crate::model::ids::Timestamp;
 
 use super::admission::Admission;
 use super::cluster::{self, Cluster};
-use super::http_client::{self, CertificatesError, HttpClient};
+use super::http_client::{self, HttpClient};
 use super::listening::Sockets;
 use super::scrubber::Scrubber;
 use super::signals::{self, Reason};
 use super::tls::Certificates;
-use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, reload};
+use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, imports, reload};
 
 const ALONE: &str = "this node is alone: there is no other one";
 const DEAF: &str = "this node does not listen for others: start both with cluster.listen and the same cluster.secret";
@@ -44,8 +44,6 @@ pub(super) struct Process {
     started: Timestamp,
     admissions: Mutex<Vec<Arc<Admission>>>,
     pub(super) logging: Arc<Logging>,
-    /// For providers of logins. Of its own: whoever keeps it busy holds up nothing else.
-    http: Arc<HttpClient>,
 }
 
 impl Process {
@@ -55,22 +53,19 @@ impl Process {
         logging: &Arc<Logging>,
         tls: Certificates,
         cluster: Option<&Arc<Cluster>>,
-    ) -> Result<Arc<Self>, CertificatesError> {
-        let oauth2 = &loaded.config.oauth2;
-        let http = Arc::new(HttpClient::new(oauth2.cacertfile.as_deref(), oauth2.timeout)?);
-        Ok(Arc::new_cyclic(|itself| Self {
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|itself| Self {
             shared: Arc::clone(shared),
             loaded: Mutex::new(cluster.map_or_else(|| loaded.clone(), |cluster| cluster.observer().as_read())),
             config: Arc::new(loaded.config.clone()),
             adjustments: cluster.map(|cluster| Arc::clone(&cluster.observer().adjustments)).unwrap_or_default(),
             cluster: cluster.cloned(),
-            started: shared.clock.now(),
+            started: cluster.map_or_else(|| shared.clock.now(), |cluster| Timestamp(cluster.observer().started_ms)),
             tls,
             admissions: Mutex::new(vec![Arc::clone(&shared.admission)]),
             logging: Arc::clone(logging),
             itself: Weak::clone(itself),
-            http,
-        }))
+        })
     }
 
     /// Some listener's places.
@@ -220,7 +215,7 @@ impl Node for Process {
     }
 
     fn fetch(&self, address: &str, form: Option<Form>) -> Eventually<Result<(u16, Vec<u8>), String>> {
-        fetch(&self.http, address, form)
+        fetch(&self.shared.authentication.providers, address, form)
     }
 
     fn work(&self, task: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
@@ -228,12 +223,12 @@ impl Node for Process {
     }
 
     fn begin_anew(&self, management: Arc<Management>) -> Eventually<Result<(), String>> {
-        let config = Arc::clone(&self.config);
+        let (shared, config) = (Arc::clone(&self.shared), Arc::clone(&self.config));
         Box::pin(async move {
             if config.definitions.load.is_none() {
                 definitions::define(&management.broker, &config).map_err(|error| error.to_string())?;
             }
-            super::management::import(&management, &config).await.map_err(|error| error.to_string())
+            imports::import(&shared, &management, &config).await.map_err(|error| error.to_string())
         })
     }
 }

@@ -75,7 +75,7 @@ fn merge(now: &Loaded, new: &Loaded) -> (Config, Reloaded) {
 pub(super) fn reload(shared: &Shared, process: &Process) -> Result<Reloaded, String> {
     let mut loaded = process.loaded.lock();
     let reloaded = read_again(&mut loaded, &process.logging)?;
-    process.adjustments.lock().note_reload(&reloaded);
+    process.adjustments.lock().note_reload(&reloaded, &loaded);
     let merged = &loaded.config;
     let settings = settings::broker(merged).map_err(|error| ServerError::Random(error).to_string())?;
     let has = |section: &str| reloaded.changed.iter().any(|key| key.starts_with(section));
@@ -106,6 +106,7 @@ pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloa
         logging.set_level(merged.log.level.name())?;
     }
     loaded.config = merged;
+    loaded.written.take_over(&reloaded.changed, &new.written);
     if reloaded.needs_restart.is_empty() {
         loaded.origins = new.origins;
     }

@@ -261,7 +261,7 @@ async fn pass_on(
 }
 
 /// Returns when another node leads than this one. One that is frozen or cut off ends no connection.
-async fn replaced(cluster: &Cluster, leader: Node) {
+pub(super) async fn replaced(cluster: &Cluster, leader: Node) {
     // Its sender lives as long as the cluster.
     let _ = cluster.standing().wait_for(|(_, now)| now.is_some_and(|now| now != leader)).await;
 }

@@ -25,7 +25,7 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 const OLDEST: u32 = 2;
-const NEWEST: u32 = 8;
+const NEWEST: u32 = 9;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -36,6 +36,8 @@ pub(super) const PARTS: u32 = 6;
 pub(super) const PULSES: u32 = 7;
 /// From this one on clients of the stream protocol are relayed like those of AMQP.
 pub(super) const RELAYED_STREAMS: u32 = 8;
+/// From this one on a node that leads imports the definitions that others are started with.
+pub(super) const OFFERS: u32 = 9;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -60,6 +62,8 @@ pub(in crate::server) enum Purpose {
     Order,
     /// Entries that are damaged on the node that connects.
     Excerpts,
+    /// What `definitions.load` names on the node that connects.
+    Definitions,
 }
 
 /// A node as it introduces itself.

@@ -18,8 +18,7 @@ use crate::management::{
 use crate::model::ids::Timestamp;
 use crate::raft::ALL;
 
-use super::super::http_client::HttpClient;
-use super::super::{ServerError, authentication, http, management, process, settings};
+use super::super::{ServerError, http, management, process, settings};
 use super::{Cluster, data, orders};
 
 /// Milliseconds for which it is kept without being used, when a node leads. That one may not let anybody in yet.
@@ -82,13 +81,8 @@ fn make(cluster: &Arc<Cluster>) -> Result<Arc<Management>, ServerError> {
     let log = data::is_whole(&cluster.log).then_some(&cluster.log);
     let (broker, recalled) = Broker::recall(settings, log, clock.now());
     broker.set_clock(move || clock.now());
-    let http = authentication::start(&broker, &config, clock).map_err(ServerError::from).and_then(|()| {
-        HttpClient::new(config.oauth2.cacertfile.as_deref(), config.oauth2.timeout).map_err(ServerError::Authorities)
-    });
-    // A file of theirs is gone: nobody can log in then, and the node can still be stopped.
-    let http = http.inspect_err(|error| tracing::error!(%error, "nobody can log in while no node leads")).ok();
-    let recalled = recalled.filter(|_| http.is_some());
-    let node = Waiting { cluster: Arc::clone(cluster), http: http.map(Arc::new) };
+    cluster.observer.authentication.serve(&broker);
+    let node = Waiting { cluster: Arc::clone(cluster) };
     let asked = Arc::clone(cluster);
     let leaderless = Some(Leaderless { why: Box::new(move || asked.why_nobody_leads()), recalled });
     Ok(Arc::new(Management { leaderless, ..management::make(broker, &config, Arc::new(node), History::new(0)) }))
@@ -110,7 +104,6 @@ pub(super) async fn answer(
 /// This node, as the API asks about it.
 struct Waiting {
     cluster: Arc<Cluster>,
-    http: Option<Arc<HttpClient>>,
 }
 
 impl Waiting {
@@ -203,7 +196,7 @@ impl Node for Waiting {
     }
 
     fn fetch(&self, address: &str, form: Option<Form>) -> Eventually<Result<(u16, Vec<u8>), String>> {
-        self.http.as_ref().map_or_else(|| self.refuse(), |http| process::fetch(http, address, form))
+        process::fetch(&self.cluster.observer.authentication.providers, address, form)
     }
 
     fn work(&self, work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {

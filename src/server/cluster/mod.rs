@@ -29,6 +29,7 @@ mod leaderless;
 mod links;
 mod membership;
 mod observer;
+mod offers;
 mod orders;
 mod passage;
 mod readers;
@@ -76,6 +77,7 @@ use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
 use links::{Beat, IS_THERE, Links};
 pub(super) use observer::Observer;
+pub(super) use offers::take_definitions;
 pub(super) use orders::target;
 pub(super) use relief::OtherAlarms;
 
@@ -472,7 +474,9 @@ impl Cluster {
             // It asks whether it could join.
             Purpose::Order if *is_empty => {}
             Purpose::Claims | Purpose::Order | Purpose::Excerpts => return Ok(()),
-            Purpose::Relay | Purpose::Http | Purpose::Local | Purpose::Stream => return self.judge_client(),
+            Purpose::Relay | Purpose::Http | Purpose::Local | Purpose::Stream | Purpose::Definitions => {
+                return self.judge_client();
+            }
         }
         // One that was taken in later has the place, although the log here may not say so yet.
         let other_since = self.reports.lock().get(&node).and_then(|(report, _)| report.since);

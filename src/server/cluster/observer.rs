@@ -21,6 +21,7 @@ use crate::protocol::amqp091::AmqpSettings;
 use crate::protocol::streams::StreamSettings;
 
 use super::super::admission::Place;
+use super::super::authentication::Authentication;
 use super::super::clock::Clock;
 use super::super::listening::Sockets;
 use super::super::patience::Impatient;
@@ -28,7 +29,7 @@ use super::super::scrubber::Scrubber;
 use super::super::signals::{self, Reason};
 use super::super::stream::Stream;
 use super::super::tls::Certificates;
-use super::super::{Adjustments, advertising, http, process, reload, settings};
+use super::super::{Adjustments, ServerError, advertising, http, process, reload, settings};
 use super::Cluster;
 
 /// How long a scraper may take to send its request's head.
@@ -37,7 +38,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// See the module's documentation.
 pub(in crate::server) struct Observer {
     clock: Clock,
-    started_ms: u64,
+    pub(in crate::server) started_ms: u64,
+    pub(in crate::server) authentication: Authentication,
     /// Without the limits that operators have set: a reload would take those for changes of the files.
     loaded: Mutex<Loaded>,
     /// Also while the node leads.
@@ -62,10 +64,13 @@ impl Observer {
         logging: &Arc<Logging>,
         certificates: &Certificates,
         adjustments: &Arc<Mutex<Adjustments>>,
-    ) -> Self {
-        Self {
+    ) -> Result<Self, ServerError> {
+        let started_ms = *adjustments.lock().started_ms.get_or_insert_with(|| clock.now().0);
+        let service = adjustments.lock().service;
+        Ok(Self {
             clock,
-            started_ms: clock.now().0,
+            started_ms,
+            authentication: Authentication::open(&loaded.config, clock)?,
             loaded: Mutex::new(loaded.clone()),
             adjustments: Arc::clone(adjustments),
             logging: Arc::clone(logging),
@@ -75,8 +80,8 @@ impl Observer {
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
             disk_limit: AtomicU64::new(0),
-            sockets: Sockets::new(adjustments.lock().service),
-        }
+            sockets: Sockets::new(service),
+        })
     }
 
     /// The configuration as it is in force.
@@ -100,9 +105,10 @@ impl Observer {
         let mut loaded = self.loaded.lock();
         let reloaded = reload::read_again(&mut loaded, &self.logging);
         self.amqp.store(Arc::new(settings::amqp(&loaded.config)));
+        reloaded.iter().for_each(|reloaded| self.adjustments.lock().note_reload(reloaded, &loaded));
         drop(loaded);
         self.certificates.read_again();
-        reloaded.inspect(|reloaded| self.adjustments.lock().note_reload(reloaded))
+        reloaded
     }
 
     /// Does what operators want of this node while it follows.
