@@ -184,6 +184,12 @@ impl Outbox {
         self
     }
 
+    /// The same with credit of its own, which still takes the space that all share on the disks.
+    #[must_use]
+    pub fn spending(self, headroom: &Arc<Headroom>) -> Self {
+        self.sharing(&Arc::new(CreditPool { headroom: Arc::clone(headroom), ..CreditPool::default() }))
+    }
+
     /// The same for a client of another node.
     #[must_use]
     pub fn with_relay(mut self, relay: Relay) -> Self {

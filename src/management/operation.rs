@@ -56,7 +56,7 @@ impl Operation {
         now: Timestamp,
     ) -> Result<Self, Exception> {
         let connection = broker.new_connection_id();
-        let outbox = Arc::new(Outbox::new(CREDIT, CREDIT));
+        let outbox = Arc::new(Outbox::new(CREDIT, CREDIT).spending(broker.headroom()));
         let channel = ChannelRef { connection, serial: 1, number: CHANNEL };
         let user = match identity {
             Identity::User(member) => Some(member.identity.clone()),

@@ -1,10 +1,13 @@
 """Disks that publishers fill as fast as they can: consumers empty them again, and nobody has to help."""
 
 import contextlib
+import http.client
+import json
 import os
 import shutil
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -183,3 +186,21 @@ def test_the_health_check_fails_while_a_publish_waits_for_disks_that_are_above_t
         with running(perf(leader, "--size 15MiB --consumers 0 --confirms 1 --duration 100")):
             eventually(lambda: "more is published than the disks can take" in cluster.says(leader.name), True)
             assert ctl(leader, "check_alarms").returncode != 0
+
+
+def test_publishes_over_http_do_not_count_on_the_same_space():
+    with on_small_disks("a") as cluster:
+        channel = connect((node := cluster.nodes["a"]).amqp).channel()
+        for name in (f"s{number}" for number in range(30)):
+            channel.queue_declare(name, durable=True, arguments={"x-queue-type": "stream"})
+            channel.queue_bind(name, "amq.fanout")
+        body = json.dumps({"properties": {}, "routing_key": "", "payload": "x" * (1 << 20), "payload_encoding": "string"})
+
+        def publish(_) -> int:
+            connection = http.client.HTTPConnection(node.host, node.http, timeout=30)
+            connection.request("POST", "/api/exchanges/%2F/amq.fanout/publish", body, {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="})
+            return connection.getresponse().status
+
+        with ThreadPoolExecutor(16) as pool:
+            assert set(pool.map(publish, range(16))) == {200, 400}
+        assert "no space left" not in cluster.says("a")

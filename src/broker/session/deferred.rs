@@ -17,6 +17,9 @@ const OTHERS_MAX: usize = 256;
 /// Bytes of a transaction, or of a message's copies for streams, that wait for space. More are refused: all publishers would wait with them,
 /// perhaps for ever.
 const WAITING_MAX: u64 = 32 << 20;
+/// Bytes of a publish that cannot wait, and is not refused for what others have on its way: that is written in a moment. Larger ones are,
+/// or a few at once would all count on the same space.
+const LITTLE: u64 = 1 << 20;
 
 pub(super) struct Deferred {
     /// Never empty.
@@ -142,8 +145,8 @@ impl Session {
 
     /// Returns the request if it has to wait.
     fn handle_if_it_fits(&mut self, request: Request, events: &mut Vec<Event>) -> Option<Request> {
-        let (needs, space) = (self.needs(&request), self.broker.headroom().space());
-        let can_wait = self.pacing == Pacing::ByCredit;
+        let (needs, can_wait) = (self.needs(&request), self.pacing == Pacing::ByCredit);
+        let space = if can_wait || needs <= LITTLE { self.broker.headroom().space() } else { self.headroom_left() };
         let refused = match &request {
             Request::Ask { channel, .. } if needs > WAITING_MAX => Some(*channel),
             Request::Publish(publish) if !can_wait || needs > WAITING_MAX.max(published(&request)) => {
