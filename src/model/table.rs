@@ -7,6 +7,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// How deep tables and arrays may nest; deeper input is refused before it can exhaust a stack.
 pub const DEPTH_MAX: usize = 64;
 
+/// How many values, nested ones included, the table of a method may have. It is kept decoded, by a channel, a consumer or a
+/// binding, and a value of one byte on the wire takes forty there.
+pub const ARGUMENTS_MAX: usize = 1024;
+
 /// A field table: pairs in wire order. Keys are at most 255 bytes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct FieldTable(pub Vec<(Box<str>, FieldValue)>);
@@ -46,6 +50,8 @@ pub enum TableError {
     UnknownType(u8),
     #[error("tables nest deeper than {DEPTH_MAX} levels")]
     TooDeep,
+    #[error("it has more than {ARGUMENTS_MAX} values")]
+    TooManyValues,
     #[error("a key is not UTF-8")]
     KeyNotUtf8,
 }
@@ -72,7 +78,12 @@ impl FieldTable {
         Self::decode_at(content, 0)
     }
 
-    /// The same, but for the pairs with this key, whose values are passed over however long they are.
+    /// The same for the table of a method; one with more than [`ARGUMENTS_MAX`] values is refused before anything is allocated.
+    pub fn decode_arguments(content: &[u8]) -> Result<Self, TableError> {
+        if check_pairs(content, 0)? > ARGUMENTS_MAX { Err(TableError::TooManyValues) } else { Self::decode(content) }
+    }
+
+    /// As [`Self::decode`], but for the pairs with this key, whose values are passed over however long they are.
     pub fn decode_without(content: &[u8], left_out: &str) -> Result<Self, TableError> {
         let mut reader = Reader(content);
         let mut pairs = Vec::new();
@@ -253,19 +264,20 @@ fn end_length(out: &mut [u8], start: usize) {
 
 /// Whether the content of a table, without its four length bytes, can be decoded; decodes nothing.
 pub fn check_table(content: &[u8]) -> Result<(), TableError> {
-    check_pairs(content, 0)
+    check_pairs(content, 0).map(drop)
 }
 
-fn check_pairs(content: &[u8], depth: usize) -> Result<(), TableError> {
+/// The number of values, nested ones included.
+fn check_pairs(content: &[u8], depth: usize) -> Result<usize, TableError> {
     if depth > DEPTH_MAX {
         return Err(TableError::TooDeep);
     }
-    let mut reader = Reader(content);
+    let (mut reader, mut count) = (Reader(content), 0);
     while !reader.0.is_empty() {
         reader.key()?;
-        reader.skip_value(depth)?;
+        count += reader.skip_value(depth)?;
     }
-    Ok(())
+    Ok(count)
 }
 
 struct Reader<'a>(&'a [u8]);
@@ -323,11 +335,12 @@ impl<'a> Reader<'a> {
             self.0 = rest;
             return self.long().map(|_| ());
         }
-        self.skip_value(0)
+        self.skip_value(0).map(drop)
     }
 
-    fn skip_value(&mut self, depth: usize) -> Result<(), TableError> {
-        let tag = self.array::<1>()?[0];
+    /// The number of values that it has skipped: this one, and those in it.
+    fn skip_value(&mut self, depth: usize) -> Result<usize, TableError> {
+        let (tag, mut count) = (self.array::<1>()?[0], 1);
         match tag {
             b'V' => {}
             b't' | b'b' | b'B' => _ = self.take(1)?,
@@ -336,19 +349,19 @@ impl<'a> Reader<'a> {
             b'D' => _ = self.take(5)?,
             b'l' | b'L' | b'd' | b'T' => _ = self.take(8)?,
             b'S' | b'x' => _ = self.long()?,
-            b'F' => check_pairs(self.long()?, depth + 1)?,
+            b'F' => count += check_pairs(self.long()?, depth + 1)?,
             b'A' => {
                 let mut values = Reader(self.long()?);
                 if depth >= DEPTH_MAX {
                     return Err(TableError::TooDeep);
                 }
                 while !values.0.is_empty() {
-                    values.skip_value(depth + 1)?;
+                    count += values.skip_value(depth + 1)?;
                 }
             }
             other => return Err(TableError::UnknownType(other)),
         }
-        Ok(())
+        Ok(count)
     }
 
     fn values(&mut self, depth: usize) -> Result<Vec<FieldValue>, TableError> {
@@ -431,6 +444,26 @@ mod tests {
         #[test]
         fn checking_and_decoding_agree_on_noise(bytes in vec(prop_oneof![0u8..8, any::<u8>(), Just(b'F'), Just(b'A')], 0..80)) {
             prop_assert_eq!(check_table(&bytes), FieldTable::decode(&bytes).map(|_| ()));
+        }
+    }
+
+    #[test]
+    fn values_of_arguments_count_wherever_they_are() {
+        let flat = |count| FieldTable(vec![("k".into(), FieldValue::Void); count]);
+        let around = |value| FieldTable(vec![("k".into(), value)]);
+        for (count, expected) in [(ARGUMENTS_MAX, Ok(())), (ARGUMENTS_MAX + 1, Err(TableError::TooManyValues))] {
+            let array = FieldValue::Array(vec![FieldValue::Void; count - 1]);
+            let both = FieldValue::Array(vec![FieldValue::Table(flat(count - 2))]);
+            for table in [flat(count), around(array), around(both)] {
+                let mut encoded = Vec::new();
+                table.encode(&mut encoded);
+                assert_eq!(FieldTable::decode_arguments(&encoded[4..]).map(drop), expected);
+                assert_eq!(
+                    FieldTable::decode(&encoded[4..]),
+                    Ok(table),
+                    "headers and what is stored have no such limit"
+                );
+            }
         }
     }
 

@@ -235,6 +235,25 @@ fn deeply_nested_tables_are_refused_wherever_they_come() {
     broker().connect().close();
 }
 
+/// A channel keeps what it has asked last. With 130,000 values of a byte each that was 6 MiB, for each of 2,047 channels.
+#[test]
+fn arguments_of_very_many_values_are_refused_wherever_they_would_be_kept() {
+    let Some(broker) = own_broker("") else { return };
+    let methods = |values: usize| {
+        let arguments = table([("k", Value::Array(vec![Value::Void; values - 1]))]);
+        let declare = queue::declare("q", 0, &arguments);
+        [declare, queue::bind("q", "amq.direct", "", 0, &arguments), basic::consume("q", "", 0, &arguments)]
+    };
+    let mut client = broker.connect();
+    methods(1024).iter().for_each(|method| _ = client.call(1, method));
+    for method in methods(1025) {
+        let mut client = broker.connect();
+        client.send(1, &method);
+        let (code, text, _) = close_arguments(&client.expect(0, connection::CLOSE).method);
+        assert_eq!((code, &*text), (502, "SYNTAX_ERROR - malformed field table: it has more than 1024 values"));
+    }
+}
+
 #[test]
 fn malformed_property_tables_are_refused() {
     if !is_warren() {

@@ -146,7 +146,7 @@ fn walk(fields: &[u8], layout: &[u8]) -> Result<FieldTable, Exception> {
     table.map_or_else(
         || Ok(FieldTable::default()),
         |table| {
-            FieldTable::decode(table)
+            FieldTable::decode_arguments(table)
                 .map_err(|error| Exception::new(ReplyCode::SyntaxError, format!("malformed field table: {error}")))
         },
     )

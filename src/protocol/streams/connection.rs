@@ -19,7 +19,7 @@ use crate::model::stream::{
     Address, Append, GroupMember, Handle, Nodes, OffsetSpec, ReadRequest, StreamAnswer, StreamAsk, StreamOrder,
     StreamQuestion,
 };
-use crate::model::table::{FieldTable, FieldValue};
+use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue};
 use crate::protocol::heartbeats::{HEARTBEAT_LENGTH, Heartbeats};
 use crate::protocol::login;
 
@@ -934,11 +934,15 @@ fn order(stream: QueueId, order: StreamOrder, requests: &mut Vec<Request>) {
     requests.push(Request::OrderOfStream { stream, order: Box::new(order) });
 }
 
-/// Arguments of a stream from those of the protocol, which are texts; none if one that is to be a number is not.
+/// Arguments of a stream from those of the protocol, which are texts; none if one that is to be a number is not, or
+/// they are too many.
 fn arguments(pairs: &[(&str, &str)]) -> Option<FieldTable> {
     const NUMBERS: [&str; 4] =
         ["max-length-bytes", "stream-max-segment-size-bytes", "initial-cluster-size", "stream-filter-size-bytes"];
     const TEXTS: [&str; 2] = ["max-age", "queue-leader-locator"];
+    if pairs.len() > ARGUMENTS_MAX {
+        return None;
+    }
     let mut arguments = FieldTable::default();
     for (name, value) in pairs {
         if NUMBERS.contains(name) {

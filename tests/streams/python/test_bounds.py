@@ -146,3 +146,10 @@ def test_of_those_that_make_a_super_stream_at_once_one_does(broker, name):
     broker.add_user(name, read="^other$", write="^other$")
     with broker.client(login=wire.plain(name)) as stranger:
         assert wire.code_of(stranger.ask, wire.PARTITIONS, wire.texts(partitions[0])) == 16
+
+
+def test_a_stream_has_only_so_many_arguments(broker, name):
+    with broker.client() as client:
+        for count, code in ((1025, 17), (1024, 1)):
+            arguments = struct.pack(">i", count) + count * wire.texts("max-age", "1h")
+            assert wire.code_of(client.ask, wire.CREATE, wire.texts(name) + arguments) == code
