@@ -55,7 +55,8 @@ impl Session {
     }
 
     /// How often this one is, by a route that changes nothing. Where chance decides, it has as many queues.
-    pub(super) fn count_copies(&self, message: &Message) -> u64 {
+    /// That route counts as any other: after a long one the session waits for its turn.
+    pub(super) fn count_copies(&mut self, message: &Message) -> u64 {
         let Some(vhost) = self.vhost.as_ref().filter(|vhost| vhost.streams > 1) else { return 1 };
         let properties = message.properties();
         let more_keys = more_keys(&properties);
@@ -64,6 +65,9 @@ impl Session {
         targets.clear_for(keys.len());
         // What is wrong with it is told when it is published.
         let _ = vhost.routing.route(message.exchange(), &keys, &Facts::new(&properties, 0), &mut targets);
+        if !self.is_waiting() {
+            self.count_comparisons(targets.comparisons);
+        }
         (targets.queues().iter().filter(|target| self.is_stream(target.id)).count() as u64).max(1)
     }
 

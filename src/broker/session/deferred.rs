@@ -1,6 +1,7 @@
 //! Publishes that wait for space on the disks, and the requests behind them. Acknowledgements and other channels overtake them, as during an alarm.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::Timestamp;
@@ -8,6 +9,7 @@ use crate::model::request::{Ask, Event, PublishRequest, Request, Settlement};
 use crate::model::stream::StreamOrder;
 
 use super::super::headroom::Waiter;
+use super::super::topology::Topology;
 use super::{Pacing, Session, Transaction};
 
 /// With so many bytes of headroom nobody adds up what requests need.
@@ -24,6 +26,8 @@ const LITTLE: u64 = 1 << 20;
 pub(super) struct Deferred {
     /// Never empty.
     requests: VecDeque<Request>,
+    /// The bytes that the first one needs, and by which definitions: it is not routed again each time that space is looked for.
+    first_needs: Option<(u64, Arc<Topology>)>,
     /// Those that publish nothing.
     others: usize,
     /// The numbers of the channels that have had one among them, and of those that have had their end there.
@@ -60,7 +64,7 @@ fn channel_of(request: &Request) -> Option<u16> {
 impl Deferred {
     fn new(waiter: Waiter) -> Self {
         let (requests, channels, closing) = Default::default();
-        Self { requests, others: 0, channels, closing, has_end: false, _waiter: waiter }
+        Self { requests, first_needs: None, others: 0, channels, closing, has_end: false, _waiter: waiter }
     }
 
     fn push(&mut self, request: Request) {
@@ -118,34 +122,46 @@ impl Session {
         self.broker.headroom().left().saturating_sub(self.gathered as u64)
     }
 
-    /// Bytes that a request has the log write.
-    fn needs(&self, request: &Request) -> u64 {
+    /// Bytes that a request has the log write. While it is the turn of others no route is looked for: then a publish counts as one for
+    /// all streams, and if those do not fit it is not known.
+    fn needs(&mut self, request: &Request) -> Option<u64> {
         match request {
             Request::Ask { channel, ask: Ask::Commit { .. } } => {
                 let state = self.channels.get(&channel.serial);
-                state.and_then(|state| state.transaction.as_ref()).map_or(0, Transaction::written_bytes)
+                Some(state.and_then(|state| state.transaction.as_ref()).map_or(0, Transaction::written_bytes))
             }
             Request::Publish(publish) if !publish.transactional => {
-                published(request) * self.count_copies(&publish.message)
+                if self.is_waiting() && self.pacing == Pacing::ByCredit {
+                    Some(published(request) * self.copies_max()).filter(|most| *most <= self.headroom_left())
+                } else {
+                    Some(published(request) * self.count_copies(&publish.message))
+                }
             }
-            _ => published(request),
+            _ => Some(published(request)),
         }
     }
 
     /// Handles a request, or has it wait.
     #[cold]
     pub(super) fn handle_or_defer(&mut self, request: Request, events: &mut Vec<Event>) {
-        let needs_nothing = || published(&request) == 0 && self.needs(&request) == 0;
-        let is_next = self.deferred.as_ref().is_none_or(|deferred| needs_nothing() && deferred.lets_pass(&request));
-        let left = if is_next { self.handle_if_it_fits(request, events) } else { Some(request) };
+        let passes = self.deferred.as_ref().map(|deferred| published(&request) == 0 && deferred.lets_pass(&request));
+        let needs = match passes {
+            None => self.needs(&request),
+            Some(true) => self.needs(&request).filter(|needs| *needs == 0),
+            Some(false) => None,
+        };
+        let left = match needs {
+            Some(needs) => self.handle_if_it_fits(request, needs, events),
+            None => Some(request),
+        };
         if let Some(request) = left {
             self.deferred.get_or_insert_with(|| Box::new(Deferred::new(self.broker.headroom().wait()))).push(request);
         }
     }
 
-    /// Returns the request if it has to wait.
-    fn handle_if_it_fits(&mut self, request: Request, events: &mut Vec<Event>) -> Option<Request> {
-        let (needs, can_wait) = (self.needs(&request), self.pacing == Pacing::ByCredit);
+    /// Returns the request if it has to wait for the bytes that it needs.
+    fn handle_if_it_fits(&mut self, request: Request, needs: u64, events: &mut Vec<Event>) -> Option<Request> {
+        let can_wait = self.pacing == Pacing::ByCredit;
         let space = if can_wait || needs <= LITTLE { self.broker.headroom().space() } else { self.headroom_left() };
         let refused = match &request {
             Request::Ask { channel, .. } if needs > WAITING_MAX => Some(*channel),
@@ -177,8 +193,13 @@ impl Session {
             && let Some(request) = deferred.requests.pop_front()
         {
             let is_other = published(&request) == 0;
-            if let Some(request) = self.handle_if_it_fits(request, events) {
+            let needs = match deferred.first_needs.take() {
+                Some((needs, topology)) if Arc::ptr_eq(&topology, &self.topology) => needs,
+                _ => self.needs(&request).expect("it is this session's turn"),
+            };
+            if let Some(request) = self.handle_if_it_fits(request, needs, events) {
                 deferred.requests.push_front(request);
+                deferred.first_needs = Some((needs, Arc::clone(&self.topology)));
                 break;
             }
             deferred.others -= usize::from(is_other);

@@ -57,6 +57,21 @@ impl Bench {
         }));
     }
 
+    /// Publishes to a new queue `q`, each of which takes longer to route than a turn.
+    pub(super) fn slow_publishes(&mut self, count: usize) -> Vec<Request> {
+        self.declare("q", false, &[]);
+        for stars in 0..50 {
+            self.ask(Ask::Bind(BindingRequest {
+                source: "amq.topic".into(),
+                destination: Destination::Queue("q".into()),
+                key: RoutingKey::new(format!("{}{}#", "*.".repeat(stars), "#.a.".repeat(30)).as_bytes()),
+                arguments: FieldTable::default(),
+            }));
+        }
+        let keys = (0..count).map(|number| format!("{}{number}", "a.".repeat(120)));
+        keys.map(|key| self.request("amq.topic", &key, NO_PROPERTIES)).collect()
+    }
+
     /// Queues bound to the fanout exchange.
     fn queues(&mut self, count: usize) {
         for number in 0..count {
@@ -104,7 +119,7 @@ impl Bench {
         self.broker.topology.load().vhost(&"/".into()).unwrap().queues.get(queue).unwrap().id
     }
 
-    fn ready(&self, queue: &str) -> u64 {
+    pub(super) fn ready(&self, queue: &str) -> u64 {
         let (id, shard) = (self.id_of(queue), self.shard_of(queue));
         self.broker.shards[usize::from(shard)].state.lock().counts(id).unwrap().ready
     }
@@ -500,17 +515,7 @@ fn a_commit_waits_for_credit_and_requests_for_the_commit() {
 #[test]
 fn a_route_that_takes_long_is_the_last_of_its_turn() {
     let mut bench = Bench::new(1);
-    bench.declare("q", false, &[]);
-    for stars in 0..50 {
-        bench.ask(Ask::Bind(BindingRequest {
-            source: "amq.topic".into(),
-            destination: Destination::Queue("q".into()),
-            key: RoutingKey::new(format!("{}{}#", "*.".repeat(stars), "#.a.".repeat(30)).as_bytes()),
-            arguments: FieldTable::default(),
-        }));
-    }
-    let keys = (0..3).map(|number| format!("{}{number}", "a.".repeat(120)));
-    let mut requests = keys.map(|key| bench.request("amq.topic", &key, NO_PROPERTIES)).collect();
+    let mut requests = bench.slow_publishes(3);
     for routed in 1..=3 {
         bench.client.session.submit(&mut requests, &mut Vec::new(), NOW);
         assert_eq!(bench.ready("q"), routed);

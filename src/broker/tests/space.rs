@@ -1,5 +1,6 @@
 //! What is let in while the disks have little space.
 
+use super::super::Pending;
 use super::NOW;
 use super::fan_out::Bench;
 use crate::model::exception::ReplyCode;
@@ -92,4 +93,32 @@ fn so_is_a_transaction_with_them() {
     let commit = Request::Ask { channel: bench.channel, ask: Ask::Commit { settlements: Vec::new() } };
     let (events, _) = run(&mut bench, 30 << 20, vec![Request::Publish(publish), commit]);
     assert!(is_refused(&events), "{events:?}");
+}
+
+/// With so many bytes of headroom, until nothing more happens: how often the session lets others have a turn.
+fn turns(bench: &mut Bench, headroom: u64, mut requests: Vec<Request>) -> usize {
+    bench.broker.headroom().measure(|| headroom / 3 * 4);
+    let (session, mut turns) = (&mut bench.client.session, 0);
+    for _ in 0..100 {
+        session.go_on_with_deferred(&mut Vec::new(), NOW);
+        session.submit(&mut requests, &mut Vec::new(), NOW);
+        while let Some(Pending::Turn(turn)) = session.take_pending() {
+            turns += 1;
+            session.resume(turn, &mut Vec::new(), NOW);
+        }
+    }
+    turns
+}
+
+#[test]
+fn routes_that_count_copies_take_turns_and_are_not_repeated_while_nothing_changes() {
+    let mut bench = with_streams();
+    let slow = bench.slow_publishes(3);
+    // When it comes, and as the first of those that wait.
+    assert_eq!(turns(&mut bench, 0, slow), 2);
+    assert_eq!(turns(&mut bench, 0, Vec::new()), 0);
+    assert_eq!(bench.ready("q"), 0);
+    // The others are counted, and all are published.
+    assert_eq!(turns(&mut bench, 10_000, Vec::new()), 2 + 3);
+    assert_eq!(bench.ready("q"), 3);
 }
