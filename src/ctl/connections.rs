@@ -41,7 +41,7 @@ pub(crate) const VERBS: &[Verb] = &[
         Group::Operations,
         "close_all_connections",
         "[--vhost <vhost>] [--global] [--per-connection-delay <milliseconds>] [--limit <number>] <explanation>",
-        "Closes all connections of a virtual host, or with --global all",
+        "Closes all connections of a virtual host on all nodes, or with --global those of this node in all virtual hosts",
         close_all_connections,
     ),
     Verb::new(

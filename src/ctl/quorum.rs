@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::call::Call;
-use super::client::path;
+use super::client::{Reply, path};
 use super::error::{CtlError, code};
 use super::format::{Cell, Empty, Formatter, Rows};
 use super::upgrade::HAND_OVER;
@@ -234,7 +234,7 @@ fn grow(call: &Call<'_>) -> Done {
         "queue_pattern": pattern("queue-pattern"),
         "membership": call.arguments.option("membership").unwrap_or("promotable"),
     });
-    call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?.success()?;
+    done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)?;
     // Every queue has a replica on each node.
     changed(call, &[])
 }
@@ -260,8 +260,16 @@ fn shrink(call: &Call<'_>) -> Done {
     let node = call.argument(0);
     call.banner(&format!("Shrinking queues on {node}..."));
     let queues = matching(call)?;
-    call.client.delete(&path(&["queues", "quorum", "replicas", "on", node, "shrink"]))?.success()?;
+    done_on(node, call.client.delete(&path(&["queues", "quorum", "replicas", "on", node, "shrink"]))?)?;
     changed(call, &queues)
+}
+
+/// Of a node that it does not know the API says no more than "Not Found".
+fn done_on(node: &str, reply: Reply) -> Done {
+    if reply.status == 404 {
+        return Err(CtlError::failed(code::UNAVAILABLE, format!("node {node} is not a member of the cluster")));
+    }
+    reply.success().map(drop)
 }
 
 /// What became of the replicas of queues: each stays, as the last one.

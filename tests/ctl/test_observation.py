@@ -349,8 +349,7 @@ class Node(CtlTest):
         self.fails(65, "not supported", "rebalance", "bogus", tool="rabbitmq-queues")
         self.works("force_checkpoint", tool="rabbitmq-queues")
         for verb, *words in (["grow", "rabbit@none", "all"], ["shrink", "rabbit@none"]):
-            result = self.ctl(verb, *words, tool="rabbitmq-queues")
-            self.assertNotEqual(result.code, 0, f"{verb}: {result}")
+            self.fails(69, "node rabbit@none is not a member of the cluster", verb, *words, tool="rabbitmq-queues")
         text = "\\AError \\(argument validation\\): \"strategy 'bogus' is not recognised.\"\n"
         self.fails(64, text, "grow", "rabbit@none", "bogus", tool="rabbitmq-queues")
 
