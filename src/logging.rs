@@ -183,6 +183,8 @@ fn tell_panics(threads: Arc<Mutex<Vec<WorkerGuard>>>, file: Option<Arc<Mutex<Log
             file.write(format!("{panic}\n").as_bytes());
         }
         usual(panic);
+        // Also where panics unwind: that would end one task, and leave the others with what it has half done.
+        std::process::abort();
     }));
 }
 
