@@ -63,7 +63,8 @@ def sources() -> Path:
     if (copy / "replaced").exists():
         return copy
     shutil.rmtree(copy, ignore_errors=True)
-    shutil.copytree(fetched(), copy)
+    # Its .cargo has all dependencies optimised, macros too: ten minutes of a processor.
+    shutil.copytree(fetched(), copy, ignore=shutil.ignore_patterns(".cargo"))
     helpers = copy / "tests/integration/test_helpers.rs"
     text = re.sub(r"pub const (AMQP_)?ENDPOINT: .*\n", "", helpers.read_text()) + ADDRESSES
     text = re.sub(r'format!\("\{AMQP_ENDPOINT\}(.*)"\)', r'format!("{}\1", *AMQP_ENDPOINT)', text)
