@@ -48,3 +48,8 @@ pub mod raft;
 pub mod relay;
 pub mod routing;
 pub mod server;
+
+/// With the system's, the simulations spend a quarter of their time allocating.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: warren_allocator::Allocator = warren_allocator::Allocator;
