@@ -13,8 +13,8 @@ use super::Session;
 use super::publishing::more_keys;
 use super::routes::Found;
 
-/// Bytes of a message from which on its copies are counted; below, what any recipient costs is near enough.
-const COUNTED_MIN: usize = 2048;
+/// Bytes of a message from which on its copies are sent one by one; below, they are paid for together.
+const PACED_MIN: usize = 2048;
 
 /// Whether a session can be made to wait.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) struct Copies {
 impl Session {
     /// Those who get one copy each; none where one for each shard will do.
     pub(super) fn copies_for<'a>(&self, route: &'a Found, publish: &Publish) -> &'a [(u16, Recipients)] {
-        if route.queues < 2 || publish.message.cost() < COUNTED_MIN {
+        if route.queues < 2 || publish.message.cost() < PACED_MIN {
             return &[];
         }
         route.copies.get_or_init(|| {
@@ -46,6 +46,16 @@ impl Session {
             }
             if copies.len() > route.recipients.len() { copies.into() } else { Box::default() }
         })
+    }
+
+    /// How many streams write their own copy of what goes this way, besides the first.
+    #[inline]
+    pub(super) fn further_streams(&self, route: &Found) -> usize {
+        if route.queues < 2 || self.copies_max() < 2 {
+            return 0;
+        }
+        let all = route.recipients.iter().flat_map(|(_, recipients)| recipients.iter());
+        route.streams.get_or_init(|| all.filter(|id| self.is_stream(*id)).count()).saturating_sub(1)
     }
 
     /// How often a message is written, at most, wherever it goes.

@@ -158,7 +158,7 @@ impl Session {
     ) -> Result<(), Exception> {
         let PublishRequest { channel, mandatory, .. } = request;
         let publish = publish_of(request, expiration_ms, deaths);
-        let copied = publish.message.cost() * self.copies_for(&route, &publish).len().saturating_sub(1);
+        let copied = publish.message.cost() * self.further_streams(&route);
         let Some(state) = self.channels.get_mut(&channel.serial) else { return Ok(()) };
         let held = HeldPublish { route, publish, mandatory };
         let transaction = state.transaction.get_or_insert_with(|| Transaction::new(&self.held_bytes));
@@ -328,7 +328,13 @@ impl Session {
         let queues = targets.queues();
         let exchange =
             Arc::clone(self.cache.checked(message.exchange()).expect("it is checked before it is routed to"));
-        let found = Found { recipients: by_shard(queues), copies: OnceLock::new(), queues: queues.len(), exchange };
+        let found = Found {
+            recipients: by_shard(queues),
+            copies: OnceLock::new(),
+            streams: OnceLock::new(),
+            queues: queues.len(),
+            exchange,
+        };
         let is_kept = targets.cacheable && more_keys.is_empty() && token_of(message.routing_key()).is_none();
         let routed = if is_kept { Routed::Kept(self.cache.keep(message, found)) } else { Routed::Once(found) };
         for exchange in std::mem::take(&mut targets.histories) {
@@ -398,7 +404,10 @@ impl Session {
         for recipients in others {
             self.send_publish(recipients, publish.clone());
         }
-        self.send_publish(last, publish);
+        // Each shard's part costs one copy as it is, and each further recipient a little.
+        let unpaid = self.further_streams(route).saturating_sub(others.len());
+        let copied = unpaid * publish.message.cost().saturating_sub(RECIPIENT_COST);
+        self.send_publish_costing(last, publish, copied);
     }
 
     fn unroutable(&mut self, channel: ChannelRef, publish: Publish, mandatory: bool, events: &mut Vec<Event>) {
@@ -425,8 +434,13 @@ impl Session {
         }
     }
 
-    pub(super) fn send_publish(&mut self, (shard, recipients): &(u16, Recipients), publish: Publish) {
-        let cost = publish.message.cost() + (recipients.len() - 1) * RECIPIENT_COST;
+    pub(super) fn send_publish(&mut self, recipients: &(u16, Recipients), publish: Publish) {
+        self.send_publish_costing(recipients, publish, 0);
+    }
+
+    /// For so many bytes of credit more.
+    fn send_publish_costing(&mut self, (shard, recipients): &(u16, Recipients), publish: Publish, more: usize) {
+        let cost = publish.message.cost() + (recipients.len() - 1) * RECIPIENT_COST + more;
         self.batch(*shard).publish(recipients, publish, cost);
         self.count_published(cost);
     }

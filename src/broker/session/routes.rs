@@ -27,6 +27,8 @@ pub(super) struct Found {
     pub(super) recipients: ByShard,
     /// The same with each stream by itself, once a large message has come this way; empty if that makes no difference.
     pub(super) copies: OnceLock<Box<[(u16, Recipients)]>>,
+    /// How many of them are streams, once that was wanted.
+    pub(super) streams: OnceLock<usize>,
     /// How many queues they are.
     pub(super) queues: usize,
     /// Of the exchange that was published to.

@@ -4,7 +4,7 @@ use super::super::Pending;
 use super::NOW;
 use super::fan_out::Bench;
 use crate::model::exception::ReplyCode;
-use crate::model::request::{Ask, Event, Request};
+use crate::model::request::{Ask, Event, PublishRequest, Request};
 use crate::model::table::{FieldTable, FieldValue};
 
 const STREAMS: usize = 20;
@@ -92,6 +92,29 @@ fn so_is_a_transaction_with_them() {
     (publish.transactional, publish.sequence) = (true, None);
     let commit = Request::Ask { channel: bench.channel, ask: Ask::Commit { settlements: Vec::new() } };
     let (events, _) = run(&mut bench, 30 << 20, vec![Request::Publish(publish), commit]);
+    assert!(is_refused(&events), "{events:?}");
+}
+
+#[test]
+fn the_copies_of_small_messages_count_as_well() {
+    let mut bench = with_streams();
+    let many = (0..100).map(|_| large(&mut bench, ("amq.fanout", ""), NO_PROPERTIES, 1500)).collect();
+    let confirmed = run(&mut bench, 500_000, many).1;
+    assert!((10..=500_000 / 1500 / STREAMS as u64).contains(&confirmed), "{confirmed}");
+}
+
+#[test]
+fn so_they_do_in_a_transaction() {
+    let mut bench = with_streams();
+    let mut publish = |_| {
+        let Request::Publish(publish) = large(&mut bench, ("amq.fanout", ""), NO_PROPERTIES, 1500) else {
+            unreachable!()
+        };
+        Request::Publish(PublishRequest { transactional: true, sequence: None, ..publish })
+    };
+    let mut requests: Vec<Request> = (0..1500).map(&mut publish).collect();
+    requests.push(Request::Ask { channel: bench.channel, ask: Ask::Commit { settlements: Vec::new() } });
+    let (events, _) = run(&mut bench, 30 << 20, requests);
     assert!(is_refused(&events), "{events:?}");
 }
 
