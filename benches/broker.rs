@@ -148,7 +148,7 @@ impl Client {
             }
             for event in self.events.drain(..) {
                 match event {
-                    Event::Internal(internal) => self.session.internal(&internal, &mut self.immediate, NOW),
+                    Event::Internal(internal) => self.session.internal(internal, &mut self.immediate, NOW),
                     event => self.connection.handle(event, NOW, &mut self.requests),
                 }
             }

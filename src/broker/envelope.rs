@@ -10,6 +10,7 @@ use crate::model::browse::{Browse, Home};
 use crate::model::entity::Queue;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId};
 use crate::model::names::{ConsumerTag, ExchangeName, VhostName};
+use crate::model::request::Ask;
 use crate::model::statistics::ConnectionRecord;
 use crate::model::stream::StreamOrder;
 use crate::queue::stream::{Found, Stream, Wanted};
@@ -37,7 +38,7 @@ pub(super) enum Envelope {
     Command {
         queue: QueueId,
         command: Command,
-        ask: Option<(ChannelRef, AskKind)>,
+        ask: Option<Asker>,
     },
     /// A new queue; answered like a declaration.
     Create {
@@ -296,15 +297,12 @@ pub(super) fn by_shard(targets: &[QueueTarget]) -> ByShard {
 // Messages to one queue each make up nearly all of a mailbox: a fan-out is not to make its envelopes larger.
 const _: () = assert!(size_of::<Envelope>() <= 144);
 
-/// What a queue's reply is an answer to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AskKind {
-    Declare,
-    /// A declaration that only looks.
-    Inspect,
-    Consume,
-    Other,
-    Delete,
+/// Who waits for a queue's reply, and to what.
+#[derive(Debug)]
+pub(super) struct Asker {
+    pub(super) channel: ChannelRef,
+    /// To be asked again if the queue is gone. Nobody else keeps it, so that its arguments end with the answer.
+    pub(super) ask: Box<Ask>,
 }
 
 /// What a dead letter carries: the shard that waits until it is in its queues for good, in the upper 16 bits, and the

@@ -7,6 +7,7 @@ mod events;
 mod fan_out;
 mod simulation;
 mod space;
+mod vanishing;
 mod vhosts;
 mod waiting;
 mod world;

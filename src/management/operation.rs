@@ -210,7 +210,7 @@ impl Operation {
             self.outbox.take(&mut arrived);
             for event in arrived {
                 match event {
-                    Event::Internal(internal) => self.session.internal(&internal, &mut self.events, self.now),
+                    Event::Internal(internal) => self.session.internal(internal, &mut self.events, self.now),
                     event => self.events.push(event),
                 }
             }

@@ -338,8 +338,8 @@ pub enum Internal {
     Joined { channel: ChannelRef },
     /// One shard has ended everything of the connection.
     ShardDown,
-    /// The queue went away while it was being declared.
-    DeclareAgain { channel: ChannelRef },
+    /// The queue went away before its shard heard of this.
+    AskAgain { channel: ChannelRef, ask: Box<Ask> },
     /// Everything before it is durable.
     Durable,
     /// The consumers of the queues that were asked about.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// How deep tables and arrays may nest; deeper input is refused before it can exhaust a stack.
 pub const DEPTH_MAX: usize = 64;
 
-/// How many values, nested ones included, the table of a method may have. It is kept decoded, by a channel, a consumer or a
+/// How many values, nested ones included, the table of a method may have. It is kept decoded, by a queue, a consumer or a
 /// binding, and a value of one byte on the wire takes forty there.
 pub const ARGUMENTS_MAX: usize = 1024;
 

@@ -401,7 +401,7 @@ impl<P: FrontEnd> Driver<P> {
             for event in self.events.drain(..) {
                 match event {
                     Event::Shutdown { .. } => self.farewell = Some((event, Instant::now() + LAST_READS)),
-                    Event::Internal(internal) => self.session.internal(&internal, &mut self.immediate, now),
+                    Event::Internal(internal) => self.session.internal(internal, &mut self.immediate, now),
                     event => self.protocol.handle(event, now, &mut self.requests),
                 }
             }

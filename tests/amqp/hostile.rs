@@ -235,7 +235,7 @@ fn deeply_nested_tables_are_refused_wherever_they_come() {
     broker().connect().close();
 }
 
-/// A channel keeps what it has asked last. With 130,000 values of a byte each that was 6 MiB, for each of 2,047 channels.
+/// Decoded, 130,000 values of a byte each are 6 MiB.
 #[test]
 fn arguments_of_very_many_values_are_refused_wherever_they_would_be_kept() {
     let Some(broker) = own_broker("") else { return };

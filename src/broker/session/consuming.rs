@@ -7,14 +7,14 @@ use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConsumerId};
 use crate::model::names::{ConsumerTag, QueueName, REPLY_TO};
 use crate::model::random::Random;
-use crate::model::request::{Answer, ConsumeRequest, Event};
+use crate::model::request::{Answer, Ask, ConsumeRequest, Event};
 use crate::model::stream::OffsetSpec;
 use crate::model::table::{FieldTable, FieldValue};
 use crate::queue::stream::OFFSET;
 use crate::queue::{Command, Subscription};
 
 use super::super::auth::{Access, ResourceKind};
-use super::super::envelope::{AskKind, Envelope};
+use super::super::envelope::Envelope;
 use super::super::link::ChannelLimit;
 use super::Session;
 use super::queues::not_of_streams;
@@ -30,7 +30,7 @@ impl Session {
         }
         self.check(Access::Read, ResourceKind::Queue, request.queue.as_str())?;
         let queue = self.usable_queue(&request.queue)?;
-        let queue_type = queue.queue_type();
+        let (queue_type, asked) = (queue.queue_type(), Ask::Consume(request.clone()));
         if queue_type == QueueType::Stream {
             self.check_reader(channel, &mut request, &queue)?;
         }
@@ -54,7 +54,7 @@ impl Session {
             timeout_ms: number("x-consumer-timeout").and_then(|timeout| u64::try_from(timeout).ok()),
             arguments: request.arguments,
         };
-        self.command(channel, queue.id, Command::Subscribe(subscription), AskKind::Consume)
+        self.command(channel, queue.id, Command::Subscribe(subscription), asked)
     }
 
     /// A consumer that another node had goes on, or is cancelled: its client has asked nothing that could be refused.
@@ -169,7 +169,8 @@ impl Session {
                 ),
             ));
         }
-        self.command(channel, queue.id, Command::Get { holder, no_ack }, AskKind::Other)
+        let ask = Ask::Get { queue: name.clone(), no_ack, holder };
+        self.command(channel, queue.id, Command::Get { holder, no_ack }, ask)
     }
 
     pub(super) fn channel_prefetch(&mut self, channel: ChannelRef, limit: u16) -> Result<Option<Answer>, Exception> {

@@ -36,7 +36,7 @@ use super::Broker;
 use super::auth::{Access, Permission, ResourceKind, User, refusal, topic_refusal};
 use super::authority::{Authority, Identity};
 use super::described;
-use super::envelope::{AskKind, Envelope};
+use super::envelope::{Asker, Envelope};
 use super::events;
 use super::link::ChannelLimit;
 use super::outbox::Outbox;
@@ -90,8 +90,6 @@ struct SessionChannel {
     limit: Option<Arc<ChannelLimit>>,
     /// The token and consumer of its direct reply-to.
     reply: Option<(String, ConsumerId)>,
-    /// What it asked last, to be asked again if the queue vanishes under it.
-    asked: Option<Ask>,
     /// Shards that have not joined yet, and what to answer then.
     joining: Option<(usize, Answer)>,
     /// It is ending, and counted no more.
@@ -358,23 +356,12 @@ impl Session {
     }
 
     /// Handles what a shard told the session rather than the front end.
-    pub fn internal(&mut self, event: &Internal, events: &mut Vec<Event>, now: Timestamp) {
+    pub fn internal(&mut self, event: Internal, events: &mut Vec<Event>, now: Timestamp) {
         self.now = now;
-        match *event {
+        match event {
             Internal::Joined { channel } => self.joined(channel, events),
             Internal::ShardDown => self.shard_down(events),
-            Internal::DeclareAgain { channel } => {
-                self.refresh();
-                if let Some(ask) = self.channels.get_mut(&channel.serial).and_then(|channel| channel.asked.take()) {
-                    let request = Request::Ask { channel, ask };
-                    if self.is_waiting() {
-                        self.hold(std::iter::once(request));
-                    } else {
-                        self.handle(request, events);
-                    }
-                }
-                self.flush(now);
-            }
+            Internal::AskAgain { channel, ask } => self.ask_again(channel, *ask, events),
             // Answers to questions that no session asks.
             Internal::Durable
             | Internal::Consumers { .. }
@@ -382,6 +369,22 @@ impl Session {
             | Internal::Recent { .. }
             | Internal::Browsed(_) => {}
         }
+    }
+
+    /// Unless the channel has ended meanwhile: what it got now, nobody would take from it.
+    fn ask_again(&mut self, channel: ChannelRef, ask: Ask, events: &mut Vec<Event>) {
+        let has_ended = |state: &SessionChannel| matches!(state.joining, Some((_, Answer::ChannelClosed)));
+        if self.channels.get(&channel.serial).is_none_or(has_ended) {
+            return;
+        }
+        self.refresh();
+        let request = Request::Ask { channel, ask };
+        if self.is_waiting() {
+            self.hold(std::iter::once(request));
+        } else {
+            self.handle(request, events);
+        }
+        self.flush(self.now);
     }
 
     /// Gives back memory beyond `keep` entries a list.
@@ -443,9 +446,8 @@ impl Session {
     }
 
     fn ask_known(&mut self, channel: ChannelRef, ask: Ask, events: &mut Vec<Event>) {
-        let Some(state) = self.channels.get_mut(&channel.serial).filter(|state| !state.failed) else { return };
-        if ask.may_be_repeated() {
-            state.asked = Some(ask.clone());
+        if self.channels.get(&channel.serial).is_none_or(|state| state.failed) {
+            return;
         }
         let outcome = match ask {
             Ask::DeclareExchange(declare) => self.declare_exchange(channel, declare),
@@ -778,9 +780,10 @@ impl Session {
         channel: ChannelRef,
         queue: QueueId,
         command: Command,
-        kind: AskKind,
+        ask: Ask,
     ) -> Result<Option<Answer>, Exception> {
-        self.send(self.shard_of(queue), Envelope::Command { queue, command, ask: Some((channel, kind)) });
+        let ask = Some(Asker { channel, ask: Box::new(ask) });
+        self.send(self.shard_of(queue), Envelope::Command { queue, command, ask });
         Ok(None)
     }
 }
@@ -791,11 +794,4 @@ fn refuse_default(name: &ExchangeName) -> Result<(), Exception> {
         return Err(Exception::access_refused("operation not permitted on the default exchange"));
     }
     Ok(())
-}
-
-impl Ask {
-    /// Whether the queue it speaks of may vanish before its shard hears of it, so that it has to be asked again.
-    fn may_be_repeated(&self) -> bool {
-        matches!(self, Self::DeclareQueue(_) | Self::Consume(_) | Self::Get { .. } | Self::PurgeQueue { .. })
-    }
 }

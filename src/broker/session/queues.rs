@@ -8,13 +8,13 @@ use crate::model::entity::{
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::ChannelRef;
 use crate::model::names::{QueueName, REPLY_TO, VhostName};
-use crate::model::request::{Answer, DeclareQueue};
+use crate::model::request::{Answer, Ask, DeclareQueue};
 use crate::model::statistics::ChurnNumber;
 use crate::model::table::{FieldTable, FieldValue};
 use crate::queue::Command;
 
 use super::super::auth::{Access, ResourceKind};
-use super::super::envelope::{AskKind, Envelope};
+use super::super::envelope::Envelope;
 use super::super::metadata::{Bounds, Existed, NewQueue, Operation};
 use super::super::replies::token_of;
 use super::Session;
@@ -34,8 +34,9 @@ impl Session {
             return Ok(Some(answer));
         }
         if declare.passive {
-            return self.inspect_queue(channel, &declare.queue);
+            return self.inspect_queue(channel, declare);
         }
+        let asked = declare.clone();
         let prefix = take_name_prefix(&mut declare.arguments)?;
         let chosen = self.choose_type(&mut declare);
         declare.durable &= !declare.exclusive;
@@ -57,7 +58,9 @@ impl Session {
         // Who may not declare it is told so, whatever is wrong with the rest.
         let queue_type = chosen?;
         if let Some(existing) = self.vhost()?.queues.get(&declare.queue).cloned() {
-            return self.redeclare(channel, &existing, &declare, queue_type);
+            self.check_equivalence(&existing, &declare, queue_type)?;
+            self.broker.registry.churn.add_shared(ChurnNumber::QueuesDeclared, 1);
+            return self.command(channel, existing.id, Command::Touch, Ask::DeclareQueue(asked));
         }
         self.check_dead_letter_access(&declare, &vhost)?;
         self.check_new(&declare, queue_type, &vhost)?;
@@ -78,10 +81,10 @@ impl Session {
         Err(Exception::no_queue(name, &self.login()?.vhost))
     }
 
-    fn inspect_queue(&mut self, channel: ChannelRef, name: &QueueName) -> Result<Option<Answer>, Exception> {
-        self.check_any(ResourceKind::Queue, name.as_str())?;
-        let queue = self.usable_queue(name)?;
-        self.command(channel, queue.id, Command::Touch, AskKind::Inspect)
+    fn inspect_queue(&mut self, channel: ChannelRef, declare: DeclareQueue) -> Result<Option<Answer>, Exception> {
+        self.check_any(ResourceKind::Queue, declare.queue.as_str())?;
+        let queue = self.usable_queue(&declare.queue)?;
+        self.command(channel, queue.id, Command::Touch, Ask::DeclareQueue(declare))
     }
 
     /// The queue type the arguments ask for, or the default one where the flags allow it.
@@ -107,13 +110,13 @@ impl Session {
         })
     }
 
-    fn redeclare(
-        &mut self,
-        channel: ChannelRef,
+    /// Whether a declaration is one of the queue that is there.
+    fn check_equivalence(
+        &self,
         existing: &Queue,
         declare: &DeclareQueue,
         queue_type: QueueType,
-    ) -> Result<Option<Answer>, Exception> {
+    ) -> Result<(), Exception> {
         let across_types = existing.queue_type() == QueueType::Quorum && queue_type == QueueType::Classic;
         let comparison = if across_types && self.broker.settings.relaxed_redeclaration {
             Comparison::AcrossTypes
@@ -126,8 +129,7 @@ impl Session {
         {
             return Err(inequivalent(argument, existing, &difference));
         }
-        self.broker.registry.churn.add_shared(ChurnNumber::QueuesDeclared, 1);
-        self.command(channel, existing.id, Command::Touch, AskKind::Declare)
+        Ok(())
     }
 
     /// Whether a declaration has the properties of the queue that is there.
@@ -239,7 +241,8 @@ impl Session {
             return Ok(self.unchanged(channel, name.as_str(), Answer::Messages(0)));
         }
         let queue = self.usable_queue(name)?;
-        self.command(channel, queue.id, Command::Delete { if_unused, if_empty }, AskKind::Delete)
+        let ask = Ask::DeleteQueue { queue: name.clone(), if_unused, if_empty };
+        self.command(channel, queue.id, Command::Delete { if_unused, if_empty }, ask)
     }
 
     pub(super) fn purge_queue(&mut self, channel: ChannelRef, name: &QueueName) -> Result<Option<Answer>, Exception> {
@@ -248,7 +251,7 @@ impl Session {
         if queue.queue_type() == QueueType::Stream {
             return Err(not_of_streams("queue.purge not supported by stream queues", &queue));
         }
-        self.command(channel, queue.id, Command::Purge, AskKind::Other)
+        self.command(channel, queue.id, Command::Purge, Ask::PurgeQueue { queue: name.clone() })
     }
 
     /// Deletes the queues that only this connection could use.

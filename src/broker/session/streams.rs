@@ -29,7 +29,7 @@ const ORDER_COST: usize = 192;
 /// Bytes of small orders that are paid for together.
 const UNPAID_MAX: usize = 64 * 1024;
 /// Bytes of the arguments of all partitions of a super stream: each has its own copy.
-const ARGUMENTS_MAX: usize = 1 << 20;
+const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 
 /// The answer, if it is known now.
 type Outcome = Result<Option<StreamAnswer>, StreamRefusal>;
@@ -276,10 +276,10 @@ impl Session {
         self.check_new_name(name.as_str())?;
         let mut encoded = Vec::new();
         arguments.encode(&mut encoded);
-        if encoded.len() * partitions.len() > ARGUMENTS_MAX {
+        if encoded.len() * partitions.len() > ARGUMENT_BYTES_MAX {
             self.explain(
                 name.as_str(),
-                &format!("the arguments of all partitions have more than {ARGUMENTS_MAX} bytes"),
+                &format!("the arguments of all partitions have more than {ARGUMENT_BYTES_MAX} bytes"),
             );
             return Err(StreamRefusal::Precondition);
         }

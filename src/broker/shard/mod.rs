@@ -38,7 +38,7 @@ use std::sync::atomic::AtomicU64;
 use crate::log::{Batch, Range};
 use crate::model::entity::Queue;
 use crate::model::hash::IdMap;
-use crate::model::ids::{ChannelRef, ConnectionId, QueueId, Timestamp};
+use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::names::{ExchangeName, VhostName};
 #[cfg(test)]
@@ -46,7 +46,7 @@ use crate::queue::QueueCounts;
 use crate::queue::{Command, DeathHistory, Effect, Fifo, IndexRange, Memo};
 use crate::routing::Targets;
 
-use super::envelope::{AskKind, Envelope};
+use super::envelope::{Asker, Envelope};
 use super::holdings::Holdings;
 use super::link::Link;
 pub(super) use common::Common;
@@ -82,7 +82,7 @@ struct OwnedQueue {
     /// The log has memos of it, or had.
     has_memos: bool,
     /// Asks that wait for the next `Loaded`.
-    waiting: Vec<(Command, Option<(ChannelRef, AskKind)>)>,
+    waiting: Vec<(Command, Option<Asker>)>,
     /// Messages that are moved and wait for the same.
     moving: Vec<Moving>,
     /// When the shard will look at it for expiry.

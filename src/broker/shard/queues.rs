@@ -8,10 +8,10 @@ use crate::model::exception::Exception;
 use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::UserName;
-use crate::model::request::{Answer, Event, Internal, SettleOutcome};
+use crate::model::request::{Answer, Ask, Event, Internal, SettleOutcome};
 use crate::queue::{Command, Durability, Effect, Fifo, QueueCounts, Refusal, Reply};
 
-use super::super::envelope::AskKind;
+use super::super::envelope::Asker;
 use super::super::link::{Link, LinkGate};
 use super::super::memos;
 use super::super::topology::Topology;
@@ -22,7 +22,7 @@ use super::{Marks, OwnedQueue, Removed, Shard, UnackedShare, note_held, numbers,
 pub(super) struct Leaving {
     /// Who wanted it.
     pub(super) user: Option<UserName>,
-    pub(super) answer: Option<(Reply, Option<(ChannelRef, AskKind)>)>,
+    pub(super) answer: Option<(Reply, Option<Asker>)>,
     pub(super) effects: Vec<Effect>,
 }
 
@@ -88,7 +88,7 @@ impl Shard {
         &mut self,
         queue: QueueId,
         command: Command,
-        ask: Option<(ChannelRef, AskKind)>,
+        ask: Option<Asker>,
         now: Timestamp,
         topology: &Topology,
     ) {
@@ -97,8 +97,9 @@ impl Shard {
         };
         if owned.leaving.is_some() {
             // Who asks is answered when it is gone. For others there is nothing left to do.
-            return owned.waiting.extend(ask.map(|_| (command, ask)));
+            return owned.waiting.extend(ask.map(|asker| (command, Some(asker))));
         }
+        let channel = ask.as_ref().map(|asker| asker.channel);
         note_holder(&mut self.links, &command, queue);
         let mut rejecter = None;
         if let Command::Settle { consumer, indexes, outcome } = &command {
@@ -121,7 +122,7 @@ impl Shard {
         if deleted && owned.dying > 0 {
             let effects = mem::take(&mut self.effects);
             owned.leaving = Some(Box::new(Leaving { user: None, answer: Some((reply, ask)), effects }));
-            let user = self.asker(ask);
+            let user = self.user_of(channel);
             if let Some(before) = before {
                 self.note_consumers(queue, &before, deleted);
             }
@@ -129,7 +130,7 @@ impl Shard {
         }
         let definition = Arc::clone(&owned.definition);
         if topology.has_tracing
-            && let (Reply::Got { message, redelivered, .. }, Some((channel, _))) = (&reply, ask)
+            && let (Reply::Got { message, redelivered, .. }, Some(channel)) = (&reply, channel)
         {
             self.trace(queue, (channel.connection, channel.number), (message, *redelivered), now, topology);
         }
@@ -145,7 +146,7 @@ impl Shard {
             self.note_consumers(queue, &before, deleted);
         }
         if deleted {
-            self.remove(queue, self.asker(ask));
+            self.remove(queue, self.user_of(channel));
         }
     }
 
@@ -168,7 +169,7 @@ impl Shard {
     /// The askers are gone.
     pub(super) fn forget_waiting(&mut self, queue: QueueId, gone: impl Fn(ChannelRef) -> bool) {
         if let Some(owned) = self.queues.get_mut(&queue) {
-            owned.waiting.retain(|(_, ask)| !ask.is_some_and(|(asker, _)| gone(asker)));
+            owned.waiting.retain(|(_, ask)| !ask.as_ref().is_some_and(|asker| gone(asker.channel)));
         }
     }
 
@@ -183,23 +184,20 @@ impl Shard {
         self.command(id, Command::Configure(options), None, now, topology);
     }
 
-    pub(super) fn missing(&mut self, ask: Option<(ChannelRef, AskKind)>) {
-        let Some((channel, kind)) = ask else { return };
-        match kind {
+    pub(super) fn missing(&mut self, ask: Option<Asker>) {
+        let Some(Asker { channel, ask }) = ask else { return };
+        if matches!(*ask, Ask::DeleteQueue { .. }) {
             // Whoever has deleted it may not have heard so yet.
-            AskKind::Delete => {
-                self.tell_durably(channel.connection, Event::Answer { channel, answer: Answer::Messages(0) })
-            }
+            self.tell_durably(channel.connection, Event::Answer { channel, answer: Answer::Messages(0) });
+        } else {
             // The session looks for the queue again and finds it gone.
-            AskKind::Declare | AskKind::Inspect | AskKind::Consume | AskKind::Other => {
-                self.tell(channel.connection, Event::Internal(Internal::DeclareAgain { channel }));
-            }
+            self.tell(channel.connection, Event::Internal(Internal::AskAgain { channel, ask }));
         }
     }
 
-    pub(super) fn reply(&mut self, queue: &Queue, reply: Reply, ask: Option<(ChannelRef, AskKind)>) {
-        let Some((channel, kind)) = ask else { return };
-        let (name, vhost) = (&queue.name, &queue.vhost);
+    pub(super) fn reply(&mut self, queue: &Queue, reply: Reply, ask: Option<Asker>) {
+        let Some(asker) = ask else { return };
+        let (channel, name, vhost) = (asker.channel, &queue.name, &queue.vhost);
         let answer = match reply {
             Reply::None
             | Reply::Full
@@ -209,7 +207,7 @@ impl Shard {
             | Reply::Kept { .. }
             | Reply::Later => Ok(Answer::Done),
             Reply::Reading(offset) => Ok(Answer::Reading(offset)),
-            Reply::NotFound => return self.missing(ask),
+            Reply::NotFound => return self.missing(Some(asker)),
             Reply::Refused(Refusal::ExclusiveUse) => {
                 Err(Exception::access_refused(format!("queue '{name}' in vhost '{vhost}' in exclusive use")))
             }
@@ -223,7 +221,7 @@ impl Shard {
                 Err(Exception::precondition_failed(format!("queue '{name}' in vhost '{vhost}' not empty")))
             }
             Reply::Counts(QueueCounts { ready, consumers, .. }) => {
-                assert!(matches!(kind, AskKind::Declare | AskKind::Inspect), "who declares is told of the queue");
+                assert!(matches!(*asker.ask, Ask::DeclareQueue(_)), "who declares is told of the queue");
                 Ok(Answer::QueueDeclared { queue: name.clone(), ready, consumers })
             }
         };

@@ -16,7 +16,7 @@ use crate::queue::stream::{DELIVERIES_MAX, Found, Stream};
 use crate::queue::{Command, Publish, PublishOrigin, Reply};
 
 use super::super::chunks;
-use super::super::envelope::{AskKind, LoadRequest};
+use super::super::envelope::{Asker, LoadRequest};
 use super::super::link::LinkGate;
 use super::super::memos;
 use super::super::origins;
@@ -115,7 +115,7 @@ impl Shard {
         &mut self,
         queue: QueueId,
         command: Command,
-        ask: Option<(ChannelRef, AskKind)>,
+        ask: Option<Asker>,
         now: Timestamp,
         topology: &Topology,
     ) {
@@ -132,6 +132,7 @@ impl Shard {
         let reply = owned.machine.apply(now, command, &mut gate, &mut self.effects);
         let is_deleted = matches!(reply, Reply::Deleted(_));
         let definition = Arc::clone(&owned.definition);
+        let channel = ask.as_ref().map(|asker| asker.channel);
         self.reply(&definition, reply, ask);
         self.touch_stream(queue);
         self.after(queue, now, topology);
@@ -143,7 +144,7 @@ impl Shard {
                 let gone = StreamEvent::Gone { stream: definition.name.clone(), id: queue };
                 self.tell_durably(connection, Event::Stream(Box::new(gone)));
             }
-            self.remove_stream(queue, self.asker(ask));
+            self.remove_stream(queue, self.user_of(channel));
         }
     }
 

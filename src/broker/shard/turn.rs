@@ -132,7 +132,7 @@ impl Shard {
             Envelope::Run(run) => self.run(run, now, topology),
             Envelope::FanOut(fan_out) => self.fan_out(fan_out, now, topology),
             Envelope::Command { queue, command, ask } => {
-                ask.inspect(|(channel, _)| self.sweep_holdings(channel.connection));
+                ask.as_ref().inspect(|asker| self.sweep_holdings(asker.channel.connection));
                 self.command(queue, command, ask, now, topology);
             }
             Envelope::Create { queue, ask } => self.create(queue, ask, now),

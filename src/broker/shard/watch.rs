@@ -10,7 +10,6 @@ use crate::model::request::Delivery;
 use crate::queue::Command;
 
 use super::super::described;
-use super::super::envelope::AskKind;
 use super::super::firehose::{self, TracePlace};
 use super::super::topology::Topology;
 use super::Shard;
@@ -58,8 +57,8 @@ pub(super) fn before(
 
 impl Shard {
     /// Who is behind a command.
-    pub(super) fn asker(&self, ask: Option<(ChannelRef, AskKind)>) -> Option<UserName> {
-        let link = self.links.get(&ask?.0.connection)?;
+    pub(super) fn user_of(&self, channel: Option<ChannelRef>) -> Option<UserName> {
+        let link = self.links.get(&channel?.connection)?;
         link.record.facts.lock().user.clone()
     }
 

@@ -214,7 +214,7 @@ impl Client {
             immediate.drain(..).for_each(|event| self.handle(event, oracle));
             for event in events.drain(..) {
                 match event {
-                    Event::Internal(internal) => self.session.internal(&internal, &mut immediate, NOW),
+                    Event::Internal(internal) => self.session.internal(internal, &mut immediate, NOW),
                     event => self.handle(event, oracle),
                 }
             }

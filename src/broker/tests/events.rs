@@ -68,7 +68,7 @@ impl Client {
             }
             for event in from_shards.drain(..) {
                 match event {
-                    Event::Internal(internal) => self.session.internal(&internal, told, NOW),
+                    Event::Internal(internal) => self.session.internal(internal, told, NOW),
                     event => told.push(event),
                 }
             }

@@ -33,7 +33,7 @@ impl Bench {
         Self { broker, client, channel, sequence: 0 }
     }
 
-    fn ask(&mut self, ask: Ask) {
+    pub(super) fn ask(&mut self, ask: Ask) {
         self.client.ask(1, ask);
         let broker = &self.broker;
         let write = || broker.write_log().unwrap_or_else(|_| broker.maintain_log().unwrap());

@@ -68,7 +68,7 @@ impl Connection {
         self.outbox.take(&mut told);
         for event in told {
             match event {
-                Event::Internal(internal) => self.session.internal(&internal, &mut events, now),
+                Event::Internal(internal) => self.session.internal(internal, &mut events, now),
                 event => events.push(event),
             }
         }

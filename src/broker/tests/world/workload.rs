@@ -346,7 +346,7 @@ impl Node<'_> {
             };
             let mut immediate = Vec::new();
             let now = self.now();
-            self.with_busy_shards(|peers| peers[peer].session.internal(&internal, &mut immediate, now));
+            self.with_busy_shards(|peers| peers[peer].session.internal(internal, &mut immediate, now));
             for event in immediate {
                 self.hear(peer, event);
             }

@@ -1,0 +1,61 @@
+//! A queue that is deleted, and made anew, while a request is on its way to it.
+
+use super::NOW;
+use super::client::{Client, Mode, Oracle};
+use super::fan_out::Bench;
+use crate::model::ids::{ConsumerId, MessageIndex};
+use crate::model::request::{Ask, ConsumeRequest};
+use crate::model::table::FieldTable;
+
+/// A client that has asked to consume from `q`, and has not heard yet that the queue it meant is gone; there is another `q` by now.
+fn consumer_that_came_too_late(bench: &mut Bench) -> Client {
+    bench.declare("q", false, &[]);
+    let mut late = Client::new(&bench.broker);
+    late.open(1, Mode::Plain);
+    let consumer = ConsumerId { connection: late.id, serial: late.next_serial(), channel: 1 };
+    late.channels.get_mut(&1).unwrap().consumers.insert(consumer, (false, MessageIndex(0)));
+    let request = ConsumeRequest {
+        consumer,
+        queue: "q".into(),
+        tag: "tag".into(),
+        prefetch: 0,
+        no_ack: false,
+        exclusive: false,
+        arguments: FieldTable::default(),
+        resumes: false,
+    };
+    late.ask(1, Ask::Consume(request));
+    late.session.gather(&mut late.requests, &mut Vec::new(), NOW);
+    bench.ask(Ask::DeleteQueue { queue: "q".into(), if_unused: false, if_empty: false });
+    bench.declare("q", false, &[]);
+    late.session.submit(&mut Vec::new(), &mut Vec::new(), NOW);
+    late
+}
+
+/// How many messages the client gets, or loses to a consumer that nobody knows, when one is published to `q`.
+fn delivered(bench: &mut Bench, late: &mut Client) -> usize {
+    while late.work(&mut Oracle::default()) || bench.broker.finish_turns(NOW) {}
+    let publish = bench.request("", "q", &[0, 0]);
+    bench.client.session.submit(&mut vec![publish], &mut Vec::new(), NOW);
+    bench.write();
+    let mut events = Vec::new();
+    late.outbox.take(&mut events);
+    events.len()
+}
+
+#[test]
+fn who_asked_a_queue_that_is_gone_asks_the_one_of_its_name() {
+    let mut bench = Bench::new(2);
+    let mut late = consumer_that_came_too_late(&mut bench);
+    assert_eq!(delivered(&mut bench, &mut late), 1);
+    assert!(late.channels[&1].asked.is_none());
+}
+
+#[test]
+fn a_channel_that_has_ended_does_not_ask_again() {
+    let mut bench = Bench::new(2);
+    let mut late = consumer_that_came_too_late(&mut bench);
+    late.close(1, &mut Oracle::default());
+    assert_eq!(delivered(&mut bench, &mut late), 0);
+    assert!(late.channels.is_empty());
+}
