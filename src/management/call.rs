@@ -15,6 +15,7 @@ use crate::model::statistics::ConnectionFacts;
 
 use super::Management;
 use super::answer::Failure;
+use super::body::check_values;
 use super::identity::Identity;
 use super::node::Target;
 
@@ -140,6 +141,7 @@ impl Call {
         if text.is_empty() || text == b"undefined" {
             return Ok(Map::new());
         }
+        check_values(text)?;
         match serde_json::from_slice(text) {
             Ok(Value::Object(object)) => Ok(object),
             Ok(Value::Null) => Ok(Map::new()),

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::body::{Body, Bytes, to_bytes};
+use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
 use axum::http::{Method, Response, StatusCode};
@@ -16,6 +16,7 @@ use crate::broker::events::acting_for;
 
 use super::Management;
 use super::answer::{Answer, Content, Failure};
+use super::body::SMALL_MAX;
 use super::call::{Call, Query};
 use super::cors::{Asked, content_type};
 use super::identity::{Guard, Identity, RequestOrigin};
@@ -30,8 +31,6 @@ const PATIENCE_MS: u64 = 30_000;
 const BODY_PATIENCE_MS: u64 = 60_000;
 /// How long an answer waits for definitions that others have changed: longer than a node leads whom nobody hears.
 const DEFINITIONS_PATIENCE_MS: u64 = 2000;
-/// Bytes of a request's body where no login is asked for.
-const STRANGERS_BODY_MAX: usize = 64 * 1024;
 /// An import of many definitions, which is not to be left half done.
 const IMPORT_PATIENCE_MS: u64 = 600_000;
 /// Answers of at least this many bytes are compressed for those who ask for it.
@@ -174,9 +173,10 @@ async fn dispatch(
         return Err(Failure::unsupported_media_type());
     }
     // Of strangers no more than a name and a password.
-    let max = if is_stranger { STRANGERS_BODY_MAX } else { management.settings.body_max };
-    let body = tokio::select! {
-        body = read_body(body, max.min(management.settings.body_max)) => body?,
+    let max = if is_stranger { SMALL_MAX } else { management.settings.body_max };
+    let sender = identity.acting_user();
+    let (body, _turn) = tokio::select! {
+        read = management.bodies.read(body, max.min(management.settings.body_max), &sender) => read?,
         () = management.node.pause(BODY_PATIENCE_MS) => return Err(Failure::timed_out()),
     };
     // The caller decides when the body ends: what counts is who it is then.
@@ -274,10 +274,6 @@ fn unfinished(management: &Management, patience_ms: u64) -> String {
     let facts = management.node.facts();
     let cause = if facts.disk_alarm { "the disk is full" } else { "the disk or a queue does not answer" };
     format!("not finished after {} s: {cause}. What was asked for may still take effect", patience_ms / 1000)
-}
-
-async fn read_body(body: Body, max: usize) -> Result<Bytes, Failure> {
-    to_bytes(body, max).await.map_err(|_| Failure::bad_request("Exceeded HTTP request body size limit"))
 }
 
 /// Whether the caller takes JSON, or whatever comes. Pages and metrics are for everybody.

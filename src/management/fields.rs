@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value};
 
 use crate::model::message::{Message, Properties};
-use crate::model::table::{FieldTable, FieldValue};
+use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue};
 
 use super::answer::Failure;
 
@@ -45,6 +45,30 @@ fn text(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),
         Err(_) => format!("Not UTF-8, base64 is: {}", STANDARD.encode(bytes)).into(),
+    }
+}
+
+/// The `arguments` of a definition; none where they are no object.
+pub(crate) fn arguments_of(definition: &Map<String, Value>) -> Result<FieldTable, Failure> {
+    definition.get("arguments").and_then(Value::as_object).map_or_else(|| Ok(FieldTable::default()), json_to_arguments)
+}
+
+/// As [`json_to_table`], with no more values than a method may have.
+pub(crate) fn json_to_arguments(arguments: &Map<String, Value>) -> Result<FieldTable, Failure> {
+    // The broker adds the type to what a client declares, and what is exported has to be imported again.
+    let added = usize::from(arguments.contains_key("x-queue-type"));
+    if arguments.values().map(count_values).sum::<usize>() > ARGUMENTS_MAX + added {
+        return Err(Failure::bad_request(format!("the arguments have more than {ARGUMENTS_MAX} values")));
+    }
+    json_to_table(arguments)
+}
+
+/// This one, and those in it.
+fn count_values(value: &Value) -> usize {
+    match value {
+        Value::Array(values) => 1 + values.iter().map(count_values).sum::<usize>(),
+        Value::Object(map) => 1 + map.values().map(count_values).sum::<usize>(),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 1,
     }
 }
 

@@ -10,6 +10,7 @@
 
 mod answer;
 pub mod attention;
+mod body;
 mod call;
 mod conditions;
 mod cors;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 use crate::broker::Broker;
 use crate::model::ids::Timestamp;
 
+pub use body::Bodies;
 pub use cors::Browsers;
 pub use definitions::{Report, check_text, import_text};
 pub use dispatch::{Scope, serve};
@@ -97,6 +99,8 @@ pub struct Management {
     pub redrives: redrives::Redrives,
     /// Who looks at messages where they are.
     pub looks: Looks,
+    /// Whose large bodies are in memory.
+    pub bodies: Bodies,
     /// While no node leads: then the broker is one to look at.
     pub leaderless: Option<Leaderless>,
 }

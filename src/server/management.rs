@@ -14,7 +14,7 @@ use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
-    Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin,
+    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin,
 };
 
 use super::admission::Admission;
@@ -62,6 +62,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
         streams: Streams::default(),
         redrives: Redrives::default(),
         looks: Looks::default(),
+        bodies: Bodies::default(),
         leaderless: None,
     }
 }

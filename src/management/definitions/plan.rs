@@ -17,7 +17,7 @@ use super::super::answer::Failure;
 use super::super::call::{Call, map_of};
 use super::super::endpoints::users::Wanted;
 use super::super::endpoints::{exchanges, limits, parameters, permissions, queues, vhosts};
-use super::super::fields::json_to_table;
+use super::super::fields::arguments_of;
 use super::super::passwords::PasswordRules;
 use super::document::{objects, text};
 use super::export::limits_of;
@@ -484,7 +484,7 @@ impl Plan {
                 source: ExchangeName::new(source),
                 destination,
                 key: RoutingKey::new(key.as_bytes()),
-                arguments: json_to_table(&map_of(binding.get("arguments")))?,
+                arguments: arguments_of(binding)?,
             };
             let source = plan.exchange(&vhost, &request.source, scope);
             let missing = source.as_ref().err().cloned().or_else(|| plan.missing_end(&vhost, &request, scope));

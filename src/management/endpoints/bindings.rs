@@ -16,8 +16,8 @@ use crate::model::request::{Ask, BindingRequest};
 use crate::model::table::FieldTable;
 
 use super::super::answer::{Answer, Failure};
-use super::super::call::{Call, decode, decode_form, map_of};
-use super::super::fields::{json_to_table, table_to_json};
+use super::super::call::{Call, decode, decode_form};
+use super::super::fields::{arguments_of, table_to_json};
 use super::super::listing;
 use super::exchanges::{begin, check_name, exchange_name};
 
@@ -181,7 +181,7 @@ pub(crate) async fn post(call: Call) -> Result<Answer, Failure> {
         source: pair.source.clone(),
         destination: pair.destination.clone(),
         key: RoutingKey::new(key.as_bytes()),
-        arguments: json_to_table(&map_of(object.get("arguments")))?,
+        arguments: arguments_of(&object)?,
     };
     let mut operation = begin(&call, &pair.vhost)?;
     let outcome = operation.ask(Ask::Bind(request.clone())).await;

@@ -14,7 +14,7 @@ use crate::model::request::{Ask, DeclareExchange};
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, boolean, map_of};
-use super::super::fields::{json_to_properties, json_to_table, table_to_json};
+use super::super::fields::{arguments_of, json_to_properties, table_to_json};
 use super::super::history::Subject;
 use super::super::listing::{self, Listing};
 use super::super::operation::{Operation, Published};
@@ -117,7 +117,7 @@ pub(crate) fn read_declaration(
         durable: flag("durable", true)?,
         auto_delete: flag("auto_delete", false)?,
         internal: flag("internal", false)?,
-        arguments: json_to_table(&map_of(object.get("arguments")))?,
+        arguments: arguments_of(object)?,
     })
 }
 

@@ -15,8 +15,8 @@ use crate::model::request::{Ask, DeclareQueue, SettleOutcome};
 use crate::model::statistics::{QueueNumber, QueueStatistics};
 
 use super::super::answer::{Answer, Failure, JsonList};
-use super::super::call::{Call, boolean, map_of};
-use super::super::fields::{json_to_table, properties_to_json, table_to_json};
+use super::super::call::{Call, boolean};
+use super::super::fields::{arguments_of, properties_to_json, table_to_json};
 use super::super::history::Subject;
 use super::super::leaderless::Leaderless;
 use super::super::listing::{self, Listing};
@@ -323,7 +323,7 @@ pub(crate) fn read_declaration(object: &Map<String, Value>, queue: QueueName) ->
         durable: flag("durable", true)?,
         exclusive: false,
         auto_delete: flag("auto_delete", false)?,
-        arguments: json_to_table(&map_of(object.get("arguments")))?,
+        arguments: arguments_of(object)?,
     })
 }
 

@@ -17,7 +17,7 @@ use crate::model::table::FieldTable;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, map_of};
-use super::super::fields::{json_to_table, table_to_json};
+use super::super::fields::{json_to_arguments, table_to_json};
 use super::super::identity::check_owner;
 use super::super::listing;
 use super::connections;
@@ -278,7 +278,7 @@ fn read_partitions(object: &Map<String, Value>, name: &str) -> Result<Vec<(Queue
         (None, Some(keys)) => {
             let keys = keys.as_str().filter(|keys| !keys.trim().is_empty());
             let keys = keys.ok_or_else(|| Failure::bad_request("binding-keys has to be a text like a,b"))?;
-            keys.split(',').map(|key| key.trim().to_owned()).collect()
+            keys.split(',').take(PARTITIONS_MAX + 1).map(|key| key.trim().to_owned()).collect()
         }
     };
     if keys.len() > PARTITIONS_MAX {
@@ -299,7 +299,7 @@ fn read_arguments(object: &Map<String, Value>) -> Result<FieldTable, Failure> {
         let key = if key.starts_with("x-") { key } else { format!("x-{key}") };
         arguments.insert(key, value);
     }
-    json_to_table(&arguments)
+    json_to_arguments(&arguments)
 }
 
 /// Makes a direct exchange with a stream behind each key.

@@ -4,6 +4,7 @@ import base64
 import http.client
 import json
 import socket
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pika
 from warren import Case
@@ -59,6 +60,101 @@ class Callers(Case):
         self.assertTrue(page["messages"] and page["cursor"])
         self.assertTrue(self.take("q"))
         self.assertLess(self.broker.memory("VmHWM"), 300 << 20)
+
+
+def arguments(values: int) -> dict:
+    return {"k": [{"a": 0}] + [0] * (values - 3)}
+
+
+class Arguments(Case):
+    def test_they_have_no_more_values_than_over_amqp(self):
+        self.put(f"queues/{self.vhost}/bound")
+        ends = {"source": "amq.direct", "destination": "bound", "destination_type": "queue"}
+        for values, is_refused in ((1025, True), (1024, False)):
+            given = {"arguments": arguments(values)}
+            for method, path, body in (
+                ("PUT", f"queues/{self.vhost}/q", given),
+                ("PUT", f"exchanges/{self.vhost}/x", given),
+                ("POST", f"bindings/{self.vhost}/e/amq.direct/q/bound", given),
+                ("PUT", f"stream/super-streams/{self.vhost}/s", {"partitions": 1, **given}),
+                ("POST", f"definitions/{self.vhost}", {"queues": [{"name": "imported", **given}]}),
+                ("POST", f"definitions/{self.vhost}", {"exchanges": [{"name": "imported", "type": "topic", **given}]}),
+                ("POST", f"definitions/{self.vhost}", {"bindings": [{**ends, "routing_key": "imported", **given}]}),
+            ):
+                with self.subTest(values=values, path=path, of=list(body)):
+                    answer = self.call(method, path, body)
+                    self.assertEqual(answer.status // 100, 4 if is_refused else 2, answer)
+                    self.assertEqual("more than 1024 values" in str(answer.body), is_refused, answer)
+
+    def test_what_a_client_may_declare_is_exported_and_imported(self):
+        self.put(f"vhosts/{self.vhost}", {"default_queue_type": "quorum"})
+        self.connect().channel().queue_declare("q", durable=True, arguments=arguments(1024))
+        self.post(f"definitions/{self.vhost}", self.get(f"definitions/{self.vhost}"))
+
+
+class Channels(Case):
+    def test_they_keep_nothing_of_what_is_answered(self):
+        connection = self.connect()
+        connection.channel().queue_declare("q", durable=True)
+        channels = [connection.channel() for _ in range(500)]
+        before = self.broker.memory()
+        for channel in channels:
+            channel.queue_declare("q", durable=True, arguments={"k": "x" * 120_000})
+        self.assertLess(self.broker.memory() - before, 25 << 20)
+
+
+class Bodies(Case):
+    def manager(self) -> str:
+        name = self.user("manager")
+        self.put(f"users/{name}", {"password": name, "tags": "management"})
+        return name
+
+    def begin(self, user: str, length: int | None, name: str = "x") -> http.client.HTTPConnection:
+        """The head of a declaration; without a length its body comes in chunks."""
+        connection = http.client.HTTPConnection(self.broker.client.host, self.broker.client.port, timeout=50)
+        self.addCleanup(connection.close)
+        connection.putrequest("PUT", f"/api/exchanges/{self.vhost}/{name}")
+        connection.putheader("authorization", "Basic " + base64.b64encode(f"{user}:{user}".encode()).decode())
+        connection.putheader(*(("content-length", length) if length else ("transfer-encoding", "chunked")))
+        connection.endheaders()
+        return connection
+
+    def test_little_text_does_not_become_much_memory(self):
+        reason = "the body has more than 65536 JSON values"
+        self.refused("PUT", f"queues/{self.vhost}/q", {"unknown": [0] * 3_000_000}, 400, reason)
+        answer = self.call("PUT", f"stream/super-streams/{self.vhost}/s", {"binding-keys": "," * 9_000_000})
+        self.assertEqual(answer.status, 400)
+        self.assertLess(self.broker.memory("VmHWM"), 200 << 20)
+
+    def test_small_ones_of_many_values_take_turns(self):
+        nested = b"[" * 100 + b"0" + b"]" * 100
+        body = b'{"unknown": [' + b",".join([nested] * 300) + b"]}"
+        connections = [self.begin("guest", len(body), f"x{number}") for number in range(200)]
+        for part in (body[:-1], body[-1:]):
+            for connection in connections:
+                connection.send(part)
+        self.assertEqual({connection.getresponse().status for connection in connections}, {201})
+        self.assertLess(self.broker.memory("VmHWM"), 200 << 20)
+
+    def test_large_ones_take_turns_and_hold_up_neither_small_ones_nor_other_users(self):
+        user, body = self.manager(), b"{" + b" " * 9_000_000 + b"}"
+        slow = [self.begin(user, len(body)) for _ in range(3)]
+        for connection in slow:
+            connection.send(body[:-1])
+
+        def send(connection: http.client.HTTPConnection, data: bytes) -> int:
+            connection.send(data)
+            return connection.getresponse().status // 100
+
+        with ThreadPoolExecutor(40) as pool:
+            others = [pool.submit(send, self.begin(user, len(body)), body) for _ in range(39)]
+            others.append(pool.submit(send, self.begin(user, None), b"%x\r\n%s\r\n0\r\n\r\n" % (len(body), body)))
+            self.assertEqual(send(self.begin(user, None), b"2\r\n{}\r\n0\r\n\r\n"), 2)
+            self.assertEqual(send(self.begin("guest", len(body)), body), 2)
+            self.assertFalse(wait(others, timeout=1).done)
+            self.assertEqual([send(connection, b"}") for connection in slow], [2] * 3)
+            self.assertEqual([other.result() for other in others], [2] * 40)
+        self.assertLess(self.broker.memory("VmHWM"), 200 << 20)
 
 
 class Transactions(Case):
