@@ -164,14 +164,14 @@ impl Config {
         (Loaded { warnings, taken_over, files: read.files, ..loaded }, errors)
     }
 
-    /// The configuration that an earlier process of this program had from these sources, whatever they say now. Files with passwords
-    /// and the name in the data directory are read anew.
+    /// The configuration that an earlier process of this program had from these sources, whatever they say now. Only the name in the
+    /// data directory is read anew.
     #[must_use]
     pub fn resume(sources: &Sources, written: Written) -> (Loaded, Vec<ConfigError>) {
         Self::of(sources, written, Problems::default())
     }
 
-    fn of(sources: &Sources, written: Written, mut problems: Problems) -> (Loaded, Vec<ConfigError>) {
+    fn of(sources: &Sources, mut written: Written, mut problems: Problems) -> (Loaded, Vec<ConfigError>) {
         let mut config = Self::default();
         let mut origins = Origins::default();
         for (key, raw) in written.settings() {
@@ -179,7 +179,7 @@ impl Config {
             origins.set(key.path, raw);
         }
         let host = if config.node.name.is_empty() { machine::host_name() } else { config.node.name.clone() };
-        rules::complete(&mut config, &host, &mut origins, &mut problems);
+        rules::complete(&mut config, &host, &mut origins, &mut written.secrets, &mut problems);
         let (warnings, taken_over, files) = (rules::warnings(&config), Vec::new(), written.files());
         let loaded = Loaded { config, origins, host, warnings, taken_over, files, sources: sources.clone(), written };
         (loaded, problems.into_errors())

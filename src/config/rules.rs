@@ -12,20 +12,27 @@ use super::raw::Raw;
 use super::schema::Config;
 use super::sources::reason;
 use super::types::{Mechanism, Secret, TlsVerify};
+use super::written::ReadSecrets;
 
 /// Why a file with a password is not empty.
 const NO_LOGIN: &str = ": nobody can log in with an empty password";
 
 /// Puts in what is worked out from other values and checks them against each other.
-pub(crate) fn complete(config: &mut Config, host: &str, origins: &mut Origins, problems: &mut Problems) {
+pub(crate) fn complete(
+    config: &mut Config,
+    host: &str,
+    origins: &mut Origins,
+    secrets: &mut ReadSecrets,
+    problems: &mut Problems,
+) {
     if config.node.name.is_empty() {
         // A start says what is wrong with the file.
         let noted = config.cluster.listen.first().and_then(|_| noted_name(&config.node.data_dir).ok()?);
         config.node.name = noted.unwrap_or_else(|| host.to_owned());
     }
-    default_password(config, origins, problems);
-    user_passwords(config, origins, problems);
-    client_secrets(config, origins, problems);
+    default_password(config, origins, secrets, problems);
+    user_passwords(config, origins, secrets, problems);
+    client_secrets(config, origins, secrets, problems);
     check_users(config, origins, problems);
     check_vhosts(config, origins, problems);
     check_mechanisms(config, origins, problems);
@@ -37,10 +44,10 @@ pub(crate) fn complete(config: &mut Config, host: &str, origins: &mut Origins, p
     logins::check(config, origins, problems);
 }
 
-fn default_password(config: &mut Config, origins: &mut Origins, problems: &mut Problems) {
+fn default_password(config: &mut Config, origins: &mut Origins, secrets: &mut ReadSecrets, problems: &mut Problems) {
     let Some(file) = config.defaults.password_file.clone() else { return };
     let keys = ["defaults.password_file", "defaults.password"];
-    match secret_of(&file, keys, NO_LOGIN, origins, problems) {
+    match secret_of(&file, keys, NO_LOGIN, origins, secrets, problems) {
         Counts::File(password) => config.defaults.password = password,
         Counts::Other => config.defaults.password_file = None,
         Counts::Mistake => {}
@@ -48,7 +55,7 @@ fn default_password(config: &mut Config, origins: &mut Origins, problems: &mut P
 }
 
 /// The secrets that the broker shows to others, from their files.
-fn client_secrets(config: &mut Config, origins: &mut Origins, problems: &mut Problems) {
+fn client_secrets(config: &mut Config, origins: &mut Origins, secrets: &mut ReadSecrets, problems: &mut Problems) {
     let (oauth2, management) = (&mut config.oauth2, &mut config.management);
     for (file, secret, keys) in [
         (
@@ -63,7 +70,7 @@ fn client_secrets(config: &mut Config, origins: &mut Origins, problems: &mut Pro
         ),
     ] {
         let Some(path) = file.clone() else { continue };
-        match secret_of(&path, keys, "", origins, problems) {
+        match secret_of(&path, keys, "", origins, secrets, problems) {
             Counts::File(read) => *secret = Some(read),
             Counts::Other => *file = None,
             Counts::Mistake => {}
@@ -87,6 +94,7 @@ fn secret_of(
     [path, other]: [&str; 2],
     empty: &str,
     origins: &mut Origins,
+    secrets: &mut ReadSecrets,
     problems: &mut Problems,
 ) -> Counts {
     let (file_origin, secret_origin) = (origins.of(path), origins.of(other));
@@ -98,7 +106,7 @@ fn secret_of(
         problems.value(&file_origin, path, message);
         return Counts::Mistake;
     }
-    match read_secret(file, &file_origin, path, empty, problems) {
+    match read_secret(file, &file_origin, path, empty, secrets, problems) {
         Some(secret) => {
             origins.set(other, &Raw::plain(file_origin, ""));
             Counts::File(secret)
@@ -107,27 +115,40 @@ fn secret_of(
     }
 }
 
-fn user_passwords(config: &mut Config, origins: &Origins, problems: &mut Problems) {
+fn user_passwords(config: &mut Config, origins: &Origins, secrets: &mut ReadSecrets, problems: &mut Problems) {
     for (index, user) in config.users.iter_mut().enumerate() {
         if let Some(file) = &user.password_file {
             let key = format!("users[{index}].password_file");
-            user.password = read_secret(file, &origins.of(&key), &key, NO_LOGIN, problems);
+            user.password = read_secret(file, &origins.of(&key), &key, NO_LOGIN, secrets, problems);
         }
     }
     for (name, user) in &mut config.defaults.users {
         if let Some(file) = &user.password_file {
             let key = format!("defaults.users.{name}.password_file");
-            user.password = read_secret(file, &origins.of(&key), &key, NO_LOGIN, problems);
+            user.password = read_secret(file, &origins.of(&key), &key, NO_LOGIN, secrets, problems);
         }
     }
 }
 
-/// A secret from a file, without the line end; `empty` is why it may not be empty.
-fn read_secret(file: &Path, origin: &Origin, key: &str, empty: &str, problems: &mut Problems) -> Option<Secret> {
+/// A secret from a file, without the line end, unless it was read before; `empty` is why it may not be empty.
+fn read_secret(
+    file: &Path,
+    origin: &Origin,
+    key: &str,
+    empty: &str,
+    secrets: &mut ReadSecrets,
+    problems: &mut Problems,
+) -> Option<Secret> {
+    if let Some(secret) = secrets.0.get(key) {
+        return Some(Secret::new(secret));
+    }
     let message = match std::fs::read_to_string(file) {
         Ok(text) => match text.trim_end_matches(['\r', '\n']) {
             "" => format!("{} is empty{empty}", file.display()),
-            secret => return Some(Secret::new(secret)),
+            secret => {
+                secrets.0.insert(key.to_owned(), secret.to_owned());
+                return Some(Secret::new(secret));
+            }
         },
         Err(error) => format!("cannot read {}: {}", file.display(), reason(&error)),
     };

@@ -1,6 +1,8 @@
 //! All that the sources of a configuration have said, with its places. A process that begins anew by itself goes on with that: its files may have
 //! been edited for the next start since, and may have mistakes.
 
+use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -9,12 +11,23 @@ use super::raw::Raw;
 use super::schema::Key;
 use super::sources::Setting;
 
+/// What files with secrets had, by the keys that name them: `users[0].password_file`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ReadSecrets(pub(super) BTreeMap<String, String>);
+
+impl fmt::Debug for ReadSecrets {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
 /// See the module's documentation. It has secrets as they were written.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Written {
     /// By the paths of their keys, lowest precedence first.
     values: Vec<(String, Raw)>,
     files: Vec<String>,
+    pub(super) secrets: ReadSecrets,
 }
 
 impl Written {
@@ -22,6 +35,7 @@ impl Written {
         Self {
             values: settings.into_iter().map(|(key, raw)| (key.path.to_owned(), raw)).collect(),
             files: files.iter().map(|file| file.display().to_string()).collect(),
+            secrets: ReadSecrets::default(),
         }
     }
 
@@ -37,5 +51,11 @@ impl Written {
     pub fn take_over(&mut self, keys: &[&str], later: &Self) {
         self.values.retain(|(path, _)| !keys.contains(&path.as_str()));
         self.values.extend(later.values.iter().filter(|(path, _)| keys.contains(&path.as_str())).cloned());
+        let is_taken = |name: &str| {
+            keys.iter()
+                .any(|key| name.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '['])))
+        };
+        self.secrets.0.retain(|name, _| !is_taken(name));
+        self.secrets.0.extend(later.secrets.0.clone().into_iter().filter(|(name, _)| is_taken(name)));
     }
 }

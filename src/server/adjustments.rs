@@ -10,6 +10,8 @@ use crate::config::{FreeLimit, HighWatermark, Loaded, Written};
 use crate::logging::Logging;
 use crate::management::{Order, Reloaded, ServiceState};
 
+use super::key_files;
+
 /// See the module's documentation. A start begins with none.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Adjustments {
@@ -19,6 +21,8 @@ pub struct Adjustments {
     pub(super) started_ms: Option<u64>,
     /// What `definitions.load` names is imported.
     pub(super) has_imported: bool,
+    /// Between two processes only.
+    pub(super) key_files: key_files::Good,
     pub(super) service: ServiceState,
     memory_limit: Option<u64>,
     disk_limit: Option<u64>,

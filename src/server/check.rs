@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use crate::config::{ConfigError, Listening, Loaded};
 
+use super::key_files::KeyFiles;
 use super::tls::{Certificates, TlsError, read_for_nodes};
 use super::{authentication, imports};
 
@@ -16,7 +17,9 @@ pub fn check(loaded: &Loaded) -> Vec<ConfigError> {
     let mut tell = |key: &str, message: String| {
         errors.push(ConfigError { origin: loaded.origins.of(key), key: key.to_owned(), message });
     };
-    for error in Certificates::check(config).into_iter().chain(read_for_nodes(&config.cluster).err()) {
+    for error in
+        Certificates::check(config).into_iter().chain(read_for_nodes(&config.cluster, &mut KeyFiles::default()).err())
+    {
         match error {
             TlsError::File { key, path, problem } => tell(&key, format!("{}: {problem}", path.display())),
             TlsError::NoCipher => tell("tls.ciphers", "none of them is of a version in tls.versions".to_owned()),

@@ -19,6 +19,8 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsConnector;
 
+use super::key_files::{self, KeyFiles, Reading};
+
 /// What needs no encoding in a form.
 const FORM: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 /// Bytes of an answer.
@@ -77,7 +79,10 @@ impl HttpClient {
     /// `certificates` is a PEM file of those that are trusted, in place of the system's. `timeout` is that of a request
     /// as a whole.
     pub(super) fn new(certificates: Option<&Path>, timeout: Duration) -> Result<Self, CertificatesError> {
-        let roots = roots(certificates)?;
+        let roots = match certificates {
+            Some(file) => key_files::load(&file.display().to_string(), Reading::First, |files| roots_in(file, files))?,
+            None => roots_of_the_system(),
+        };
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -224,27 +229,30 @@ where
 
 /// Why a PEM file of those that are trusted cannot be used.
 pub(super) fn check_certificates(file: &Path) -> Option<String> {
-    roots(Some(file)).err().map(|error| format!("{}: {error}", file.display()))
+    roots_in(file, &mut KeyFiles::default()).err().map(|error| format!("{}: {error}", file.display()))
 }
 
-fn roots(file: Option<&Path>) -> Result<RootCertStore, CertificatesError> {
+fn roots_in(file: &Path, files: &mut KeyFiles) -> Result<RootCertStore, CertificatesError> {
+    let pem = files.read(file).map_err(|error| CertificatesError::Read(rustls::pki_types::pem::Error::Io(error)))?;
     let mut roots = RootCertStore::empty();
-    if let Some(file) = file {
-        for certificate in CertificateDer::pem_file_iter(file).map_err(CertificatesError::Read)? {
-            roots.add_parsable_certificates([certificate.map_err(CertificatesError::Read)?]);
-        }
-        return if roots.is_empty() { Err(CertificatesError::None) } else { Ok(roots) };
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
+        roots.add_parsable_certificates([certificate.map_err(CertificatesError::Read)?]);
     }
+    if roots.is_empty() { Err(CertificatesError::None) } else { Ok(roots) }
+}
+
+fn roots_of_the_system() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
     for bundle in SYSTEM_BUNDLES {
         if let Ok(certificates) = CertificateDer::pem_file_iter(bundle) {
             roots.add_parsable_certificates(certificates.flatten());
             if !roots.is_empty() {
-                return Ok(roots);
+                return roots;
             }
         }
     }
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    Ok(roots)
+    roots
 }
 
 #[cfg(test)]

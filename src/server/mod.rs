@@ -17,6 +17,7 @@ mod http_backend;
 mod http_client;
 mod imports;
 mod introspection;
+mod key_files;
 mod listener;
 mod listening;
 mod log_threads;
@@ -207,12 +208,14 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cluster").enable_all().build();
     let between = between.map_err(ServerError::Runtime)?;
     adjustments.set_level(logging);
+    key_files::inherit(std::mem::take(&mut adjustments.key_files));
     let adjusted = Arc::new(Mutex::new(adjustments.clone()));
     let outcome = runtime.block_on(serve(loaded, logging, &adjusted, [beside.handle(), between.handle()]));
     beside.shutdown_timeout(Duration::from_millis(100));
     between.shutdown_timeout(Duration::from_millis(100));
     runtime.shutdown_timeout(Duration::from_millis(100));
     adjustments.clone_from(&adjusted.lock());
+    adjustments.key_files = key_files::in_use();
     let data_dir = &loaded.config.node.data_dir;
     let ended = match outcome {
         Err(error) if error.damage() == Some(false) => {

@@ -26,6 +26,7 @@ use crate::config::{self, Config, LoginFrom, TlsVerify};
 use crate::model::names::UserName;
 use crate::model::tls::{ServerCertificate, TlsFacts};
 
+use super::key_files::{self, Reading};
 use super::stream::known_mistake;
 
 pub(super) use files::{Fingerprint, TlsError, read_for_nodes};
@@ -121,7 +122,7 @@ impl Tls {
         if !settings.is_configured() {
             return Ok(None);
         }
-        let current = Current::read(settings, section)?;
+        let current = Current::read(settings, section, Reading::First)?;
         Ok(Some(Arc::new(Self {
             settings: settings.clone(),
             section,
@@ -155,7 +156,7 @@ impl Tls {
     /// # Errors
     /// As in [`Self::open`]; then nothing has changed.
     pub(super) fn reload(&self) -> Result<(), TlsError> {
-        self.current.store(Arc::new(Current::read(&self.settings, self.section)?));
+        self.current.store(Arc::new(Current::read(&self.settings, self.section, Reading::Again)?));
         Ok(())
     }
 
@@ -192,10 +193,11 @@ impl Tls {
 }
 
 impl Current {
-    fn read(settings: &config::Tls, section: &str) -> Result<Self, TlsError> {
+    fn read(settings: &config::Tls, section: &str, reading: Reading) -> Result<Self, TlsError> {
         // Taken before the files are read: a change in between is seen the next time.
         let fingerprint = Fingerprint::of(settings);
-        let files::ServerConfigs { amqp, https, certificates } = files::read(settings, section)?;
+        let files::ServerConfigs { amqp, https, certificates } =
+            key_files::load(section, reading, |read| files::read(settings, section, read))?;
         Ok(Self { amqp, https, certificates, fingerprint })
     }
 }

@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::http_client::{CertificatesError, HttpClient, HttpError};
+use super::key_files::{self, KeyFiles, Reading};
 use crate::config::{Config, FurtherResourceServer, OAuth2, TokenAlgorithm, reason};
 use crate::model::ids::Timestamp;
 use crate::oauth2::{
@@ -21,6 +22,8 @@ use crate::oauth2::{
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
 /// Where an issuer describes itself.
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+/// The key of `[oauth2]` that names a set of keys.
+const JWKS_FILE: &str = "jwks_file";
 /// The largest file of keys.
 const FILE_MAX: u64 = 1024 * 1024;
 
@@ -105,8 +108,9 @@ impl TokenKeys {
         let client = HttpClient::new(settings.cacertfile.as_deref(), settings.timeout);
         let mut fixed = KeySet::default();
         for (name, path) in &settings.signing_keys {
-            let refuse = |error| TokenKeysError::Key { key: format!("signing_keys.{name}"), error };
-            add_key(&mut fixed, name, path.as_ref()).map_err(refuse)?;
+            let key = format!("signing_keys.{name}");
+            let read = key_files::load(&key, Reading::First, |files| read_key(name, path.as_ref(), files));
+            fixed.add_all(read.map_err(|error| TokenKeysError::Key { key, error })?);
         }
         let keys = Self {
             verifier: Verifier::new(verifier_settings(settings), fixed.clone()),
@@ -117,7 +121,8 @@ impl TokenKeys {
         };
         for place in &keys.places {
             if let Source::File(path) = &place.source {
-                let set = read_set(path).map_err(|error| TokenKeysError::Key { key: "jwks_file".to_owned(), error })?;
+                let set = key_files::load(JWKS_FILE, Reading::First, |files| read_set(path, files));
+                let set = set.map_err(|error| TokenKeysError::Key { key: JWKS_FILE.to_owned(), error })?;
                 keys.put(&place.owner, set);
             }
         }
@@ -186,7 +191,9 @@ impl TokenKeys {
 
     async fn fetch(&self, source: &Source) -> Result<(KeySet, Vec<String>), FetchError> {
         let address = match source {
-            Source::File(path) => return Ok(read_set(path)?),
+            Source::File(path) => {
+                return Ok(key_files::load(JWKS_FILE, Reading::Again, |files| read_set(path, files))?);
+            }
             Source::Address(address) => address.clone(),
             Source::Description(description) => {
                 let text = self.client.get(description).await?;
@@ -258,29 +265,29 @@ fn separate_issuers(settings: &OAuth2) -> Vec<String> {
 /// What cannot be read or used of the files of keys: the key of each file, and why.
 pub(super) fn check(settings: &OAuth2) -> Vec<(String, String)> {
     let signing = settings.signing_keys.iter().filter_map(|(name, path)| {
-        let error = add_key(&mut KeySet::default(), name, path.as_ref()).err()?;
+        let error = read_key(name, path.as_ref(), &mut KeyFiles::default()).err()?;
         Some((format!("oauth2.signing_keys.{name}"), error.to_string()))
     });
-    let set = settings.jwks_file.as_deref().and_then(|path| read_set(path).err());
+    let set = settings.jwks_file.as_deref().and_then(|path| read_set(path, &mut KeyFiles::default()).err());
     let set = set.map(|error| ("oauth2.jwks_file".to_owned(), error.to_string()));
     signing.chain(set).collect()
 }
 
-fn add_key(keys: &mut KeySet, name: &str, path: &Path) -> Result<(), FileError> {
-    let pem = read(path)?;
-    keys.add_pem(name, &pem).map_err(|error| FileError::Keys { path: path.to_owned(), error })
+fn read_key(name: &str, path: &Path, files: &mut KeyFiles) -> Result<KeySet, FileError> {
+    let mut keys = KeySet::default();
+    keys.add_pem(name, &read(path, files)?).map_err(|error| FileError::Keys { path: path.to_owned(), error })?;
+    Ok(keys)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    let failed = |error| FileError::Read { path: path.to_owned(), error };
-    if std::fs::metadata(path).map_err(failed)?.len() > FILE_MAX {
+fn read(path: &Path, files: &mut KeyFiles) -> Result<Vec<u8>, FileError> {
+    if !files.is_inherited() && std::fs::metadata(path).is_ok_and(|file| file.len() > FILE_MAX) {
         return Err(FileError::Large { path: path.to_owned() });
     }
-    std::fs::read(path).map_err(failed)
+    files.read(path).map_err(|error| FileError::Read { path: path.to_owned(), error })
 }
 
-fn read_set(path: &Path) -> Result<(KeySet, Vec<String>), FileError> {
-    let json = read(path)?;
+fn read_set(path: &Path, files: &mut KeyFiles) -> Result<(KeySet, Vec<String>), FileError> {
+    let json = read(path, files)?;
     KeySet::parse(&json, KeyOrigin::Private).map_err(|error| FileError::Keys { path: path.to_owned(), error })
 }
 

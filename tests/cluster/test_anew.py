@@ -3,6 +3,7 @@
 import json
 import signal
 import socket
+import ssl
 import time
 
 import pytest
@@ -92,3 +93,63 @@ def test_a_node_comes_to_lead_although_a_file_of_its_backends_is_gone():
         file.unlink()
         cluster.leader().end()
         connect(cluster.leader().amqp).close()
+
+
+def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes():
+    with Cluster(begins=False) as cluster:
+        authority = Authority(cluster.folder)
+        trusting = ssl.create_default_context(cafile=authority.file)
+        certificate, key = authority.server("first", "localhost", "first")
+        (password := cluster.folder / "password").write_text("guest\n")
+        (key_set := cluster.folder / "keys.json").write_text(json.dumps({"keys": [{"kty": "oct", "kid": "a", "k": "A" * 43}]}))
+        (signing := cluster.folder / "signing.pem").write_bytes(certificate.read_bytes())
+        pair = f'certificate_file = "{certificate}"\nkey_file = "{key}"\n'
+        ports = dict(zip(cluster.nodes, free_ports(3), strict=True))
+        for name, node in cluster.nodes.items():
+            (file := cluster.folder / f"{name}.toml").write_text(
+                f"[amqp]\ntls_port = {ports[name]}\n[management]\ntls_port = -1\n[stream]\ntls_port = -1\n[prometheus]\ntls_port = -1\n"
+                f'[tls]\n{pair}reload_interval = "1s"\n[cluster]\n{pair}ca_file = "{authority.file}"\n'
+                f'[defaults]\npassword_file = "{password}"\n[auth]\nbackends = ["internal", "oauth2"]\n'
+                f'[oauth2]\nresource_server_id = "warren"\ncacertfile = "{authority.file}"\njwks_file = "{key_set}"\n'
+                f'signing_keys = {{ b = "{signing}" }}\n'
+            )
+            node.options, node.environment = ["--config", file], {"WARREN_CLUSTER__SECRET": ""}
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+
+        def shown() -> set[str]:
+            def by(port: int) -> str:
+                with trusting.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="localhost") as tls:
+                    return tls.getpeercert()["subjectAltName"][1][1]
+
+            return set(map(by, ports.values()))
+
+        def renew(name: str) -> None:
+            for new, old in zip(authority.server(name, "localhost", name), (certificate, key), strict=True):
+                new.replace(old)
+            eventually(shown, {name})
+
+        renew("second")
+        # The certificate of the next one has come, and its key has not.
+        authority.server("third")[0].replace(certificate)
+        for file in (authority.file, password, signing):
+            file.unlink()
+        key_set.write_text("{")
+        # Twice: a process hands on what it was handed.
+        pass_the_lead_round(cluster)
+        pass_the_lead_round(cluster)
+        assert shown() == {"second"}
+        assert all("would not start again" in cluster.says(name) for name in cluster.nodes)
+        renew("fourth")
+
+
+def test_a_folder_of_definitions_that_was_empty_at_the_start_is_not_needed_for_leading():
+    with Cluster(begins=False) as cluster:
+        begin(cluster)
+        (folder := cluster.folder / "definitions").mkdir()
+        (follower := one_that(cluster, "follows")).end(signal.SIGTERM)
+        follower.options = ["--set", f"definitions.load={folder}"]
+        cluster.start(follower.name)
+        cluster.wait_for_voters(3)
+        (folder / "next.json").write_text("{")
+        pass_the_lead_round(cluster)

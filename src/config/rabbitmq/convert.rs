@@ -8,6 +8,7 @@ use super::super::kind::Secrets;
 use super::super::origin::{ConfigError, Origin, Problems};
 use super::super::rules;
 use super::super::schema::{Config, KEYS};
+use super::super::written::ReadSecrets;
 use super::env_file::Variables;
 use super::places::{Files, usual_variables};
 use super::{Given, environment_settings};
@@ -45,7 +46,8 @@ pub fn convert(paths: &[PathBuf], environment: &[(String, String)]) -> Result<St
         origins.set(key.path, raw);
         said.insert(key.path, raw.origin.clone());
     }
-    rules::complete(&mut config.clone(), &super::super::machine::host_name(), &mut origins, &mut problems);
+    let host = super::super::machine::host_name();
+    rules::complete(&mut config.clone(), &host, &mut origins, &mut ReadSecrets::default(), &mut problems);
     if !problems.is_empty() {
         return Err(problems.into_errors());
     }

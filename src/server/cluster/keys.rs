@@ -28,6 +28,7 @@ use rustls::{
 use crate::config;
 use crate::model::tls::ServerCertificate;
 
+use super::super::key_files::{self, Reading};
 use super::super::tls::{self, Fingerprint};
 use super::Cluster;
 use super::hello::HelloError;
@@ -68,11 +69,17 @@ impl Keys {
         Self::with(Trust::Key(public), client, Arc::new(AlwaysResolvesServerRawPublicKeys::new(shown)))
     }
 
+    /// Those that the process begins with.
+    pub(super) async fn first(settings: &config::Cluster) -> Result<Self, String> {
+        Self::of(settings, Reading::First).await
+    }
+
     /// From the secret, or from the files.
-    pub(super) async fn of(settings: &config::Cluster) -> Result<Self, String> {
+    async fn of(settings: &config::Cluster, reading: Reading) -> Result<Self, String> {
         let settings = settings.clone();
         let read = move || {
-            let keys = match tls::read_for_nodes(&settings).map_err(|error| error.to_string())? {
+            let read = key_files::load("cluster", reading, |files| tls::read_for_nodes(&settings, files));
+            let keys = match read.map_err(|error| error.to_string())? {
                 Some((shown, said, authorities)) => {
                     let shown = Arc::new(SingleCertAndKey::from(shown));
                     Self::with(Trust::Authorities(authorities), Arc::clone(&shown) as _, shown)
@@ -124,7 +131,7 @@ pub(super) async fn renew(cluster: Arc<Cluster>, settings: config::Cluster) {
     loop {
         tokio::time::sleep(RENEWAL).await;
         if std::mem::replace(&mut known, Fingerprint::for_nodes(&settings)) != known {
-            match Keys::of(&settings).await {
+            match Keys::of(&settings, Reading::Again).await {
                 Ok(keys) => cluster.keys.store(Arc::new(keys)),
                 Err(error) => tracing::error!("{error}: the certificates in use stay"),
             }

@@ -248,7 +248,7 @@ impl Cluster {
         let (log, writer, is_damaged) =
             open_log(data_dir, disk, options, &founder, is_reset).map_err(|error| failed(config, error))?;
         let replica = Replica::open(Node(number_of(name)), process, log.clone(), writer);
-        let keys = ArcSwap::from_pointee(Keys::of(&config.cluster).await.map_err(ServerError::Cluster)?);
+        let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
         let links = Links::default();
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
             let run = Self::errands(itself.clone(), links.clone(), Handle::current());

@@ -21,7 +21,8 @@ impl Cluster {
             return;
         }
         let outcome = match imports::read(&self.observer.as_read().config) {
-            Ok(files) if files.is_empty() => return,
+            // Nor is anything looked for when this node comes to lead.
+            Ok(files) if files.is_empty() => return self.observer.adjustments.lock().has_imported = true,
             Ok(files) => self.offer(&files).await,
             Err(error) => Err(error.to_string()),
         };

@@ -19,6 +19,7 @@ use rustls::{
 use crate::config::{self, TlsCipher, TlsVerify, TlsVersion};
 use crate::model::tls::{AlternativeName, PeerCertificate, ServerCertificate};
 
+use super::super::key_files::KeyFiles;
 use super::names::{ByServerName, Named};
 use super::{certificate, explained};
 
@@ -125,14 +126,16 @@ impl Fingerprint {
 }
 
 /// Reads all files. Logs what it found. `section` is the one that has the keys of the first certificate.
-pub(super) fn read(settings: &config::Tls, section: &str) -> Result<ServerConfigs, TlsError> {
+pub(super) fn read(settings: &config::Tls, section: &str, files: &mut KeyFiles) -> Result<ServerConfigs, TlsError> {
     let provider = Arc::new(provider(settings)?);
     let pairs = pairs(settings, section);
-    let read = pairs.iter().map(|pair| read_pair(pair, &provider)).collect::<Result<Vec<_>, _>>()?;
+    let read = pairs.iter().map(|pair| read_pair(pair, &provider, files)).collect::<Result<Vec<_>, _>>()?;
     let (named, said) = read.into_iter().unzip();
     let resolver = Arc::new(ByServerName(named));
     let authorities = match (settings.verify, &settings.ca_file) {
-        (TlsVerify::Peer, Some(path)) => Some(read_authorities(&Source { key: "tls.ca_file".to_owned(), path })?),
+        (TlsVerify::Peer, Some(path)) => {
+            Some(read_authorities(&Source { key: "tls.ca_file".to_owned(), path }, files)?)
+        }
         (TlsVerify::Peer, None) | (TlsVerify::None, _) => None,
     };
     let versions = versions(settings);
@@ -165,6 +168,7 @@ pub(super) fn read(settings: &config::Tls, section: &str) -> Result<ServerConfig
 /// What a node shows to the others of its cluster, and whom it believes; none where they have a secret instead.
 pub(in crate::server) fn read_for_nodes(
     settings: &config::Cluster,
+    files: &mut KeyFiles,
 ) -> Result<Option<(Arc<CertifiedKey>, ServerCertificate, RootCertStore)>, TlsError> {
     let (Some(certificate), Some(key), Some(authorities)) =
         (settings.certificate_file.as_deref(), settings.key_file.as_deref(), settings.ca_file.as_deref())
@@ -174,8 +178,8 @@ pub(in crate::server) fn read_for_nodes(
     let source = |key: &str, path| Source { key: format!("cluster.{key}"), path };
     let pair =
         Pair { certificate: source("certificate_file", certificate), key: source("key_file", key), server_names: &[] };
-    let (named, said) = read_pair(&pair, &aws_lc_rs::default_provider())?;
-    Ok(Some((named.key, said, read_authorities(&source("ca_file", authorities))?)))
+    let (named, said) = read_pair(&pair, &aws_lc_rs::default_provider(), files)?;
+    Ok(Some((named.key, said, read_authorities(&source("ca_file", authorities), files)?)))
 }
 
 /// All that is wrong with the files, each by itself.
@@ -184,21 +188,21 @@ pub(super) fn check(settings: &config::Tls, section: &str) -> Vec<TlsError> {
         Ok(provider) => provider,
         Err(error) => return vec![error],
     };
-    let mut errors = Vec::new();
+    let (mut errors, files) = (Vec::new(), &mut KeyFiles::default());
     for pair in pairs(settings, section) {
-        let unusable = [pair.certificate.certificates().err(), pair.key.private_key().err()];
+        let unusable = [pair.certificate.certificates(files).err(), pair.key.private_key(files).err()];
         let unusable: Vec<TlsError> = unusable.into_iter().flatten().collect();
         errors.extend(if unusable.is_empty() {
-            read_pair(&pair, &provider).err().into_iter().collect()
+            read_pair(&pair, &provider, files).err().into_iter().collect()
         } else {
             unusable
         });
     }
     if let (TlsVerify::Peer, Some(path)) = (settings.verify, &settings.ca_file) {
-        errors.extend(read_authorities(&Source { key: "tls.ca_file".to_owned(), path }).err());
+        errors.extend(read_authorities(&Source { key: "tls.ca_file".to_owned(), path }, files).err());
     }
     if errors.is_empty() && settings.is_configured() {
-        errors.extend(read(settings, section).err());
+        errors.extend(read(settings, section, files).err());
     }
     errors
 }
@@ -225,13 +229,13 @@ impl Source<'_> {
         TlsError::File { key: self.key.clone(), path: self.path.to_owned(), problem }
     }
 
-    fn read(&self) -> Result<Vec<u8>, TlsError> {
-        std::fs::read(self.path).map_err(|error| self.problem(Problem::Unreadable(error)))
+    fn read(&self, files: &mut KeyFiles) -> Result<Vec<u8>, TlsError> {
+        files.read(self.path).map_err(|error| self.problem(Problem::Unreadable(error)))
     }
 
     /// All certificates of the file, at least one.
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let pem = self.read()?;
+    fn certificates(&self, files: &mut KeyFiles) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let pem = self.read(files)?;
         let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
         let certificates = read.map_err(|error| self.problem(Problem::NotPem(error.to_string())))?;
         if certificates.is_empty() {
@@ -240,8 +244,8 @@ impl Source<'_> {
         Ok(certificates)
     }
 
-    fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        let pem = self.read()?;
+    fn private_key(&self, files: &mut KeyFiles) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let pem = self.read(files)?;
         match PrivateKeyDer::from_pem_slice(&pem) {
             Ok(_) if is_encrypted(&pem) => Err(self.problem(Problem::EncryptedKey)),
             Ok(key) => Ok(key),
@@ -267,13 +271,17 @@ fn is_encrypted(pem: &[u8]) -> bool {
     has(b"-----BEGIN ENCRYPTED PRIVATE KEY-----") || has(b"Proc-Type: 4,ENCRYPTED")
 }
 
-fn read_pair(pair: &Pair<'_>, provider: &CryptoProvider) -> Result<(Named, ServerCertificate), TlsError> {
-    let chain = pair.certificate.certificates()?;
+fn read_pair(
+    pair: &Pair<'_>,
+    provider: &CryptoProvider,
+    files: &mut KeyFiles,
+) -> Result<(Named, ServerCertificate), TlsError> {
+    let chain = pair.certificate.certificates(files)?;
     let bad = |text: &str| pair.certificate.problem(Problem::BadCertificate(text.to_owned()));
     let leaf = chain.first().ok_or_else(|| pair.certificate.problem(Problem::NoCertificate))?;
     let said = certificate::read(leaf).ok_or_else(|| bad("it is not X.509"))?;
     let (begins, ends) = certificate::validity(leaf).ok_or_else(|| bad("it is not X.509"))?;
-    let private = pair.key.private_key()?;
+    let private = pair.key.private_key(files)?;
     pair.key.warn_if_readable_by_all();
     let key = CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
         Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => pair.key.problem(Problem::Mismatch {
@@ -320,9 +328,9 @@ fn tell(pair: &Pair<'_>, said: &PeerCertificate, names: &[String], (begins, ends
     }
 }
 
-fn read_authorities(source: &Source<'_>) -> Result<RootCertStore, TlsError> {
+fn read_authorities(source: &Source<'_>, files: &mut KeyFiles) -> Result<RootCertStore, TlsError> {
     let mut authorities = RootCertStore::empty();
-    for certificate in source.certificates()? {
+    for certificate in source.certificates(files)? {
         let subject = certificate::read(&certificate).map_or_else(String::new, |said| said.subject);
         authorities
             .add(certificate)
