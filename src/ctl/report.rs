@@ -247,11 +247,7 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     page.begin("Disk Nodes");
     page.list(&nodes.iter().map(|node| plain(&node["name"])).collect::<Vec<_>>());
     page.begin("Running Nodes");
-    page.list(&lines(&|name, node| match (&node["cluster_part"], node["entries_behind"].as_u64()) {
-        (Value::String(part), Some(behind)) if behind > 0 => format!("{name}: {part}, {behind} entries behind"),
-        (Value::String(part), _) => format!("{name}: {part}"),
-        _ => name.to_owned(),
-    }));
+    page.list(&lines(&running_line));
     page.begin("Versions");
     let product = plain(&overview["product_name"]);
     page.list(&lines(&|name, node| match erlang(&node["erlang_version"]) {
@@ -278,6 +274,20 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
         page.line(&format!("Flag: {}, state: {}", plain(&flag["name"]), plain(&flag["state"])));
     }
     page.text()
+}
+
+/// A node that runs: what it is in its cluster, what it lacks, and why it takes no clients.
+fn running_line(name: &str, node: &Value) -> String {
+    let Some(part) = node["cluster_part"].as_str() else { return name.to_owned() };
+    let mut line = format!("{name}: {part}");
+    if let Some(behind @ 1..) = node["entries_behind"].as_u64() {
+        let _ = write!(line, ", {behind} entries behind");
+    }
+    let commands: Vec<String> = node["closed_by"].as_array().into_iter().flatten().map(plain).collect();
+    if !commands.is_empty() {
+        let _ = write!(line, ", takes no clients ({})", commands.join(", "));
+    }
+    line
 }
 
 /// The version of Erlang, if there is one.

@@ -120,6 +120,11 @@ impl Alarms {
         lacks_headroom || self.causes.load(Ordering::Acquire) & OWN_DISK != 0
     }
 
+    /// Whether publishers are blocked for the disks of other nodes alone.
+    pub(super) fn waits_for_other_disks(&self) -> bool {
+        (self.holds(Cause::OtherDisks) || self.holds(Cause::Headroom)) && !self.is_own_disk_short()
+    }
+
     /// Every cause by name, and whether it holds.
     pub(super) fn causes(&self) -> [(&'static str, bool); 8] {
         [

@@ -98,6 +98,7 @@ impl TargetNode for Process {
             disk_free,
             disk_limit,
             disk_alarm,
+            waits_for_other_disks: self.shared.alarms.waits_for_other_disks(),
             alarm_causes: self.shared.alarms.causes().map(|(name, holds)| (Cow::Borrowed(name), holds)).to_vec(),
             turned_away: self.admissions.lock().iter().map(turned_away).collect(),
             ..seen
@@ -320,6 +321,7 @@ pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, upti
         disk_free,
         disk_limit,
         disk_alarm: disk_free < disk_limit,
+        waits_for_other_disks: false,
         alarm_causes: Vec::new(),
         turned_away: Vec::new(),
         open_files: open_files(),

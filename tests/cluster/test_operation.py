@@ -158,6 +158,13 @@ def test_every_node_tells_of_an_alarm_in_the_cluster(alarmed):
         assert told.returncode == UNAVAILABLE and f"alarm on node rabbit@{node.name}" in told.stdout + told.stderr, told
 
 
+def test_attention_is_drawn_to_the_node_that_has_the_alarm(alarmed):
+    cluster, node = alarmed
+    expected = ("memory_alarm", "critical") if facts(cluster, "mem_alarm")[node.name] else ("node_disk", "warning")
+    found = lambda: [(it["kind"], it["severity"], it["target"]["name"]) for it in get(node, "attention")["items"]]  # noqa: E731
+    eventually(found, [(*expected, f"rabbit@{node.name}")])
+
+
 def test_the_alarm_of_another_node_is_not_local(alarmed):
     cluster, node = alarmed
     others = [each for each in cluster.running() if each is not node]
@@ -168,6 +175,19 @@ def test_the_alarm_of_another_node_is_not_local(alarmed):
 def test_a_following_node_tells_of_its_own_alarm(alarmed):
     _, node = alarmed
     assert (check(node, "local-alarms"), ctl(node, "check_local_alarms").returncode) == (503, UNAVAILABLE)
+
+
+def test_the_status_tells_of_a_node_that_takes_no_clients(cluster, follower):
+    closed = lambda: [line for line in ctl(cluster.leader(), "cluster_status").stdout.splitlines() if "no clients" in line]  # noqa: E731
+    assert ctl(follower, "stop_app").returncode == 0
+    eventually(closed, [f"rabbit@{follower.name}: voter, takes no clients (stop_app)"])
+    assert ctl(follower, "start_app").returncode == 0
+    eventually(closed, [])
+
+
+def test_logins_are_told_for_a_node_that_follows(follower):
+    connect(follower.amqp).close()
+    assert "amqp091" in [row["protocol"] for row in get(follower, f"auth/attempts/rabbit@{follower.name}")]
 
 
 def test_limits_are_changed_on_the_node_that_leads(cluster):

@@ -186,6 +186,8 @@ def test_the_health_check_fails_while_a_publish_waits_for_disks_that_are_above_t
         with running(perf(leader, "--size 15MiB --consumers 0 --confirms 1 --duration 100")):
             eventually(lambda: "more is published than the disks can take" in cluster.says(leader.name), True)
             assert ctl(leader, "check_alarms").returncode != 0
+            alarms = lambda: [it["title"] for it in get(leader, "attention")["items"] if it["kind"] == "disk_alarm"]  # noqa: E731
+            eventually(alarms, ["Disk space is short on other nodes"])
 
 
 def test_publishes_over_http_do_not_count_on_the_same_space():

@@ -28,6 +28,7 @@ const CERTIFICATE_DAYS: i64 = 30;
 pub(super) struct NodeWatch {
     memory: Held,
     disk: Held,
+    other_disks: Held,
     filling: Held,
     files: Held,
     guest: Held,
@@ -35,8 +36,8 @@ pub(super) struct NodeWatch {
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, and short of disk space.
-    others: BTreeMap<String, (Held, Held)>,
+    /// Whether they are away, short of disk space, and of memory.
+    others: BTreeMap<String, (Held, Held, Held)>,
 }
 
 impl NodeWatch {
@@ -69,13 +70,16 @@ impl NodeWatch {
         let members = nodes.iter().filter(|node| node.part != Part::Outside || node.has_other_data);
         self.others.retain(|name, _| members.clone().any(|node| node.name == *name));
         for node in members {
-            let (away, short) = self.others.entry(node.name.clone()).or_default();
+            let (away, short, memory) = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
+            let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
+            let (used, limit) = crowded.unwrap_or_default();
             let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { is_last } };
             for (trouble, since) in [
                 (absence, away.see(!node.is_running, now_ms, 0)),
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
+                (NodeTrouble::OtherMemory { used, limit }, memory.see(crowded.is_some(), now_ms, 0)),
             ] {
                 let place = Place::OtherNode(node.name.clone());
                 found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place, since_ms }));
@@ -90,7 +94,8 @@ impl NodeWatch {
         let memory = NodeTrouble::MemoryAlarm { used: facts.memory_used, limit: facts.memory_limit };
         add(memory, self.memory.see(facts.memory_alarm, now_ms, 0));
         let disk = NodeTrouble::DiskAlarm { free: facts.disk_free, limit: facts.disk_limit };
-        add(disk, self.disk.see(facts.disk_alarm, now_ms, 0));
+        add(disk, self.disk.see(facts.disk_alarm && !facts.waits_for_other_disks, now_ms, 0));
+        add(NodeTrouble::OtherDisks, self.other_disks.see(facts.waits_for_other_disks, now_ms, 0));
         let minutes =
             self.minutes_left(facts, now_ms).filter(|minutes| *minutes < FORECAST_MINUTES && !facts.disk_alarm);
         let forecast = NodeTrouble::DiskForecast { minutes: minutes.unwrap_or_default() };

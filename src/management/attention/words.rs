@@ -85,7 +85,14 @@ pub(in crate::management) enum NodeTrouble {
     },
     /// A node runs with data that do not go with those of this one.
     OtherData,
-    /// A node of the cluster blocks nobody, and has no room.
+    /// Of another node of the cluster; bytes.
+    OtherMemory {
+        used: u64,
+        limit: u64,
+    },
+    /// Too few of the other nodes have room for what is published.
+    OtherDisks,
+    /// A node of the cluster has no room; alone it blocks nobody.
     OtherDisk {
         free: u64,
     },
@@ -143,6 +150,7 @@ impl Trouble {
             Self::Queue(QueueTrouble::Rejecting { .. })
             | Self::Client(ClientTrouble::BlockedPublishers { .. })
             | Self::Node(NodeTrouble::MemoryAlarm { .. } | NodeTrouble::DiskAlarm { .. }) => Severity::Critical,
+            Self::Node(NodeTrouble::OtherMemory { .. } | NodeTrouble::OtherDisks) => Severity::Critical,
             Self::Node(NodeTrouble::Away { is_last: true } | NodeTrouble::OtherData) => Severity::Critical,
             Self::Node(NodeTrouble::CertificateExpiring { days }) if *days < URGENT_DAYS => Severity::Critical,
             Self::Queue(QueueTrouble::DeadLetters { .. })
@@ -296,8 +304,8 @@ impl ClientTrouble {
 impl NodeTrouble {
     fn kind(&self) -> &'static str {
         match self {
-            Self::MemoryAlarm { .. } => "memory_alarm",
-            Self::DiskAlarm { .. } => "disk_alarm",
+            Self::MemoryAlarm { .. } | Self::OtherMemory { .. } => "memory_alarm",
+            Self::DiskAlarm { .. } | Self::OtherDisks => "disk_alarm",
             Self::Away { .. } => "node_away",
             Self::OtherData => "node_other_data",
             Self::OtherDisk { .. } => "node_disk",
@@ -321,6 +329,16 @@ impl NodeTrouble {
                 "Disk space is short".to_owned(),
                 format!("{} MiB are free, the limit is {} MiB: publishers are blocked.", mib(*free), mib(*limit)),
                 "Make room on the disk, or drain the largest queues.",
+            ),
+            Self::OtherMemory { used, limit } => words(
+                format!("Memory is short on {name}"),
+                format!("{} MiB are in use, the watermark is {} MiB: all publishers wait.", mib(*used), mib(*limit)),
+                "Close connections of that node that are not needed, or move its watermark.",
+            ),
+            Self::OtherDisks => words(
+                "Disk space is short on other nodes".to_owned(),
+                "Too few of them have room for what is published: publishers are blocked.".to_owned(),
+                "Make room on their disks, or drain the largest queues.",
             ),
             Self::Away { is_last } => words(
                 format!("{name} is away"),

@@ -11,7 +11,7 @@ use super::super::call::Call;
 use super::super::history::Subject;
 use super::super::listing;
 use super::super::memory::Memory;
-use super::super::node::{ClusterNode, Listener, NodeFacts, NodeReport, Part};
+use super::super::node::{ClusterNode, Listener, NodeFacts, NodeReport, Part, ServiceState};
 use super::super::rates::{NODE, Rates, node_row};
 use super::overview;
 
@@ -78,7 +78,7 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     put("being_drained", call.management.node.service().drained.into());
     let nodes = management.node.cluster();
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
-        put_part(&mut map, own);
+        put_part(&mut map, own, management.node.service());
     }
     if management.leaderless.is_none() {
         put_counters(call, &mut map);
@@ -108,16 +108,19 @@ fn render_other(call: &Call, node: &ClusterNode) -> Map<String, Value> {
     map.insert("name".into(), node.name.as_str().into());
     map.insert("running".into(), node.is_running.into());
     map.insert("type".into(), "disc".into());
-    put_part(&mut map, node);
+    put_part(&mut map, node, report.map(|report| report.service).unwrap_or_default());
     map
 }
 
 /// What a node is in its cluster; RabbitMQ has nothing of the kind.
-fn put_part(map: &mut Map<String, Value>, node: &ClusterNode) {
+fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, service: ServiceState) {
     map.insert("cluster_part".into(), node.part.name().into());
     map.insert("cluster_address".into(), node.address.as_str().into());
     map.insert("has_other_data".into(), node.has_other_data.into());
     map.insert("entries_behind".into(), node.behind.into());
+    let commands =
+        [("stop_app", service.stopped), ("drain", service.drained), ("suspend_listeners", service.suspended)];
+    map.insert("closed_by".into(), commands.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect());
 }
 
 /// What any node has.

@@ -122,8 +122,10 @@ pub(crate) async fn auth_attempts(call: Call) -> Result<Answer, Failure> {
     Ok(Answer::json(totals.collect()))
 }
 
+/// The node that leads checks the logins of all: those are told under the name of any.
 fn check_node(call: &Call) -> Result<(), Failure> {
-    if call.name(0) == call.management.settings.node_name { Ok(()) } else { Err(Failure::not_found()) }
+    let is_other = || call.management.node.cluster().iter().any(|node| node.name == call.name(0));
+    if call.name(0) == call.management.settings.node_name || is_other() { Ok(()) } else { Err(Failure::not_found()) }
 }
 
 /// Logins that were tried, by where they came from and as whom.
