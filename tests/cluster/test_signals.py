@@ -106,5 +106,5 @@ def test_a_leader_stops_whose_followers_are_there_and_cannot_write(monkeypatch):
             assert subprocess.run(declare, capture_output=True, timeout=30).returncode != 0
             leader.signal(signal.SIGTERM)
             assert leader.process.wait(40) == 0
-        assert "what is missing was not confirmed" in cluster.says(leader.name)
+        assert "have not written the last of this one's work" in cluster.says(leader.name)
         assert [cluster.says(node.name).count("no room for what other nodes send") for node in followers] == [1, 1]

@@ -62,12 +62,14 @@ def running(command: list):
 
 
 def flood(node: Node, publishers: int, size: str = "16KiB") -> None:
-    """Until publishers have been blocked for two seconds."""
+    """Until publishers have been blocked for two seconds. While what they write goes into a file that has its space already, each report of
+    a follower lets in the last few bytes again."""
+    trickle = 32 if size.endswith("KiB") else 0
 
     def stands_still() -> bool:
         before = messages(node)
         time.sleep(2)
-        return messages(node) == before > 5
+        return 5 < before <= messages(node) <= before + trickle
 
     with running(perf(node, f"--publishers {publishers} --size {size} --consumers 0 --confirms 1000 --duration 100")) as publishing:
         eventually(stands_still, True, seconds=60)
