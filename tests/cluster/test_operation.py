@@ -214,6 +214,20 @@ def test_limits_stay_when_the_disk_alarm_makes_another_node_lead(cluster):
     eventually(lambda: facts(cluster, "disk_free_alarm"), dict.fromkeys(cluster.nodes, False))
 
 
+def test_the_lead_stays_when_disks_have_room_again_one_after_the_other():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        followers = [node for node in cluster.running() if node is not leader]
+        for nodes, limit, short in ((followers, "1000TB", 2), ([leader], "1000TB", 3), (followers, "50MB", 1)):
+            assert all(ctl(node, "set_disk_free_limit", limit).returncode == 0 for node in nodes)
+            eventually(lambda: sum(facts(cluster, "disk_free_alarm").values()), short)
+            time.sleep(1)
+        assert "is to lead" not in cluster.says(leader.name)
+        # Unless it stays so.
+        eventually(lambda: cluster.leader() is leader, False)
+
+
 def test_limits_stay_when_a_configuration_is_read_again_that_has_not_changed():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

@@ -79,6 +79,8 @@ impl Cluster {
     pub(super) async fn oversee(self: Arc<Self>) {
         let Some(house) = self.house.get() else { return };
         let (mut drained, mut was_short, mut alone_short) = (0_u32, false, 0);
+        // Looks since the disks of the others have blocked publishers.
+        let mut relieved = ALONE_SHORT;
         loop {
             tokio::time::sleep(OVERSIGHT).await;
             let nodes = self.nodes();
@@ -89,9 +91,12 @@ impl Cluster {
             let is_drained = drained > 1 && ((house.is_drained)() || drained > DRAINING);
             let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
             alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
+            relieved = if alarms(&nodes).disk { 0 } else { ALONE_SHORT.min(relieved + 1) };
             let Some((heir, report)) = heir(&nodes) else { continue };
-            // Disks that are alike run short together: the lead would go round, and each time cost clients their connections.
-            let is_short = is_short && (has_ample_space(report) || alone_short >= ALONE_SHORT);
+            // Disks that are alike run short together, and have room again within moments of each other: the lead would go round, and
+            // each time cost clients their connections.
+            let is_better = has_ample_space(report) && relieved == ALONE_SHORT;
+            let is_short = is_short && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or cannot be read"
             } else if is_drained && !report.service.drained && !house.broker.is_stopping() {
