@@ -122,7 +122,8 @@ test('a node that is away is seen at once, and taken out after a word about what
   const { http } = cluster.nodes[follower];
   await api(http, 'PUT', 'users/watcher', { password: 'watcher', tags: 'monitoring' });
   await api(http, 'PUT', 'permissions/%2F/watcher', { configure: '^$', write: '^$', read: '.*' });
-  const visited = await visit(browser, cluster.url(follower));
+  // The page of the node may ask about it in the moment in which it is taken out.
+  const visited = await visit(browser, cluster.url(follower), { isRefused: true });
   const { page } = visited;
   await page.getByRole('heading', { name: 'All is well' }).waitFor();
   await cluster.kill(lost);
