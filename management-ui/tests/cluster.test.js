@@ -123,7 +123,8 @@ test('a node that is away is seen at once, and taken out after a word about what
   await api(http, 'PUT', 'users/watcher', { password: 'watcher', tags: 'monitoring' });
   await api(http, 'PUT', 'permissions/%2F/watcher', { configure: '^$', write: '^$', read: '.*' });
   // The page of the node may ask about it in the moment in which it is taken out.
-  const visited = await visit(browser, cluster.url(follower), { isRefused: true });
+  const isRefused = (text, url) => text.includes('status of 404') && url.includes(`rabbit%40${lost}`);
+  const visited = await visit(browser, cluster.url(follower), { isRefused });
   const { page } = visited;
   await page.getByRole('heading', { name: 'All is well' }).waitFor();
   await cluster.kill(lost);

@@ -16,7 +16,8 @@ const NETWORK = /Failed to load resource|net::ERR_/;
 
 /**
  * Opens the page of a broker, signed in as `user`.
- * `isRefused`: the test has the broker refuse something, or be gone, which browsers report on the console.
+ * `isRefused`: the test has the broker refuse something, or be gone, which browsers report on the console; or says
+ * by the text and the address which of those reports it expects.
  * `provider`: another site that people may be sent to; the page itself must ask it for nothing.
  */
 export async function visit(browser, base, { user = 'guest:guest', isRefused = false, provider, ...options } = {}) {
@@ -27,8 +28,9 @@ export async function visit(browser, base, { user = 'guest:guest', isRefused = f
   const wrongs = [];
   page.on('console', (message) => {
     const text = message.text();
-    if (message.type() === 'error' && !(isRefused && NETWORK.test(text)))
-      wrongs.push(`console: ${text} (${message.location().url})`);
+    const { url } = message.location();
+    const isExpected = NETWORK.test(text) && (typeof isRefused === 'function' ? isRefused(text, url) : isRefused);
+    if (message.type() === 'error' && !isExpected) wrongs.push(`console: ${text} (${url})`);
   });
   page.on('pageerror', (error) => wrongs.push(`error: ${error.stack}`));
   page.on('request', (request) => {
