@@ -95,14 +95,14 @@ fn start(settings: Settings, environment: Vec<(String, String)>) -> ExitCode {
     let outcome = warren::server::run(&loaded, &logging, &mut adjustments);
     let is_to_stop = signals.end();
     match &outcome {
-        Ok(Ended::Deposed) if is_to_stop => tracing::info!("stopped instead of beginning anew"),
+        Ok(Ended::Anew) if is_to_stop => tracing::info!("stopped instead of beginning anew"),
         Ok(_) => {}
         Err(error) => tracing::error!("{error}"),
     }
     logging.finish();
     match outcome {
-        Ok(Ended::Deposed) if !is_to_stop => begin_anew(&adjustments),
-        Ok(Ended::Deposed | Ended::Stopped) => ExitCode::SUCCESS,
+        Ok(Ended::Anew) if !is_to_stop => begin_anew(&adjustments),
+        Ok(Ended::Anew | Ended::Stopped) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
 }

@@ -28,7 +28,7 @@ use crate::log::{Batch, CommitError, LogError, Writer};
 use crate::model::ids::QueueId;
 use crate::model::request::Event;
 
-use crate::raft::{Answer, Errand, Members, Node, Replica, Standing};
+use crate::raft::{Answer, Errand, Members, Node, Replica, Standing, View};
 
 use super::outbox::{Outbox, Spent};
 use super::shard::TurnMark;
@@ -148,7 +148,7 @@ pub(super) struct Writing {
 /// See the module's documentation.
 pub struct Journal {
     pending: Mutex<Pending>,
-    standing: watch::Sender<(Standing, Option<Node>)>,
+    view: watch::Sender<View>,
     members: watch::Sender<Members>,
     submitted: Notify,
     /// The log is so far behind that shards are to wait for it.
@@ -172,7 +172,7 @@ impl Journal {
     fn of(keeper: Keeper) -> Self {
         Self {
             pending: Mutex::default(),
-            standing: watch::Sender::default(),
+            view: watch::Sender::default(),
             members: watch::Sender::default(),
             submitted: Notify::new(),
             is_behind: AtomicBool::new(false),
@@ -183,8 +183,8 @@ impl Journal {
 
     /// What this node is to the others, and who leads. For a node alone it never changes.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<(Standing, Option<Node>)> {
-        self.standing.subscribe()
+    pub fn view(&self) -> watch::Receiver<View> {
+        self.view.subscribe()
     }
 
     /// Who keeps the log, as far as this node knows; nobody for a node alone.
@@ -212,6 +212,25 @@ impl Journal {
     /// As those of [`super::Broker::write_log`].
     pub fn follow(&self) -> Result<bool, CommitError> {
         self.write(&Nobody)
+    }
+
+    /// Forgets all that the broker of a node that was deposed has submitted, and tells none of those who wait for it: whether it
+    /// holds is for the next leader to find in its log. That broker is gone, and the next one may begin.
+    pub fn step_down(&self) {
+        let mut writing = self.writing.lock();
+        let Writing { keeper, taken, proposed } = &mut *writing;
+        let Keeper::Replica(replica, _) = keeper else { unreachable!("nobody deposes a node that is alone") };
+        replica.step_down();
+        let mut pending = self.pending.lock();
+        let (letters, full, is_stuck) = (mem::take(&mut pending.letters), pending.full, pending.is_stuck);
+        // Urgent, since whoever writes is also the one who finds that this node leads again.
+        let before =
+            mem::replace(&mut *pending, Pending { letters, full, is_stuck, urgent: true, ..Pending::default() });
+        self.is_behind.store(false, Ordering::SeqCst);
+        drop(pending);
+        drop((before, mem::take(taken), mem::take(proposed)));
+        self.tell_view(replica);
+        self.submitted.notify_one();
     }
 
     /// Bytes of batches that are not written yet.
@@ -351,7 +370,7 @@ impl Journal {
             worked = replica.work(run);
         }
         self.note(worked.as_ref().map(|_| ()), shards);
-        self.tell_standing(replica);
+        self.tell_view(replica);
         any |= self.let_go_committed(proposed, replica.committed(), shards);
         let mut pending = self.pending.lock();
         pending.writing = worked.is_err();
@@ -375,9 +394,9 @@ impl Journal {
         due > 0
     }
 
-    fn tell_standing(&self, replica: &Replica) {
-        let now = (replica.standing(), replica.leader());
-        self.standing.send_if_modified(|known| mem::replace(known, now) != now);
+    fn tell_view(&self, replica: &Replica) {
+        let now = replica.view();
+        self.view.send_if_modified(|known| mem::replace(known, now) != now);
         if let Some(members) = replica.members().filter(|members| *members != &*self.members.borrow()) {
             self.members.send_replace(members.clone());
         }

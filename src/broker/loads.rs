@@ -23,6 +23,8 @@ struct State {
     requests: VecDeque<LoadRequest>,
     /// Requests that were taken out and whose answers have not been taken by their shards.
     under_way: usize,
+    /// Nobody waits for a request any more.
+    is_stopped: bool,
 }
 
 impl Loads {
@@ -46,7 +48,7 @@ impl Loads {
     /// The oldest request, once not too many answers are under way; waits for it at most `timeout`.
     pub(super) fn take(&self, timeout: Duration) -> Option<LoadRequest> {
         let mut state = self.state.lock();
-        if !state.is_ready() && !timeout.is_zero() {
+        if !state.is_ready() && !state.is_stopped && !timeout.is_zero() {
             self.changed.wait_for(&mut state, timeout);
         }
         if !state.is_ready() {
@@ -54,6 +56,11 @@ impl Loads {
         }
         state.under_way += 1;
         state.requests.pop_front()
+    }
+
+    pub(super) fn stop(&self) {
+        self.state.lock().is_stopped = true;
+        self.changed.notify_all();
     }
 
     /// Shards have taken that many answers.

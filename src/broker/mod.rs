@@ -277,9 +277,9 @@ impl Broker {
         self.settings.connections.node()
     }
 
-    /// A number for a new connection.
+    /// A number for a new connection that ends with this broker.
     pub fn new_connection_id(&self) -> ConnectionId {
-        self.settings.connections.next()
+        self.settings.connections.next_direct()
     }
 
     /// Waits until the definitions that the caller has seen are durable; mostly they are.
@@ -322,7 +322,7 @@ impl Broker {
     /// The term in which this node leads; a node that is alone stays in the first.
     #[must_use]
     pub fn term(&self) -> u64 {
-        match self.journal.standing().borrow().0 {
+        match self.journal.view().borrow().standing {
             Standing::Leads(term) => term,
             Standing::Follows | Standing::Deposed => 1,
         }
@@ -812,6 +812,11 @@ impl Broker {
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Ends all waits in [`Self::serve_load`], now and later.
+    pub fn stop_loads(&self) {
+        self.loads.stop();
     }
 
     /// Makes the waits for the log short.

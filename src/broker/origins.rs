@@ -1,5 +1,5 @@
-//! Which publishes of clients of other nodes are in which queues: a log of its own, whose entries come with the messages. When
-//! this node is gone, those clients publish again what was not confirmed to them, and the next one that leads knows what it has.
+//! Which publishes of relayed clients are in which queues: a log of its own, whose entries come with the messages. When
+//! this broker is gone, those clients publish again what was not confirmed to them, and the next one that leads knows what it has.
 //!
 //! ```text
 //! kind u8: 1 | runs, as postcard writes them

@@ -225,12 +225,7 @@ impl Broker {
         logs.remove(&METADATA.0);
         let shares = settings.memory_budget / u64::from(count);
         let origins = logs.remove(&ORIGINS.0);
-        let common = Common {
-            is_shared: definitions.is_shared,
-            node: settings.connections.node(),
-            known: known.map(Arc::new),
-            ..Common::default()
-        };
+        let common = Common { is_shared: definitions.is_shared, known: known.map(Arc::new), ..Common::default() };
         let (mut claimed, mut consumed) = (Claimed::of(&claims), Vec::new());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
         for queue in queues_of(metadata.topology()) {

@@ -36,7 +36,7 @@ pub(crate) const VERBS: &[Verb] = &[
     verb(
         "transfer_leadership",
         "[--vhost <vhost>] <queue> <node> [--all-queues]",
-        "Has a node lead a quorum queue, and with it all others; clients of the one that leads now connect again",
+        "Has a node lead a quorum queue, and with it all others",
         transfer_leadership,
     ),
     verb(
@@ -186,8 +186,8 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
         leader if leader == node => "The target node is already the leader of this queue".to_owned(),
         _ if is_member && call.arguments.has("all-queues") => return lead(call, &[node]),
         leader if is_member => format!(
-            "{leader} leads all queues: with --all-queues {node} takes over all of them, and the clients of {leader} \
-             have to connect again"
+            "{leader} leads all queues: with --all-queues {node} takes over all of them, and durable classic queues \
+             lose the messages that are not persistent"
         ),
         _ => "unknown_member".to_owned(),
     };

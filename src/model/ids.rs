@@ -13,7 +13,13 @@ use super::narrow::narrow;
 pub struct ConnectionId(pub u64);
 
 impl ConnectionId {
-    /// The number of the node where the client is; 0 where there is one node.
+    /// Whether the client is one of a node of a cluster, and so goes on with the next broker that leads it.
+    #[must_use]
+    pub fn is_relayed(self) -> bool {
+        self.node() != 0
+    }
+
+    /// The number of the node where the client is; 0 if it speaks with the broker directly, as all do where there is one node.
     #[must_use]
     pub fn node(self) -> u16 {
         narrow(self.0 >> NODE_SHIFT, "there are 16 bits left")
@@ -54,6 +60,12 @@ impl ConnectionNumbers {
     #[must_use]
     pub fn next(&self) -> ConnectionId {
         ConnectionId(self.next.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// The same for a connection that is not relayed.
+    #[must_use]
+    pub fn next_direct(&self) -> ConnectionId {
+        ConnectionId(self.next().0 & ((1 << NODE_SHIFT) - 1))
     }
 }
 

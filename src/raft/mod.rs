@@ -32,7 +32,7 @@ use bytes::Bytes;
 
 pub use history::History;
 pub use member::{Member, Members, Node, Role};
-pub use replica::{ALL, Errand, Past, Replica, Standing, check_peers};
+pub use replica::{ALL, Errand, Past, Replica, Standing, View, check_peers};
 pub use work::{Answer, Event, Frame, Question, Turn, Unwritten, Written};
 
 use crate::log::{Batch, GroupState, Log, LogId};

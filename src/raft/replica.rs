@@ -70,8 +70,18 @@ pub enum Standing {
     Follows,
     /// In this term. All that was committed before is committed here.
     Leads(u64),
-    /// It led, and does not any more: what it has not been told to be committed may be void.
+    /// It led, and does not any more: what it has not been told to be committed may be void. It follows like any other node, and
+    /// neither proposes nor hears of commits until [`Replica::step_down`].
     Deposed,
+}
+
+/// Who leads, as one node sees it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct View {
+    pub standing: Standing,
+    pub leader: Option<Node>,
+    /// In which that one leads; 0 without one. A node that is elected again goes on from its log, as any other would.
+    pub term: u64,
 }
 
 /// See the module's documentation.
@@ -84,6 +94,8 @@ pub struct Replica {
     committed: u64,
     proposed: u64,
     standing: Standing,
+    /// The term in which it was elected again while it was [`Standing::Deposed`].
+    reelected: Option<u64>,
     /// The log had lost nothing when it was opened, or this node has gone on without that.
     was_whole: bool,
 }
@@ -97,7 +109,7 @@ impl Replica {
             groups.open(ALL, &state);
         }
         let (standing, was_whole) = (Standing::Follows, !log.is_broken(ALL));
-        Self { groups, log, writer, unwritten: None, committed: 0, proposed: 0, standing, was_whole }
+        Self { groups, log, writer, unwritten: None, committed: 0, proposed: 0, standing, reelected: None, was_whole }
     }
 
     #[must_use]
@@ -110,10 +122,18 @@ impl Replica {
         self.standing
     }
 
-    /// Who leads, as far as this node knows.
     #[must_use]
-    pub fn leader(&self) -> Option<Node> {
-        self.groups.leader(ALL)
+    pub fn view(&self) -> View {
+        let leader = self.groups.leader(ALL);
+        let term = self.groups.groups.get(&ALL).filter(|_| leader.is_some()).map_or(0, |group| group.promise.term);
+        View { standing: self.standing, leader, term }
+    }
+
+    /// Nobody waits any more for what this node has proposed before it was deposed: it may lead again, and may do so at once.
+    pub fn step_down(&mut self) {
+        assert_eq!(self.standing, Standing::Deposed, "only who was deposed steps down");
+        self.standing = self.reelected.take().map_or(Standing::Follows, Standing::Leads);
+        (self.committed, self.proposed) = (0, 0);
     }
 
     /// Proposals up to this one are committed, as far as this node has led them.
@@ -273,17 +293,16 @@ impl Replica {
     }
 
     fn hear(&mut self, event: Event) {
+        let is_deposed = self.standing == Standing::Deposed;
         match event {
-            // Who was deposed begins anew, whatever comes.
-            Event::Leads { term, .. } if self.standing == Standing::Follows => self.standing = Standing::Leads(term),
-            Event::Leads { .. } => {}
+            Event::Leads { term, .. } if is_deposed => self.reelected = Some(term),
+            Event::Leads { term, .. } => self.standing = Standing::Leads(term),
+            // Of a later term, in which other proposals may have the numbers of those that are waited for.
+            Event::Committed { .. } if is_deposed => {}
             Event::Committed { index, .. } => self.committed = self.committed.max(index),
-            Event::Follows { .. } => {
-                // Whoever was elected and never got ready has promised nobody anything.
-                if let Standing::Leads(_) = self.standing {
-                    self.standing = Standing::Deposed;
-                }
-            }
+            // Whoever was elected and never got ready has promised nobody anything.
+            Event::Follows { .. } if self.standing == Standing::Follows => {}
+            Event::Follows { .. } => (self.standing, self.reelected) = (Standing::Deposed, None),
         }
     }
 

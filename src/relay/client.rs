@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-use super::{Frames, Told, append, message_of};
+use super::{Frames, Told, append, message_of, tell_numbers};
 use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
@@ -84,6 +84,7 @@ impl RemoteClient {
                 Ok(Some(Told::Request(request))) => self.take(request, requests),
                 Ok(Some(Told::News(news))) => news.tell(&self.record),
                 Ok(Some(Told::StreamNews(news))) => news.tell(&self.record),
+                Ok(Some(Told::LastNumbers(channel, values))) => tell_numbers(&self.record, channel, values),
                 Err(error) => {
                     self.reason = Some(error.to_string());
                     self.is_closed = true;
@@ -104,6 +105,8 @@ impl RemoteClient {
             self.departure = Departure::Gone;
         }
         if let Request::OpenChannel(channel) = &request {
+            // After an error the client does not wait for the end of the one that had the number.
+            self.record.channel(channel.number).iter().for_each(|former| self.record.close_channel(former));
             self.channels.insert(channel.serial, self.record.open_channel(channel.number));
         }
         requests.push(request);

@@ -1,5 +1,5 @@
-//! Between two nodes of one broker: the requests of a client to the node that leads, and the events that come back. The client's
-//! connection stays where it is when another node leads.
+//! Between a client's node and the broker that leads, which may be that of the same node: the client's requests, and the events that
+//! come back. Its connection stays where it is when another broker leads.
 //!
 //! ```text
 //! client ⇄     a front end     ⇄ RemoteSession ══ frames ══ RemoteClient ⇄ broker::Session
@@ -66,6 +66,8 @@ enum Told {
     Request(Request),
     News(News),
     StreamNews(StreamNews),
+    /// The number of a channel that is about to end, and what it has counted.
+    LastNumbers(u16, Vec<u64>),
 }
 
 /// The same, for writing.
@@ -74,6 +76,7 @@ enum Telling<'a> {
     Request(&'a Request),
     News(&'a News),
     StreamNews(&'a StreamNews),
+    LastNumbers(u16, &'a [u64]),
 }
 
 /// What listings show of a connection and its node alone knows.
@@ -115,14 +118,17 @@ impl News {
         for (number, value) in TrafficNumber::ALL.iter().zip(self.traffic) {
             record.traffic.set(*number, value);
         }
-        for (number, values) in self.channels {
-            let Some(channel) = record.channel(number) else { continue };
-            for (number, value) in ChannelNumber::ALL.iter().zip(values) {
-                // The broker finds out where publishes go.
-                if !matches!(number, ChannelNumber::ReturnedUnroutable | ChannelNumber::DroppedUnroutable) {
-                    channel.statistics.set(*number, value);
-                }
-            }
+        self.channels.into_iter().for_each(|(number, values)| tell_numbers(record, number, values));
+    }
+}
+
+/// Has listings show what the channel with that number has counted.
+fn tell_numbers(record: &ConnectionRecord, channel: u16, values: Vec<u64>) {
+    let Some(channel) = record.channel(channel) else { return };
+    for (number, value) in ChannelNumber::ALL.iter().zip(values) {
+        // The broker finds out where publishes go.
+        if !matches!(number, ChannelNumber::ReturnedUnroutable | ChannelNumber::DroppedUnroutable) {
+            channel.statistics.set(*number, value);
         }
     }
 }

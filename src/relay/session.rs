@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::sync::Arc;
 
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
@@ -11,12 +12,12 @@ use super::streams::Streams;
 use super::{BadFrame, Frames, Incoming, News, StreamNews, Telling, append};
 use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
-use crate::model::names::{REPLY_TO, VhostName};
+use crate::model::names::{REPLY_TO, UserName, VhostName};
 use crate::model::output::Output;
 use crate::model::request::{
     Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement, UNASKED,
 };
-use crate::model::statistics::{ConnectionRecord, Protocol};
+use crate::model::statistics::{ChannelRecord, ConnectionRecord, Protocol};
 use crate::model::stream::{ChunkDelivery, Progress, Referred, StreamAnswer, StreamEvent, StreamOrder};
 use crate::model::table::FieldValue;
 
@@ -37,6 +38,8 @@ const AGAIN_MS: u64 = 30_000;
 #[derive(Debug)]
 struct Channel {
     reference: ChannelRef,
+    /// What it counts. The front end has dropped it when it says that the connection ends.
+    record: Option<Arc<ChannelRecord>>,
     /// The channel-wide limit, once there was one.
     prefetch: Option<u16>,
     consumers: Vec<ConsumeRequest>,
@@ -60,6 +63,13 @@ impl Channel {
         (self.asked, self.is_closing) = (None, true);
         let uncommitted = if self.publishes.are_transactional() { self.publishes.clear() } else { 0 };
         uncommitted + if self.has_failed { self.publishes.clear() + self.unasked.clear() } else { 0 }
+    }
+
+    /// News come once a second, and many channels live shorter.
+    fn tell_last_numbers(&mut self, are_understood: bool, output: &mut Output) {
+        if let Some(record) = self.record.take().filter(|_| are_understood) {
+            append(output, &Telling::LastNumbers(record.number, &record.statistics.snapshot()), None);
+        }
     }
 
     /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
@@ -112,6 +122,10 @@ enum Awaited {
 #[derive(Debug)]
 pub struct RemoteSession {
     connection: ConnectionId,
+    /// What the front end counts.
+    record: Arc<ConnectionRecord>,
+    /// The node that leads understands [`Telling::LastNumbers`].
+    tells_last_numbers: bool,
     frames: Frames,
     output: Output,
     /// There is a node that leads.
@@ -160,6 +174,8 @@ impl RemoteSession {
     pub fn new(connection: ConnectionId) -> Self {
         Self {
             connection,
+            record: Arc::default(),
+            tells_last_numbers: true,
             frames: Frames::default(),
             output: Output::default(),
             is_linked: false,
@@ -198,6 +214,27 @@ impl RemoteSession {
         Self { kept: Kept::in_pool(pool), ..self }
     }
 
+    /// The same for a front end that has this record.
+    #[must_use]
+    pub fn with_record(self, record: &Arc<ConnectionRecord>) -> Self {
+        Self { record: Arc::clone(record), ..self }
+    }
+
+    /// Whether the node that leads is told what a channel has counted when that ends. Those of earlier releases take it for no frame.
+    pub fn tell_last_numbers(&mut self, does: bool) {
+        self.tells_last_numbers = does;
+    }
+
+    /// As whom the client has logged in, if it has said a name.
+    #[must_use]
+    pub fn user(&self) -> Option<&UserName> {
+        match self.login.as_ref().filter(|_| self.is_logged_in)? {
+            Mechanism::Password { user, .. } | Mechanism::Known { user } => Some(user),
+            Mechanism::External { user } => user.as_ref().ok(),
+            Mechanism::Anonymous => None,
+        }
+    }
+
     /// Bytes for the other node.
     pub fn output(&mut self) -> &mut Output {
         &mut self.output
@@ -224,7 +261,13 @@ impl RemoteSession {
     /// Whether the client may be heard.
     #[must_use]
     pub fn takes_requests(&self) -> bool {
-        self.is_current && self.output.len() < OUTPUT_MAX && self.kept.has_room() && self.settled_count < SETTLED_MAX
+        self.takes_all_but_publishes() && self.kept.has_room()
+    }
+
+    /// The same while an alarm holds its publishes back: its acknowledgements may be what ends that.
+    #[must_use]
+    pub fn takes_all_but_publishes(&self) -> bool {
+        self.is_current && self.output.len() < OUTPUT_MAX && self.settled_count < SETTLED_MAX
     }
 
     /// Passes requests on, in order; as long as nobody leads they wait.
@@ -287,8 +330,9 @@ impl RemoteSession {
     }
 
     /// Tells what listings show.
-    pub fn tell_news(&mut self, record: &ConnectionRecord) {
+    pub fn tell_news(&mut self) {
         if self.is_linked {
+            let record = &*self.record;
             let news = News::of(record);
             append(&mut self.output, &Telling::News(&news), None);
             if record.facts.lock().protocol == Protocol::Stream {
@@ -597,6 +641,7 @@ impl RemoteSession {
             Request::OpenChannel(reference) => {
                 let channel = Channel {
                     reference: *reference,
+                    record: self.record.channel(reference.number),
                     prefetch: None,
                     consumers: Vec::new(),
                     publishes: Publishes::default(),
@@ -644,10 +689,14 @@ impl RemoteSession {
             }
             Request::CloseChannel(reference) => {
                 let Some(channel) = self.channels.get_mut(&reference.serial) else { return };
+                channel.tell_last_numbers(self.tells_last_numbers, &mut self.output);
                 self.kept.remove(channel.close(&mut self.receipts));
             }
             Request::CloseConnection => {
                 self.is_closing = true;
+                for channel in self.channels.values_mut() {
+                    channel.tell_last_numbers(self.tells_last_numbers, &mut self.output);
+                }
                 self.kept.remove(self.channels.values_mut().map(|channel| channel.close(&mut self.receipts)).sum());
             }
             Request::CheckConsumer { .. } | Request::DeliveriesSent { .. } | Request::Sync { .. } => {}

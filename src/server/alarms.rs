@@ -14,6 +14,7 @@ use crate::config::{Config, machine_memory};
 use crate::disk::free_space;
 use crate::model::request::Event;
 
+use super::cluster::OtherAlarms;
 use super::{Cluster, Shared};
 
 /// What may be wrong; each is a bit.
@@ -164,6 +165,16 @@ pub(super) fn set_disk_limit(shared: &Shared, bytes: u64, data_dir: &Path) {
     check_disk(shared, data_dir);
 }
 
+/// Blocks publishers for the sake of other nodes, or ends that.
+pub(super) fn heed(shared: &Shared, alarms: OtherAlarms) {
+    for (cause, holds) in [(Cause::OtherMemory, alarms.memory), (Cause::OtherDisks, alarms.disk)] {
+        if shared.alarms.holds(cause) != holds {
+            tracing::warn!(?cause, blocks_publishers = holds, "an alarm of the cluster has changed");
+            shared.alarms.set(cause, holds, &shared.broker);
+        }
+    }
+}
+
 /// As `connection.blocked` says it.
 fn reason(causes: u8) -> Option<&'static str> {
     let memory = causes & MEMORY != 0;
@@ -185,7 +196,7 @@ pub(super) fn start(shared: &Arc<Shared>, config: &Config, cluster: Option<&Arc<
             let watermark = memory.high_watermark.bytes(total);
             tracing::info!(watermark_mib = watermark >> 20, "above this watermark publishers will be blocked");
             shared.alarms.memory_limit.store(watermark, Ordering::Relaxed);
-            tokio::spawn(watch_memory(Arc::clone(shared), memory.check_interval));
+            shared.tasks.spawn(watch_memory(Arc::clone(shared), memory.check_interval));
         }
     }
     let limit = storage.disk_free_limit.bytes(total.unwrap_or(0));
@@ -193,7 +204,12 @@ pub(super) fn start(shared: &Arc<Shared>, config: &Config, cluster: Option<&Arc<
     shared.alarms.disk_limit.store(limit, Ordering::Relaxed);
     // Before the first client comes.
     if measure_headroom(shared, cluster.map(AsRef::as_ref), data_dir).is_some() {
-        tokio::spawn(watch_disk(Arc::clone(shared), cluster.cloned(), data_dir.clone(), storage.disk_check_interval));
+        shared.tasks.spawn(watch_disk(
+            Arc::clone(shared),
+            cluster.cloned(),
+            data_dir.clone(),
+            storage.disk_check_interval,
+        ));
     }
 }
 

@@ -2,20 +2,16 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, Interest};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 
 use crate::broker::{Eventually, Outbox, Pending, Relay, Session, Verdict};
 use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
-use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
 use crate::protocol::amqp091::Connection;
@@ -24,7 +20,7 @@ use crate::relay::RemoteClient;
 
 use super::admission::Place;
 use super::cluster::{Guest, Stay};
-use super::opening::{Link, Opened, Opening};
+use super::opening::{Link, Opened};
 use super::stream::Stream;
 use super::{Shared, advertising};
 
@@ -42,12 +38,12 @@ const DEFERRED_MS: u64 = 50;
 /// Once fewer bytes than this wait for the socket, the deliveries among them count as sent.
 const OUTPUT_LOW: usize = 64 * 1024;
 /// How long what a client had sent before the broker stopped is still taken.
-const LAST_READS: Duration = Duration::from_secs(1);
+pub(super) const LAST_READS: Duration = Duration::from_secs(1);
 /// After such a silence, all of it has been taken.
-const LAST_SILENCE: Duration = Duration::from_millis(20);
+pub(super) const LAST_SILENCE: Duration = Duration::from_millis(20);
 /// How long a client of another node keeps what it has once its link is reset: that node finds out, and then waits for a leader.
 const RELEASING: Duration = Duration::from_secs(20);
-const DISPLACED: &str = "connection closed before its login: others need its place";
+pub(super) const DISPLACED: &str = "connection closed before its login: others need its place";
 /// Lists that grew longer than this are given back after a while.
 const LIST_KEEP: usize = 256;
 
@@ -77,9 +73,8 @@ struct Driver<P> {
     /// What the session waits for: somebody else's answer.
     pending: Option<Eventually<Verdict>>,
     end_of_input: bool,
-    /// The socket has not taken all that it was given last, and may have a part of a frame.
-    is_within_frame: bool,
-    place: Place,
+    /// None for a relayed client of this very node, which has its place where it came in.
+    place: Option<Place>,
     /// The broker is stopping: says so once what the client sent before is taken, at this time at the latest.
     farewell: Option<(Event, Instant)>,
 }
@@ -111,42 +106,39 @@ enum Wake {
     Other,
 }
 
+/// Speaks with a client of a node that is alone, which was accepted at that time.
 pub(super) async fn serve(
     shared: Arc<Shared>,
-    opening: Arc<Opening>,
-    socket: TcpStream,
-    peer: SocketAddr,
+    protocol: Protocol,
+    (accepted, opened): (Timestamp, Opened),
     place: Place,
 ) {
-    // The time for the handshakes of TLS and AMQP together begins here.
-    let accepted = shared.clock.now();
-    let opened = tokio::select! {
-        opened = opening.open(socket, peer, &place) => opened,
-        () = place.is_taken() => {
-            tracing::debug!(%peer, "{DISPLACED}");
-            return;
-        }
-    };
-    if let Some(opened) = opened {
-        match opening.protocol {
-            Protocol::Amqp091 => converse_since(accepted, shared, opened, place).await,
-            Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, None)).await,
-        }
+    match protocol {
+        Protocol::Amqp091 => converse_since(accepted, shared, opened, place).await,
+        Protocol::Stream => Box::pin(stream_since(accepted, shared, opened, place, None)).await,
     }
 }
 
-/// Speaks with another node on behalf of one of its clients.
+/// Returns when a connection that has not logged in has to make room for others.
+async fn displaced(place: Option<&Place>) {
+    match place.filter(|place| place.is_waiting()) {
+        Some(place) => place.is_taken().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Speaks with a node of the cluster on behalf of one of its clients; `node` is its name unless it is this one.
 pub(super) async fn converse(
     shared: Arc<Shared>,
-    (guest, node, enter): (Guest, Arc<str>, impl FnOnce(ConnectionId) -> Stay),
+    (guest, node, enter): (Guest, Option<Arc<str>>, impl FnOnce(ConnectionId) -> Stay),
     mut stream: Stream,
-    mut place: Place,
+    mut place: Option<Place>,
 ) {
     // The other node speaks at once, unless it has given up this connection and makes another: then its end is not the client's.
     let mut first = Vec::with_capacity(FIRST_READ);
     tokio::select! {
         _ = stream.read_buf(&mut first) => {}
-        () = place.is_taken() => {}
+        () = displaced(place.as_ref()) => {}
     }
     // Whoever joins after the others were told of the stop would hear only that it may not log in.
     if first.is_empty() || shared.broker.is_stopping() {
@@ -155,7 +147,7 @@ pub(super) async fn converse(
     let id = ConnectionId(guest.connection);
     let link = Link::of_guest(&guest);
     let Joined { record, outbox } = join(&shared, id, &link, guest.relay());
-    record.facts.lock().node = Some(node);
+    record.facts.lock().node = node;
     let mut protocol = if guest.advertised.is_some() {
         record.facts.lock().protocol = Protocol::Stream;
         RemoteClient::of_streams(&record, shared.streams.nodes.clone().unwrap_or_default())
@@ -166,7 +158,7 @@ pub(super) async fn converse(
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {
         // All come at once, and are not to take each other's places.
-        place.log_in();
+        place.iter_mut().for_each(Place::log_in);
         session.resume_connection(shared.clock.now());
     }
     Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, Some(enter(id))))).await;
@@ -230,7 +222,7 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
         protocol.offer_external(user);
     }
     let session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), seed.rotate_left(32)).with_record(&record);
-    drive(shared, (stream, link), (protocol, session), (record, outbox), (place, None)).await;
+    drive(shared, (stream, link), (protocol, session), (record, outbox), (Some(place), None)).await;
 }
 
 /// The same with a client of the stream protocol, which may be one of another node.
@@ -259,7 +251,7 @@ async fn stream_since(
         protocol.offer_external(user);
     }
     let session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), seed).with_record(&record);
-    drive(shared, (stream, link), (protocol, session), (record, outbox), (place, None)).await;
+    drive(shared, (stream, link), (protocol, session), (record, outbox), (Some(place), None)).await;
 }
 
 async fn drive(
@@ -267,7 +259,7 @@ async fn drive(
     (stream, link): (Stream, Link),
     (mut protocol, session): (impl FrontEnd, Session),
     (record, outbox): (Arc<ConnectionRecord>, Arc<Outbox>),
-    (place, stay): (Place, Option<Stay>),
+    (place, stay): (Option<Place>, Option<Stay>),
 ) {
     protocol.set_requests_max(REQUESTS_MAX);
     let id = session.connection();
@@ -285,7 +277,6 @@ async fn drive(
         armed: None,
         pending: None,
         end_of_input: false,
-        is_within_frame: false,
         place,
         farewell: None,
         shared,
@@ -327,9 +318,6 @@ impl<P: FrontEnd> Driver<P> {
             self.work(self.shared.clock.now());
             // The time after the work: the process may have stood still meanwhile.
             if !self.shared.has_lease() {
-                if let Some((event, _)) = self.farewell.take_if(|_| self.shared.is_deposed.load(Ordering::Acquire)) {
-                    return self.say_only(event);
-                }
                 // Another node may lead by now: what this one would say may be no longer true.
                 tokio::time::sleep(super::LEASE_PAUSE).await;
                 continue;
@@ -371,20 +359,10 @@ impl<P: FrontEnd> Driver<P> {
                 Wake::Other => {}
             }
             self.tick();
-            if self.place.is_waiting() && self.session.user().is_some() {
-                self.place.log_in();
+            if let Some(place) = self.place.as_mut().filter(|it| it.is_waiting() && self.session.user().is_some()) {
+                place.log_in();
             }
         }
-    }
-
-    /// Tells the client that its connection ends, and nothing of what waited for it: that may not be true any more.
-    fn say_only(&mut self, farewell: Event) -> io::Result<()> {
-        *self.protocol.output() = Output::default();
-        if self.is_within_frame {
-            return Err(io::Error::other("this node does not lead any more"));
-        }
-        self.protocol.handle(farewell, self.shared.clock.now(), &mut self.requests);
-        self.write()
     }
 
     /// Handles events and requests until there are none.
@@ -448,6 +426,11 @@ impl<P: FrontEnd> Driver<P> {
         self.outbox.trim(LIST_KEEP);
     }
 
+    /// That of a relayed client is counted by its node, which has its socket.
+    fn counts_traffic(&self) -> bool {
+        !self.protocol.is_resumable()
+    }
+
     fn write(&mut self) -> io::Result<()> {
         if self.protocol.output().is_empty() {
             return self.stream.flush();
@@ -456,11 +439,12 @@ impl<P: FrontEnd> Driver<P> {
         let stream = &mut self.stream;
         let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
         let left = self.protocol.output().len();
-        self.is_within_frame = left > 0;
         self.protocol.note_written(before - left);
-        self.record.traffic.add(TrafficNumber::Sent, (before - left) as u64);
-        self.record.traffic.add(TrafficNumber::SentCount, 1);
-        self.record.traffic.set(TrafficNumber::Pending, left as u64);
+        if self.counts_traffic() {
+            self.record.traffic.add(TrafficNumber::Sent, (before - left) as u64);
+            self.record.traffic.add(TrafficNumber::SentCount, 1);
+            self.record.traffic.set(TrafficNumber::Pending, left as u64);
+        }
         match outcome {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             _ => Ok(()),
@@ -536,8 +520,10 @@ impl<P: FrontEnd> Driver<P> {
                 Ok(0)
             }
             Ok(length) => {
-                self.record.traffic.add(TrafficNumber::Received, length as u64);
-                self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
+                if self.counts_traffic() {
+                    self.record.traffic.add(TrafficNumber::Received, length as u64);
+                    self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
+                }
                 self.take_in(&buffer[..length]);
                 Ok(length)
             }
@@ -577,7 +563,7 @@ impl<P: FrontEnd> Driver<P> {
             }
             // That nothing was there means little: more than fits the socket's buffers comes in pieces.
             let until = until.min(Instant::now() + LAST_SILENCE);
-            if tokio::time::timeout_at(until, self.stream.socket().readable()).await.is_ok() {
+            if tokio::time::timeout_at(until, self.stream.ready(Interest::READABLE)).await.is_ok() {
                 return Ok(());
             }
         }
@@ -615,7 +601,7 @@ impl<P: FrontEnd> Driver<P> {
         let (stream, is_blocked) = (&self.stream, self.protocol.is_alarmed() && !wants_input);
         let socket = async {
             match interest {
-                Some(interest) => stream.socket().ready(interest).await,
+                Some(interest) => stream.ready(interest).await,
                 // What the client holds may be what has to be consumed for the alarm to end.
                 None if is_blocked => Err(stream.reset().await),
                 None => std::future::pending().await,
@@ -630,7 +616,7 @@ impl<P: FrontEnd> Driver<P> {
         };
         tokio::select! {
             () = self.outbox.changed() => Ok(Wake::Other),
-            () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
+            () = displaced(self.place.as_ref()) => Ok(Wake::Displaced),
             verdict = answer => Ok(Wake::Answered(verdict)),
             ready = socket => {
                 let ready = ready?;

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::watch;
 
 use crate::config::Listening;
 use crate::management::{Management, RequestOrigin, Scope, Target, serve};
 
-use super::ServerError;
-use super::admission::{Accepting, Admission, Descriptors, Places};
+use super::admission::{Accepting, Admission, Descriptors, Place, Places};
+use super::host::Host;
 use super::patience::Impatient;
-use super::ports::Ports;
 use super::tls::{Acceptor, Tls};
+use super::{ServerError, listener};
 
 /// Connections that the system keeps waiting until they are accepted.
 const BACKLOG: u32 = 1024;
@@ -34,9 +34,9 @@ const HEAD_TIMEOUT_ABOVE: Duration = Duration::from_secs(2);
 /// How long a client may take to take anything of an answer.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections to the Unix socket at once.
-pub(super) const LOCAL_CONNECTIONS: usize = 256;
+const LOCAL_CONNECTIONS: usize = 256;
 /// The Unix socket's name in the data directory.
-pub(super) const SOCKET: &str = "warren.sock";
+const SOCKET: &str = "warren.sock";
 
 /// What a listener serves, and to how many.
 #[derive(Clone)]
@@ -45,26 +45,52 @@ pub(super) struct Site {
     pub(super) admission: Arc<Admission>,
 }
 
+/// Whatever carries HTTP.
+pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
+
+/// A connection on which requests may come.
+pub(super) struct Caller {
+    pub(super) socket: Box<dyn Socket>,
+    /// Where it comes from, and where it has connected to; none on the Unix socket.
+    pub(super) addresses: Option<(SocketAddr, SocketAddr)>,
+    pub(super) place: Place,
+}
+
+impl Caller {
+    /// Answers its requests until it ends or others need its place; for the node that it has asked, if that is another one.
+    pub(super) async fn converse(self, management: Arc<Management>, target: Option<Target>, scope: Scope) {
+        let Self { socket, addresses, place } = self;
+        let origin =
+            addresses.map_or(RequestOrigin::LocalSocket, |(peer, _)| RequestOrigin::Network(peer.ip().to_canonical()));
+        // Those of other nodes' Unix sockets share their places with the network here, and are not to lose them to it.
+        let is_safe = addresses.is_none() && target.is_some();
+        tokio::select! {
+            () = converse(management, target, scope, socket, origin, place.is_overflow()) => {}
+            () = place.is_taken(), if !is_safe => {}
+        }
+    }
+}
+
 /// Listens on a TCP port; returns the address it got.
 pub(super) fn start(
-    management: &Arc<Management>,
+    host: &Host,
     site: Site,
-    ports: &Ports,
     listening: Listening,
     tls: Option<&Arc<Tls>>,
     stopped: watch::Receiver<bool>,
 ) -> Result<SocketAddr, ServerError> {
-    let (listener, bound) = ports.open(listening, BACKLOG)?;
-    let acceptor = tls.map(|tls| Arc::new(Acceptor::new(tls)));
-    tokio::spawn(accept(Arc::clone(management), site, listener, acceptor, stopped));
+    let (listener, bound) = listener::open(listening, BACKLOG)?;
+    tokio::spawn(accept(host.clone(), site, listener, tls.map(Acceptor::new), stopped));
     Ok(bound)
 }
 
 async fn accept(
-    management: Arc<Management>,
+    host: Host,
     site: Site,
     listener: TcpListener,
-    acceptor: Option<Arc<Acceptor>>,
+    acceptor: Option<Acceptor>,
     mut stopped: watch::Receiver<bool>,
 ) {
     let mut accepting = Accepting::new(site.admission.what());
@@ -74,40 +100,14 @@ async fn accept(
             _ = stopped.changed() => return,
         };
         match accepted {
-            Ok((stream, peer)) => {
+            Ok((socket, peer)) => {
                 accepting.succeeded();
-                let _ = stream.set_nodelay(true);
-                let address = peer.ip().to_canonical();
-                let Some(place) = site.admission.enter(&stream, Some(address)) else { continue };
-                site.admission.let_leave(&stream).await;
-                let management = Arc::clone(&management);
-                let (scope, acceptor, is_above) = (site.scope, acceptor.clone(), place.is_overflow());
+                let Some(place) = site.admission.enter(&socket, Some(peer.ip().to_canonical())) else { continue };
+                site.admission.let_leave(&socket).await;
+                let (host, scope, acceptor) = (host.clone(), site.scope, acceptor.clone());
                 tokio::spawn(async move {
-                    let conversation = async {
-                        match acceptor {
-                            None => {
-                                converse(management, None, scope, stream, RequestOrigin::Network(address), is_above)
-                                    .await
-                            }
-                            // What fails, the acceptor tells of.
-                            Some(acceptor) => {
-                                if let Ok(stream) = acceptor.accept(stream).await {
-                                    converse(
-                                        management,
-                                        None,
-                                        scope,
-                                        stream,
-                                        RequestOrigin::Network(address),
-                                        is_above,
-                                    )
-                                    .await;
-                                }
-                            }
-                        }
-                    };
-                    tokio::select! {
-                        () = conversation => {}
-                        () = place.is_taken() => {}
+                    if let Some(caller) = open(socket, peer, acceptor, place).await {
+                        host.take_caller(scope, caller).await;
                     }
                 });
             }
@@ -116,19 +116,27 @@ async fn accept(
     }
 }
 
-/// Listens on the Unix socket of the data directory, which only this user may open.
-pub(super) fn start_local(
-    management: &Arc<Management>,
-    ports: &Ports,
-    data_dir: &Path,
-    stopped: watch::Receiver<bool>,
-) -> Result<PathBuf, ServerError> {
-    tokio::spawn(accept_local(Arc::clone(management), ports.open_local(data_dir)?, stopped));
-    Ok(data_dir.join(SOCKET))
+/// Brings a connection to where HTTP begins. What fails, the acceptor tells of.
+async fn open(socket: TcpStream, peer: SocketAddr, acceptor: Option<Acceptor>, place: Place) -> Option<Caller> {
+    let _ = socket.set_nodelay(true);
+    let addresses = Some((peer, socket.local_addr().ok()?));
+    let socket: Box<dyn Socket> = match acceptor {
+        None => Box::new(socket),
+        Some(acceptor) => tokio::select! {
+            accepted = acceptor.accept(socket) => Box::new(accepted.ok()?),
+            () = place.is_taken() => return None,
+        },
+    };
+    Some(Caller { socket, addresses, place })
 }
 
-/// Opens the Unix socket.
-pub(super) fn bind_local(data_dir: &Path) -> Result<UnixListener, ServerError> {
+/// Listens on the Unix socket of the data directory, which only this user may open.
+pub(super) fn start_local(host: &Host, data_dir: &Path, stopped: watch::Receiver<bool>) -> Result<(), ServerError> {
+    tokio::spawn(accept_local(host.clone(), bind_local(data_dir)?, stopped));
+    Ok(())
+}
+
+fn bind_local(data_dir: &Path) -> Result<UnixListener, ServerError> {
     let path = data_dir.join(SOCKET);
     let failed = |error| ServerError::ListenLocal { path: path.clone(), error };
     // The directory is locked for this process: a socket that is there has no listener any more.
@@ -142,7 +150,7 @@ pub(super) fn bind_local(data_dir: &Path) -> Result<UnixListener, ServerError> {
     Ok(listener)
 }
 
-async fn accept_local(management: Arc<Management>, listener: UnixListener, mut stopped: watch::Receiver<bool>) {
+async fn accept_local(host: Host, listener: UnixListener, mut stopped: watch::Receiver<bool>) {
     let mut accepting = Accepting::new(SOCKET);
     let admission = Admission::new(SOCKET, Places::local(Descriptors::of_process(), LOCAL_CONNECTIONS));
     loop {
@@ -155,13 +163,8 @@ async fn accept_local(management: Arc<Management>, listener: UnixListener, mut s
                 accepting.succeeded();
                 let Some(place) = admission.enter(&stream, None) else { continue };
                 admission.let_leave(&stream).await;
-                let management = Arc::clone(&management);
-                tokio::spawn(async move {
-                    tokio::select! {
-                        () = converse(management, None, Scope::Everything, stream, RequestOrigin::LocalSocket, place.is_overflow()) => {}
-                        () = place.is_taken() => {}
-                    }
-                });
+                let caller = Caller { socket: Box::new(stream), addresses: None, place };
+                tokio::spawn(host.clone().take_caller(Scope::Everything, caller));
             }
             Err(error) => accepting.failed(&error).await,
         }
@@ -170,11 +173,11 @@ async fn accept_local(management: Arc<Management>, listener: UnixListener, mut s
 
 /// Answers the requests of one connection, for the node that the client has asked if that is another one. `is_above`: it is one above
 /// the limit.
-pub(super) async fn converse(
+async fn converse(
     management: Arc<Management>,
     target: Option<Target>,
     scope: Scope,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: Box<dyn Socket>,
     origin: RequestOrigin,
     is_above: bool,
 ) {

@@ -5,17 +5,18 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
 use crate::config::{Listening, Loaded};
 use crate::management::ServiceState;
 
-use super::admission::Accepting;
+use super::ServerError;
+use super::admission::{Accepting, Admission, Place};
+use super::connection::DISPLACED;
+use super::host::Host;
 use super::listening::{Need, SocketState, Sockets};
 use super::opening::Opening;
-use super::ports::Ports;
-use super::{ServerError, Shared, connection};
 
 /// Before a port that another program has is tried again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
@@ -23,12 +24,11 @@ const TAKEN: &str = "no stream protocol: its port is taken";
 
 /// The socket for an address; none if its port is taken and the node can do without it.
 pub(super) fn place(
-    ports: &Ports,
     listening: Listening,
     loaded: &Loaded,
 ) -> Result<Option<(TcpListener, ListenerPlace)>, ServerError> {
     let (need, backlog) = (Need::of(listening, loaded), loaded.config.amqp.backlog);
-    match ports.open(listening, backlog) {
+    match open(listening, backlog) {
         Ok((listener, bound)) => Ok(Some((listener, ListenerPlace { bound, backlog, need }))),
         Err(ServerError::Listen { address, error, .. }) if need == Need::IfFree => {
             tracing::info!(%address, %error, "{TAKEN}");
@@ -80,7 +80,7 @@ pub(super) struct ListenerPlace {
 }
 
 /// Closes a socket until the node is to serve again.
-pub(super) async fn rest(
+async fn rest(
     sockets: &Sockets,
     listener: TcpListener,
     place: ListenerPlace,
@@ -95,27 +95,65 @@ pub(super) async fn rest(
     listener
 }
 
-/// Accepts connections, with a socket that is closed while the node does not serve.
-pub(super) async fn serve(
-    shared: Arc<Shared>,
-    opening: Opening,
-    mut accepting: Accepting,
-    listener: TcpListener,
-    place: ListenerPlace,
-    mut stopped: watch::Receiver<bool>,
-) {
-    let (opening, mut state) = (Arc::new(opening), shared.listening.follow());
-    let mut listener = listener;
-    loop {
-        tokio::select! {
-            () = accept(&shared, &opening, &mut accepting, &listener) => {}
-            _ = state.wait_for(|state| state.is_closed()) => {}
-            _ = stopped.changed() => return,
+/// What is behind a socket for clients.
+pub(super) struct Entrance {
+    pub(super) host: Host,
+    /// Of the configuration, for the log.
+    pub(super) key: &'static str,
+    pub(super) opening: Arc<Opening>,
+    pub(super) admission: Arc<Admission>,
+}
+
+impl Entrance {
+    /// Accepts connections, with a socket that is closed while the node does not serve.
+    pub(super) async fn serve(
+        self,
+        mut listener: TcpListener,
+        place: ListenerPlace,
+        mut stopped: watch::Receiver<bool>,
+    ) {
+        let (mut accepting, mut state) = (Accepting::new(self.key), self.host.sockets().follow());
+        loop {
+            tokio::select! {
+                () = self.accept(&mut accepting, &listener) => {}
+                _ = state.wait_for(|state| state.is_closed()) => {}
+                _ = stopped.changed() => return,
+            }
+            listener = tokio::select! {
+                listener = rest(self.host.sockets(), listener, place, &mut state) => listener,
+                _ = stopped.changed() => return,
+            };
         }
-        listener = tokio::select! {
-            listener = rest(&shared.listening, listener, place, &mut state) => listener,
-            _ = stopped.changed() => return,
-        };
+    }
+
+    async fn accept(&self, accepting: &mut Accepting, listener: &TcpListener) {
+        loop {
+            match listener.accept().await {
+                Ok((socket, peer)) => {
+                    accepting.succeeded();
+                    // Who comes from a proxy comes from somewhere else, which the proxy tells later.
+                    let source = (!self.opening.expects_proxy()).then(|| peer.ip().to_canonical());
+                    if let Some(place) = self.admission.enter(&socket, source) {
+                        self.admission.let_leave(&socket).await;
+                        tokio::spawn(receive(self.host.clone(), Arc::clone(&self.opening), socket, peer, place));
+                    }
+                }
+                Err(error) => accepting.failed(&error).await,
+            }
+        }
+    }
+}
+
+/// Brings a connection to where its protocol begins, and to its host.
+async fn receive(host: Host, opening: Arc<Opening>, socket: TcpStream, peer: SocketAddr, place: Place) {
+    // The time for the handshakes of TLS and AMQP together begins here.
+    let accepted = host.clock().now();
+    let opened = tokio::select! {
+        opened = opening.open(socket, peer, &place) => opened,
+        () = place.is_taken() => return tracing::debug!(%peer, "{DISPLACED}"),
+    };
+    if let Some(opened) = opened {
+        host.take_client(opening.protocol, (accepted, opened), place);
     }
 }
 
@@ -139,22 +177,5 @@ async fn reopen(sockets: &Sockets, place: ListenerPlace, state: &mut watch::Rece
             }
         }
         tokio::time::sleep(REOPEN_PAUSE).await;
-    }
-}
-
-async fn accept(shared: &Arc<Shared>, opening: &Arc<Opening>, accepting: &mut Accepting, listener: &TcpListener) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                accepting.succeeded();
-                // Who comes from a proxy comes from somewhere else, which the proxy tells later.
-                let source = (!opening.expects_proxy()).then(|| peer.ip().to_canonical());
-                if let Some(place) = shared.admission.enter(&stream, source) {
-                    shared.admission.let_leave(&stream).await;
-                    tokio::spawn(connection::serve(Arc::clone(shared), Arc::clone(opening), stream, peer, place));
-                }
-            }
-            Err(error) => accepting.failed(&error).await,
-        }
     }
 }

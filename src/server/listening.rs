@@ -3,12 +3,16 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::config::{Listening, Loaded, Origin};
 use crate::management::{Listener, ServiceState};
+
+use super::admission::{Admission, Places};
 
 /// How long it may take until all sockets are closed, or open again.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -41,6 +45,7 @@ pub(super) enum SocketState {
 pub(super) struct Sockets {
     state: watch::Sender<ServiceState>,
     sockets: watch::Sender<Vec<(Listener, SocketState)>>,
+    admissions: Mutex<Vec<Arc<Admission>>>,
 }
 
 impl Default for Sockets {
@@ -51,7 +56,26 @@ impl Default for Sockets {
 
 impl Sockets {
     pub(super) fn new(state: ServiceState) -> Self {
-        Self { state: watch::Sender::new(state), sockets: watch::Sender::default() }
+        Self { state: watch::Sender::new(state), sockets: watch::Sender::default(), admissions: Mutex::default() }
+    }
+
+    /// Places for connections of that kind, whose refusals are counted.
+    pub(super) fn admission(&self, what: &'static str, places: Places) -> Arc<Admission> {
+        let admission = Admission::new(what, places);
+        self.admissions.lock().push(Arc::clone(&admission));
+        admission
+    }
+
+    /// Connections that have found no place, by their kind.
+    pub(super) fn turned_away(&self) -> Vec<(Cow<'static, str>, u64)> {
+        let mut all: Vec<(Cow<'static, str>, u64)> = Vec::new();
+        for admission in &*self.admissions.lock() {
+            match all.iter_mut().find(|(what, _)| what == admission.what()) {
+                Some((_, count)) => *count += admission.turned_away(),
+                None => all.push((Cow::Borrowed(admission.what()), admission.turned_away())),
+            }
+        }
+        all
     }
 
     pub(super) fn state(&self) -> ServiceState {

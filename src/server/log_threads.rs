@@ -121,7 +121,7 @@ fn take_back_memory(shared: &Shared) {
 
 fn read(shared: &Arc<Shared>) -> Result<(), LogError> {
     let (mut stalled, mut reclaimed) = (false, Instant::now());
-    while !shared.stopping.load(Ordering::Acquire) {
+    while !shared.written.load(Ordering::Acquire) {
         if reclaimed.elapsed() >= RECLAIMING {
             take_back_memory(shared);
             reclaimed = Instant::now();

@@ -1,4 +1,4 @@
-//! The management API: what it is made of, its listeners, and the task that takes samples.
+//! The management API: what it is made of, and the tasks that take samples and send dead letters back.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +14,12 @@ use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
-    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, Scope, TokenLogin,
+    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, TokenLogin,
 };
 
-use super::admission::Admission;
-use super::http::{self, Site};
-use super::ports::Ports;
+use super::Shared;
 use super::process::Process;
-use super::settings::{http_places, millis};
-use super::tls::Certificates;
-use super::{ServerError, Shared};
+use super::settings::millis;
 
 /// How often the charts' past is written to the disk.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -93,41 +89,18 @@ pub(super) fn password_rules(config: &Config) -> PasswordRules {
     }
 }
 
-/// Starts the listeners and the task that takes samples, in the runtime given.
+/// Starts its tasks, in the runtime given.
 pub(super) fn start(
+    shared: &Shared,
     management: &Arc<Management>,
     config: &Config,
-    process: &Arc<Process>,
-    certificates: &Certificates,
     stopped: &watch::Receiver<bool>,
-    ports: Ports,
     runtime: &tokio::runtime::Handle,
-) -> Result<(), ServerError> {
+) {
     let _context = runtime.enter();
     management.recover_redrives();
-    http::start_local(management, &ports, &config.node.data_dir, stopped.clone())?;
-    let (api, metrics) = (certificates.management.as_ref(), certificates.prometheus.as_ref());
-    let secure = |tls: Option<_>, addresses| if tls.is_some() { addresses } else { Vec::new() };
-    for (scope, addresses, tls, protocol) in [
-        (Scope::Everything, config.management.addresses(), None, "http"),
-        (Scope::Metrics, config.prometheus.addresses(), None, "http/prometheus"),
-        (Scope::Everything, secure(api, config.management.tls_addresses()), api, "https"),
-        (Scope::Metrics, secure(metrics, config.prometheus.tls_addresses()), metrics, "https/prometheus"),
-    ] {
-        if addresses.is_empty() {
-            continue;
-        }
-        let admission = Admission::new(protocol, http_places(config));
-        process.add_admission(&admission);
-        for listening in addresses {
-            let site = Site { scope, admission: Arc::clone(&admission) };
-            let bound = http::start(management, site, &ports, listening, tls, stopped.clone())?;
-            process.sockets().add(protocol, bound);
-        }
-    }
-    tokio::spawn(redrive(Arc::clone(management), stopped.clone()));
-    tokio::spawn(take_samples(Arc::clone(management), config.management.sample_interval, stopped.clone()));
-    Ok(())
+    shared.tasks.spawn(redrive(Arc::clone(management), stopped.clone()));
+    shared.tasks.spawn(take_samples(Arc::clone(management), config.management.sample_interval, stopped.clone()));
 }
 
 /// Works on jobs that send dead letters back. What is on its way at a stop is where it was after the next start.

@@ -12,6 +12,7 @@ mod clock;
 mod cluster;
 mod connection;
 mod definitions;
+mod host;
 mod http;
 mod http_backend;
 mod http_client;
@@ -25,15 +26,17 @@ mod management;
 mod notify;
 mod opening;
 mod patience;
-mod ports;
+mod pipe;
 mod process;
 mod reload;
+mod retirement;
 mod ripening;
 mod scrubber;
 mod settings;
 mod shards;
 mod signals;
 mod stream;
+mod tasks;
 mod tls;
 mod token_keys;
 mod wal_writer;
@@ -49,8 +52,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::broker::{Broker, DefinitionError, OpenError};
 use crate::config::{Config, Loaded};
@@ -58,29 +62,26 @@ use crate::disk::{Disk, DiskError};
 use crate::log::storage::is_shortage;
 use crate::log::{self, LogError, SyncMode};
 use crate::logging::Logging;
-use crate::management::{Management, RequestOrigin, Scope};
+use crate::management::Management;
 use crate::model::claim::Claims;
-use crate::model::ids::ConnectionId;
-use crate::model::statistics::Protocol;
 use crate::protocol::amqp091;
 use crate::protocol::streams::StreamSettings;
 
 pub use adjustments::Adjustments;
-use admission::{Accepting, Admission};
-use alarms::{Alarms, Cause};
+use alarms::Alarms;
 use authentication::Authentication;
 pub use check::check;
 use clock::Clock;
-use cluster::{Cluster, Door, Guest, House, Observer, Purpose};
+use cluster::{Cluster, House, Observer};
+use host::Host;
 use listening::Sockets;
-use ports::Ports;
 use process::Process;
+use retirement::Retirement;
 use scrubber::Scrubber;
 use signals::Reason;
 pub use signals::Signals;
-
-use opening::Opening;
-use tls::{Certificates, Tls, TlsError};
+use tasks::Tasks;
+use tls::{Certificates, TlsError};
 
 /// What makes the broker stop by itself, or not start.
 #[derive(Debug, thiserror::Error)]
@@ -130,39 +131,37 @@ impl ServerError {
 const ANSWERING: Duration = Duration::from_millis(500);
 /// How long the rest may take when clients have used up the time they had.
 const LAST_MOMENT: Duration = Duration::from_secs(1);
-/// How long clients of other nodes have to go on here after another one led.
+/// How long clients have to go on here after another broker led.
 const RETURNING: Duration = Duration::from_secs(15);
 /// It lasts longer while some have come within this time, by so much at most.
 const STILL_RETURNING: Duration = Duration::from_secs(4);
 const RETURNING_LONGER_MAX: Duration = Duration::from_secs(300);
 /// How long all others wait for the next of them.
 const RESUMING: Duration = Duration::from_millis(500);
+/// How long a node that is elected again waits for the threads of its former broker, before it begins anew.
+const RETIRING: Duration = Duration::from_secs(5);
 /// How long a connection is silent while it is not known whether this node still leads, before it looks again.
 const LEASE_PAUSE: Duration = Duration::from_millis(20);
-/// How long a node that does not lead any more has for telling its clients.
-const SEEING_OFF: Duration = Duration::from_millis(200);
 
-/// What all connections share.
+/// A broker, and what all its connections share.
 struct Shared {
     broker: Arc<Broker>,
     clock: Clock,
     /// For connections that begin.
-    amqp: ArcSwap<amqp091::AmqpSettings>,
+    amqp: Arc<ArcSwap<amqp091::AmqpSettings>>,
     streams: Arc<StreamSettings>,
     /// A quarter of the delivery credit: deliveries are reported as sent in pieces of this size.
     credit_worth: usize,
     alarms: Alarms,
-    /// Of the listeners of AMQP together.
-    admission: Arc<Admission>,
     publish_credit: u64,
     delivery_credit: u64,
-    /// The log's threads are to end.
+    /// The task that writes the log is to end, once all is written.
     stopping: AtomicBool,
-    /// Nothing more is written to the log.
+    /// This broker writes nothing more to the log, and its threads are to end.
     written: AtomicBool,
     /// Of the threads that read the log, those that cannot for now.
     stalled_readers: AtomicUsize,
-    listening: Sockets,
+    listening: Arc<Sockets>,
     scrubber: Arc<Scrubber>,
     authentication: Authentication,
     imported: imports::Imported,
@@ -172,6 +171,8 @@ struct Shared {
     lease: Arc<AtomicU64>,
     /// That time does not come again.
     is_deposed: AtomicBool,
+    /// Whatever task has this is one of them, but for the one that writes the log and the connections of a node that is alone.
+    tasks: Tasks,
 }
 
 impl Shared {
@@ -188,11 +189,11 @@ const HTTP_THREADS: usize = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Stopped,
-    /// Another node leads: the process is to begin anew, as it would after a crash.
-    Deposed,
+    /// The process is to begin anew, as it would after a crash: with other data, or as it cannot go on with what it has.
+    Anew,
 }
 
-/// Runs the broker until a signal stops it, or another node leads in its place. `adjustments` are those to begin with, and
+/// Runs the broker until a signal stops it, or the process has to begin anew. `adjustments` are those to begin with, and
 /// afterwards those that were in force.
 pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustments) -> Result<Ended, ServerError> {
     // One thread more than processors: the log's task blocks one while the disk is at work.
@@ -220,12 +221,12 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     let ended = match outcome {
         Err(error) if error.damage() == Some(false) => {
             tracing::error!("{error}: this node keeps what it has, and lets another one lead");
-            Ended::Deposed
+            Ended::Anew
         }
         Err(error) if error.damage() == Some(true) => {
             tracing::error!("{error}: this node gets everything anew from the others");
             cluster::note_damage(data_dir).map_err(|error| ServerError::Note { path: data_dir.clone(), error })?;
-            Ended::Deposed
+            Ended::Anew
         }
         outcome => outcome?,
     };
@@ -237,13 +238,39 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     Ok(ended)
 }
 
+/// What a node has from its start to its end, whatever brokers it has meanwhile.
+struct Premises<'a> {
+    logging: &'a Arc<Logging>,
+    certificates: Certificates,
+    disk: Arc<Disk>,
+    clock: Clock,
+    scrubber: Arc<Scrubber>,
+    authentication: Authentication,
+    /// Where HTTP is served.
+    http: &'a Handle,
+    /// Tells listeners that the node stops.
+    stop: watch::Sender<bool>,
+}
+
+impl Premises<'_> {
+    /// Opens the sockets, and tells whoever has started the node.
+    fn listen(&self, host: &Host, loaded: &Loaded) -> Result<(), ServerError> {
+        host.listen(loaded, &self.certificates, &self.stop.subscribe(), self.http)?;
+        let ready = host.sockets().ready();
+        tracing::info!(node = loaded.config.node.name, version = env!("CARGO_PKG_VERSION"), "{ready}");
+        announce(&ready);
+        notify::Supervisor::from_environment().ready(&ready);
+        Ok(())
+    }
+}
+
 /// Opens the broker and makes what all connections share.
 fn open(
     config: &Config,
-    clock: Clock,
-    (disk, scrubber, authentication): (Arc<Disk>, Arc<Scrubber>, Authentication),
+    premises: &Premises<'_>,
     cluster: Option<(&Arc<Cluster>, &Claims)>,
 ) -> Result<Arc<Shared>, ServerError> {
+    let (clock, observer) = (premises.clock, cluster.map(|(cluster, _)| cluster.observer()));
     let options = settings::log(config);
     if options.sync != SyncMode::Always {
         tracing::warn!(
@@ -252,33 +279,34 @@ fn open(
             config.storage.sync.name()
         );
     }
-    let broker = open_broker(config, &disk, options, clock, cluster)?;
+    let broker = open_broker(config, &premises.disk, options, clock, cluster)?;
     // Definitions to import take the place of the usual ones.
     if broker.is_new() && config.definitions.load.is_none() {
         definitions::define(&broker, config)?;
     }
     broker.set_clock(move || clock.now());
-    authentication.serve(&broker);
+    premises.authentication.serve(&broker);
     Ok(Arc::new(Shared {
         broker,
         clock,
-        amqp: ArcSwap::from_pointee(settings::amqp(config)),
+        amqp: observer
+            .map_or_else(|| Arc::new(ArcSwap::from_pointee(settings::amqp(config))), |it| Arc::clone(&it.amqp)),
         streams: Arc::new(StreamSettings { nodes: cluster.map(|_| Arc::default()), ..settings::streams(config) }),
         credit_worth: settings::credit_worth(config),
         alarms: Alarms::default(),
-        admission: Admission::new("amqp", settings::amqp_places(config)),
         publish_credit: config.memory.connection_publish_credit,
         delivery_credit: config.memory.connection_delivery_credit,
         stopping: AtomicBool::new(false),
         written: AtomicBool::new(false),
         stalled_readers: AtomicUsize::new(0),
-        listening: cluster.map_or_else(Sockets::default, |(cluster, _)| Sockets::new(cluster.observer().service())),
-        scrubber,
-        authentication,
+        listening: observer.map(|observer| Arc::clone(&observer.sockets)).unwrap_or_default(),
+        scrubber: Arc::clone(&premises.scrubber),
+        authentication: premises.authentication.clone(),
         imported: imports::Imported::default(),
         care: log_threads::Care::default(),
         lease: cluster.map_or_else(|| Arc::new(AtomicU64::new(u64::MAX)), |(cluster, _)| Arc::clone(&cluster.lease)),
         is_deposed: AtomicBool::new(false),
+        tasks: Tasks::default(),
     }))
 }
 
@@ -354,10 +382,9 @@ async fn serve(
     loaded: &Loaded,
     logging: &Arc<Logging>,
     adjustments: &Arc<Mutex<Adjustments>>,
-    [http, between]: [&tokio::runtime::Handle; 2],
+    [http, between]: [&Handle; 2],
 ) -> Result<Ended, ServerError> {
     let config = &loaded.config;
-    let failed_log = |error| ServerError::Log { path: config.node.data_dir.clone(), error };
     raise_open_files();
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
@@ -370,62 +397,113 @@ async fn serve(
         _ = signals::stopping() => return Ok(Ended::Stopped),
     };
     tls::watch(&certificates);
-    let (claims, ports) = match &cluster {
-        Some(cluster) => match follow(cluster, config).await? {
-            Followed::Ends(ended) => return Ok(ended),
-            Followed::Leads(left) => left,
-        },
-        None => Default::default(),
+    let stop = watch::Sender::default();
+    let premises = Premises { logging, certificates, disk, clock, scrubber, authentication, http, stop };
+    let Some(cluster) = cluster else {
+        let Led::Ends(ended) = lead(&premises, loaded, None).await? else {
+            unreachable!("nobody deposes a node that is alone")
+        };
+        return Ok(ended);
     };
-    // What has changed while it followed.
-    let loaded = &cluster.as_ref().map_or_else(|| loaded.clone(), |cluster| cluster.observer().loaded());
-    let config = &loaded.config;
-    let shared = open(config, clock, (disk, scrubber, authentication), cluster.as_ref().zip(Some(&claims)))?;
+    premises.listen(&Host::Node(Arc::clone(&cluster)), &cluster.observer().loaded())?;
+    let ended = take_part(&premises, &cluster, config).await?;
+    if ended == Ended::Anew {
+        tracing::warn!("the process of this node begins anew");
+        cluster.see_clients_off().await;
+    }
+    Ok(ended)
+}
+
+/// Follows and leads in turns, as the nodes decide.
+async fn take_part(premises: &Premises<'_>, cluster: &Arc<Cluster>, config: &Config) -> Result<Ended, ServerError> {
+    let mut former = None;
+    loop {
+        let claims = match follow(premises, cluster, config, former).await? {
+            Followed::Ends(ended) => return Ok(ended),
+            Followed::Leads(claims) => claims,
+        };
+        // With what has changed while it followed.
+        former = match lead(premises, &cluster.observer().loaded(), Some((cluster, claims))).await? {
+            Led::Ends(ended) => return Ok(ended),
+            Led::Deposed(retirement) => Some(retirement),
+        };
+    }
+}
+
+/// What became of a node that led.
+enum Led {
+    Ends(Ended),
+    /// It follows from now on, and its broker is on its way out.
+    Deposed(Retirement),
+}
+
+/// Has a broker, which goes on with what the log has and clients claim, until the node stops or is deposed.
+async fn lead(
+    premises: &Premises<'_>,
+    loaded: &Loaded,
+    cluster: Option<(&Arc<Cluster>, Claims)>,
+) -> Result<Led, ServerError> {
+    let (config, (cluster, claims)) = (&loaded.config, cluster.unzip());
+    let failed_log = |error| failed_log(config, error);
+    let shared = open(config, premises, cluster.zip(claims.as_ref()))?;
+    drop(claims);
+    // Before the log is written again: the node may be deposed then.
+    let term = shared.broker.term();
     let (failed, mut failure) = mpsc::channel(1);
     let writer = log_threads::start(&shared, settings::log(config).sync, &failed).map_err(ServerError::Thread)?;
     let shard_tasks = shards::start(&shared);
-    let (stop, stopped) = watch::channel(false);
     let (process, management) = tokio::select! {
-        begun = begin(&shared, cluster.as_ref(), loaded, logging, &certificates) => begun?,
+        begun = begin(premises, &shared, cluster.map(|cluster| (cluster, term)), loaded) => begun?,
         // It waits for commits, which never come then.
-        ended = interrupted(cluster.as_deref(), &mut failure) => return ended.map_err(failed_log),
+        cluster = interrupted(cluster, &mut failure) => {
+            let cluster = cluster.map_err(failed_log)?;
+            return step_back(cluster, Retirement::of(shared, None, writer, failure)).await.map_err(failed_log);
+        }
         // Nor while the disks are full. No client has been let in, and so none is promised anything.
-        () = signals::overdue(config.shutdown.timeout) => return Ok(Ended::Stopped),
+        () = signals::overdue(config.shutdown.timeout) => return Ok(Led::Ends(Ended::Stopped)),
     };
-    tokio::spawn(alarms::keep_releasing(Arc::clone(&shared)));
-    http.spawn(alarms::keep_releasing(Arc::clone(&shared)));
     definitions::look_after(&shared.broker, loaded);
-    listen(&shared, loaded, certificates.amqp.as_ref(), &stopped, &ports)?;
-    management::start(&management, config, &process, &certificates, &stopped, ports, http)?;
-    let ready = shared.listening.ready();
-    if let Some(cluster) = &cluster {
-        cluster.open(house(cluster, &shared, &management, config));
-        tokio::spawn(await_clients(Arc::clone(&shared)));
+    management::start(&shared, &management, config, &premises.stop.subscribe(), premises.http);
+    match cluster {
+        Some(cluster) => {
+            name_cluster(&shared.broker, config);
+            cluster.open(House::new(&shared, &management, term));
+            shared.tasks.spawn(await_clients(Arc::clone(&shared)));
+        }
+        None => premises.listen(&Host::Broker(Arc::clone(&shared), Arc::clone(&management)), loaded)?,
     }
-    tracing::info!(node = config.node.name, version = env!("CARGO_PKG_VERSION"), "{ready}");
-    announce(&ready);
-    let supervisor = notify::Supervisor::from_environment();
-    supervisor.ready(&ready);
     tokio::select! {
         biased;
         _ = signals::stopping() => {}
-        ended = interrupted(cluster.as_deref(), &mut failure) => {
-            see_off(&shared, cluster.as_deref().filter(|_| ended.is_ok())).await;
-            return ended.map_err(failed_log);
+        cluster = interrupted(cluster, &mut failure) => {
+            let cluster = cluster.map_err(failed_log)?;
+            return step_back(cluster, Retirement::of(shared, Some(management), writer, failure)).await.map_err(failed_log);
         }
     }
     let patience = process.loaded.lock().config.shutdown.timeout;
-    supervisor.stopping(patience);
-    let _ = stop.send(true);
+    notify::Supervisor::from_environment().stopping(patience);
+    premises.stop.send_replace(true);
     management::stop(&management);
-    if let Some(cluster) = &cluster {
+    if let Some(cluster) = cluster {
         cluster.end_clients().await;
     }
     close_connections(&shared, &shard_tasks, patience).await;
-    if let Some(cluster) = &cluster {
+    if let Some(cluster) = cluster {
         cluster.hand_over().await;
     }
-    end_log(&shared, writer, &mut failure).await.map_err(failed_log)
+    end_log(&shared, writer, &mut failure).await.map(Led::Ends).map_err(failed_log)
+}
+
+/// Has a broker promise nothing more: what it has promised is on the disks. Its clients go on with the next one.
+async fn step_back(cluster: &Cluster, mut retirement: Retirement) -> Result<Led, LogError> {
+    cluster.close();
+    retirement.begin();
+    if cluster.has_to_begin_anew() {
+        return Ok(Led::Ends(Ended::Anew));
+    }
+    tracing::warn!("this node does not lead any more");
+    retirement.hand_over_log().await?;
+    Ok(Led::Deposed(retirement))
 }
 
 /// Has what is left written.
@@ -450,21 +528,25 @@ async fn end_log(
 
 /// Begins to lead, if there are others; starts what looks at the disk and the memory, and imports definitions.
 async fn begin(
+    premises: &Premises<'_>,
     shared: &Arc<Shared>,
-    cluster: Option<&Arc<Cluster>>,
+    cluster: Option<(&Arc<Cluster>, u64)>,
     loaded: &Loaded,
-    logging: &Arc<Logging>,
-    certificates: &Certificates,
 ) -> Result<(Arc<Process>, Arc<Management>), ServerError> {
     let config = &loaded.config;
     match cluster {
-        Some(cluster) => begin_term(shared, cluster).await,
+        Some((cluster, term)) => begin_term(shared, cluster, term).await,
         None => {
             shared.scrubber.start(shared.broker.log().clone(), &config.storage, |_| {}).map_err(ServerError::Thread)?
         }
     }
+    let cluster = cluster.map(|(cluster, _)| cluster);
     alarms::start(shared, config, cluster);
-    let process = Process::new(shared, loaded, logging, certificates.clone(), cluster);
+    for runtime in [&Handle::current(), premises.http] {
+        let _entered = runtime.enter();
+        shared.tasks.spawn(alarms::keep_releasing(Arc::clone(shared)));
+    }
+    let process = Process::new(shared, loaded, premises.logging, premises.certificates.clone(), cluster);
     reload::watch(shared, &process);
     let management = management::open(shared, config, &process).await;
     let has_imported = process.adjustments.lock().has_imported;
@@ -478,11 +560,17 @@ async fn begin(
 /// What became of a node that followed.
 enum Followed {
     Ends(Ended),
-    /// It leads from now on, and goes on with what clients have, and with its sockets.
-    Leads((Claims, Ports)),
+    /// It leads from now on, and goes on with what clients have.
+    Leads(Claims),
 }
 
-async fn follow(cluster: &Arc<Cluster>, config: &Config) -> Result<Followed, ServerError> {
+/// Follows whoever leads; meanwhile the `former` broker of this node comes to its end.
+async fn follow(
+    premises: &Premises<'_>,
+    cluster: &Arc<Cluster>,
+    config: &Config,
+    former: Option<Retirement>,
+) -> Result<Followed, ServerError> {
     let hangups = async {
         loop {
             signals::hangup().await;
@@ -495,6 +583,7 @@ async fn follow(cluster: &Arc<Cluster>, config: &Config) -> Result<Followed, Ser
         if signals::stopping().await == Reason::Order {
             tokio::time::sleep(ANSWERING).await;
         }
+        premises.stop.send_replace(true);
     };
     // It ends with this function: a node that leads imports for itself.
     let mut importing = tokio::task::JoinSet::new();
@@ -502,21 +591,50 @@ async fn follow(cluster: &Arc<Cluster>, config: &Config) -> Result<Followed, Ser
     tokio::select! {
         biased;
         () = stopping => cluster.end(config).await.map(Followed::Ends),
-        () = cluster.deposed() => Ok(Followed::Ends(Ended::Deposed)),
-        left = cluster.follow(config) => left.map(Followed::Leads),
+        () = cluster.begins_anew() => Ok(Followed::Ends(Ended::Anew)),
+        ended = step_down(premises, cluster, former) => ended.map(Followed::Ends).map_err(|error| failed_log(config, error)),
+        claims = cluster.follow(config) => claims.map(Followed::Leads),
         ended = hangups => ended,
     }
 }
 
-/// Sees to it that clients of other nodes can go on here.
-async fn begin_term(shared: &Arc<Shared>, cluster: &Cluster) {
-    // Until most nodes know that this one leads, another one could give clients what others have got from here.
-    shared.broker.wait_until_durable().await;
-    heed(shared, cluster.other_alarms());
-    cluster.note_begin(shared.broker.term(), shared.broker.awaited());
+/// Has a node that was deposed step down once its `former` broker is gone. Returns only if that takes too long.
+async fn step_down(premises: &Premises<'_>, cluster: &Cluster, former: Option<Retirement>) -> Result<Ended, LogError> {
+    if let Some(former) = former {
+        let overdue = async {
+            cluster.reelected().await;
+            tokio::time::sleep(RETIRING).await;
+        };
+        tokio::select! {
+            biased;
+            // Not in this task, which waits for the disk.
+            ended = tokio::spawn(former.end(premises.http.clone())) => ended.expect("a panic ends the process")?,
+            () = overdue => {
+                tracing::error!("this node is to lead again, and what it did when it led last does not come to an end");
+                return Ok(Ended::Anew);
+            }
+        }
+    }
+    // It may also be deposed before it has a broker.
+    loop {
+        cluster.deposed().await;
+        cluster.step_down();
+    }
 }
 
-/// Ends the wait for clients of other nodes: that of everybody else when no more come, that of their messages much later.
+fn failed_log(config: &Config, error: LogError) -> ServerError {
+    ServerError::Log { path: config.node.data_dir.clone(), error }
+}
+
+/// Sees to it that the clients of all nodes can go on here.
+async fn begin_term(shared: &Arc<Shared>, cluster: &Cluster, term: u64) {
+    // Until most nodes know that this one leads, another one could give clients what others have got from here.
+    shared.broker.wait_until_durable().await;
+    alarms::heed(shared, cluster.other_alarms());
+    cluster.note_begin(term, shared.broker.awaited());
+}
+
+/// Ends the wait for the clients of the leader before: that of everybody else when no more come, that of their messages much later.
 async fn await_clients(shared: Arc<Shared>) {
     let until = tokio::time::Instant::now() + RETURNING;
     tokio::time::sleep(RESUMING).await;
@@ -546,162 +664,23 @@ fn name_cluster(broker: &Broker, config: &Config) {
     }
 }
 
-/// Returns when another node leads, or the log has failed. Nothing more is promised then: what was promised is on the disk.
-async fn interrupted(cluster: Option<&Cluster>, failure: &mut mpsc::Receiver<LogError>) -> Result<Ended, LogError> {
+/// Returns when the node of a cluster is deposed or has to begin anew, or the log has failed.
+async fn interrupted<'a>(
+    cluster: Option<&'a Arc<Cluster>>,
+    failure: &mut mpsc::Receiver<LogError>,
+) -> Result<&'a Cluster, LogError> {
     let deposed = async {
-        match cluster {
-            Some(cluster) => cluster.deposed().await,
-            None => std::future::pending().await,
+        let Some(cluster) = cluster else { return std::future::pending().await };
+        tokio::select! {
+            () = cluster.deposed() => &**cluster,
+            () = cluster.begins_anew() => &**cluster,
         }
     };
     tokio::select! {
         biased;
-        () = deposed => Ok(Ended::Deposed),
         Some(error) = failure.recv() => Err(error),
+        cluster = deposed => Ok(cluster),
     }
-}
-
-/// Tells this node's own clients why their connections end. Those of other nodes go on with the next one that leads.
-async fn see_off(shared: &Shared, cluster: Option<&Cluster>) {
-    let Some(cluster) = cluster else { return };
-    shared.is_deposed.store(true, Ordering::Release);
-    let node = shared.broker.new_connection_id().node();
-    let mut own = shared.broker.registry.all();
-    own.retain(|connection| connection.id.node() == node);
-    own.iter().for_each(|connection| connection.take_leave("this node does not lead any more: connect again"));
-    let gone = async {
-        while own.iter().any(|connection| shared.broker.registry.get(connection.id).is_some()) {
-            tokio::time::sleep(LEASE_PAUSE).await;
-        }
-        cluster.end_clients().await;
-    };
-    // Who has not heard it by then loses the connection without a word.
-    let _ = tokio::time::timeout(SEEING_OFF, gone).await;
-}
-
-/// What other nodes need of this one while it leads.
-fn house(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) -> House {
-    name_cluster(&shared.broker, config);
-    let (watched, named, left) = (Arc::clone(shared), Arc::clone(management), Arc::clone(shared));
-    let (serving, blocked, own) = (Arc::clone(shared), Arc::clone(shared), shared.broker.new_connection_id().node());
-    let advertising = Arc::clone(shared);
-    let dismissing = Arc::clone(&shared.broker);
-    House {
-        door: door(cluster, shared, management, config),
-        broker: Arc::clone(&shared.broker),
-        clock: shared.clock,
-        names: Box::new(move || named.cluster_names()),
-        is_short: Box::new(move || watched.alarms.is_own_disk_short()),
-        is_drained: Box::new(move || {
-            serving.listening.state().drained
-                && serving.broker.registry.all().iter().all(|connection| connection.id.node() != own)
-        }),
-        heed: Box::new(move |alarms| heed(&blocked, alarms)),
-        dismiss: Box::new(move || {
-            for connection in dismissing.registry.all().iter().filter(|connection| connection.id.node() == own) {
-                connection.close("another node is to lead: connect again");
-            }
-        }),
-        advertise: Box::new(move |nodes| {
-            let Shared { streams, listening, .. } = &*advertising;
-            let nodes = advertising::nodes(&advertising::own(streams, &listening.open()), nodes);
-            streams.nodes.iter().for_each(|told| told.store(Arc::new(nodes.clone())));
-        }),
-        forget: Box::new(move |id| {
-            if let Some(connection) = left.broker.registry.get(id) {
-                connection.close("the node of the client is gone");
-            }
-        }),
-    }
-}
-
-/// Blocks publishers for the sake of other nodes, or ends that.
-fn heed(shared: &Shared, alarms: cluster::OtherAlarms) {
-    for (cause, holds) in [(Cause::OtherMemory, alarms.memory), (Cause::OtherDisks, alarms.disk)] {
-        if shared.alarms.holds(cause) != holds {
-            tracing::warn!(?cause, blocks_publishers = holds, "an alarm of the cluster has changed");
-            shared.alarms.set(cause, holds, &shared.broker);
-        }
-    }
-}
-
-/// Lets clients in that other nodes pass on.
-fn door(cluster: &Arc<Cluster>, shared: &Arc<Shared>, management: &Arc<Management>, config: &Config) -> Door {
-    let http = Admission::new("http", settings::http_places(config));
-    let (cluster, shared, management) = (Arc::clone(cluster), Arc::clone(shared), Arc::clone(management));
-    Box::new(move |purpose, guest, (node, process), stream| {
-        let source = guest.as_ref().map(|guest| guest.peer.ip().to_canonical());
-        let named = format!("rabbit@{node}").into();
-        match (purpose, guest) {
-            (Purpose::Relay, Some(Guest { connection, is_lost: true, .. })) => {
-                let id = ConnectionId(connection);
-                cluster.guests.release(id, process);
-                if let Some(connection) = shared.broker.registry.get(id) {
-                    connection.close("its node has lost the connection to this one");
-                }
-            }
-            (Purpose::Relay, Some(guest)) => {
-                if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    let guests = cluster.guests.clone();
-                    let enter = move |id| guests.enter(id, process);
-                    tokio::spawn(connection::converse(Arc::clone(&shared), (guest, named, enter), stream, place));
-                }
-            }
-            (Purpose::Stream, Some(guest)) => {
-                if let Some(place) = shared.admission.enter(stream.socket(), source) {
-                    let stay = cluster.guests.enter(ConnectionId(guest.connection), process);
-                    let guest = (guest, named, stay);
-                    tokio::spawn(connection::converse_of_streams(Arc::clone(&shared), guest, stream, place));
-                }
-            }
-            (Purpose::Http | Purpose::Local, _) => {
-                let origin = source.map_or(RequestOrigin::LocalSocket, RequestOrigin::Network);
-                if let Some(place) = http.enter(stream.socket(), source) {
-                    let (management, target) = (Arc::clone(&management), cluster::target(&cluster, node));
-                    tokio::spawn(async move {
-                        tokio::select! {
-                            () = http::converse(management, target, Scope::Everything, stream, origin, place.is_overflow()) => {}
-                            () = place.is_taken(), if source.is_some() => {}
-                        }
-                    });
-                }
-            }
-            (Purpose::Definitions, _) => {
-                let (shared, management) = (Arc::clone(&shared), Arc::clone(&management));
-                tokio::spawn(cluster::take_definitions(stream, move |files, waited| async move {
-                    imports::import_for_other(&shared, &management, files, waited).await
-                }));
-            }
-            // Nobody passes on anything else.
-            (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Excerpts, _) => {}
-            (Purpose::Relay | Purpose::Stream, None) => {}
-        }
-    })
-}
-
-/// Starts the listeners for clients.
-fn listen(
-    shared: &Arc<Shared>,
-    loaded: &Loaded,
-    tls: Option<&Arc<Tls>>,
-    stopped: &watch::Receiver<bool>,
-    ports: &Ports,
-) -> Result<(), ServerError> {
-    let config = &loaded.config;
-    for (name, protocol, addresses, tls) in [
-        ("amqp", Protocol::Amqp091, config.amqp.addresses(), None),
-        ("amqp/ssl", Protocol::Amqp091, config.amqps_addresses(), tls),
-        ("stream", Protocol::Stream, config.stream.addresses(), None),
-        ("stream/ssl", Protocol::Stream, config.streams_addresses(), tls),
-    ] {
-        for listening in addresses {
-            let Some((socket, place)) = listener::place(ports, listening, loaded)? else { continue };
-            shared.listening.add(name, place.bound);
-            let (opening, accepting) = (Opening::new(config, protocol, tls.cloned()), Accepting::new(listening.key));
-            tokio::spawn(listener::serve(Arc::clone(shared), opening, accepting, socket, place, stopped.clone()));
-        }
-    }
-    Ok(())
 }
 
 /// Every connection is an open file: takes as many as the system allows this process, instead of the usual 1024.
@@ -735,8 +714,8 @@ async fn dismiss(shared: &Shared, is_meant: impl Fn(u16) -> bool) {
 
 /// Closes every connection with 320 and waits until they are gone and what they sent is in the queues, dead letters as
 /// well, at most `timeout`.
-async fn close_connections(shared: &Shared, shard_tasks: &[JoinHandle<()>], timeout: Duration) {
-    let own = shared.broker.new_connection_id().node();
+async fn close_connections(shared: &Shared, shard_tasks: &[AbortHandle], timeout: Duration) {
+    let own = shared.broker.node_number();
     // Clients of other nodes work on until then: somebody else leads right after that.
     let gone = dismiss(shared, |node| node == own);
     let is_late = tokio::time::timeout(timeout, gone).await.is_err();
@@ -745,7 +724,7 @@ async fn close_connections(shared: &Shared, shard_tasks: &[JoinHandle<()>], time
     let timeout = if is_late { LAST_MOMENT } else { timeout };
     let gone = async {
         dismiss(shared, |_| true).await;
-        shard_tasks.iter().for_each(JoinHandle::abort);
+        shard_tasks.iter().for_each(AbortHandle::abort);
         shards::finish(&shared.broker, shared.clock).await;
     };
     if tokio::time::timeout(timeout, gone).await.is_err() {

@@ -17,10 +17,8 @@ use crate::management::{
 };
 use crate::model::ids::Timestamp;
 
-use super::admission::Admission;
 use super::cluster::{self, Cluster};
 use super::http_client::{self, HttpClient};
-use super::listening::Sockets;
 use super::scrubber::Scrubber;
 use super::signals::{self, Reason};
 use super::tls::Certificates;
@@ -33,7 +31,7 @@ const DEAF: &str = "this node does not listen for others: start both with cluste
 pub(super) struct Process {
     shared: Arc<Shared>,
     /// As it is in force, but for the limits that operators have set.
-    pub(super) loaded: Mutex<Loaded>,
+    pub(super) loaded: Arc<Mutex<Loaded>>,
     pub(super) adjustments: Arc<Mutex<Adjustments>>,
     /// As it was at the start.
     config: Arc<Config>,
@@ -42,7 +40,6 @@ pub(super) struct Process {
     cluster: Option<Arc<Cluster>>,
     pub(super) tls: Certificates,
     started: Timestamp,
-    admissions: Mutex<Vec<Arc<Admission>>>,
     pub(super) logging: Arc<Logging>,
 }
 
@@ -56,25 +53,16 @@ impl Process {
     ) -> Arc<Self> {
         Arc::new_cyclic(|itself| Self {
             shared: Arc::clone(shared),
-            loaded: Mutex::new(cluster.map_or_else(|| loaded.clone(), |cluster| cluster.observer().as_read())),
+            loaded: cluster
+                .map_or_else(|| Arc::new(Mutex::new(loaded.clone())), |it| Arc::clone(&it.observer().loaded)),
             config: Arc::new(loaded.config.clone()),
             adjustments: cluster.map(|cluster| Arc::clone(&cluster.observer().adjustments)).unwrap_or_default(),
             cluster: cluster.cloned(),
             started: cluster.map_or_else(|| shared.clock.now(), |cluster| Timestamp(cluster.observer().started_ms)),
             tls,
-            admissions: Mutex::new(vec![Arc::clone(&shared.admission)]),
             logging: Arc::clone(logging),
             itself: Weak::clone(itself),
         })
-    }
-
-    /// Some listener's places.
-    pub(super) fn add_admission(&self, admission: &Arc<Admission>) {
-        self.admissions.lock().push(Arc::clone(admission));
-    }
-
-    pub(super) fn sockets(&self) -> &Sockets {
-        &self.shared.listening
     }
 }
 
@@ -89,7 +77,6 @@ impl TargetNode for Process {
             &self.shared.scrubber,
             self.now().0.saturating_sub(self.started.0),
         );
-        let turned_away = |place: &Arc<Admission>| (Cow::Borrowed(place.what()), place.turned_away());
         NodeFacts {
             memory_used,
             memory_resident: seen.memory_resident.max(memory_used),
@@ -100,7 +87,7 @@ impl TargetNode for Process {
             disk_alarm,
             waits_for_other_disks: self.shared.alarms.waits_for_other_disks(),
             alarm_causes: self.shared.alarms.causes().map(|(name, holds)| (Cow::Borrowed(name), holds)).to_vec(),
-            turned_away: self.admissions.lock().iter().map(turned_away).collect(),
+            turned_away: self.shared.listening.turned_away(),
             ..seen
         }
     }

@@ -129,8 +129,8 @@ pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloa
 
 /// Reloads on SIGHUP, for as long as the broker runs.
 pub(super) fn watch(shared: &Arc<Shared>, process: &Arc<Process>) {
-    let (shared, process) = (Arc::clone(shared), Arc::clone(process));
-    tokio::spawn(async move {
+    let (tasks, shared, process) = (&shared.tasks, Arc::clone(shared), Arc::clone(process));
+    tasks.spawn(async move {
         loop {
             signals::hangup().await;
             let (shared, process, process_tls) = (Arc::clone(&shared), Arc::clone(&process), process.tls.clone());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
+use tokio::task::AbortHandle;
 
 use crate::broker::Broker;
 
@@ -11,12 +11,12 @@ use super::{Clock, Shared};
 
 /// How long connections may take to hand over what they have read.
 const LAST_INPUT: Duration = Duration::from_millis(5);
-/// How long clients of other nodes wait for what is under way, at most: a deep queue may be expiring.
+/// How long relayed clients wait for what is under way, at most: a deep queue may be expiring.
 const WINDING_DOWN: Duration = Duration::from_millis(500);
 
 /// Starts them; a turn is never cut short when one is aborted.
-pub(super) fn start(shared: &Arc<Shared>) -> Vec<JoinHandle<()>> {
-    (0..shared.broker.shard_count()).map(|shard| tokio::spawn(run(Arc::clone(shared), shard))).collect()
+pub(super) fn start(shared: &Arc<Shared>) -> Vec<AbortHandle> {
+    (0..shared.broker.shard_count()).filter_map(|shard| shared.tasks.spawn(run(Arc::clone(shared), shard))).collect()
 }
 
 async fn run(shared: Arc<Shared>, shard: u16) {

@@ -1,4 +1,4 @@
-//! A connection's socket, plain or with TLS over it, with the same reads and writes that never wait.
+//! A connection's socket, plain or with TLS over it, or a pipe in its place: all with the same reads and writes that never wait.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice, Read, Write};
@@ -8,9 +8,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rustls::{Connection, ServerConfig, ServerConnection};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
+use super::pipe::Pipe;
 use super::tls::explained;
 
 /// Ciphertext read at once, into a buffer that all connections of a thread share. Together with one record that had arrived
@@ -35,6 +36,7 @@ thread_local! {
 pub(super) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream>),
+    Pipe(Pipe),
 }
 
 /// A session of rustls, which only transforms bytes, and the socket under it.
@@ -87,15 +89,27 @@ impl Stream {
                 let TlsStream { socket, session, is_closed, .. } = *tls;
                 Self::Tls(Box::new(TlsStream { socket: moved(socket)?, session, is_closed, has_input: true }))
             }
+            Self::Pipe(pipe) => Self::Pipe(pipe),
         })
     }
 
-    /// The socket, to wait for it. It is not to be read or written.
-    pub(super) fn socket(&self) -> &TcpStream {
+    /// The socket, if there is one. It is not to be read or written.
+    pub(super) fn socket(&self) -> Option<&TcpStream> {
         match self {
+            Self::Plain(socket) => Some(socket),
+            Self::Tls(tls) => Some(&tls.socket),
+            Self::Pipe(_) => None,
+        }
+    }
+
+    /// Waits until it can be read or written.
+    pub(super) async fn ready(&self, interest: Interest) -> io::Result<Ready> {
+        let socket = match self {
             Self::Plain(socket) => socket,
             Self::Tls(tls) => &tls.socket,
-        }
+            Self::Pipe(pipe) => return Ok(std::future::poll_fn(|context| pipe.poll_ready(interest, context)).await),
+        };
+        socket.ready(interest).await
     }
 
     /// Reads what is there. Ok(0) is the end. With TLS a `buffer` that has room for [`CIPHERTEXT_READ`] and a record gets all
@@ -104,6 +118,7 @@ impl Stream {
         match self {
             Self::Plain(socket) => socket.try_read(buffer),
             Self::Tls(tls) => tls.try_read(buffer),
+            Self::Pipe(pipe) => pipe.try_read(buffer),
         }
     }
 
@@ -112,13 +127,14 @@ impl Stream {
             (Self::Plain(socket), [slice]) => socket.try_write(slice),
             (Self::Plain(socket), slices) => socket.try_write_vectored(slices),
             (Self::Tls(tls), slices) => tls.try_write(slices),
+            (Self::Pipe(pipe), slices) => pipe.try_write_vectored(slices),
         }
     }
 
     /// Writes the ciphertext that waits, as far as the socket takes it.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         match self {
-            Self::Plain(_) => Ok(()),
+            Self::Plain(_) | Self::Pipe(_) => Ok(()),
             Self::Tls(tls) => match tls.flush() {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
                 outcome => outcome,
@@ -129,7 +145,7 @@ impl Stream {
     /// Whether ciphertext waits for the socket.
     pub(super) fn wants_write(&self) -> bool {
         match self {
-            Self::Plain(_) => false,
+            Self::Plain(_) | Self::Pipe(_) => false,
             Self::Tls(tls) => tls.session.wants_write(),
         }
     }
@@ -137,14 +153,16 @@ impl Stream {
     /// Whether there is something to read although the socket may stay silent.
     pub(super) fn has_input(&self) -> bool {
         match self {
-            Self::Plain(_) => false,
+            Self::Plain(_) | Self::Pipe(_) => false,
             Self::Tls(tls) => tls.has_input,
         }
     }
 
     /// Waits until the peer has reset the connection, for whoever neither reads nor writes it and would not find out.
     pub(super) async fn reset(&self) -> io::Error {
-        self.socket().ready(Interest::ERROR).await.err().unwrap_or_else(|| io::ErrorKind::ConnectionReset.into())
+        // No firewall resets a pipe: its other end is gone for sure.
+        let kind = if self.socket().is_some() { io::ErrorKind::ConnectionReset } else { io::ErrorKind::BrokenPipe };
+        self.ready(Interest::ERROR).await.err().unwrap_or_else(|| kind.into())
     }
 
     /// Says that nothing more comes, and sees to it that the peer gets what was written before: at most for [`LINGER`].
@@ -156,6 +174,10 @@ impl Stream {
                     tls.session.send_close_notify();
                     tls.flush_all().await?;
                     &mut tls.socket
+                }
+                Self::Pipe(pipe) => {
+                    pipe.shut();
+                    return Ok(());
                 }
             };
             discard_input(socket).await
@@ -179,6 +201,10 @@ impl AsyncRead for Stream {
         let tls = match self.get_mut() {
             Self::Plain(socket) => return Pin::new(socket).poll_read(context, buffer),
             Self::Tls(tls) => tls,
+            Self::Pipe(pipe) => {
+                ready!(pipe.poll_ready(Interest::READABLE, context));
+                return Poll::Ready(pipe.try_read(buffer.initialize_unfilled()).map(|length| buffer.advance(length)));
+            }
         };
         loop {
             let room = buffer.remaining().min(2 * CIPHERTEXT_READ);
@@ -195,6 +221,10 @@ impl AsyncWrite for Stream {
         let tls = match self.get_mut() {
             Self::Plain(socket) => return Pin::new(socket).poll_write(context, bytes),
             Self::Tls(tls) => tls,
+            Self::Pipe(pipe) => {
+                ready!(pipe.poll_ready(Interest::WRITABLE, context));
+                return Poll::Ready(pipe.try_write_vectored(&[IoSlice::new(bytes)]));
+            }
         };
         loop {
             match tls.try_write(&[IoSlice::new(bytes)]) {
@@ -226,6 +256,10 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_shutdown(context),
             Self::Tls(tls) => Pin::new(&mut tls.socket).poll_shutdown(context),
+            Self::Pipe(pipe) => {
+                pipe.shut();
+                Poll::Ready(Ok(()))
+            }
         }
     }
 }

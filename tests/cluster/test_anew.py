@@ -1,4 +1,4 @@
-"""That a node comes to lead, or leads no more, is no start: it neither does again what a start does, nor needs the files for that."""
+"""That a node comes to lead, leads no more, or begins anew is no start: it neither does again what a start does, nor needs the files for that."""
 
 import json
 import signal
@@ -9,7 +9,7 @@ import time
 import pytest
 
 from nodes import Cluster, free_ports, get
-from test_joining import does, refuses
+from test_joining import does, join, refuses, wait_until_it_serves
 from test_operation import Authority, eventually, one_that
 from traffic import connect
 
@@ -95,7 +95,7 @@ def test_a_node_comes_to_lead_although_a_file_of_its_backends_is_gone():
         connect(cluster.leader().amqp).close()
 
 
-def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes():
+def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes_or_one_begins_anew():
     with Cluster(begins=False) as cluster:
         authority = Authority(cluster.folder)
         trusting = ssl.create_default_context(cafile=authority.file)
@@ -113,8 +113,12 @@ def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes()
                 f'[oauth2]\nresource_server_id = "warren"\ncacertfile = "{authority.file}"\njwks_file = "{key_set}"\n'
                 f'signing_keys = {{ b = "{signing}" }}\n'
             )
-            node.options, node.environment = ["--config", file], {"WARREN_CLUSTER__SECRET": ""}
-            cluster.start(name)
+            node.options = ["--config", file, "--cluster-listen", f"127.0.0.1:{node.port}"]
+            node.start(None, secret="")
+            wait_until_it_serves(node)
+        first, *others = cluster.nodes.values()
+        for node in others:
+            join(node, first)
         cluster.wait_for_voters(3)
 
         def shown() -> set[str]:
@@ -135,11 +139,14 @@ def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes()
         for file in (authority.file, password, signing):
             file.unlink()
         key_set.write_text("{")
-        # Twice: a process hands on what it was handed.
         pass_the_lead_round(cluster)
+        # Twice: a process hands on what it was handed.
+        does(others[0], "force_reset")
+        join(others[0], first)
+        cluster.wait_for_voters(3)
         pass_the_lead_round(cluster)
         assert shown() == {"second"}
-        assert all("would not start again" in cluster.says(name) for name in cluster.nodes)
+        assert "would not start again" in cluster.says(others[0].name)
         renew("fourth")
 
 

@@ -582,7 +582,7 @@ def ask_to_lead(node: Node) -> bool:
 
 
 def leads_or_is_asked_to(node: Node) -> bool:
-    """Of two nodes, the one that hands over begins anew, and either may win."""
+    """Of two nodes that are left, either may win."""
     try:
         if ask_to_lead(node):
             return True

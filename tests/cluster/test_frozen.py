@@ -52,6 +52,7 @@ def delivered_again(cluster: Cluster, queue: str, kind: str) -> list[bytes]:
     empty(other, queue)
     leader.signal(signal.SIGCONT)
     with contextlib.suppress(AMQPError):
+        # Its client has held something that was given away: it is closed.
         while True:
             connection.process_data_events(0.1)
     return delivered[1:]

@@ -60,7 +60,6 @@ def fill(node: Node) -> None:
 
 @pytest.mark.parametrize("part", ["follows", "leads"])
 def test_a_node_that_is_alone_shows_what_it_has_up_to_the_last_change(part):
-    """One that led begins anew, and then does not know that the last change was committed."""
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
         last = one_that(cluster, part)

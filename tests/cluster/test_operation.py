@@ -204,7 +204,6 @@ def test_limits_stay_when_the_disk_alarm_makes_another_node_lead(cluster):
     assert ctl(short, "set_vm_memory_high_watermark", "absolute", "5GiB").returncode == 0
     assert ctl(short, "set_disk_free_limit", "1000TB").returncode == 0
     eventually(lambda: cluster.leader() is short, False)
-    # Of the process that has begun anew.
     eventually(lambda: check(short, "is-in-service"), 200)
     assert ctl(short, "set_log_level", "info").returncode == 0
     assert facts(cluster, "disk_free_alarm")[short.name]
@@ -542,27 +541,22 @@ def test_an_operator_chooses_the_node_that_leads():
         cluster.wait_for_voters(3)
         assert (done := ctl(leader, *transfer)).returncode == 0, done
         assert cluster.leader() is heir
-        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*another node is to lead"):
-            own.process_data_events(5)
+        own.channel().queue_declare("q", passive=True)
         channel.basic_publish("", "q", b"after")
         assert [channel.basic_get("q", auto_ack=True)[2] for _ in range(2)] == [b"before", b"after"]
 
 
-@pytest.mark.parametrize("end", ["stop", "transfer"])
-def test_clients_from_before_a_node_led_are_told_of_its_end(end):
+def test_clients_from_before_a_node_led_are_told_of_its_end():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
-        first, node = cluster.leader(), one_that(cluster, "follows")
+        node = one_that(cluster, "follows")
         connection = connect(node.amqp)
         channel = connection.channel()
         channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
         assert ctl(node, "transfer_leadership", "q", f"rabbit@{node.name}", "--all-queues").returncode == 0
         channel.queue_declare("q", passive=True)
         cluster.wait_for_voters(3)
-        if end == "stop":
-            node.signal(signal.SIGTERM)
-        else:
-            assert ctl(first, "transfer_leadership", "q", f"rabbit@{first.name}", "--all-queues").returncode == 0
+        node.signal(signal.SIGTERM)
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
             connection.sleep(5)
 

@@ -8,39 +8,59 @@ import time
 
 import pika
 import pytest
-from pika.exceptions import ConnectionClosedByBroker
 
 import network
 from nodes import Cluster, Node, fetch
+from test_joining import join, start_by_itself, wait_until_it_serves
 from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
 
 
 def depose(cluster: Cluster) -> Node:
-    """Returns the node that led, while it waits for a client to hear that it does not any more."""
+    """Returns the node that led, as soon as it does not any more."""
+    for name in cluster.nodes:
+        cluster.start(name)
     cluster.wait_for_voters(3)
     leader = cluster.leader()
-    _deaf, listener = connect(leader.amqp), connect(leader.amqp)
     for node in cluster.running():
         if node is not leader:
             node.freeze()
-    with pytest.raises(ConnectionClosedByBroker, match="does not lead any more"):
-        listener.sleep(20)
+    await_line(leader, "does not lead any more")
     return leader
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_node_that_is_about_to_begin_anew_stops(number):
-    with Cluster() as cluster:
-        node = depose(cluster)
+def renew(cluster: Cluster) -> Node:
+    """Returns a node that is reset, while it waits for a client to hear that its process begins anew."""
+    node, other, _ = cluster.nodes.values()
+    for each in (node, other):
+        start_by_itself(each)
+        wait_until_it_serves(each)
+    join(node, other)
+    node.deaf = connect(node.amqp)
+    node.resetting = subprocess.Popen([node.binary, "ctl", "--data-dir", node.data, "--timeout", "5", "force_reset"])
+    await_line(node, "the process of this node begins anew", times=2)
+    return node
+
+
+def await_line(node: Node, text: str, times: int = 1) -> None:
+    end = time.monotonic() + 20
+    while node.log.read_text().count(text) < times:
+        assert time.monotonic() < end, node.log.read_text()[-2000:]
+        time.sleep(0.002)
+
+
+@pytest.mark.parametrize(("change", "number"), [(renew, signal.SIGTERM), (renew, signal.SIGINT), (depose, signal.SIGTERM)])
+def test_a_node_that_is_about_to_begin_anew_or_to_follow_stops(change, number):
+    with Cluster(begins=False) as cluster:
+        node = change(cluster)
         node.signal(number)
         assert node.process.wait(10) == 0
 
 
 def test_ctl_does_not_take_a_node_that_begins_anew_for_gone():
     """Nobody listens on its socket for a moment."""
-    with Cluster() as cluster:
-        node = depose(cluster)
+    with Cluster(begins=False) as cluster:
+        node = renew(cluster)
         asked = []
         for _ in range(40):
             asked.append(subprocess.Popen([node.binary, "ctl", "--data-dir", node.data, "ping"], stderr=subprocess.PIPE))
@@ -63,8 +83,8 @@ def test_ctl_waits_once_for_a_process_that_only_has_the_number_of_the_broker(tmp
 
 
 def test_no_moment_of_beginning_anew_is_one_to_die_of_a_hangup():
-    with Cluster() as cluster:
-        node = depose(cluster)
+    with Cluster(begins=False) as cluster:
+        node = renew(cluster)
         starts, end = cluster.says(node.name).count("\nready "), time.monotonic() + 20
         while cluster.says(node.name).count("\nready ") == starts:
             node.signal(signal.SIGHUP)

@@ -360,13 +360,15 @@ def a_node_that_stands_still_is_replaced_and_goes_on(cluster: Cluster, leader: N
 
 
 def the_disk_hangs_where_a_node_leads(cluster: Cluster, leader: Node, node: Node) -> None:
-    channel = channel_at(node)
+    channel, own = channel_at(node), channel_at(leader)
     network.run(f"fsfreeze --freeze {leader.data.parent}")
     # Nothing that waits for that disk can be killed: it answers again whatever becomes of this process.
     thaw = subprocess.Popen(["sh", "-c", f"timeout 60 cat; fsfreeze --unfreeze {leader.data.parent}"], stdin=subprocess.PIPE)
     try:
         channel.basic_publish("", "work", b"once", PERSISTENT)
         assert thaw.poll() is None and "the disk does not answer" in cluster.says(leader.name)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+            own.connection.sleep(10)
     finally:
         thaw.communicate()
     cluster.wait_for_voters(3, seconds=30)

@@ -186,11 +186,8 @@ function drain(node: Node): void {
 function lead({ name }: Node): void {
   ask({
     title: `Have ${name} lead?`,
-    effects: [
-      'the connections of clients that are connected to the node that leads now, and those of the stream protocol',
-      'messages that are not persistent or whose queue is not durable',
-    ],
-    note: 'It takes over all queues and streams, within a moment.',
+    effects: ['messages in durable classic queues that are not persistent'],
+    note: 'It takes over all queues and streams, within a moment. Clients keep their connections.',
     actions: [{ what: `Having ${name} lead`, method: 'POST', path: at`nodes/${name}/lead` }],
     verb: 'Have it lead',
     done: `${name} is about to lead`,

@@ -44,7 +44,7 @@ impl Session {
                 self.count_login(&name, Outcome::Succeeded);
                 self.user = user;
                 events.push(Event::LoggedIn);
-                if self.connection.node() != self.broker.settings.connections.node() {
+                if self.connection.is_relayed() {
                     events.push(Event::KnownByName);
                 }
             }
@@ -74,8 +74,8 @@ impl Session {
             .ok_or_else(|| Exception::not_allowed(format!("vhost {name} not found")));
         // Asked again once a service has answered, it is counted already.
         if self.counted.is_none() {
-            // A client of another node goes on with the next one that leads.
-            if self.broker.is_stopping() && !self.broker.common.is_guest(self.connection) {
+            // A relayed client goes on with the next one that leads.
+            if self.broker.is_stopping() && !self.connection.is_relayed() {
                 return Err(Exception::new(ReplyCode::ConnectionForced, "broker is stopping"));
             }
             let limits = vhost.as_ref().ok().map(|vhost| vhost.limits);

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use crate::model::ids::ConnectionId;
-
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
 use super::super::stirred::StirredFlags;
@@ -22,19 +20,10 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) unacked: Arc<UnackedPool>,
     /// Several nodes are one broker.
     pub(in crate::broker) is_shared: bool,
-    /// The number of this one.
-    pub(in crate::broker) node: u16,
-    /// What clients of other nodes may publish again.
+    /// What relayed clients may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
     pub(in crate::broker) uncommitted: Arc<Uncommitted>,
-}
-
-impl Common {
-    /// Whether a client is one of another node, and so would go on with the next node that leads.
-    pub(in crate::broker) fn is_guest(&self, connection: ConnectionId) -> bool {
-        self.is_shared && connection.node() != self.node
-    }
 }
 
 impl Default for Common {
@@ -44,7 +33,6 @@ impl Default for Common {
             credit_pool: Arc::default(),
             unacked: Arc::default(),
             is_shared: false,
-            node: 0,
             known: None,
             stirred: Arc::default(),
             uncommitted: Arc::default(),

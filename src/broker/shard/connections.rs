@@ -49,7 +49,7 @@ impl Shard {
             self.command(queue, Command::ChannelDown(channel), None, now, topology);
         }
         // Another node forgets then what it has kept for the next one that leads: so all that came before is to be committed.
-        if self.common.is_guest(channel.connection) {
+        if channel.connection.is_relayed() {
             self.join(Join::Channel(channel));
         } else {
             self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
@@ -62,7 +62,7 @@ impl Shard {
         }
         while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
-            if self.common.is_guest(connection) {
+            if connection.is_relayed() {
                 origins::note_leaving(&mut self.output.origins, connection, queue);
             }
             self.command(queue, Command::ConnectionDown(connection), None, now, topology);
@@ -71,7 +71,7 @@ impl Shard {
             }
         }
         // As for a channel.
-        if self.common.is_guest(connection) {
+        if connection.is_relayed() {
             self.join(Join::End(connection));
         } else {
             self.tell(connection, Event::Internal(Internal::ShardDown));

@@ -73,7 +73,7 @@ impl Shard {
                     if let Some(link) = self.links.get_mut(&consumer.connection) {
                         link.consumers.remove(&consumer);
                     }
-                    if self.common.is_guest(consumer.connection) {
+                    if consumer.connection.is_relayed() {
                         origins::note_cancelled(&mut self.output.origins, consumer);
                     }
                     // Behind the answer to whoever deletes the queue, which may wait for the log.

@@ -95,7 +95,7 @@ impl Shard {
             self.append(&head, message, deaths);
             if let PublishOrigin::Channel { channel, sequence } = origin
                 && durably
-                && channel.connection.node() != self.common.node
+                && channel.connection.is_relayed()
             {
                 origins::note(&mut self.output.origins, channel, queue, sequence);
             }

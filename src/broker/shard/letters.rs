@@ -272,7 +272,7 @@ impl Shard {
     /// A queue has taken a publish that has no record there. Once its letters are kept, the next node that leads is not to take it again.
     pub(super) fn note_died_in(&mut self, queue: QueueId, origin: PublishOrigin, arrival: Arrival) {
         if let (PublishOrigin::Channel { channel, .. }, Arrival::Waits(number)) = (origin, arrival)
-            && self.common.is_guest(channel.connection)
+            && channel.connection.is_relayed()
         {
             self.letters.open.get_mut(&number).expect("it is waited for").died_in.push(queue);
         }

@@ -39,7 +39,7 @@ impl Shard {
             return;
         }
         let Some(owned) = self.streams.get_mut(&queue) else { return self.refuse_order(connection, queue, order) };
-        if self.common.is_guest(connection)
+        if connection.is_relayed()
             && let Some((channel, queue, sequence)) = origins::of_order(connection, queue, &order)
         {
             origins::note(&mut self.output.origins, channel, queue, sequence);
@@ -124,10 +124,10 @@ impl Shard {
                 }
                 // Clients go on from offsets and sequences that they are told, whatever becomes of this node.
                 StreamEvent::Answer { answer: StreamAnswer::Number(_) | StreamAnswer::Statistics(_), .. } => false,
-                StreamEvent::Placed { .. } if !self.common.is_guest(connection) => continue,
+                StreamEvent::Placed { .. } if !connection.is_relayed() => continue,
                 // Its node goes on with these offsets, and with the stream of this id, whoever leads.
                 StreamEvent::Placed { .. } | StreamEvent::Answer { answer: StreamAnswer::Joined(_), .. } => {
-                    !self.common.is_guest(connection)
+                    !connection.is_relayed()
                 }
                 StreamEvent::Answer { .. }
                 | StreamEvent::Referred { .. }

@@ -35,7 +35,7 @@ impl Shard {
             (Some(_), _) => Durability::Whole,
             (None, true) => Durability::Durable,
             // Its messages are to live as long as the node of its client does.
-            (None, false) if ask.is_some_and(|channel| self.common.is_guest(channel.connection)) => Durability::Whole,
+            (None, false) if ask.is_some_and(|channel| channel.connection.is_relayed()) => Durability::Whole,
             (None, false) => Durability::Transient,
         };
         let machine = Fifo::new(Arc::new(queue.options.clone()), durability, now);

@@ -100,7 +100,7 @@ impl Shard {
             if self.common.known.as_ref().is_some_and(|known| known.has(channel, queue, sequence)) {
                 return Put::Known;
             }
-            if channel.connection.node() != self.common.node {
+            if channel.connection.is_relayed() {
                 origins::note(&mut self.output.origins, channel, queue, sequence);
             }
         }

@@ -38,7 +38,7 @@ pub(crate) async fn forget(call: Call) -> Result<Answer, Failure> {
     forgotten.map(|()| Answer::done()).map_err(Failure::bad_request)
 }
 
-/// Has a node lead. The answer comes first: the one that leads now begins anew.
+/// Has a node lead. The answer comes first: the connections of the API end with the broker that leads now.
 pub(crate) async fn lead(call: Call) -> Result<Answer, Failure> {
     if !others(&call).iter().any(|node| node.name == call.name(0)) {
         return check_name(&call).map(|()| Answer::done());

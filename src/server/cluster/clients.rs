@@ -1,5 +1,5 @@
-//! Clients of this node, whichever one leads. Each speaks its protocol with this node, and this node speaks for it with the one that leads;
-//! when that is gone they wait, and go on with the next.
+//! Clients of this node, whichever one leads. Each speaks its protocol with this node, and this node speaks for it with the broker that
+//! leads, be it its own; when that is gone they wait, and go on with the next.
 //!
 //! ```text
 //! the node that led is gone ─► all part from it, and say what they have ─► the next one gets that before it begins
@@ -15,11 +15,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, Sleep};
-use tokio_rustls::client::TlsStream as Tunnel;
 
+use crate::config::Config;
 use crate::model::claim::{Claim, Claims};
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConnectionNumbers, Timestamp};
@@ -28,19 +27,21 @@ use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
 use crate::queue::stream::{chunks_for, messages_for};
+use crate::raft::View;
 use crate::relay::{KeptPool, PULSE_MS, RemoteSession};
 
 use super::super::admission::Place;
-use super::super::advertising;
 use super::super::clock::Clock;
-use super::super::connection::{FLOOD, facts, let_others_run, with_read_buffer};
+use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
+use super::super::pipe::Pipe;
 use super::super::stream::Stream;
-use super::hello::{Guest, HelloError, PULSES, Purpose, RELAYED_STREAMS};
+use super::super::{advertising, settings};
+use super::hello::{Guest, HelloError, PULSES, Purpose, RELAYED_STREAMS, STEPS_DOWN};
 use super::large::{Budget, Room};
 use super::readers::Readers;
 use super::relayed::Relayed;
-use super::{Cluster, links};
+use super::{Cluster, links, number_of};
 
 /// How long a client waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -54,8 +55,6 @@ const CLOSING: Duration = Duration::from_secs(30);
 const PARTING: Duration = Duration::from_secs(1);
 /// Before a node is tried again that does not let anybody in yet.
 const RETRY: Duration = Duration::from_millis(20);
-/// How long clients have when this node stops.
-const LEAVING: Duration = Duration::from_secs(2);
 /// Listings show what a connection does after this time.
 const NEWS: Duration = Duration::from_secs(1);
 /// For each byte of such news the next ones wait so long: readers may say megabytes about themselves.
@@ -79,9 +78,23 @@ enum Era {
     /// Nobody, or nobody knows yet.
     #[default]
     Between,
-    /// This process of that node. The next one of the same node is another era: a client that came to it before it is moved there
-    /// would publish again what this very leader has taken, and knows no origins of.
-    Of { node: u16, process: u64 },
+    Of(Leader),
+}
+
+/// One broker. The next one of the same node is another, in the same process too: a client that came to it before it is moved there
+/// would publish again what this very broker has taken, and knows no origins of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Leader {
+    node: u16,
+    process: u64,
+    term: u64,
+}
+
+impl Leader {
+    /// Whether that process of the node that is seen to lead has this broker still. A view may be behind.
+    fn goes_on(self, process: u64, view: View) -> bool {
+        self.process == process && self.term >= view.term
+    }
 }
 
 /// Which links lead nowhere, although they have not ended here.
@@ -102,12 +115,16 @@ pub(super) struct Clients {
     parted: Notify,
     /// A client was turned away by the node of the era: that may be another process by now, and lead again.
     doubted: Notify,
-    is_ending: watch::Sender<bool>,
+    /// What they are told when the process is about to end.
+    ending: watch::Sender<Option<&'static str>>,
     /// Holds at the moment at which it is sent, which is repeated while it lasts.
     outage: watch::Sender<Outage>,
     /// What is kept for all of them.
     kept: KeptPool,
     opening: Semaphore,
+    /// Bytes of deliveries that are reported as sent together.
+    credit_worth: usize,
+    large: Budget,
 }
 
 #[derive(Default)]
@@ -122,17 +139,19 @@ struct State {
 }
 
 impl Clients {
-    pub(super) fn new(numbers: ConnectionNumbers) -> Self {
+    pub(super) fn new(numbers: ConnectionNumbers, config: &Config) -> Self {
         Self {
             numbers,
             era: watch::Sender::default(),
             state: Mutex::default(),
             parted: Notify::new(),
             doubted: Notify::new(),
-            is_ending: watch::Sender::default(),
+            ending: watch::Sender::default(),
             outage: watch::Sender::default(),
             kept: KeptPool::default(),
             opening: Semaphore::new(OPENING_MAX),
+            credit_worth: settings::credit_worth(config),
+            large: Budget::new(settings::watermark(config)),
         }
     }
 
@@ -140,46 +159,48 @@ impl Clients {
         &self.numbers
     }
 
-    /// Whether none has spoken with a node that leads yet: then they have nothing to claim.
-    pub(super) fn are_fresh(&self) -> bool {
-        self.state.lock().term == 0
+    /// Whether nobody has to wait for their claims: none has spoken with a node that leads yet, or they end with this process.
+    pub(super) fn claim_nothing(&self) -> bool {
+        self.state.lock().term == 0 || self.ending.borrow().is_some()
     }
 
-    /// Sees to it that clients speak with the node that leads, whichever that is, until it is this one. Then they end with this
-    /// process, as those do that come later: the log does not say what they have published, so the next one would take it again.
+    /// Has them try another node: this one reaches no broker that could serve them.
+    pub(super) fn cut_off(&self) {
+        self.outage.send_replace(Outage::CutOff);
+    }
+
+    /// Sees to it that clients speak with the broker that leads, whichever that is.
     pub(super) async fn attend(cluster: Arc<Cluster>) {
         // Only attempts that fail in a row count: the first is at the address that is known to work.
-        let (mut standing, mut process, mut attempt) = (cluster.standing(), 0, 0);
+        let (mut views, mut known, mut attempt) = (cluster.view(), None::<Leader>, 0);
         loop {
-            let leader = standing.borrow_and_update().1;
-            let Some(leader) = leader else {
+            let view = *views.borrow_and_update();
+            let Some(leader) = view.leader else {
                 // One that is cut off, or has no power, has ended none of their connections.
-                if tokio::time::timeout(PATIENCE, standing.wait_for(|(_, now)| now.is_some())).await.is_err() {
-                    cluster.clients.outage.send_replace(Outage::CutOff);
+                if tokio::time::timeout(PATIENCE, views.wait_for(|now| now.leader.is_some())).await.is_err() {
+                    cluster.clients.cut_off();
                 }
                 attempt = 0;
                 continue;
             };
-            let is_done = match links::open(&cluster, leader.0, attempt, (Purpose::Claims, None)).await {
-                Ok((_, reply)) if reply.from.process == process => true,
-                Ok((stream, reply)) => {
+            let is_done = match reach(&cluster, leader.0, attempt, (Purpose::Claims, None)).await {
+                Ok((_, process)) if known.is_some_and(|known| known.goes_on(process, view)) => true,
+                Ok((stream, process)) => {
                     let moved = tokio::select! {
-                        moved = cluster.clients.move_to((leader.0, reply.from.process), stream, process != 0) => moved.is_ok(),
-                        _ = standing.wait_for(|(_, now)| *now != Some(leader)) => false,
+                        moved = cluster.clients.move_to((leader.0, process), stream, known.is_some()) => moved.ok(),
+                        _ = views.wait_for(|now| (now.leader, now.term) != (view.leader, view.term)) => None,
                     };
-                    process = if moved { reply.from.process } else { process };
-                    moved
+                    known = moved.or(known);
+                    // Or it was a broker that this node knows to be deposed.
+                    moved.is_some_and(|moved| moved.goes_on(process, view))
                 }
                 Err(_) => false,
             };
-            if process == cluster.process {
-                return;
-            }
             attempt = if is_done { 0 } else { attempt + 1 };
             if is_done {
                 tokio::select! {
                     // It lives as long as this task.
-                    _ = standing.changed() => {}
+                    _ = views.wait_for(|now| (now.leader, now.term) != (view.leader, view.term)) => {}
                     () = cluster.clients.doubted.notified() => {}
                 }
             } else {
@@ -188,13 +209,8 @@ impl Clients {
         }
     }
 
-    /// Has all clients go on with a node that begins to lead, and tells it what they have.
-    async fn move_to(
-        &self,
-        (node, process): (u16, u64),
-        mut stream: Tunnel<TcpStream>,
-        continues: bool,
-    ) -> io::Result<()> {
+    /// Has all clients go on with a broker that begins to lead, and tells it what they have.
+    async fn move_to(&self, (node, process): (u16, u64), mut stream: Stream, continues: bool) -> io::Result<Leader> {
         self.era.send_replace(Era::Between);
         let until = Instant::now() + PARTING;
         while self.state.lock().linked > 0 && tokio::time::timeout_at(until, self.parted.notified()).await.is_ok() {}
@@ -202,7 +218,7 @@ impl Clients {
         let claims = postcard::to_stdvec(&Claims { continues, connections }).map_err(io::Error::other)?;
         stream.write_all(&(claims.len() as u64).to_le_bytes()).await?;
         stream.write_all(&claims).await?;
-        stream.flush().await?;
+        tokio::io::AsyncWriteExt::flush(&mut stream).await?;
         let length = stream.read_u64_le().await?;
         let mut answer = Vec::new();
         stream.take(length).read_to_end(&mut answer).await?;
@@ -213,8 +229,9 @@ impl Clients {
         }
         (state.term, state.known) = (term, known);
         drop(state);
-        self.era.send_replace(Era::Of { node, process });
-        Ok(())
+        let leader = Leader { node, process, term };
+        self.era.send_replace(Era::Of(leader));
+        Ok(leader)
     }
 
     /// A process that leads has lost the links of these clients.
@@ -225,15 +242,11 @@ impl Clients {
         }
     }
 
-    /// Closes all connections: this node stops.
-    pub(super) async fn end(&self) {
-        self.is_ending.send_replace(true);
-        let gone = async {
-            while !self.state.lock().claims.is_empty() {
-                tokio::time::sleep(RETRY).await;
-            }
-        };
-        let _ = tokio::time::timeout(LEAVING, gone).await;
+    /// Closes all connections with that text, and waits so long for them at most.
+    pub(super) async fn end(&self, text: &'static str, patience: Duration) {
+        self.ending.send_replace(Some(text));
+        // Each listens until the broker has its last words.
+        let _ = tokio::time::timeout(patience, self.ending.closed()).await;
     }
 
     /// The term in which the node leads that the client speaks with from now on.
@@ -262,19 +275,11 @@ impl Clients {
 /// Looks for a way to the node that leads.
 type Finding = Pin<Box<dyn Future<Output = Stream> + Send>>;
 
-/// What all clients begin with.
-pub(super) struct Settings {
-    /// Bytes of deliveries that are reported as sent together.
-    pub(super) credit_worth: usize,
-    pub(super) large: Budget,
-}
-
 /// One client.
 struct Client<P> {
     cluster: Arc<Cluster>,
     clock: Clock,
     guest: Guest,
-    credit_worth: usize,
     stream: Stream,
     protocol: P,
     session: RemoteSession,
@@ -307,8 +312,17 @@ struct Client<P> {
     requests: Vec<Request>,
     events: Vec<Event>,
     end_of_input: bool,
+    farewell: Option<Farewell>,
     /// It waits for close-ok, and no node will say that all before it is kept: it is not told that all is well.
     is_unheard: bool,
+}
+
+/// The node stops, and says so once it has taken what the client had sent before.
+struct Farewell {
+    text: &'static str,
+    /// When that is so unless more comes, and when it is said at the latest.
+    silent_at: Instant,
+    until: Instant,
 }
 
 /// What a client waits for.
@@ -323,20 +337,19 @@ enum Wake {
     Time,
 }
 
-/// Speaks with a client of this node.
-pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, settings: Arc<Settings>, opened: Opened, place: Place) {
+/// Speaks with a client of this node, which was accepted at that time.
+pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp, Opened), place: Place) {
     let Ok(seed) = getrandom::u64() else {
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
     let (clock, id) = (cluster.clock, cluster.clients.numbers.next());
     let record = Arc::new(ConnectionRecord::default());
-    *record.facts.lock() = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&opened.link, clock.now()) };
-    let protocol = P::begin(&cluster, &opened, id, seed, &record);
-    let Opened { stream, link, .. } = opened;
+    *record.facts.lock() = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&client.1.link, clock.now()) };
+    let protocol = P::begin(&cluster, &client, id, seed, &record);
+    let Opened { stream, link, .. } = client.1;
     let guest = Guest {
         seed: seed.rotate_left(32),
-        has_replica: true,
         sends_receipts: true,
         advertised: (P::PROTOCOL == Protocol::Stream).then(|| advertising::here(&cluster.observer.streams, &link)),
         ..Guest::new(&link, id)
@@ -344,12 +357,11 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, settings: Arc<Setti
     let client = Box::new(Client {
         clock,
         guest,
-        credit_worth: settings.credit_worth,
         stream,
         protocol,
-        session: RemoteSession::new(id).sharing(&cluster.clients.kept),
+        session: RemoteSession::new(id).sharing(&cluster.clients.kept).with_record(&record),
         readers: Readers::new(&cluster),
-        room: Room::new(&settings.large),
+        room: Room::new(&cluster.clients.large),
         record,
         place,
         link: None,
@@ -368,6 +380,7 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, settings: Arc<Setti
         requests: Vec::new(),
         events: Vec::new(),
         end_of_input: false,
+        farewell: None,
         is_unheard: false,
         cluster,
     });
@@ -377,18 +390,20 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, settings: Arc<Setti
 impl<P: Relayed> Client<P> {
     async fn live(mut self: Box<Self>, id: ConnectionId) {
         self.cluster.clients.state.lock().claims.insert(id, None);
-        let outcome = self.run().await;
-        self.session.tell_news(&self.record);
+        let mut ending = self.cluster.clients.ending.subscribe();
+        let outcome = self.run(&mut ending).await;
+        self.session.tell_news();
         self.session.leave();
         self.write_to_link();
         // Before it is waited for: writing may find that the link has ended, which is counted once.
         let link = self.link.take();
         self.cluster.clients.leave(id, link.is_some());
-        let peer = self.guest.peer;
+        let (peer, name) = (self.guest.peer, self.protocol.connection_name().unwrap_or_default());
+        let user = self.session.user().map_or("", |user| user.as_str());
         match (self.protocol.take_reason(), &outcome) {
-            (Some(reason), _) => tracing::warn!(connection = id.0, %peer, reason, "connection closed"),
-            (None, Err(error)) => tracing::warn!(connection = id.0, %peer, %error, "connection lost"),
-            (None, Ok(())) => tracing::debug!(connection = id.0, %peer, "connection closed"),
+            (Some(reason), _) => tracing::warn!(connection = id.0, %peer, user, name, reason, "connection closed"),
+            (None, Err(error)) => tracing::warn!(connection = id.0, %peer, user, name, %error, "connection lost"),
+            (None, Ok(())) => tracing::debug!(connection = id.0, %peer, user, name, "connection closed"),
         }
         let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
         let closed = async move {
@@ -399,29 +414,31 @@ impl<P: Relayed> Client<P> {
             }
         };
         let told = async {
+            let _listens = ending;
             let is_untold = match link {
                 Some(link) => {
                     !matches!(tokio::time::timeout(CLOSING, end_link(link, session.output())).await, Ok(Ok(())))
                 }
                 None => is_broken_off,
             };
-            if is_untold && let Era::Of { node, process } = era {
-                let reported = report(Arc::clone(&cluster), (node, process), guest);
+            if is_untold && let Era::Of(leader) = era {
+                let reported = report(Arc::clone(&cluster), leader, guest);
                 tokio::spawn(within(Arc::clone(&cluster), era, tokio::time::timeout(REPORTING_MAX, reported)));
             }
         };
         tokio::join!(Box::pin(closed), Box::pin(within(Arc::clone(&cluster), era, told)));
     }
 
-    async fn run(&mut self) -> io::Result<()> {
+    async fn run(&mut self, ending: &mut watch::Receiver<Option<&'static str>>) -> io::Result<()> {
         let mut era = self.cluster.clients.era.subscribe();
-        let mut ending = self.cluster.clients.is_ending.subscribe();
         let mut outage = self.cluster.clients.outage.subscribe();
         era.mark_changed();
+        ending.mark_changed();
         loop {
             if self.has_referral() {
                 self.follow_referral().await;
             }
+            self.take_leave_if_due();
             let now = self.clock.now();
             self.work(now);
             if self.is_unheard {
@@ -432,19 +449,19 @@ impl<P: Relayed> Client<P> {
             self.write()?;
             self.readers.note_waiting(self.protocol.output().len() as u64);
             if self.protocol.output().len() < OUTPUT_LOW {
-                self.protocol.return_credit(self.credit_worth, &mut self.requests);
+                self.protocol.return_credit(self.cluster.clients.credit_worth, &mut self.requests);
                 self.submit(now);
             }
             self.write_to_link();
             if self.protocol.status() == Status::Closed || self.end_of_input {
                 return Ok(());
             }
-            if self.session.takes_requests() && self.protocol.can_go_on() {
+            if self.takes_requests() && self.protocol.can_go_on() {
                 // Writing has made room, which nobody would tell.
                 let_others_run().await;
                 continue;
             }
-            let wake = self.wait(&mut era, &mut ending, &mut outage).await?;
+            let wake = self.wait(&mut era, ending, &mut outage).await?;
             match wake {
                 Wake::Client | Wake::Link => {
                     let length = if matches!(wake, Wake::Client) { self.read()? } else { self.read_from_link() };
@@ -459,8 +476,8 @@ impl<P: Relayed> Client<P> {
                     self.begin(era);
                 }
                 Wake::Ending => {
-                    let text = "broker forced connection closure with reason 'shutdown'".to_owned();
-                    self.events.push(Event::Shutdown { text });
+                    let (silent_at, until) = (Instant::now() + LAST_SILENCE, Instant::now() + LAST_READS);
+                    self.farewell = ending.borrow_and_update().map(|text| Farewell { text, silent_at, until });
                 }
                 Wake::Outage => {
                     let outage = outage.borrow_and_update().clone();
@@ -478,6 +495,29 @@ impl<P: Relayed> Client<P> {
                 self.place.log_in();
             }
         }
+    }
+
+    fn takes_requests(&self) -> bool {
+        self.session.takes_requests() || self.protocol.is_alarmed() && self.session.takes_all_but_publishes()
+    }
+
+    /// Says farewell once the client is silent, or nothing more of it can be taken.
+    fn take_leave_if_due(&mut self) {
+        let is_held_up = !self.takes_requests() || self.protocol.can_go_on();
+        let Some(farewell) = &mut self.farewell else { return };
+        let now = Instant::now();
+        if is_held_up {
+            farewell.silent_at = now + LAST_SILENCE;
+        }
+        if self.link.is_none() || now >= farewell.silent_at.min(farewell.until) {
+            self.events.push(Event::Shutdown { text: farewell.text.to_owned() });
+            self.farewell = None;
+        }
+    }
+
+    /// Listings are to show soon what the connection has done.
+    fn note_news(&mut self) {
+        self.news.get_or_insert_with(|| Instant::now() + NEWS);
     }
 
     /// Whether a reader of a stream waits for this node, and the client has taken what it got before.
@@ -513,7 +553,7 @@ impl<P: Relayed> Client<P> {
             }
             self.protocol.flush(now, &mut self.requests);
             self.submit(now);
-            if !self.session.takes_requests() || !self.protocol.can_go_on() {
+            if !self.takes_requests() || !self.protocol.can_go_on() {
                 break;
             }
             let input = self.protocol.go_on(now, &mut self.requests);
@@ -538,10 +578,10 @@ impl<P: Relayed> Client<P> {
         }
         if self.requests.iter().any(|request| matches!(request, Request::OpenVhost(_))) {
             // Who hears of the connection hears who it is.
-            self.session.tell_news(&self.record);
+            self.session.tell_news();
         }
         self.session.submit(&mut self.requests, now);
-        self.news.get_or_insert_with(|| Instant::now() + NEWS);
+        self.note_news();
     }
 
     fn write(&mut self) -> io::Result<()> {
@@ -549,10 +589,7 @@ impl<P: Relayed> Client<P> {
         if before == 0 {
             return self.stream.flush();
         }
-        if P::PROTOCOL == Protocol::Stream {
-            // Confirms and refusals are counted here, and make no request.
-            self.news.get_or_insert_with(|| Instant::now() + NEWS);
-        }
+        self.note_news();
         let stream = &mut self.stream;
         let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
         let left = self.protocol.output().len();
@@ -597,6 +634,8 @@ impl<P: Relayed> Client<P> {
                 self.record.traffic.add(TrafficNumber::Received, length as u64);
                 self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
                 self.receive(&buffer[..length], now);
+                self.note_news();
+                self.farewell.iter_mut().for_each(|farewell| farewell.silent_at = Instant::now() + LAST_SILENCE);
                 Ok(length)
             }
             Err(error) => unless_blocked(Err(error)).map(|()| 0),
@@ -628,12 +667,12 @@ impl<P: Relayed> Client<P> {
     /// The link has ended. The client waits for the next node that leads, unless the same one turns out to go on.
     fn break_off(&mut self) {
         self.part();
-        let Era::Of { node, process } = self.era else { return };
+        let Era::Of(leader) = self.era else { return };
         let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
         self.is_broken_off = true;
         self.finding = Some(Box::pin(async move {
             tokio::time::sleep(REPORTING).await;
-            report(cluster, (node, process), guest).await
+            report(cluster, leader, guest).await
         }));
     }
 
@@ -656,7 +695,7 @@ impl<P: Relayed> Client<P> {
         match outage {
             Outage::CutOff => self.part_for_good(),
             Outage::Lost(by, clients) => {
-                let is_linked = self.link.is_some() && matches!(self.era, Era::Of { process, .. } if process == *by);
+                let is_linked = self.link.is_some() && matches!(self.era, Era::Of(leader) if leader.process == *by);
                 if is_linked && clients.contains(&ConnectionId(self.guest.connection)) {
                     self.break_off();
                 }
@@ -683,31 +722,14 @@ impl<P: Relayed> Client<P> {
                 self.finding = None;
                 self.patience = Some(Instant::now() + PATIENCE);
             }
-            Era::Of { node, process } => {
+            Era::Of(leader) => {
                 // Not of the era before, if nobody has seen its end.
                 if self.link.is_some() {
                     self.part();
                 }
                 let id = ConnectionId(self.guest.connection);
                 self.is_known = self.cluster.clients.state.lock().known.contains(&id);
-                let (cluster, guest) =
-                    (Arc::clone(&self.cluster), Guest { leader: Some(process), ..self.guest.clone() });
-                self.finding = Some(Box::pin(async move {
-                    for attempt in 0.. {
-                        let way = (Purpose::Relay, Some(guest.clone()));
-                        let turn = cluster.clients.opening.acquire().await;
-                        let opened = links::open(&cluster, node, attempt, way).await;
-                        drop(turn);
-                        match opened {
-                            Ok((tunnel, reply)) if reply.from.process == process => return Stream::of_client(tunnel),
-                            // A node of an earlier release lets it in all the same.
-                            Ok(_) | Err(HelloError::Refused(_)) => cluster.clients.doubted.notify_one(),
-                            Err(_) => {}
-                        }
-                        tokio::time::sleep(RETRY).await;
-                    }
-                    unreachable!("attempts do not end")
-                }));
+                self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.guest.clone())));
             }
         }
         (self.era, self.is_broken_off) = (era, false);
@@ -728,10 +750,12 @@ impl<P: Relayed> Client<P> {
         }
         self.link = Some(stream);
         self.has_pulses =
-            matches!(self.era, Era::Of { node, .. } if self.cluster.links.speaking(PULSES).contains(&node));
+            matches!(self.era, Era::Of(leader) if self.cluster.links.speaking(PULSES).contains(&leader.node));
         self.term = self.cluster.clients.link(ConnectionId(self.guest.connection));
+        let is_earlier = matches!(self.era, Era::Of(leader) if self.cluster.links.is_before(leader.node, STEPS_DOWN));
+        self.session.tell_last_numbers(!is_earlier);
         self.session.meet(self.clock.now(), &mut self.events);
-        self.session.tell_news(&self.record);
+        self.session.tell_news();
         // Once its channels are there.
         self.news = Some(Instant::now() + NEWS);
     }
@@ -744,7 +768,7 @@ impl<P: Relayed> Client<P> {
             return Some("another node leads, which had begun before it knew what this connection has");
         }
         let is_earlier =
-            matches!(self.era, Era::Of { node, .. } if self.cluster.links.is_before(node, RELAYED_STREAMS));
+            matches!(self.era, Era::Of(leader) if self.cluster.links.is_before(leader.node, RELAYED_STREAMS));
         (P::PROTOCOL == Protocol::Stream && is_earlier).then_some("another node leads, which is of an earlier release")
     }
 
@@ -759,7 +783,7 @@ impl<P: Relayed> Client<P> {
     fn is_about_to_be_let_in(&self) -> bool {
         let is_between = matches!(*self.cluster.clients.era.borrow(), Era::Between);
         let is_looking = self.finding.is_some() && !self.is_broken_off;
-        self.link.is_none() && (is_between || is_looking) && self.cluster.standing().borrow().1.is_some()
+        self.link.is_none() && (is_between || is_looking) && self.cluster.leader().is_some()
     }
 
     /// Tells what listings show, unless it is too soon or the link is crowded.
@@ -769,7 +793,7 @@ impl<P: Relayed> Client<P> {
         let waits = instant < self.news_allowed || before >= OUTPUT_MAX;
         self.news = (waits || self.session.wants_sync()).then_some(instant + NEWS);
         if !waits {
-            self.session.tell_news(&self.record);
+            self.session.tell_news();
             self.news_allowed =
                 instant + NEWS_PAUSE * narrow(self.session.output().len() - before, "a frame is smaller");
         }
@@ -791,7 +815,7 @@ impl<P: Relayed> Client<P> {
             self.patience = None;
             self.is_unheard |= self.protocol.is_ending();
             self.give_up();
-            let is_led = self.cluster.standing().borrow().1.is_some();
+            let is_led = self.cluster.leader().is_some();
             let text = if self.is_broken_off && is_led { BROKEN } else { NOBODY };
             self.events.push(Event::ForceClose { text: text.to_owned() });
         }
@@ -803,14 +827,14 @@ impl<P: Relayed> Client<P> {
     async fn wait(
         &mut self,
         era: &mut watch::Receiver<Era>,
-        ending: &mut watch::Receiver<bool>,
+        ending: &mut watch::Receiver<Option<&'static str>>,
         outage: &mut watch::Receiver<Outage>,
     ) -> io::Result<Wake> {
         if self.protocol.is_ending() {
             // Its end waits for the log, and it has no heartbeats any more.
             self.patience.get_or_insert_with(|| Instant::now() + CLOSING);
         }
-        let is_heard = self.protocol.wants_input() && (self.session.takes_requests() || self.protocol.is_on_its_own());
+        let is_heard = self.protocol.wants_input() && (self.takes_requests() || self.protocol.is_on_its_own());
         if !is_heard {
             self.protocol.note_deaf();
         }
@@ -826,7 +850,8 @@ impl<P: Relayed> Client<P> {
             .then(|| self.link_deadline.unwrap_or_else(|| self.clock.now().plus(SILENCE_MS)));
         let deadline =
             self.protocol.deadline().into_iter().chain(self.link_deadline).map(|deadline| self.clock.instant(deadline));
-        let deadline = deadline.chain(self.news).chain(self.patience);
+        let deadline =
+            deadline.chain(self.news).chain(self.patience).chain(self.farewell.as_ref().map(|it| it.silent_at));
         let deadline = deadline.chain(self.readers.deadline()).chain(self.room.deadline()).min();
         if let Some(deadline) = deadline
             && (deadline < self.timer.deadline() || self.timer.is_elapsed())
@@ -875,29 +900,71 @@ async fn within(cluster: Arc<Cluster>, era: Era, work: impl Future) {
 /// before, its next answer would meet a reset, and it would read no more.
 async fn end_link(mut link: Stream, output: &mut Output) -> io::Result<()> {
     while !output.is_empty() {
-        link.socket().writable().await?;
+        link.ready(Interest::WRITABLE).await?;
         unless_blocked(output.drain(|slices| link.try_write_vectored(slices)))?;
     }
     link.shutdown().await?;
     tokio::io::copy(&mut link, &mut tokio::io::sink()).await.map(drop)
 }
 
-/// Tells a process of a node that a client does not go on there, until it has heard that and still leads.
-async fn report(cluster: Arc<Cluster>, leader: (u16, u64), guest: Guest) -> Stream {
+/// A way to a node, which may be this one, and the process that is at its end.
+async fn reach(
+    cluster: &Arc<Cluster>,
+    node: u16,
+    attempt: usize,
+    (purpose, guest): (Purpose, Option<Guest>),
+) -> Result<(Stream, u64), HelloError> {
+    if node != number_of(&cluster.own.0) {
+        let (tunnel, reply) = links::open(cluster, node, attempt, (purpose, guest)).await?;
+        return Ok((Stream::of_client(tunnel), reply.from.process));
+    }
+    let (near, far) = Pipe::pair();
+    if purpose == Purpose::Claims {
+        let cluster = Arc::clone(cluster);
+        tokio::spawn(async move { cluster.take_claims(node, Stream::Pipe(far)).await });
+    } else {
+        let house = cluster.house_for(guest.as_ref()).map_err(HelloError::Refused)?;
+        house.admit(cluster, (purpose, guest), (&cluster.own.0, cluster.process), Stream::Pipe(far));
+    }
+    Ok((Stream::Pipe(near), cluster.process))
+}
+
+/// A link for a client to that broker and no other.
+async fn link_to(cluster: &Arc<Cluster>, leader: Leader, attempt: usize, guest: Guest) -> Option<Stream> {
+    // The broker of this node reads the same disk, once for all readers.
+    let has_replica = leader.process != cluster.process;
+    let guest = Guest { leader: Some(leader.process), term: Some(leader.term), has_replica, ..guest };
+    let _turn = cluster.clients.opening.acquire().await;
+    match reach(cluster, leader.node, attempt, (Purpose::Relay, Some(guest))).await {
+        Ok((stream, process)) if process == leader.process => return Some(stream),
+        // A node of an earlier release lets it in all the same.
+        Ok(_) | Err(HelloError::Refused(_)) => cluster.clients.doubted.notify_one(),
+        Err(_) => {}
+    }
+    None
+}
+
+/// Tries for one until there is one.
+async fn find(cluster: Arc<Cluster>, leader: Leader, guest: Guest) -> Stream {
+    for attempt in 0.. {
+        if let Some(stream) = link_to(&cluster, leader, attempt, guest.clone()).await {
+            return stream;
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+    unreachable!("attempts do not end")
+}
+
+/// Tells a broker that a client does not go on there, until it has heard that and still leads.
+async fn report(cluster: Arc<Cluster>, leader: Leader, guest: Guest) -> Stream {
     loop {
-        if let Some(stream) = Box::pin(try_to_report(&cluster, leader, guest.clone())).await {
+        if cluster.leader().is_some_and(|node| node.0 == leader.node)
+            && let Some(stream) = Box::pin(link_to(&cluster, leader, 0, Guest { is_lost: true, ..guest.clone() })).await
+        {
             return stream;
         }
         tokio::time::sleep(REPORTING).await;
     }
-}
-
-async fn try_to_report(cluster: &Cluster, (node, process): (u16, u64), guest: Guest) -> Option<Stream> {
-    let _turn = cluster.clients.opening.acquire().await;
-    cluster.standing().borrow().1.filter(|leader| leader.0 == node)?;
-    let guest = Guest { leader: Some(process), is_lost: true, ..guest };
-    let (tunnel, reply) = links::open(cluster, node, 0, (Purpose::Relay, Some(guest))).await.ok()?;
-    (reply.from.process == process).then(|| Stream::of_client(tunnel))
 }
 
 /// Waits until a socket can be read or written, as far as that is wanted. Whether it can be read.
@@ -909,7 +976,7 @@ async fn ready(stream: Option<&Stream>, reading: bool, writing: bool) -> io::Res
         (false, false) => return std::future::pending().await,
     };
     let Some(stream) = stream else { return std::future::pending().await };
-    let ready = stream.socket().ready(interest).await?;
+    let ready = stream.ready(interest).await?;
     Ok(reading && (ready.is_readable() || ready.is_read_closed()))
 }
 

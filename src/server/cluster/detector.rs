@@ -31,7 +31,7 @@ struct Peer {
     leads: bool,
     /// Whom it follows; 0 is nobody.
     leader: u16,
-    /// No client of this process has spoken with a leader yet.
+    /// The clients of this process have nothing to claim: none has spoken with a leader yet, or they end with it.
     is_fresh: bool,
 }
 
@@ -123,9 +123,11 @@ impl Detector {
         self.peers.get_mut(&node).is_some_and(|peer| std::mem::replace(&mut peer.is_fresh, is_fresh) != is_fresh)
     }
 
-    /// Who is there and may have clients that hold something. Those of a node that has led end with its process.
-    pub(super) fn claimants(&self) -> impl Iterator<Item = u16> {
-        self.peers.iter().filter(|(_, peer)| peer.is_there && !peer.leads && !peer.is_fresh).map(|(node, _)| *node)
+    /// Who is there and may have clients that hold something. Those of a node that has led end with its process, unless it is among
+    /// those whose clients are `staying`.
+    pub(super) fn claimants(&self, staying: &[u16]) -> impl Iterator<Item = u16> {
+        let has_clients = |node, peer: &Peer| !peer.is_fresh && (!peer.leads || staying.contains(&node));
+        self.peers.iter().filter(move |(node, peer)| peer.is_there && has_clients(**node, peer)).map(|(node, _)| *node)
     }
 
     /// What to tell a node of its own beats.
@@ -233,15 +235,16 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_awaited_of_nodes_that_have_neither_led_nor_just_begun() {
+    fn claims_are_awaited_of_nodes_whose_clients_have_had_a_leader_and_stay() {
         let mut detector = Detector::default();
         (2..6).for_each(|node| _ = detector.connected(node, 9, 0));
         detector.heard(2, (1, 0, LEADS), false, 0);
         assert!(detector.note_fresh(3, true) && !detector.note_fresh(3, true) && !detector.note_fresh(4, false));
-        assert!(detector.claimants().eq([4, 5]));
+        assert!(detector.claimants(&[]).eq([4, 5]));
+        assert!(detector.claimants(&[2, 3]).eq([2, 4, 5]));
         detector.note_fresh(3, false);
         detector.connected(2, 10, 0);
-        assert!(detector.claimants().eq(2..6));
+        assert!(detector.claimants(&[]).eq(2..6));
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl Allegiance {
 
 impl Cluster {
     pub(super) fn history(&self) -> History {
-        self.log.group(ALL).as_ref().filter(|_| !self.is_damaged).map(History::of).unwrap_or_default()
+        self.log.group(ALL).as_ref().filter(|_| !self.is_damaged()).map(History::of).unwrap_or_default()
     }
 
     /// Whether what a node had when it greeted goes with what this one has now.

@@ -58,7 +58,7 @@ impl Replicas for Others {
         // If these do not help, the log judges by that: it is not to be a beat old then.
         cluster.log.set_copies(cluster.copies(&cluster.members()));
         // The one that leads has the most to do, and has dropped first what is settled.
-        let leader = cluster.standing().borrow().1;
+        let leader = cluster.leader();
         nodes.sort_by_key(|node| leader.is_some_and(|leader| leader.0 == *node));
         nodes
     }

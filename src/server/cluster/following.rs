@@ -9,30 +9,24 @@ use crate::log::{CommitError, LogError, SyncMode};
 use crate::model::claim::Claims;
 use crate::raft::ALL;
 
-use super::super::ports::Ports;
-use super::super::{ServerError, announce, notify, settings, wal_writer};
-use super::doors::Doors;
+use super::super::{ServerError, failed_log, settings, wal_writer};
 use super::space::Clog;
 use super::upkeep::Upkeep;
-use super::{BEAT, Cluster, RETRY, data, failed, forcing, number_of};
+use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
 
 /// The longest wait of a node that follows for something to write.
 const REST: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Writes what the node that leads sends, and passes clients on to it, until this node is to lead.
-    pub(in crate::server) async fn follow(self: &Arc<Self>, config: &Config) -> Result<(Claims, Ports), ServerError> {
-        let doors = Doors::open(self)?;
-        let ready = self.observer.sockets.ready();
-        announce(&ready);
-        notify::Supervisor::from_environment().ready(&ready);
+    /// Writes what the node that leads sends, until this node is to lead; then hears what clients have.
+    pub(in crate::server) async fn follow(self: &Arc<Self>, config: &Config) -> Result<Claims, ServerError> {
         let (mut told, mut synced, options) = (None, Instant::now(), settings::log(config));
         let interval = match options.sync {
             SyncMode::Interval(interval) => Some(interval),
             SyncMode::Always | SyncMode::Os => None,
         };
         // What is damaged is removed soon, and would only be found again.
-        let upkeep = if self.is_damaged && self.log.is_broken(ALL) {
+        let upkeep = if self.is_damaged() && self.log.is_broken(ALL) {
             Ok(Upkeep::default())
         } else {
             let cluster = Arc::clone(self);
@@ -42,7 +36,7 @@ impl Cluster {
         let mut clog = Clog::default();
         while !self.is_to_lead() && !upkeep.has_failed() {
             // One that was only unfinished may have got the rest since, and count.
-            let needs_repair = self.is_damaged && !data::is_whole(&self.log) && self.detector.lock().has_leader();
+            let needs_repair = self.is_damaged() && !data::is_whole(&self.log) && self.detector.lock().has_leader();
             if needs_repair || clog.has_lasted(self) {
                 drop(upkeep);
                 self.begin_with_nothing()?;
@@ -52,18 +46,18 @@ impl Cluster {
                 self.begins_anew.send_replace(true);
                 return std::future::pending().await;
             }
-            self.journal.wait(if self.is_damaged { BEAT } else { REST }.min(interval.unwrap_or(REST))).await;
+            self.journal.wait(if self.is_damaged() { BEAT } else { REST }.min(interval.unwrap_or(REST))).await;
             // That is no wait while frames keep coming, and whoever runs this looks at signals as well.
             tokio::task::yield_now().await;
-            self.write(&upkeep).await.map_err(|error| failed(config, error))?;
+            self.write(&upkeep).await.map_err(|error| failed_log(config, error))?;
             if interval.is_some_and(|interval| synced.elapsed() >= interval) {
-                self.journal.sync().map_err(|error| failed(config, error))?;
+                self.journal.sync().map_err(|error| failed_log(config, error))?;
                 synced = Instant::now();
             }
             if self.log.wants_maintenance() {
                 upkeep.wake();
             }
-            let leader = self.standing().borrow().1;
+            let leader = self.leader();
             if leader != told {
                 told = leader;
                 if leader.is_some() {
@@ -75,10 +69,9 @@ impl Cluster {
             }
         }
         self.is_unwritable.store(false, Ordering::Relaxed);
-        upkeep.end().map_err(|error| failed(config, error))?;
-        let ports = doors.hand_over().await;
+        upkeep.end().map_err(|error| failed_log(config, error))?;
         tracing::info!("this node leads");
-        Ok((self.gather_claims().await, ports))
+        Ok(self.gather_claims().await)
     }
 
     /// Writes what has come, or waits a moment for room.

@@ -39,7 +39,7 @@ impl Cluster {
         }
         loop {
             sleep(PAUSE).await;
-            if self.standing().borrow().1.is_some() && data::is_force_boot_wanted(&self.data_dir) {
+            if self.leader().is_some() && data::is_force_boot_wanted(&self.data_dir) {
                 data::cancel_force_boot(&self.data_dir, MOST);
             }
         }
@@ -82,7 +82,7 @@ impl Cluster {
                     return Some(why);
                 }
             }
-            if self.standing().borrow().1.is_some() || self.detector.lock().has_leader() {
+            if self.leader().is_some() || self.detector.lock().has_leader() {
                 return Some(MOST.to_owned());
             }
             if is_last {

@@ -24,8 +24,8 @@ use super::super::stream::{HandshakeError, Stream, TlsStream as Accepted};
 use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
-const OLDEST: u32 = 2;
-const NEWEST: u32 = 9;
+pub(super) const OLDEST: u32 = 2;
+const NEWEST: u32 = 10;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -38,6 +38,8 @@ pub(super) const PULSES: u32 = 7;
 pub(super) const RELAYED_STREAMS: u32 = 8;
 /// From this one on a node that leads imports the definitions that others are started with.
 pub(super) const OFFERS: u32 = 9;
+/// From this one on a node that is deposed goes on in its process, with its clients, and may lead again.
+pub(super) const STEPS_DOWN: u32 = 10;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -129,6 +131,9 @@ pub(in crate::server) struct Guest {
     /// The process that its node has moved its clients to, if it matters: no other one is to let it in.
     #[serde(default)]
     pub(in crate::server) leader: Option<u64>,
+    /// Likewise the term: each one has another broker.
+    #[serde(default)]
+    pub(in crate::server) term: Option<u64>,
     /// It is not to be let in: its node only says that its link is lost. Nodes of earlier releases take that for an attempt in vain.
     #[serde(default)]
     pub(in crate::server) is_lost: bool,
@@ -148,6 +153,7 @@ impl Guest {
             sends_receipts: false,
             advertised: None,
             leader: None,
+            term: None,
             is_lost: false,
         }
     }

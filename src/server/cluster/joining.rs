@@ -118,7 +118,7 @@ pub(super) fn check_successor(members: &Members, node: &Introduction) -> Result<
 impl Cluster {
     /// The proposal that took this node in. None if it does not know, or is about to give up what it has.
     pub(super) fn since(&self) -> Option<u64> {
-        let group = self.log.group(ALL).filter(|_| !self.is_damaged)?;
+        let group = self.log.group(ALL).filter(|_| !self.is_damaged())?;
         let (member, _) = Members::of_group(&group).of(Node(number_of(&self.own.0)))?;
         Some(member.since.max(group.promise.admission))
     }
@@ -171,7 +171,7 @@ impl Cluster {
     /// Has those belong to the cluster who are there and have nothing; notes where members are reached.
     pub(super) fn take_in(&self, members: &Members) {
         // Before the broker has begun, the log may lack what only this node has.
-        if self.house.get().is_none() && !self.is_forming(members) || self.is_joining() {
+        if self.house().is_none() && !self.is_forming(members) || self.is_joining() {
             return;
         }
         let own = (self.own.0.clone(), self.own.1.clone());
@@ -196,7 +196,7 @@ impl Cluster {
         let voters = members.voters().count();
         let founders = self.acquaintances.founders;
         let wanted = founders - usize::from(founders.is_multiple_of(2));
-        members.id() == self.process && self.house.get().is_none() && voters < wanted
+        members.id() == self.process && !self.has_led.load(Ordering::Relaxed) && voters < wanted
     }
 
     /// Takes a node out that is not there any more.
@@ -316,7 +316,7 @@ impl Cluster {
 
     /// Gives up all that this node has, which was taken out, and begins as a cluster of its own.
     pub(super) fn reset(&self) -> Result<Value, String> {
-        if !self.acquaintances.names_nobody || self.house.get().is_some() {
+        if !self.acquaintances.names_nobody || self.house().is_some() {
             return Err("this node leads, or its configuration names others".to_owned());
         }
         tracing::warn!("this node was reset: it gives up its data, and is a cluster of its own");

@@ -1,10 +1,8 @@
 //! The management API of this node while none leads: made when somebody asks, of what the log has, and kept as long as that stays.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -12,13 +10,14 @@ use crate::broker::{Broker, Eventually};
 use crate::log::GroupState;
 use crate::management::history::History;
 use crate::management::{
-    Certificate, ClusterNode, Form, Leaderless, Listener, Management, Node, NodeFacts, Order, Part, RequestOrigin,
-    Scope, ServiceState, Target, TargetNode,
+    Certificate, ClusterNode, Form, Leaderless, Listener, Management, Node, NodeFacts, Order, Part, Scope,
+    ServiceState, Target, TargetNode,
 };
 use crate::model::ids::Timestamp;
 use crate::raft::ALL;
 
-use super::super::{ServerError, http, management, process, settings};
+use super::super::http::Caller;
+use super::super::{ServerError, management, process, settings};
 use super::{Cluster, data, orders};
 
 /// Milliseconds for which it is kept without being used, when a node leads. That one may not let anybody in yet.
@@ -88,15 +87,10 @@ fn make(cluster: &Arc<Cluster>) -> Result<Arc<Management>, ServerError> {
     Ok(Arc::new(Management { leaderless, ..management::make(broker, &config, Arc::new(node), History::new(0)) }))
 }
 
-/// Answers one request, of a client at that address or on the Unix socket, which may be one above the limit.
-pub(super) async fn answer(
-    cluster: &Arc<Cluster>,
-    (peer, is_above): (Option<IpAddr>, bool),
-    client: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) {
-    let origin = peer.map_or(RequestOrigin::LocalSocket, RequestOrigin::Network);
+/// Answers one request.
+pub(super) async fn answer(cluster: &Arc<Cluster>, caller: Caller) {
     match cluster.api.management(cluster).await {
-        Ok(management) => http::converse(management, None, Scope::Everything, client, origin, is_above).await,
+        Ok(management) => caller.converse(management, None, Scope::Everything).await,
         Err(error) => tracing::error!(%error, "a request cannot be answered while no node leads"),
     }
 }

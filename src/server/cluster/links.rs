@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! beat:   when it was sent u64, the latest one heard of the other u64; milliseconds of who sent it; its past u8, with the
-//!         highest bit if it leads; whom it follows u16; from version 5 on, u8, 1 while none of its clients has spoken with a leader
+//!         highest bit if it leads; whom it follows u16; from version 5 on, u8, 1 while its clients have nothing to claim
 //! report: what the node says of itself, in JSON
 //! lost:   clients of the other node whose links have failed here, u64 each
 //! ```
@@ -291,10 +291,7 @@ pub(super) async fn open(
     (purpose, guest): (Purpose, Option<Guest>),
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let gone = || HelloError::Refused("the node was taken out of the cluster".to_owned());
-    // Clients of this node speak with it in the same way when it leads itself.
-    let is_own = node == number_of(&cluster.own.0);
-    let address = if is_own { Some(cluster.own.1.clone()) } else { cluster.links.address_of(node, attempt) };
-    let address = address.ok_or_else(gone)?;
+    let address = cluster.links.address_of(node, attempt).ok_or_else(gone)?;
     let history =
         || matches!(purpose, Purpose::Frames | Purpose::Excerpts).then(|| cluster.history()).unwrap_or_default();
     let greeting = || Greeting::new(cluster.introduction(), purpose, guest).meant_for(node, history());
@@ -304,6 +301,10 @@ pub(super) async fn open(
         return Err(HelloError::Refused(other_name(&address, &reply.from.name)));
     }
     joining::check_successor(&cluster.members(), &reply.from).map_err(|_| HelloError::Replaced(address))?;
+    if purpose == Purpose::Claims {
+        // Clients are about to speak with it, whether or not it has connected to this node. The earliest do not say their version.
+        cluster.links.note_version(node, reply.version.max(hello::OLDEST));
+    }
     Ok((stream, reply))
 }
 
@@ -410,15 +411,19 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
     }
     match greeting.purpose {
         Purpose::Frames => listen(cluster, &greeting, stream).await,
-        Purpose::Claims => cluster.take_claims(number_of(&greeting.from.name), stream).await,
+        Purpose::Claims => {
+            // Its clients are about to come, whether or not its beats do.
+            cluster.links.note_version(number_of(&greeting.from.name), greeting.version());
+            cluster.take_claims(number_of(&greeting.from.name), stream).await;
+        }
         Purpose::Excerpts => excerpts::give(cluster, stream).await,
         purpose => {
             let _entered = cluster.others.enter();
             let Ok(stream) = stream.moved() else { return };
             if purpose == Purpose::Order {
                 tokio::spawn(orders::obey(Arc::clone(cluster), stream));
-            } else if let Some(house) = cluster.house.get() {
-                (house.door)(purpose, greeting.guest, (&greeting.from.name, greeting.from.process), stream);
+            } else if let Ok(house) = cluster.house_for(greeting.guest.as_ref()) {
+                house.admit(cluster, (purpose, greeting.guest), (&greeting.from.name, greeting.from.process), stream);
             }
         }
     }

@@ -1,10 +1,11 @@
 //! This node among others that keep the same log: connections to them, whether they are there, and what it does while another one
-//! leads. Then it writes what it is sent, and passes its clients on. When it is to lead itself, it goes on as a node that starts:
-//! the broker begins with what the log has. Once another leads instead, the process begins anew.
+//! leads. Then it writes what it is sent. When it is to lead itself, it goes on as a node that starts: a broker begins with what the
+//! log has. Once it is deposed that broker ends, and the node follows again. Its clients stay through all of that.
 //!
 //! ```text
 //! journal ── errands ──► links ══► other nodes ══► listener ── letters ──► journal
-//! clients ──► doors ══► the listener of the node that leads ──► its broker
+//! clients ──► doors ══► the listener of the node that leads ──► its house
+//!                   └─► a pipe, if that is this node ─────────►
 //! ```
 //!
 //! Who belongs to the cluster is in the log. The configuration says only whom to ask first: the first of its nodes founds the
@@ -22,6 +23,7 @@ mod forcing;
 mod frames;
 mod guests;
 mod hello;
+mod house;
 mod joining;
 mod keys;
 mod large;
@@ -43,7 +45,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -52,7 +54,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::broker::{Broker, Journal, Letter};
+use crate::broker::{Journal, Letter};
 use crate::config::{Config, Listening};
 use crate::disk::Disk;
 use crate::log::{self, Copies, Log, LogError};
@@ -60,24 +62,25 @@ use crate::management::{ClusterNode, NodeReport, Part};
 use crate::model::claim::{Claims, Digest};
 use crate::model::ids::{ConnectionId, ConnectionNumbers};
 use crate::model::tls::ServerCertificate;
-use crate::raft::{ALL, Errand, Members, Node, Past, Question, Replica, Role, Standing};
+use crate::raft::{ALL, Errand, Members, Node, Past, Question, Replica, Role, Standing, View};
 
+use super::admission::Admission;
 use super::clock::Clock;
 use super::stream::Stream;
-use super::{Ended, ServerError};
+use super::{Ended, ServerError, failed_log, settings};
 use clients::Clients;
 use data::open_log;
 pub(super) use data::{note_damage, note_departure};
 use detector::{Change, Detector};
 use guests::Guests;
 pub(super) use guests::Stay;
-use hello::{Greeting, Introduction};
-pub(super) use hello::{Guest, Purpose};
+pub(super) use hello::Guest;
+use hello::{Greeting, Introduction, Purpose, STEPS_DOWN};
+pub(super) use house::House;
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
 use links::{Beat, IS_THERE, Links};
 pub(super) use observer::Observer;
-pub(super) use offers::take_definitions;
 pub(super) use orders::target;
 pub(super) use relief::OtherAlarms;
 
@@ -101,36 +104,11 @@ const HAND_OVER: Duration = Duration::from_secs(3);
 const CLAIMS_MAX: u64 = 1 << 30;
 /// How long nodes have to say what their clients have.
 const CLAIMING: Duration = Duration::from_secs(2);
+/// How long clients have to hear that their node stops, and that it begins anew. Who has not by then loses the connection without a word.
+const LEAVING: Duration = Duration::from_secs(2);
+const SEEING_OFF: Duration = Duration::from_millis(200);
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
-
-/// Takes a client of the node with that name, and of that process.
-pub(super) type Door = Box<dyn Fn(Purpose, Option<Guest>, (&str, u64), Stream) + Send + Sync>;
-
-/// Takes all nodes as they are now.
-type Advertise = Box<dyn Fn(&[ClusterNode]) + Send + Sync>;
-
-/// The broker of the node that leads, as the others need it.
-pub(super) struct House {
-    /// Lets a client of theirs in.
-    pub(super) door: Door,
-    pub(super) broker: Arc<Broker>,
-    pub(super) clock: Clock,
-    /// The cluster's name, and the one that stays when it is renamed.
-    pub(super) names: Box<dyn Fn() -> (String, String) + Send + Sync>,
-    /// Whether there is too little disk space here.
-    pub(super) is_short: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Whether this node is under maintenance, and its own clients are gone.
-    pub(super) is_drained: Box<dyn Fn() -> bool + Send + Sync>,
-    /// Blocks publishers for the sake of other nodes, or ends that.
-    pub(super) heed: Box<dyn Fn(OtherAlarms) + Send + Sync>,
-    /// Closes the connections of this node's own clients, with a word.
-    pub(super) dismiss: Box<dyn Fn() + Send + Sync>,
-    /// Has clients of the stream protocol told of these nodes.
-    pub(super) advertise: Advertise,
-    /// Ends what a client has whose node is gone.
-    pub(super) forget: Box<dyn Fn(ConnectionId) + Send + Sync>,
-}
 
 #[derive(Clone)]
 struct Begun {
@@ -162,15 +140,20 @@ pub(super) struct Cluster {
     is_unwritable: AtomicBool,
     links: Links,
     clients: Clients,
-    pub(super) guests: Guests,
+    guests: Guests,
+    /// For the clients of other nodes while this one leads, and for their connections of HTTP.
+    guest_places: Arc<Admission>,
+    caller_places: Arc<Admission>,
     reading: readers::Reading,
     /// What clients of all nodes have, until this node leads.
     claims: Mutex<BTreeMap<u16, Arc<Claims>>>,
     /// What was left of that when this node began to lead.
     taken: Mutex<BTreeMap<u16, Digest>>,
     claimed: Notify,
-    /// There as soon as this node leads.
-    house: OnceLock<House>,
+    /// There while the broker of this node lets clients in.
+    house: watch::Sender<Option<Arc<House>>>,
+    /// There has been one.
+    has_led: AtomicBool,
     observer: Observer,
     api: leaderless::Api,
     /// For a while none has led, and too few voters are there for one to come: requests do not wait for it.
@@ -188,12 +171,10 @@ pub(super) struct Cluster {
     has_begun: Mutex<bool>,
     /// The term in which the broker of this node has begun, and the connections whose claims it has taken.
     begun: watch::Sender<Option<Begun>>,
-    /// This node takes no part: what it has is not what it should have.
-    is_damaged: bool,
+    /// It had not all that it should have when the process began.
+    began_damaged: bool,
     /// Why other nodes refuse this one, as long as they do.
     refusals: Mutex<BTreeMap<u16, String>>,
-    /// The node that an operator has chosen to lead, while that is under way.
-    chosen: Mutex<Option<String>>,
     /// This process has found the order to go on alone, and that is not void yet.
     is_forced: AtomicBool,
     /// Every address of `cluster.dns` has answered lately, if there is such a name.
@@ -235,18 +216,18 @@ impl Cluster {
         runtime: &Handle,
     ) -> Result<Option<Arc<Self>>, ServerError> {
         let (name, data_dir) = (&config.node.name, &config.node.data_dir);
-        let is_reset = data::give_up_as_ordered(data_dir).map_err(|error| failed(config, error))?;
+        let is_reset = data::give_up_as_ordered(data_dir).map_err(|error| failed_log(config, error))?;
         let Some(address) = discovery::own_address(&observer.as_read()).await else {
             let ended = if is_reset { data::end_reset(data_dir) } else { Ok(()) };
-            return ended.map(|()| None).map_err(|error| failed(config, error));
+            return ended.map(|()| None).map_err(|error| failed_log(config, error));
         };
         data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
-        let acquaintances = Acquaintances::of(config, &address).map_err(|error| failed(config, error))?;
-        let diverged = Mutex::new(data::diverged(data_dir).map_err(|error| failed(config, error))?);
+        let acquaintances = Acquaintances::of(config, &address).map_err(|error| failed_log(config, error))?;
+        let diverged = Mutex::new(data::diverged(data_dir).map_err(|error| failed_log(config, error))?);
         let process = getrandom::u64().map_err(ServerError::Random)?;
         let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
         let (log, writer, is_damaged) =
-            open_log(data_dir, disk, options, &founder, is_reset).map_err(|error| failed(config, error))?;
+            open_log(data_dir, disk, options, &founder, is_reset).map_err(|error| failed_log(config, error))?;
         let replica = Replica::open(Node(number_of(name)), process, log.clone(), writer);
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
         let links = Links::default();
@@ -269,13 +250,16 @@ impl Cluster {
                 disk: Arc::clone(disk),
                 is_unwritable: AtomicBool::new(false),
                 links,
-                clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now())),
+                clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
                 guests: Guests::default(),
-                reading: readers::Reading::new(super::settings::watermark(config)),
+                guest_places: observer.sockets.admission("amqp", settings::amqp_places(config)),
+                caller_places: Admission::new("http", settings::http_places(config)),
+                reading: readers::Reading::new(settings::watermark(config)),
                 claims: Mutex::default(),
                 taken: Mutex::default(),
                 claimed: Notify::new(),
-                house: OnceLock::new(),
+                house: watch::Sender::default(),
+                has_led: AtomicBool::new(false),
                 observer,
                 api: leaderless::Api::default(),
                 is_minority: AtomicBool::new(false),
@@ -286,9 +270,8 @@ impl Cluster {
                 lease: Arc::default(),
                 has_begun: Mutex::default(),
                 begun: watch::Sender::default(),
-                is_damaged,
+                began_damaged: is_damaged,
                 refusals: Mutex::default(),
-                chosen: Mutex::default(),
                 is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
                 are_all_found: AtomicBool::new(config.cluster.dns.is_empty()),
                 is_joining: AtomicBool::new(false),
@@ -356,7 +339,7 @@ impl Cluster {
         self.log.set_replicas(Box::new(excerpts::Others::new(self)));
         let itself = self.itself.clone();
         let lost = move |error: &LogError| itself.upgrade().iter().for_each(|cluster| cluster.replace_lost(error));
-        if !(self.is_damaged && self.log.is_broken(ALL)) {
+        if !(self.is_damaged() && self.log.is_broken(ALL)) {
             self.observer.scrubber.start(self.log.clone(), &config.storage, lost).map_err(ServerError::Thread)?;
         }
         if let Some(listen) = config.cluster.listen.first().filter(|_| !config.cluster.dns.is_empty()) {
@@ -370,6 +353,11 @@ impl Cluster {
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
         Ok(())
+    }
+
+    /// Whether this node takes no part: what it has is not what it should have. One that was only unfinished may have led since.
+    fn is_damaged(&self) -> bool {
+        self.began_damaged && !self.has_led.load(Ordering::Relaxed)
     }
 
     fn now_ms(&self) -> u64 {
@@ -419,7 +407,7 @@ impl Cluster {
             cluster: members.id(),
             is_empty: Past::of(&self.log) == Past::Nothing,
             time_ms: Some(self.now_ms()),
-            has_leader: self.standing().borrow().1.is_some(),
+            has_leader: self.leader().is_some(),
             forced_at: self.forced_at(),
             whole_at: self.whole_at(),
             since: self.since(),
@@ -441,10 +429,6 @@ impl Cluster {
         let node = number_of(name);
         if greeting.guest.as_ref().and_then(|guest| guest.leader).is_some_and(|leader| leader != self.process) {
             return Err("this is another process than the one that the client is meant for".to_owned());
-        }
-        let is_about_clients = !matches!(greeting.purpose, Purpose::Frames | Purpose::Order | Purpose::Excerpts);
-        if *process == self.process && is_about_clients {
-            return if greeting.purpose == Purpose::Claims { Ok(()) } else { self.judge_client() };
         }
         if *process == self.process {
             return Err("that is this node itself: its address is known under another name, by cluster.peers or as node.name has changed".to_owned());
@@ -475,7 +459,7 @@ impl Cluster {
             Purpose::Order if *is_empty => {}
             Purpose::Claims | Purpose::Order | Purpose::Excerpts => return Ok(()),
             Purpose::Relay | Purpose::Http | Purpose::Local | Purpose::Stream | Purpose::Definitions => {
-                return self.judge_client();
+                return self.house_for(greeting.guest.as_ref()).map(drop);
             }
         }
         // One that was taken in later has the place, although the log here may not say so yet.
@@ -487,14 +471,26 @@ impl Cluster {
         Ok(())
     }
 
-    fn judge_client(&self) -> Result<(), String> {
-        let takes_clients = self.house.get().is_some_and(|house| !house.broker.is_stopping());
-        if takes_clients { Ok(()) } else { Err("this node does not lead".to_owned()) }
+    fn house(&self) -> Option<Arc<House>> {
+        self.house.borrow().clone()
+    }
+
+    /// The broker that is to let in what a node passes on.
+    ///
+    /// # Errors
+    ///
+    /// Why there is none.
+    fn house_for(&self, guest: Option<&Guest>) -> Result<Arc<House>, String> {
+        let house = self.house().filter(|house| !house.shared.broker.is_stopping()).ok_or("this node does not lead")?;
+        if guest.and_then(|guest| guest.term).is_some_and(|term| term != house.term) {
+            return Err("this node leads in another term than the one that the client is meant for".to_owned());
+        }
+        Ok(house)
     }
 
     /// Whether this node leads, and another one, which has data, does not belong to the cluster.
     fn has_taken_out(&self, node: u16) -> bool {
-        self.house.get().is_some() && self.members().of(Node(node)).is_none()
+        self.house().is_some() && self.members().of(Node(node)).is_none()
     }
 
     /// Takes what clients of a node have, and answers whose came in time.
@@ -506,7 +502,13 @@ impl Cluster {
             // Who is not understood gets an answer as well: without one, no client of that node would be let in again.
             let claims: Arc<Claims> = Arc::new(postcard::from_bytes(&text).unwrap_or_default());
             let (digest, these) = (claims.digest(), Arc::downgrade(&claims));
-            if self.house.get().is_none() && !*self.has_begun.lock() {
+            // The broker that they are not meant for may still be there.
+            let mut view = self.view();
+            tokio::select! {
+                _ = view.wait_for(|view| view.standing != Standing::Deposed) => {}
+                _ = stream.read_u8() => return Ok(()),
+            }
+            if !*self.has_begun.lock() {
                 self.claims.lock().insert(node, claims);
                 self.claimed.notify_one();
             }
@@ -534,7 +536,7 @@ impl Cluster {
 
     /// A node waits no longer for this one to lead. Should that come later, its clients have other things by then.
     fn withdraw_claims(&self, node: u16, these: &Weak<Claims>) {
-        let is_to_lead = matches!(self.standing().borrow().0, Standing::Leads(_));
+        let is_to_lead = matches!(self.standing(), Standing::Leads(_));
         let mut claims = self.claims.lock();
         if !is_to_lead && claims.get(&node).is_some_and(|claims| Arc::downgrade(claims).ptr_eq(these)) {
             claims.remove(&node);
@@ -545,7 +547,8 @@ impl Cluster {
     async fn gather_claims(&self) -> Claims {
         let until = tokio::time::Instant::now() + CLAIMING;
         let missing = || {
-            let nodes: Vec<u16> = self.detector.lock().claimants().chain([number_of(&self.own.0)]).collect();
+            let staying = self.links.speaking(STEPS_DOWN);
+            let nodes: Vec<u16> = self.detector.lock().claimants(&staying).chain([number_of(&self.own.0)]).collect();
             let claims = self.claims.lock();
             nodes.into_iter().find(|node| !claims.contains_key(node))
         };
@@ -598,7 +601,7 @@ impl Cluster {
     async fn watch(self: Arc<Self>) {
         let mut ticks = tokio::time::interval(BEAT);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut members, mut standing) = (self.journal.members(), self.standing());
+        let (mut members, mut view) = (self.journal.members(), self.view());
         // Some may be known from the log already.
         members.mark_changed();
         let (mut leaderless, mut told) = (0, Members::default());
@@ -607,11 +610,11 @@ impl Cluster {
             while tokio::select! {
                 _ = ticks.tick() => false,
                 // Who leads has to know that it is followed.
-                changed = standing.changed() => changed.is_ok(),
+                changed = view.changed() => changed.is_ok(),
             } {
                 self.beat(&stall);
             }
-            let is_leading = matches!(self.standing().borrow().0, Standing::Leads(_));
+            let is_leading = matches!(self.standing(), Standing::Leads(_));
             stall.look(self.log.commit_under_way().filter(|_| is_leading && told.voters().count() > 1));
             let now = self.now_ms();
             let changes = self.detector.lock().tick(is_leading, now);
@@ -631,7 +634,7 @@ impl Cluster {
                 let founder = (Node(number_of(&self.own.0)), &*label(&self.own.0, &self.own.1));
                 self.journal.tell(Letter::Found(Members::founding(self.process, &[founder])));
             }
-            leaderless = if self.standing().borrow().1.is_some() { 0 } else { leaderless + 1 };
+            leaderless = if self.leader().is_some() { 0 } else { leaderless + 1 };
             self.note_leaderless(leaderless);
             if members.has_changed().unwrap_or(false) {
                 let before = std::mem::replace(&mut told, members.borrow_and_update().clone());
@@ -643,6 +646,10 @@ impl Cluster {
             }
             if count.is_multiple_of(REPORT_BEATS) {
                 self.report();
+                if stall.is_stalled() {
+                    // This node will not hear that another one leads, and their heartbeats are answered.
+                    self.clients.cut_off();
+                }
             }
             if count.is_multiple_of(REPAIR_BEATS) {
                 self.log.resume_repair();
@@ -653,13 +660,12 @@ impl Cluster {
 
     /// Ends clients whose process is gone, and tells nodes of links that have failed here, until they answer.
     fn look_after_guests(&self, beats: u64) {
-        let Some(house) = self.house.get() else { return };
+        let Some(house) = self.house() else { return };
         let is_there =
             |node, process| process == self.process || self.detector.lock().process_of(node) == Some(process);
-        self.guests.abandoned(is_there).into_iter().for_each(&house.forget);
+        self.guests.abandoned(is_there).into_iter().for_each(|id| house.forget(id, "the node of the client is gone"));
         if beats.is_multiple_of(REPORT_BEATS) {
             self.links.nodes().into_iter().for_each(|node| self.links.tell_lost(node, &self.guests.lost(node)));
-            self.clients.note_lost(self.process, self.guests.lost(number_of(&self.own.0)));
         }
     }
 
@@ -680,7 +686,7 @@ impl Cluster {
     }
 
     fn is_to_lead(&self) -> bool {
-        matches!(self.standing().borrow().0, Standing::Leads(_)) && !self.is_forming(&self.journal.members().borrow())
+        matches!(self.standing(), Standing::Leads(_)) && !self.is_forming(&self.journal.members().borrow())
     }
 
     /// For the log, and for whoever asks this node anything meanwhile.
@@ -695,7 +701,7 @@ impl Cluster {
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
         let unheard =
             self.detector.lock().unheard_leader(number_of(&self.own.0)).and_then(|node| self.links.name_of(node));
-        let why = if self.is_damaged {
+        let why = if self.is_damaged() {
             "no node leads, and this one has not got all that the others had: it waits for them".to_owned()
         } else if let Some(awaited) = self.awaited() {
             format!(
@@ -722,8 +728,8 @@ impl Cluster {
             return;
         }
         let (now, past) = (self.now_ms(), Past::of(&self.log));
-        let leader = self.standing().borrow().1.map_or(0, |leader| leader.0);
-        let beat = Beat { past, leads: self.house.get().is_some(), leader, is_fresh: self.clients.are_fresh() };
+        let leader = self.leader().map_or(0, |leader| leader.0);
+        let beat = Beat { past, leads: self.house().is_some(), leader, is_fresh: self.clients.claim_nothing() };
         for node in self.links.nodes() {
             let echo = self.detector.lock().echo(node);
             self.links.beat(node, (now, echo), beat);
@@ -760,22 +766,50 @@ impl Cluster {
         })
     }
 
-    /// Returns when the process is to begin anew: another node leads, or what this one has is damaged.
+    /// Returns when this node has led and does not any more, until it has stepped down.
     pub(super) async fn deposed(&self) {
-        let (mut standing, mut anew) = (self.standing(), self.begins_anew.subscribe());
-        tokio::select! {
-            _ = standing.wait_for(|(standing, _)| *standing == Standing::Deposed) => {
-                tracing::warn!("this node does not lead any more: it begins anew");
-            }
-            _ = anew.wait_for(|anew| *anew) => {}
+        // Its sender lives as long as this.
+        let _ = self.view().wait_for(|view| view.standing == Standing::Deposed).await;
+    }
+
+    /// Returns when a node that has not stepped down yet is elected again: all clients wait for it then.
+    pub(super) async fn reelected(&self) {
+        let own = Some(Node(number_of(&self.own.0)));
+        let _ = self.view().wait_for(|view| view.standing == Standing::Deposed && view.leader == own).await;
+    }
+
+    /// Returns when the process is to begin anew: it gives up its data, or cannot go on with them.
+    pub(super) async fn begins_anew(&self) {
+        let _ = self.begins_anew.subscribe().wait_for(|anew| *anew).await;
+    }
+
+    /// Whether a node whose broker ends cannot just follow.
+    pub(super) fn has_to_begin_anew(&self) -> bool {
+        // It tells brokers apart by their processes, and would take the next one of this process for the one that its clients know.
+        let earlier = self.links.nodes().into_iter().find(|node| self.links.is_before(*node, STEPS_DOWN));
+        if let Some(node) = earlier.map(|node| self.name_of(Node(node))) {
+            tracing::warn!(
+                node,
+                "this node does not lead any more: it begins anew, as another one is of an earlier release"
+            );
         }
+        earlier.is_some() || *self.begins_anew.borrow()
+    }
+
+    /// Nothing is left of the broker of a node that was deposed: it may have another one.
+    pub(super) fn step_down(&self) {
+        // Nodes say anew what their clients have for each term.
+        self.claims.lock().clear();
+        self.taken.lock().clear();
+        *self.has_begun.lock() = false;
+        self.journal.step_down();
     }
 
     /// Tells the others how this one is.
     fn report(&self) {
         let _alone = self.reporting.lock();
         let report = self.own_report();
-        if self.house.get().is_none() {
+        if self.house().is_none() {
             self.observer.tell_alarms(&report);
             if report.facts.memory_alarm {
                 super::alarms::release_memory(&self.others);
@@ -788,7 +822,7 @@ impl Cluster {
 
     /// The names of the cluster, as the node says that leads.
     fn leaders_names(&self) -> Option<(String, String)> {
-        let leader = self.standing().borrow().1?;
+        let leader = self.leader()?;
         self.reports.lock().get(&leader.0)?.0.cluster.clone()
     }
 
@@ -799,7 +833,7 @@ impl Cluster {
 
     fn own_report(&self) -> NodeReport {
         let position = self.position();
-        let cluster = self.house.get().map(|house| (house.names)());
+        let cluster = self.house().map(|house| house.management.cluster_names());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
         let live = self.log.usage().live;
@@ -824,13 +858,21 @@ impl Cluster {
     }
 
     /// What this node is, and who leads.
-    pub(super) fn standing(&self) -> watch::Receiver<(Standing, Option<Node>)> {
-        self.journal.standing()
+    fn view(&self) -> watch::Receiver<View> {
+        self.journal.view()
+    }
+
+    fn standing(&self) -> Standing {
+        self.view().borrow().standing
+    }
+
+    fn leader(&self) -> Option<Node> {
+        self.view().borrow().leader
     }
 
     /// All nodes that are known, by name.
     pub(super) fn nodes(&self) -> Vec<ClusterNode> {
-        let (members, (_, leader)) = (self.members(), *self.standing().borrow());
+        let (members, leader) = (self.members(), self.leader());
         let (alive, empty): (Vec<u16>, Vec<u16>) = {
             let detector = self.detector.lock();
             (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
@@ -875,21 +917,34 @@ impl Cluster {
         &self.observer
     }
 
-    /// Lets clients in that come from other nodes.
+    /// Lets the clients of all nodes in.
     pub(super) fn open(self: &Arc<Self>, house: House) {
-        let _ = self.house.set(house);
-        self.others.spawn(Arc::clone(self).oversee());
+        let house = Arc::new(house);
+        self.has_led.store(true, Ordering::Relaxed);
+        self.house.send_replace(Some(Arc::clone(&house)));
+        house.shared.tasks.spawn(Arc::clone(self).oversee(Arc::clone(&house)));
     }
 
-    /// Closes the connections that this node took while it followed, each with a word: it stops.
+    /// Lets nobody in any more, and tells nobody to go on here.
+    pub(super) fn close(&self) {
+        self.house.send_replace(None);
+        self.begun.send_replace(None);
+    }
+
+    /// Closes the connections of this node's clients, each with a word: it stops.
     pub(super) async fn end_clients(&self) {
-        self.clients.end().await;
+        self.clients.end("broker forced connection closure with reason 'shutdown'", LEAVING).await;
+    }
+
+    /// The same when it begins anew.
+    pub(super) async fn see_clients_off(&self) {
+        self.clients.end("this node begins anew: connect again", SEEING_OFF).await;
     }
 
     /// This node stops while it follows.
     pub(super) async fn end(&self, config: &Config) -> Result<Ended, ServerError> {
         self.end_clients().await;
-        self.journal.end().map_err(|error| failed(config, error))?;
+        self.journal.end().map_err(|error| failed_log(config, error))?;
         tracing::info!("stopped");
         Ok(Ended::Stopped)
     }
@@ -908,8 +963,4 @@ impl Cluster {
             }
         }
     }
-}
-
-fn failed(config: &Config, error: LogError) -> ServerError {
-    ServerError::Log { path: config.node.data_dir.clone(), error }
 }

@@ -20,14 +20,13 @@ use crate::management::{NodeReport, Order, Reloaded, ServiceState};
 use crate::protocol::amqp091::AmqpSettings;
 use crate::protocol::streams::StreamSettings;
 
-use super::super::admission::Place;
 use super::super::authentication::Authentication;
 use super::super::clock::Clock;
+use super::super::http::Caller;
 use super::super::listening::Sockets;
 use super::super::patience::Impatient;
 use super::super::scrubber::Scrubber;
 use super::super::signals::{self, Reason};
-use super::super::stream::Stream;
 use super::super::tls::Certificates;
 use super::super::{Adjustments, ServerError, advertising, http, process, reload, settings};
 use super::Cluster;
@@ -35,26 +34,25 @@ use super::Cluster;
 /// How long a scraper may take to send its request's head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module's documentation.
+/// See the module's documentation. While the node leads, its broker shares the configuration, the adjustments and the sockets.
 pub(in crate::server) struct Observer {
     clock: Clock,
     pub(in crate::server) started_ms: u64,
     pub(in crate::server) authentication: Authentication,
     /// Without the limits that operators have set: a reload would take those for changes of the files.
-    loaded: Mutex<Loaded>,
-    /// Also while the node leads.
+    pub(in crate::server) loaded: Arc<Mutex<Loaded>>,
     pub(in crate::server) adjustments: Arc<Mutex<Adjustments>>,
     logging: Arc<Logging>,
     certificates: Certificates,
     /// For connections that are new.
-    pub(super) amqp: ArcSwap<AmqpSettings>,
+    pub(in crate::server) amqp: Arc<ArcSwap<AmqpSettings>>,
     pub(super) streams: Arc<StreamSettings>,
     pub(in crate::server) scrubber: Arc<Scrubber>,
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
     /// Bytes, as of the last report.
     disk_limit: AtomicU64,
-    pub(super) sockets: Sockets,
+    pub(in crate::server) sockets: Arc<Sockets>,
 }
 
 impl Observer {
@@ -71,16 +69,16 @@ impl Observer {
             clock,
             started_ms,
             authentication: Authentication::open(&loaded.config, clock)?,
-            loaded: Mutex::new(loaded.clone()),
+            loaded: Arc::new(Mutex::new(loaded.clone())),
             adjustments: Arc::clone(adjustments),
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
-            amqp: ArcSwap::from_pointee(settings::amqp(&loaded.config)),
+            amqp: Arc::new(ArcSwap::from_pointee(settings::amqp(&loaded.config))),
             streams: Arc::new(settings::streams(&loaded.config)),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
             alarms: Mutex::default(),
             disk_limit: AtomicU64::new(0),
-            sockets: Sockets::new(service),
+            sockets: Arc::new(Sockets::new(service)),
         })
     }
 
@@ -132,7 +130,7 @@ impl Observer {
         }
     }
 
-    pub(super) fn clock(&self) -> Clock {
+    pub(in crate::server) fn clock(&self) -> Clock {
         self.clock
     }
 
@@ -193,8 +191,8 @@ impl Observer {
 }
 
 /// Answers a scraper with the metrics of this node, until it leads and has others.
-pub(super) async fn serve_metrics(cluster: &Cluster, socket: Stream, place: &Place) {
-    let mut begun = cluster.begun.subscribe();
+pub(super) async fn serve_metrics(cluster: &Cluster, Caller { socket, place, .. }: Caller) {
+    let mut house = cluster.house.subscribe();
     let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
         let is_known = request.method() == Method::GET && request.uri().path().starts_with("/metrics");
         let body = if is_known { cluster.observer.metrics(cluster) } else { String::new() };
@@ -209,6 +207,6 @@ pub(super) async fn serve_metrics(cluster: &Cluster, socket: Stream, place: &Pla
     tokio::select! {
         _ = connection => {}
         () = place.is_taken() => {}
-        _ = begun.wait_for(Option::is_some) => {}
+        _ = house.wait_for(Option::is_some) => {}
     }
 }

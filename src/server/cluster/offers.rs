@@ -36,7 +36,7 @@ impl Cluster {
     /// Until another node that leads has answered.
     async fn offer(&self, files: &[DefinitionsFile]) -> Result<(), String> {
         for attempt in 0.. {
-            let leader = self.standing().borrow().1;
+            let leader = self.leader();
             if leader.is_some_and(|leader| self.links.is_before(leader.0, OFFERS)) {
                 return Err("the node that leads is of an earlier release".to_owned());
             }
@@ -60,7 +60,7 @@ impl Cluster {
 }
 
 /// Has the files of another node imported, which was started so long ago, and answers it.
-pub(in crate::server) async fn take_definitions<F: Future<Output = Result<(), String>>>(
+pub(super) async fn take_definitions<F: Future<Output = Result<(), String>>>(
     mut stream: Stream,
     import: impl FnOnce(Vec<DefinitionsFile>, Duration) -> F,
 ) {

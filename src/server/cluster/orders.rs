@@ -89,7 +89,7 @@ impl TargetNode for Follower {
 
 pub(super) const TOO_LATE: &str = "this node has just begun to lead: ask again";
 
-/// Once a node is to lead its broker has the sockets and the limits, and the observer would change nothing.
+/// Once a node is to lead its broker has the limits, and the observer would not change those.
 pub(super) fn is_too_late(cluster: &Cluster, order: &Order) -> bool {
     cluster.is_to_lead() && *order != Order::Stop
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::model::front_end::FrontEnd;
-use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId};
+use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::protocol::{amqp091, streams};
 
@@ -11,12 +11,18 @@ use super::super::advertising;
 use super::super::opening::Opened;
 use super::Cluster;
 
-/// A front end whose broker is that of another node.
+/// A front end whose broker is that of whichever node leads.
 pub(super) trait Relayed: FrontEnd + Send + 'static {
     const PROTOCOL: Protocol;
 
-    /// For a connection that has just been accepted; `seed` makes its generated names.
-    fn begin(cluster: &Cluster, opened: &Opened, id: ConnectionId, seed: u64, record: &Arc<ConnectionRecord>) -> Self;
+    /// For a connection that was accepted at that time; `seed` makes its generated names.
+    fn begin(
+        cluster: &Cluster,
+        client: &(Timestamp, Opened),
+        id: ConnectionId,
+        seed: u64,
+        record: &Arc<ConnectionRecord>,
+    ) -> Self;
 
     /// Whether what the client says next can be handled although no broker takes requests.
     fn is_on_its_own(&self) -> bool;
@@ -31,8 +37,14 @@ pub(super) trait Relayed: FrontEnd + Send + 'static {
 impl Relayed for amqp091::Connection {
     const PROTOCOL: Protocol = Protocol::Amqp091;
 
-    fn begin(cluster: &Cluster, opened: &Opened, id: ConnectionId, seed: u64, record: &Arc<ConnectionRecord>) -> Self {
-        let mut connection = Self::new(cluster.observer.amqp.load_full(), id, seed, cluster.clock.now());
+    fn begin(
+        cluster: &Cluster,
+        (accepted, opened): &(Timestamp, Opened),
+        id: ConnectionId,
+        seed: u64,
+        record: &Arc<ConnectionRecord>,
+    ) -> Self {
+        let mut connection = Self::new(cluster.observer.amqp.load_full(), id, seed, *accepted);
         opened.external.iter().for_each(|user| connection.offer_external(user.clone()));
         connection.with_record(record)
     }
@@ -53,10 +65,16 @@ impl Relayed for amqp091::Connection {
 impl Relayed for streams::Connection {
     const PROTOCOL: Protocol = Protocol::Stream;
 
-    fn begin(cluster: &Cluster, opened: &Opened, id: ConnectionId, _: u64, record: &Arc<ConnectionRecord>) -> Self {
+    fn begin(
+        cluster: &Cluster,
+        (accepted, opened): &(Timestamp, Opened),
+        id: ConnectionId,
+        _: u64,
+        record: &Arc<ConnectionRecord>,
+    ) -> Self {
         let settings = &cluster.observer.streams;
         let address = advertising::here(settings, &opened.link);
-        let mut connection = Self::new(Arc::clone(settings), id, address, cluster.clock.now());
+        let mut connection = Self::new(Arc::clone(settings), id, address, *accepted);
         opened.external.iter().for_each(|user| connection.offer_external(user.clone()));
         connection.with_record(record)
     }

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use crate::broker::Letter;
 use crate::management::{ClusterNode, NodeReport, Part};
-use crate::raft::{Node, Standing};
+use crate::raft::Node;
 
-use super::super::shards;
+use super::super::alarms::heed;
+use super::super::{Shared, shards};
 use super::hello::Purpose;
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
@@ -72,34 +73,33 @@ impl Cluster {
     /// Puts them in force.
     pub(super) fn heed_alarms(&self) {
         let _alone = self.heeding.lock();
-        self.house.get().into_iter().for_each(|house| (house.heed)(self.other_alarms()));
+        self.house().into_iter().for_each(|house| heed(&house.shared, self.other_alarms()));
     }
 
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
-    pub(super) async fn oversee(self: Arc<Self>) {
-        let Some(house) = self.house.get() else { return };
+    pub(super) async fn oversee(self: Arc<Self>, house: Arc<House>) {
         let (mut drained, mut was_short, mut alone_short) = (0_u32, false, 0);
         // Looks since the disks of the others have blocked publishers.
         let mut relieved = ALONE_SHORT;
         loop {
             tokio::time::sleep(OVERSIGHT).await;
             let nodes = self.nodes();
-            (house.advertise)(&nodes);
+            house.advertise(&nodes);
             self.heed_alarms();
             // Not at the first look: who has asked for it gets an answer before.
             drained = if self.observer.adjustments.lock().service.drained { drained.saturating_add(1) } else { 0 };
-            let is_drained = drained > 1 && ((house.is_drained)() || drained > DRAINING);
-            let is_short = std::mem::replace(&mut was_short, (house.is_short)()) && was_short;
+            let is_drained = drained > 1 && (house.is_drained() || drained > DRAINING);
+            let is_short = std::mem::replace(&mut was_short, house.shared.alarms.is_own_disk_short()) && was_short;
             alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
             relieved = if alarms(&nodes).disk { 0 } else { ALONE_SHORT.min(relieved + 1) };
             let Some((heir, report)) = heir(&nodes) else { continue };
             // Disks that are alike run short together, and have room again within moments of each other: the lead would go round, and
-            // each time cost clients their connections.
+            // each time keep all clients waiting.
             let is_better = has_ample_space(report) && relieved == ALONE_SHORT;
             let is_short = is_short && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or cannot be read"
-            } else if is_drained && !report.service.drained && !house.broker.is_stopping() {
+            } else if is_drained && !report.service.drained && !house.shared.broker.is_stopping() {
                 "this node is under maintenance"
             } else {
                 continue;
@@ -124,7 +124,8 @@ impl Cluster {
     /// Lets a node lead, with all that was done here: deliveries and acknowledgements are written lazily, and nothing is proposed
     /// during a transfer. Whether this one leads no more; otherwise it goes on, unless it stops.
     pub(super) async fn give_way(&self, heir: Node) -> bool {
-        let Some(House { broker, clock, .. }) = self.house.get() else { return false };
+        let Some(house) = self.house() else { return false };
+        let Shared { broker, clock, .. } = &*house.shared;
         shards::wind_down(broker, *clock).await;
         broker.pause();
         let (written, ()) = tokio::join!(
@@ -150,11 +151,10 @@ impl Cluster {
     }
 
     async fn is_deposed_within(&self, time: Duration) -> bool {
-        let mut standing = self.standing();
-        tokio::time::timeout(time, standing.wait_for(|(standing, _)| *standing == Standing::Deposed)).await.is_ok()
+        tokio::time::timeout(time, self.deposed()).await.is_ok()
     }
 
-    /// Has the node with that name lead, once whoever wants that has an answer and the clients of this one are told.
+    /// Has the node with that name lead, once whoever wants that has an answer.
     ///
     /// # Errors
     ///
@@ -164,21 +164,21 @@ impl Cluster {
         if let Some(objection) = found.as_ref().map_or(Some("is not known"), objection) {
             return Err(format!("{name} cannot lead, it {objection}"));
         }
-        // What is known of it is a second old, and clients are not to be sent away for nothing.
+        // What is known of it is a second old, and clients are not to wait for nothing.
         if let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await {
             return Err(format!("{name} cannot lead, it does not answer: {error}"));
         }
-        match &mut *self.chosen.lock() {
+        let house = self.house_for(None)?;
+        match &mut *house.chosen.lock() {
             Some(chosen) if chosen == name => return Ok(()),
             Some(chosen) => return Err(format!("{chosen} is about to lead: somebody has asked for that")),
             chosen => *chosen = Some(name.to_owned()),
         }
         tracing::warn!(node = name, "an operator wants another node to lead");
-        tokio::spawn(async move {
-            self.house.get().into_iter().for_each(|house| (house.dismiss)());
+        Arc::clone(&house.shared).tasks.spawn(async move {
             tokio::time::sleep(OVERSIGHT).await;
             if !self.give_way(Node(heir)).await {
-                tracing::warn!(node = self.chosen.lock().take(), "the node that was chosen has not taken over");
+                tracing::warn!(node = house.chosen.lock().take(), "the node that was chosen has not taken over");
             }
         });
         Ok(())

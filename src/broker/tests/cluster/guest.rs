@@ -15,6 +15,7 @@ use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::stream::StreamAnswer;
 use crate::queue::stream::{chunks_for, messages_for};
+use crate::raft::{Standing, View};
 use crate::relay::RemoteSession;
 
 /// Beats that a client waits until somebody leads.
@@ -41,7 +42,7 @@ pub(super) struct Guest {
     pub(super) streamer: Option<Streamer>,
     session: RemoteSession,
     line: Option<Rc<RefCell<Line>>>,
-    /// The machine and the life of the process that it has spoken with last.
+    /// The machine and the life of the process that it has spoken with last; its client has the term.
     host: (usize, u64),
     /// The beat until which it waits for a line.
     patience: Option<u64>,
@@ -173,11 +174,10 @@ impl World {
         if guest.line.is_none() && guest.client.term > 0 {
             guest.client.is_closed |= *guest.patience.get_or_insert(self.beat + PATIENCE) <= self.beat;
         }
-        // The client of a node that has led ends with its process.
-        if let Some(leader) = self.process(at).standing.1.map(place)
-            && self.process(at).guest_at(door).host.1 != self.process(at).life
+        let (View { leader, term, .. }, guest) = (self.process(at).view, self.process(at).guest_at(door));
+        if let Some(leader) = leader.map(place)
             && self.are_linked(at, leader)
-            && self.process(at).guest_at(door).host.1 != self.process(leader).life
+            && (guest.host.1 != self.process(leader).life || guest.client.term < term)
         {
             self.move_to(at, door, leader);
         }
@@ -226,6 +226,9 @@ impl World {
         guest.part(&mut self.oracle);
         let Guest { client, session, .. } = self.process(at).guest_at(door);
         let (id, former_term) = (client.id, client.term);
+        if self.process(leader).view.standing == Standing::Deposed {
+            return;
+        }
         let Some(house) = self.house(leader) else {
             let claim = session.claim(former_term, client.deliveries()).filter(|_| former_term > 0);
             self.process_mut(leader).claims.insert((at, door), claim);
@@ -242,6 +245,12 @@ impl World {
         watch(0, &(self.beat, at, id, "goes on with", leader));
         let (term, host, line) = (house.term, (leader, self.process(leader).life), Rc::default());
         let (now, there) = (self.machines[at].now, self.machines[leader].now);
+        if self.process(at).guest_at(door).host.1 == self.process(at).life {
+            self.oracle.tally.note(Seen::OutlivedOwnBroker);
+        }
+        if self.process(at).guest_at(door).host == host {
+            self.oracle.tally.note(Seen::MetProcessAgain);
+        }
         let client = (id, former_term, self.mutation.relay());
         self.process_mut(leader).house.as_mut().unwrap().host((at, door), client, Rc::clone(&line), there);
         let (guest, mut events) = (self.machines[at].process.as_mut().unwrap().guest_mut(door), Vec::new());

@@ -37,7 +37,7 @@ pub(super) struct House {
     hosted: Vec<Hosted>,
 }
 
-/// A client of the node that leads.
+/// A client that speaks with the broker directly, as the management API does, and ends with it.
 pub(super) struct Resident {
     pub(super) client: Client,
     connection: Connection,
@@ -127,6 +127,12 @@ impl House {
         self.hosted.push(Hosted { at, line, client, connection });
     }
 
+    /// It ends while its process goes on.
+    pub(super) fn close(self, oracle: &mut Oracle) {
+        oracle.release(|holder| holder == self.resident.client.id);
+        self.hosted.iter().for_each(|hosted| hosted.line.borrow_mut().is_cut = true);
+    }
+
     /// Its own client goes without a word, and another one comes.
     pub(super) fn change_resident(&mut self, oracle: &mut Oracle, now: Timestamp) {
         oracle.release(|holder| holder == self.resident.client.id);
@@ -156,7 +162,7 @@ impl World {
             return;
         }
         let mut claims = Claims { continues: true, connections: process.claims.values().flatten().cloned().collect() };
-        watch(0, &(self.beat, at, process.standing.0, &claims.connections));
+        watch(0, &(self.beat, at, process.view.standing, &claims.connections));
         self.mutation.change_claims(&mut claims);
         let settings =
             BrokerSettings { memory_budget: 20_000, connections: process.numbers.clone(), ..settings(shards) };
@@ -177,7 +183,7 @@ impl World {
         let (term, known) = (broker.term(), broker.awaited());
         let resident = Resident::new(&broker, term);
         let process = self.process_mut(at);
-        process.claiming = None;
+        (process.claiming, process.has_led) = (None, true);
         process.house = Some(House { broker, term, beginning, age: None, known, resident, hosted: Vec::new() });
         if term == self.oracle.latest_term() {
             self.take_stock(at);

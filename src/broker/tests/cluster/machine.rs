@@ -16,7 +16,7 @@ use crate::log::memory::MemoryDisk;
 use crate::log::{Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Writer};
 use crate::model::claim::Claim;
 use crate::model::ids::{ConnectionNumbers, Timestamp};
-use crate::raft::{ALL, Errand, Members, Node, Past, Replica, Standing, check_peers};
+use crate::raft::{ALL, Errand, Members, Past, Replica, Standing, View, check_peers};
 
 #[derive(Default)]
 pub(super) struct Machine {
@@ -61,7 +61,7 @@ pub(super) struct Process {
     neighbours: Neighbours,
     pub(super) journal: Arc<Journal>,
     errands: Arc<Mutex<Vec<Errand>>>,
-    pub(super) standing: (Standing, Option<Node>),
+    pub(super) view: View,
     pub(super) peers: Vec<Peer>,
     pub(super) numbers: ConnectionNumbers,
     /// It gives up its data as soon as another one leads.
@@ -75,6 +75,9 @@ pub(super) struct Process {
     /// It is to lead, and waits for claims until this beat.
     pub(super) claiming: Option<u64>,
     pub(super) house: Option<House>,
+    pub(super) has_led: bool,
+    /// It was deposed, and its broker is not gone before this beat.
+    retiring: Option<u64>,
     pub(super) guest: Guest,
     pub(super) stream_guest: Option<Guest>,
 }
@@ -95,13 +98,13 @@ impl Machine {
 
 impl std::fmt::Debug for Machine {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Some(Process { log, standing, guest, stream_guest, house, is_damaged, .. }) = &self.process else {
+        let Some(Process { log, view, guest, stream_guest, house, is_damaged, .. }) = &self.process else {
             return write!(formatter, "down");
         };
         let group = log.group(ALL).map(|it| (it.promise.term, it.base.index, it.commit, it.last, it.is_broken));
         let members: Vec<_> = self.drive.members.iter().map(|(it, role)| (place(it.node), it.since, role)).collect();
         let is_rotten = self.drive.is_rotten;
-        writeln!(formatter, "{standing:?}, {group:?}, {members:?}, rotten {is_rotten}, damaged {is_damaged}")?;
+        writeln!(formatter, "{view:?}, {group:?}, {members:?}, rotten {is_rotten}, damaged {is_damaged}")?;
         stream_guest.iter().try_for_each(|guest| writeln!(formatter, "  {:?}", guest.streamer))?;
         write!(formatter, "  {:?}\n  {:?}", guest.client, house.as_ref().map(|house| &house.resident.client))
     }
@@ -123,7 +126,7 @@ impl Process {
 
     /// In which it leads, as far as it knows.
     pub(super) fn term(&self) -> Option<u64> {
-        if let Standing::Leads(term) = self.standing.0 { Some(term) } else { None }
+        if let Standing::Leads(term) = self.view.standing { Some(term) } else { None }
     }
 }
 
@@ -157,6 +160,7 @@ impl World {
         if !self.is_awake(at) {
             return;
         }
+        self.step_down_if_due(at);
         self.detect(at);
         let process = self.process(at);
         process.log.set_copies(self.copies(at));
@@ -241,7 +245,7 @@ impl World {
             Some(house) => house.broker.write_log(),
             None => process.journal.follow(),
         };
-        process.standing = *process.journal.standing().borrow();
+        process.view = *process.journal.view().borrow();
         process.wants_care |= process.log.wants_maintenance();
         if !matches!(written, Ok(false)) {
             self.compare_log(at);
@@ -341,7 +345,7 @@ impl World {
             log,
             journal,
             errands,
-            standing: (Standing::Follows, None),
+            view: View::default(),
             peers: vec![Peer::default(); self.machines.len()],
             guest: Guest::new(numbers.next(), Door::Amqp),
             stream_guest: self.doors.contains(&Door::Streams).then(|| Guest::new(numbers.next(), Door::Streams)),
@@ -352,6 +356,8 @@ impl World {
             claims: BTreeMap::new(),
             claiming: None,
             house: None,
+            has_led: false,
+            retiring: None,
         });
         self.compare_log(at);
         Ok(())
@@ -385,7 +391,7 @@ impl World {
 
     fn is_forming(&self, at: usize) -> bool {
         let members = &self.machines[at].drive.members;
-        members.id() == self.process(at).life && members.voters().count() < self.founders
+        members.id() == self.process(at).life && !self.process(at).has_led && members.voters().count() < self.founders
     }
 
     fn run_errands(&mut self, at: usize) -> Result<(), CommitError> {
@@ -395,11 +401,11 @@ impl World {
             match errand {
                 Errand::Send(frame) => self.send(at, &frame),
                 Errand::Ask(question) => {
-                    let Process { log, journal, standing, .. } = self.process(at);
+                    let Process { log, journal, view, .. } = self.process(at);
                     let asked =
                         question.ask_for(log, self.piece_bytes).map(|answer| journal.tell(Letter::Answer(answer)));
                     outcome = outcome.and(asked);
-                    if standing.1 != Some(node(at)) {
+                    if view.leader != Some(node(at)) {
                         self.machines[at].drive.filling = log.group(ALL).map(|group| group.last);
                     }
                 }
@@ -409,8 +415,8 @@ impl World {
     }
 
     fn look_at_standing(&mut self, at: usize) {
-        let Process { standing, life, .. } = *self.process(at);
-        match standing {
+        let Process { view, life, .. } = *self.process(at);
+        match (view.standing, view.leader) {
             (Standing::Follows, leader) if leader == Some(node(at)) => {}
             (Standing::Follows, _) => self.process_mut(at).claims.clear(),
             (Standing::Leads(term), _) => {
@@ -419,7 +425,32 @@ impl World {
                     self.process_mut(at).claiming = Some(self.beat + 3);
                 }
             }
-            (Standing::Deposed, _) => self.end(at, End::Kill),
+            (Standing::Deposed, _) if self.begins_anew => self.end(at, End::Kill),
+            (Standing::Deposed, _) => self.retire(at),
+        }
+    }
+
+    /// The broker of a node that was deposed says nothing more. It is gone at once, or after some beats in which its node may be elected again.
+    fn retire(&mut self, at: usize) {
+        let until = self.beat + self.dice.pick(&[0, 0, 2, 10]);
+        let process = self.machines[at].process.as_mut().unwrap();
+        process.retiring.get_or_insert(until);
+        if let Some(house) = process.house.take() {
+            watch(0, &(self.beat, at, "is deposed"));
+            house.close(&mut self.oracle);
+        }
+        self.step_down_if_due(at);
+    }
+
+    fn step_down_if_due(&mut self, at: usize) {
+        let (beat, process) = (self.beat, self.process_mut(at));
+        if process.retiring.take_if(|until| *until <= beat).is_some() {
+            process.claims.clear();
+            process.journal.step_down();
+            process.view = *process.journal.view().borrow();
+            let is_reelected = process.term().is_some();
+            self.oracle.tally.note(Seen::SteppedDown { is_reelected });
+            self.look_at_standing(at);
         }
     }
 

@@ -55,6 +55,8 @@ struct World {
     piece_bytes: usize,
     /// How often the power fails at a node that has lost its disk, soon after it has got something.
     relapses: u8,
+    /// The process of a node that is deposed ends, as it does beside nodes of earlier releases.
+    begins_anew: bool,
     machines: Vec<Machine>,
     /// So many of them begin the cluster.
     founders: usize,
@@ -118,6 +120,7 @@ impl World {
             },
             piece_bytes: 1 << 20,
             relapses: 0,
+            begins_anew: false,
             machines,
             founders,
             network: Network::default(),
@@ -190,6 +193,7 @@ fn run_with(seed: u64, doors: &'static [Door], mutation: Mutation) -> Tally {
     if matches!(seed % 10, 4 | 5 | 8) {
         world.relapses = 2;
     }
+    world.begins_anew = seed.is_multiple_of(7);
     if world.dice.one_in(4) {
         world.be_alone();
     }

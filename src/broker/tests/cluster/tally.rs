@@ -20,6 +20,13 @@ pub(super) enum Seen {
     ClientLostNode,
     ClientTurnedAway,
     Leader,
+    /// A node that was deposed went on in its process; it may have been elected again before its broker was gone.
+    SteppedDown {
+        is_reelected: bool,
+    },
+    /// A client went on after the broker of its own node, or with a second broker of the same process.
+    OutlivedOwnBroker,
+    MetProcessAgain,
     DiedWriting,
     NoSpace,
     GaveUpData,
@@ -77,10 +84,11 @@ impl Tally {
         all.extend([Seen::NoSpace, Seen::GaveUpData, Seen::FilledFromSegments, Seen::ComparedLogs, Seen::Filed]);
         all.extend([Kind::Classic, Kind::Quorum].map(Seen::Redelivered));
         all.extend([Seen::Across(Across::Question), Seen::ReplicaLacked, Seen::LostDiskInDisagreement, Seen::Repaired]);
+        all.extend([Seen::OutlivedOwnBroker, Seen::MetProcessAgain]);
         all.extend([Door::Amqp, Door::Streams].map(Seen::ReadReplica));
         for is_so in [false, true] {
             all.extend([Across::Append { is_named: is_so }, Across::Reader { is_member: is_so }].map(Seen::Across));
-            all.push(Seen::Turn { is_active: is_so });
+            all.extend([Seen::Turn { is_active: is_so }, Seen::SteppedDown { is_reelected: is_so }]);
         }
         all.extend(Fault::ALL.map(Seen::Fault));
         for kind in Kind::ALL {

@@ -1,0 +1,102 @@
+//! The end of a broker whose node was deposed. It may have done much that is never committed, so nothing of it is used again: should the
+//! node lead once more, another broker begins with what the log has. That is allowed only when nobody has this one any more, who could
+//! still submit something in its name.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::log::LogError;
+use crate::management::Management;
+
+use super::{Shared, alarms, management};
+
+/// Between two looks at whether its threads have come to the end of the step that they are in.
+const LOOK: Duration = Duration::from_millis(2);
+
+/// See the module's documentation.
+pub(super) struct Retirement {
+    shared: Arc<Shared>,
+    /// None if it had not come so far.
+    management: Option<Arc<Management>>,
+    writer: JoinHandle<()>,
+    failure: mpsc::Receiver<LogError>,
+}
+
+impl Retirement {
+    /// Of a broker with the task that writes its log, and the failures of that and of its threads.
+    pub(super) fn of(
+        shared: Arc<Shared>,
+        management: Option<Arc<Management>>,
+        writer: JoinHandle<()>,
+        failure: mpsc::Receiver<LogError>,
+    ) -> Self {
+        Self { shared, management, writer, failure }
+    }
+
+    /// Has it say nothing more, and tells all its tasks and threads to end.
+    pub(super) fn begin(&self) {
+        let Shared { broker, is_deposed, written, care, tasks, .. } = &*self.shared;
+        is_deposed.store(true, Ordering::Release);
+        written.store(true, Ordering::Release);
+        tasks.end();
+        self.writer.abort();
+        broker.stop_loads();
+        care.want();
+    }
+
+    /// Returns when somebody else may write the log.
+    ///
+    /// # Errors
+    ///
+    /// Nobody may: its last write has failed.
+    pub(super) async fn hand_over_log(&mut self) -> Result<(), LogError> {
+        // Ended or aborted, it does not run.
+        let _ = (&mut self.writer).await;
+        self.failure.try_recv().map_or(Ok(()), Err)
+    }
+
+    /// Waits until nobody has the broker, and gives its memory back, also that of the threads for `http`.
+    ///
+    /// # Errors
+    ///
+    /// What has made one of its threads fail.
+    pub(super) async fn end(self, http: Handle) -> Result<(), LogError> {
+        let Self { shared, management, mut failure, .. } = self;
+        let alone = async {
+            if let Some(management) = management {
+                let management = sole(management).await;
+                // The next one opens the same file.
+                let _ = spawn_blocking(move || management::stop(&management)).await;
+            }
+            let broker = sole(shared).await.broker;
+            sole(broker).await
+        };
+        let broker = tokio::select! {
+            Some(error) = failure.recv() => return Err(error),
+            broker = alone => broker,
+        };
+        let runtimes = [Handle::current(), http];
+        spawn_blocking(move || {
+            drop(broker);
+            warren_allocator::release();
+            runtimes.iter().for_each(alarms::release_memory);
+        });
+        failure.try_recv().map_or(Ok(()), Err)
+    }
+}
+
+/// Waits until nobody else has it.
+async fn sole<T>(mut shared: Arc<T>) -> Box<T> {
+    loop {
+        shared = match Arc::try_unwrap(shared) {
+            Ok(own) => return Box::new(own),
+            Err(shared) => shared,
+        };
+        tokio::time::sleep(LOOK).await;
+    }
+}
