@@ -22,7 +22,7 @@ use super::super::http::{Caller, Socket, WRITE_TIMEOUT};
 use super::super::opening::{Link, Opened};
 use super::super::patience::Impatient;
 use super::hello::{Guest, Purpose, RELAYED_STREAMS};
-use super::{Cluster, House, clients, leaderless, links, number_of, observer, passage};
+use super::{Cluster, House, client, leaderless, links, number_of, observer, passage};
 
 /// How long a request waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -45,9 +45,9 @@ impl Cluster {
     ) {
         let is_led_by_earlier = || self.leader().is_some_and(|leader| self.links.is_before(leader.0, RELAYED_STREAMS));
         drop(match protocol {
-            Protocol::Amqp091 => tokio::spawn(clients::serve::<Amqp>(self, client, place)),
+            Protocol::Amqp091 => tokio::spawn(client::serve::<Amqp>(self, client, place)),
             Protocol::Stream if is_led_by_earlier() => tokio::spawn(self.pass_bytes(client.1, place)),
-            Protocol::Stream => tokio::spawn(clients::serve::<Streams>(self, client, place)),
+            Protocol::Stream => tokio::spawn(client::serve::<Streams>(self, client, place)),
         });
     }
 

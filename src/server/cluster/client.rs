@@ -1,0 +1,697 @@
+//! One client of this node, as a task: it speaks its protocol here, and its requests and events cross a link to the broker that leads.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncWriteExt as _, Interest};
+use tokio::sync::watch;
+use tokio::time::{Instant, Sleep};
+
+use crate::model::front_end::Status;
+use crate::model::ids::{ConnectionId, Timestamp};
+use crate::model::narrow::narrow;
+use crate::model::output::Output;
+use crate::model::request::{Event, Request};
+use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
+use crate::queue::stream::{chunks_for, messages_for};
+use crate::relay::{PULSE_MS, RemoteSession};
+
+use super::super::admission::Place;
+use super::super::advertising;
+use super::super::clock::Clock;
+use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, facts, let_others_run, with_read_buffer};
+use super::super::opening::Opened;
+use super::super::stream::Stream;
+use super::Cluster;
+use super::clients::{Era, Outage, PATIENCE, REPORTING, find, report, within};
+use super::hello::{Guest, PULSES, RELAYED_STREAMS, STEPS_DOWN};
+use super::large::Room;
+use super::readers::Readers;
+use super::relayed::Relayed;
+
+/// How often a client waits so long again for a node that leads and has not let it in: that may have much to read first.
+const RENEWALS: u8 = 5;
+/// How long one waits for close-ok, once nothing more of it crosses; and how long its last words may take when it is gone.
+const CLOSING: Duration = Duration::from_secs(30);
+/// Listings show what a connection does after this time.
+const NEWS: Duration = Duration::from_secs(1);
+/// For each byte of such news the next ones wait so long: readers may say megabytes about themselves.
+const NEWS_PAUSE: Duration = Duration::from_micros(5);
+/// Once fewer bytes than this wait for the socket, the deliveries among them count as sent.
+const OUTPUT_LOW: usize = 64 * 1024;
+/// With so many the node that leads is not heard: what it has once for many channels would be here for each.
+const OUTPUT_MAX: usize = 8 * 1024 * 1024;
+/// How long a broken link is reported for a client that has ended. By then the other node has found out by itself.
+const REPORTING_MAX: Duration = Duration::from_secs(30);
+/// A link on which nothing comes for so long is broken.
+const SILENCE_MS: u64 = 3 * PULSE_MS;
+const NOBODY: &str = "no node of the cluster leads";
+const BROKEN: &str = "the connection between this node and the one that leads was broken";
+
+/// Looks for a way to the node that leads.
+type Finding = Pin<Box<dyn Future<Output = Stream> + Send>>;
+
+/// One client.
+struct Client<P> {
+    cluster: Arc<Cluster>,
+    clock: Clock,
+    guest: Guest,
+    stream: Stream,
+    protocol: P,
+    session: RemoteSession,
+    readers: Readers,
+    room: Room,
+    record: Arc<ConnectionRecord>,
+    place: Place,
+    /// To the node that leads.
+    link: Option<Stream>,
+    /// That node sends pulses on it.
+    has_pulses: bool,
+    /// When the link counts as broken unless something comes; none while it is not read.
+    link_deadline: Option<Timestamp>,
+    finding: Option<Finding>,
+    /// As the client has heard it last.
+    era: Era,
+    /// Its link has ended within that era. What is found then is that the same node leads, where it cannot go on.
+    is_broken_off: bool,
+    /// That node knows what the client has.
+    is_known: bool,
+    /// The term of the one that the client has spoken with last.
+    term: u64,
+    /// The client is not kept waiting longer.
+    patience: Option<Instant>,
+    renewals_left: u8,
+    news: Option<Instant>,
+    /// None are told before.
+    news_allowed: Instant,
+    timer: Pin<Box<Sleep>>,
+    requests: Vec<Request>,
+    events: Vec<Event>,
+    end_of_input: bool,
+    farewell: Option<Farewell>,
+    /// It waits for close-ok, and no node will say that all before it is kept: it is not told that all is well.
+    is_unheard: bool,
+}
+
+/// The node stops, and says so once it has taken what the client had sent before.
+struct Farewell {
+    text: &'static str,
+    /// When that is so unless more comes, and when it is said at the latest.
+    silent_at: Instant,
+    until: Instant,
+}
+
+/// What a client waits for.
+enum Wake {
+    Client,
+    Link,
+    Found(Stream),
+    Era,
+    Ending,
+    Outage,
+    Displaced,
+    Time,
+}
+
+/// Speaks with a client of this node, which was accepted at that time.
+pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp, Opened), place: Place) {
+    let Ok(seed) = getrandom::u64() else {
+        tracing::error!("no random numbers from the system: connection refused");
+        return;
+    };
+    let (clock, id) = (cluster.clock, cluster.clients.numbers().next());
+    let record = Arc::new(ConnectionRecord::default());
+    *record.facts.lock() = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&client.1.link, clock.now()) };
+    let protocol = P::begin(&cluster, &client, id, seed, &record);
+    let Opened { stream, link, .. } = client.1;
+    let guest = Guest {
+        seed: seed.rotate_left(32),
+        sends_receipts: true,
+        advertised: (P::PROTOCOL == Protocol::Stream).then(|| advertising::here(&cluster.observer.streams, &link)),
+        ..Guest::new(&link, id)
+    };
+    let client = Box::new(Client {
+        clock,
+        guest,
+        stream,
+        protocol,
+        session: RemoteSession::new(id).sharing(&cluster.clients.kept).with_record(&record),
+        readers: Readers::new(&cluster),
+        room: Room::new(&cluster.clients.large),
+        record,
+        place,
+        link: None,
+        has_pulses: false,
+        link_deadline: None,
+        finding: None,
+        era: Era::Between,
+        is_broken_off: false,
+        is_known: false,
+        term: 0,
+        patience: Some(Instant::now() + PATIENCE),
+        renewals_left: RENEWALS,
+        news: None,
+        news_allowed: Instant::now(),
+        timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+        requests: Vec::new(),
+        events: Vec::new(),
+        end_of_input: false,
+        farewell: None,
+        is_unheard: false,
+        cluster,
+    });
+    client.live(id).await;
+}
+
+impl<P: Relayed> Client<P> {
+    async fn live(mut self: Box<Self>, id: ConnectionId) {
+        self.cluster.clients.enter(id);
+        let mut ending = self.cluster.clients.ending.subscribe();
+        let outcome = self.run(&mut ending).await;
+        self.session.tell_news();
+        self.session.leave();
+        self.write_to_link();
+        // Before it is waited for: writing may find that the link has ended, which is counted once.
+        let link = self.link.take();
+        self.cluster.clients.leave(id, link.is_some());
+        let (peer, name) = (self.guest.peer, self.protocol.connection_name().unwrap_or_default());
+        let user = self.session.user().map_or("", |user| user.as_str());
+        match (self.protocol.take_reason(), &outcome) {
+            (Some(reason), _) => tracing::warn!(connection = id.0, %peer, user, name, reason, "connection closed"),
+            (None, Err(error)) => tracing::warn!(connection = id.0, %peer, user, name, %error, "connection lost"),
+            (None, Ok(())) => tracing::debug!(connection = id.0, %peer, user, name, "connection closed"),
+        }
+        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
+        let closed = async move {
+            match (outcome, end_of_input) {
+                (Ok(()), false) => stream.close().await,
+                (Ok(()), true) => stream.answer_close(),
+                (Err(_), _) => {}
+            }
+        };
+        let told = async {
+            let _listens = ending;
+            let is_untold = match link {
+                Some(link) => {
+                    !matches!(tokio::time::timeout(CLOSING, end_link(link, session.output())).await, Ok(Ok(())))
+                }
+                None => is_broken_off,
+            };
+            if is_untold && let Era::Of(leader) = era {
+                let reported = report(Arc::clone(&cluster), leader, guest);
+                tokio::spawn(within(Arc::clone(&cluster), era, tokio::time::timeout(REPORTING_MAX, reported)));
+            }
+        };
+        tokio::join!(Box::pin(closed), Box::pin(within(Arc::clone(&cluster), era, told)));
+    }
+
+    async fn run(&mut self, ending: &mut watch::Receiver<Option<&'static str>>) -> io::Result<()> {
+        let mut era = self.cluster.clients.era.subscribe();
+        let mut outage = self.cluster.clients.outage.subscribe();
+        era.mark_changed();
+        ending.mark_changed();
+        loop {
+            if self.has_referral() {
+                self.follow_referral().await;
+            }
+            self.take_leave_if_due();
+            let now = self.clock.now();
+            self.work(now);
+            if self.is_unheard {
+                return Err(io::Error::other(
+                    "no close-ok: it is not known whether all is kept that the client has sent",
+                ));
+            }
+            self.write()?;
+            self.readers.note_waiting(self.protocol.output().len() as u64);
+            if self.protocol.output().len() < OUTPUT_LOW {
+                self.protocol.return_credit(self.cluster.clients.credit_worth, &mut self.requests);
+                self.submit(now);
+            }
+            self.write_to_link();
+            if self.protocol.status() == Status::Closed || self.end_of_input {
+                return Ok(());
+            }
+            if self.takes_requests() && self.protocol.can_go_on() {
+                // Writing has made room, which nobody would tell.
+                let_others_run().await;
+                continue;
+            }
+            let wake = self.wait(&mut era, ending, &mut outage).await?;
+            match wake {
+                Wake::Client | Wake::Link => {
+                    let length = if matches!(wake, Wake::Client) { self.read()? } else { self.read_from_link() };
+                    // Others wait on this thread.
+                    if length >= FLOOD {
+                        let_others_run().await;
+                    }
+                }
+                Wake::Found(stream) => self.go_on_with(stream),
+                Wake::Era => {
+                    let era = *era.borrow_and_update();
+                    self.begin(era);
+                }
+                Wake::Ending => {
+                    let (silent_at, until) = (Instant::now() + LAST_SILENCE, Instant::now() + LAST_READS);
+                    self.farewell = ending.borrow_and_update().map(|text| Farewell { text, silent_at, until });
+                }
+                Wake::Outage => {
+                    let outage = outage.borrow_and_update().clone();
+                    self.heed(&outage);
+                }
+                Wake::Displaced => {
+                    return Err(io::Error::other("connection closed before its login: others need its place"));
+                }
+                Wake::Time if self.room.is_overdue(Instant::now()) => {
+                    return Err(io::Error::other("the client does not read a large message, and others need its room"));
+                }
+                Wake::Time => self.tick(),
+            }
+            if self.place.is_waiting() && self.session.is_logged_in() {
+                self.place.log_in();
+            }
+        }
+    }
+
+    fn takes_requests(&self) -> bool {
+        self.session.takes_requests() || self.protocol.is_alarmed() && self.session.takes_all_but_publishes()
+    }
+
+    /// Says farewell once the client is silent, or nothing more of it can be taken.
+    fn take_leave_if_due(&mut self) {
+        let is_held_up = !self.takes_requests() || self.protocol.can_go_on();
+        let Some(farewell) = &mut self.farewell else { return };
+        let now = Instant::now();
+        if is_held_up {
+            farewell.silent_at = now + LAST_SILENCE;
+        }
+        if self.link.is_none() || now >= farewell.silent_at.min(farewell.until) {
+            self.events.push(Event::Shutdown { text: farewell.text.to_owned() });
+            self.farewell = None;
+        }
+    }
+
+    /// Listings are to show soon what the connection has done.
+    fn note_news(&mut self) {
+        self.news.get_or_insert_with(|| Instant::now() + NEWS);
+    }
+
+    /// Whether a reader of a stream waits for this node, and the client has taken what it got before.
+    fn has_referral(&mut self) -> bool {
+        self.session.has_referral() && self.protocol.output().len() < OUTPUT_LOW
+    }
+
+    /// Delivers what this node has of what the next reader was referred to it for.
+    async fn follow_referral(&mut self) {
+        // It may find all in memory, again and again.
+        let_others_run().await;
+        let Some(referred) = self.session.take_referral() else { return };
+        let reader = (referred.stream, referred.consumer.serial);
+        let referral = &referred.referral;
+        if P::PROTOCOL == Protocol::Stream {
+            let read = self.readers.follow(reader, referral, |chunks| chunks_for(referral, chunks)).await;
+            self.readers.set_writing(read.1.bytes);
+            self.session.answer_referral_in_chunks(&referred, read, self.clock.now(), &mut self.events);
+        } else {
+            let read = self.readers.follow(reader, referral, |chunks| messages_for(&referred, chunks)).await;
+            self.readers.set_writing(read.1.bytes);
+            self.session.answer_referral(&referred, read, &mut self.events);
+        }
+    }
+
+    /// Handles events, and what was kept of the input, as far as the other node takes requests.
+    fn work(&mut self, now: Timestamp) {
+        loop {
+            for event in self.events.drain(..) {
+                let is_forced = matches!(event, Event::ForceClose { .. } | Event::Shutdown { .. });
+                self.is_unheard |= is_forced && self.protocol.is_ending() && !self.session.is_current();
+                self.protocol.handle(event, now, &mut self.requests);
+            }
+            self.protocol.flush(now, &mut self.requests);
+            self.submit(now);
+            if !self.takes_requests() || !self.protocol.can_go_on() {
+                break;
+            }
+            let input = self.protocol.go_on(now, &mut self.requests);
+            self.receive(&input, now);
+        }
+        if self.session.take_changed() {
+            self.news = Some(self.news_allowed);
+        }
+    }
+
+    fn receive(&mut self, input: &[u8], now: Timestamp) {
+        if !input.is_empty() {
+            let rest = self.protocol.receive(input, now, &mut self.requests);
+            self.protocol.keep_input(rest);
+        }
+        self.submit(now);
+    }
+
+    fn submit(&mut self, now: Timestamp) {
+        if self.requests.is_empty() {
+            return;
+        }
+        if self.requests.iter().any(|request| matches!(request, Request::OpenVhost(_))) {
+            // Who hears of the connection hears who it is.
+            self.session.tell_news();
+        }
+        self.session.submit(&mut self.requests, now);
+        self.note_news();
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let before = self.protocol.output().len();
+        if before == 0 {
+            return self.stream.flush();
+        }
+        self.note_news();
+        let stream = &mut self.stream;
+        let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
+        let left = self.protocol.output().len();
+        self.protocol.note_written(before - left);
+        self.record.traffic.add(TrafficNumber::Sent, (before - left) as u64);
+        self.record.traffic.add(TrafficNumber::SentCount, 1);
+        self.record.traffic.set(TrafficNumber::Pending, left as u64);
+        unless_blocked(outcome)
+    }
+
+    fn write_to_link(&mut self) {
+        loop {
+            let Some(link) = &mut self.link else { return };
+            let before = self.session.output().len();
+            let outcome = if before == 0 {
+                link.flush()
+            } else {
+                self.session.output().drain(|slices| link.try_write_vectored(slices))
+            };
+            if unless_blocked(outcome).is_err() {
+                return self.break_off();
+            }
+            if self.protocol.is_ending() && self.session.output().len() < before {
+                self.patience = Some(Instant::now() + CLOSING);
+            }
+            if !self.session.can_go_on() {
+                return;
+            }
+            self.session.go_on(self.clock.now());
+        }
+    }
+
+    /// How many bytes had arrived.
+    fn read(&mut self) -> io::Result<usize> {
+        let now = self.clock.now();
+        with_read_buffer(|buffer| match self.stream.try_read(buffer) {
+            Ok(0) => {
+                self.end_of_input = true;
+                Ok(0)
+            }
+            Ok(length) => {
+                self.record.traffic.add(TrafficNumber::Received, length as u64);
+                self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
+                self.receive(&buffer[..length], now);
+                self.note_news();
+                self.farewell.iter_mut().for_each(|farewell| farewell.silent_at = Instant::now() + LAST_SILENCE);
+                Ok(length)
+            }
+            Err(error) => unless_blocked(Err(error)).map(|()| 0),
+        })
+    }
+
+    /// How many bytes had arrived from the node that leads.
+    fn read_from_link(&mut self) -> usize {
+        let now = self.clock.now();
+        let Some(link) = &mut self.link else { return 0 };
+        let mut is_open = with_read_buffer(|buffer| match link.try_read(buffer) {
+            Ok(0) => None,
+            Ok(length) => self.session.receive(&buffer[..length], now, &mut self.events).ok().map(|()| length),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
+            Err(_) => None,
+        });
+        while is_open.is_some() && self.session.has_unheard() {
+            self.work(now);
+            is_open = self.session.receive(&[], now, &mut self.events).ok().and(is_open);
+        }
+        match is_open {
+            None => self.break_off(),
+            Some(0) => {}
+            Some(_) => self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS)),
+        }
+        is_open.unwrap_or_default()
+    }
+
+    /// The link has ended. The client waits for the next node that leads, unless the same one turns out to go on.
+    fn break_off(&mut self) {
+        self.part();
+        let Era::Of(leader) = self.era else { return };
+        let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
+        self.is_broken_off = true;
+        self.finding = Some(Box::pin(async move {
+            tokio::time::sleep(REPORTING).await;
+            report(cluster, leader, guest).await
+        }));
+    }
+
+    /// The node that led is gone, or its connection is: says what the client has.
+    fn part(&mut self) {
+        if self.link.take().is_none() {
+            return;
+        }
+        let now = self.clock.now();
+        self.work(now);
+        self.session.part(&mut self.events);
+        self.work(now);
+        let claim = self.session.claim(self.term, self.protocol.deliveries());
+        self.cluster.clients.part(ConnectionId(self.guest.connection), claim);
+        self.guest.resumes = true;
+        self.patience = Some(Instant::now() + PATIENCE);
+    }
+
+    fn heed(&mut self, outage: &Outage) {
+        match outage {
+            Outage::CutOff => self.part_for_good(),
+            Outage::Lost(by, clients) => {
+                let is_linked = self.link.is_some() && matches!(self.era, Era::Of(leader) if leader.process == *by);
+                if is_linked && clients.contains(&ConnectionId(self.guest.connection)) {
+                    self.break_off();
+                }
+            }
+        }
+    }
+
+    /// The client has waited long enough for the node that led. One that looks for a node has its own patience.
+    fn part_for_good(&mut self) {
+        if self.link.is_some() || self.is_broken_off {
+            self.part();
+            (self.patience, self.renewals_left) = (Some(Instant::now()), 0);
+            self.tick();
+        }
+    }
+
+    /// Another node leads, or nobody does.
+    fn begin(&mut self, era: Era) {
+        match era {
+            Era::Between => {
+                // What the old one said last is true.
+                while self.read_from_link() > 0 {}
+                self.part();
+                self.finding = None;
+                self.patience = Some(Instant::now() + PATIENCE);
+            }
+            Era::Of(leader) => {
+                // Not of the era before, if nobody has seen its end.
+                if self.link.is_some() {
+                    self.part();
+                }
+                let id = ConnectionId(self.guest.connection);
+                self.is_known = self.cluster.clients.is_known(id);
+                self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.guest.clone())));
+            }
+        }
+        (self.era, self.is_broken_off) = (era, false);
+    }
+
+    fn go_on_with(&mut self, mut stream: Stream) {
+        (self.finding, self.patience, self.renewals_left) = (None, None, RENEWALS);
+        if std::mem::take(&mut self.is_broken_off) {
+            // That node would not know which publishes it has had already.
+            self.give_up();
+            return self.events.push(Event::ForceClose { text: BROKEN.to_owned() });
+        }
+        if let Some(text) = self.why_not_there().map(str::to_owned) {
+            self.give_up();
+            // A connection counts there from its first byte, and so its end does. If that is lost, the client is waited for in vain.
+            let _ = stream.try_write_vectored(&[io::IoSlice::new(&[0])]);
+            return self.events.push(Event::ForceClose { text });
+        }
+        self.link = Some(stream);
+        self.has_pulses =
+            matches!(self.era, Era::Of(leader) if self.cluster.links.speaking(PULSES).contains(&leader.node));
+        self.term = self.cluster.clients.link(ConnectionId(self.guest.connection));
+        let is_earlier = matches!(self.era, Era::Of(leader) if self.cluster.links.is_before(leader.node, STEPS_DOWN));
+        self.session.tell_last_numbers(!is_earlier);
+        self.session.meet(self.clock.now(), &mut self.events);
+        self.session.tell_news();
+        // Once its channels are there.
+        self.news = Some(Instant::now() + NEWS);
+    }
+
+    /// Why the client cannot go on with the node that leads now.
+    fn why_not_there(&self) -> Option<&'static str> {
+        let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
+        if self.guest.resumes && !self.is_known && (has_something || self.session.may_own_queues()) {
+            // All of it is back in its queues, or deleted: what the client says of it would mean nothing.
+            return Some("another node leads, which had begun before it knew what this connection has");
+        }
+        let is_earlier =
+            matches!(self.era, Era::Of(leader) if self.cluster.links.is_before(leader.node, RELAYED_STREAMS));
+        (P::PROTOCOL == Protocol::Stream && is_earlier).then_some("another node leads, which is of an earlier release")
+    }
+
+    /// The client has to connect again: what it had is not its own any more.
+    fn give_up(&mut self) {
+        if self.link.is_none() {
+            self.cluster.clients.enter(ConnectionId(self.guest.connection));
+        }
+    }
+
+    /// Whether a node leads that has not begun yet, or to which a way is looked for. None is when only its own link has broken.
+    fn is_about_to_be_let_in(&self) -> bool {
+        let is_between = matches!(*self.cluster.clients.era.borrow(), Era::Between);
+        let is_looking = self.finding.is_some() && !self.is_broken_off;
+        self.link.is_none() && (is_between || is_looking) && self.cluster.leader().is_some()
+    }
+
+    /// Tells what listings show, unless it is too soon or the link is crowded.
+    fn tell_news(&mut self, now: Timestamp, instant: Instant) {
+        self.session.sync_if_due(now);
+        let before = self.session.output().len();
+        let waits = instant < self.news_allowed || before >= OUTPUT_MAX;
+        self.news = (waits || self.session.wants_sync()).then_some(instant + NEWS);
+        if !waits {
+            self.session.tell_news();
+            self.news_allowed =
+                instant + NEWS_PAUSE * narrow(self.session.output().len() - before, "a frame is smaller");
+        }
+    }
+
+    fn tick(&mut self) {
+        let (now, instant) = (self.clock.now(), Instant::now());
+        self.readers.tick(instant);
+        if self.link.is_some() && self.link_deadline.is_some_and(|deadline| deadline <= now) {
+            self.break_off();
+        }
+        if self.news.is_some_and(|news| news <= instant) {
+            self.tell_news(now, instant);
+        }
+        let is_over = self.patience.is_some_and(|patience| patience <= instant);
+        if is_over && self.renewals_left > 0 && self.is_about_to_be_let_in() {
+            (self.patience, self.renewals_left) = (Some(instant + PATIENCE), self.renewals_left - 1);
+        } else if is_over {
+            self.patience = None;
+            self.is_unheard |= self.protocol.is_ending();
+            self.give_up();
+            let is_led = self.cluster.leader().is_some();
+            let text = if self.is_broken_off && is_led { BROKEN } else { NOBODY };
+            self.events.push(Event::ForceClose { text: text.to_owned() });
+        }
+        if self.protocol.deadline().is_some_and(|deadline| deadline <= now) {
+            self.protocol.tick(now);
+        }
+    }
+
+    async fn wait(
+        &mut self,
+        era: &mut watch::Receiver<Era>,
+        ending: &mut watch::Receiver<Option<&'static str>>,
+        outage: &mut watch::Receiver<Outage>,
+    ) -> io::Result<Wake> {
+        if self.protocol.is_ending() {
+            // Its end waits for the log, and it has no heartbeats any more.
+            self.patience.get_or_insert_with(|| Instant::now() + CLOSING);
+        }
+        let is_heard = self.protocol.wants_input() && (self.takes_requests() || self.protocol.is_on_its_own());
+        if !is_heard {
+            self.protocol.note_deaf();
+        }
+        if is_heard && self.stream.has_input() {
+            return Ok(Wake::Client);
+        }
+        let (incoming, waiting) = (self.session.incoming(), self.protocol.output().len());
+        let has_room = self.room.admits(incoming, waiting) && waiting < OUTPUT_MAX;
+        if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
+            return Ok(Wake::Link);
+        }
+        self.link_deadline = (has_room && self.has_pulses && self.link.is_some())
+            .then(|| self.link_deadline.unwrap_or_else(|| self.clock.now().plus(SILENCE_MS)));
+        let deadline =
+            self.protocol.deadline().into_iter().chain(self.link_deadline).map(|deadline| self.clock.instant(deadline));
+        let deadline =
+            deadline.chain(self.news).chain(self.patience).chain(self.farewell.as_ref().map(|it| it.silent_at));
+        let deadline = deadline.chain(self.readers.deadline()).chain(self.room.deadline()).min();
+        if let Some(deadline) = deadline
+            && (deadline < self.timer.deadline() || self.timer.is_elapsed())
+        {
+            self.timer.as_mut().reset(deadline);
+        }
+        let is_writing = !self.protocol.output().is_empty() || self.stream.wants_write();
+        let is_telling = !self.session.output().is_empty() || self.link.as_ref().is_some_and(Stream::wants_write);
+        let has_referral = self.has_referral();
+        let finding = async {
+            match &mut self.finding {
+                Some(finding) => finding.await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            changed = era.changed() => Ok(if changed.is_ok() { Wake::Era } else { Wake::Ending }),
+            _ = ending.changed() => Ok(Wake::Ending),
+            _ = outage.changed() => Ok(Wake::Outage),
+            () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
+            () = self.room.take(incoming), if !has_room => Ok(Wake::Time),
+            stream = finding => Ok(Wake::Found(stream)),
+            ready = ready(self.link.as_ref(), has_room, is_telling) => {
+                // What is wrong with it is found when it is read.
+                Ok(if ready.is_ok_and(|is_readable| !is_readable) { Wake::Time } else { Wake::Link })
+            }
+            ready = ready(Some(&self.stream), is_heard, is_writing) => Ok(if ready? { Wake::Client } else { Wake::Time }),
+            error = self.stream.reset(), if self.protocol.is_alarmed() && !is_heard => Err(error),
+            () = &mut self.timer, if deadline.is_some() => Ok(Wake::Time),
+            () = std::future::ready(()), if has_referral => Ok(Wake::Time),
+        }
+    }
+}
+
+/// Sees to it that the node that leads gets what a client has said last. That ends the link when it has read all; if this one did
+/// before, its next answer would meet a reset, and it would read no more.
+async fn end_link(mut link: Stream, output: &mut Output) -> io::Result<()> {
+    while !output.is_empty() {
+        link.ready(Interest::WRITABLE).await?;
+        unless_blocked(output.drain(|slices| link.try_write_vectored(slices)))?;
+    }
+    link.shutdown().await?;
+    tokio::io::copy(&mut link, &mut tokio::io::sink()).await.map(drop)
+}
+
+/// Waits until a socket can be read or written, as far as that is wanted. Whether it can be read.
+async fn ready(stream: Option<&Stream>, reading: bool, writing: bool) -> io::Result<bool> {
+    let interest = match (reading, writing) {
+        (true, true) => Interest::READABLE | Interest::WRITABLE,
+        (true, false) => Interest::READABLE,
+        (false, true) => Interest::WRITABLE,
+        (false, false) => return std::future::pending().await,
+    };
+    let Some(stream) = stream else { return std::future::pending().await };
+    let ready = stream.ready(interest).await?;
+    Ok(reading && (ready.is_readable() || ready.is_read_closed()))
+}
+
+fn unless_blocked(outcome: io::Result<()>) -> io::Result<()> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
+        outcome => outcome,
+    }
+}
