@@ -76,8 +76,8 @@ pub(super) struct Process {
     pub(super) claiming: Option<u64>,
     pub(super) house: Option<House>,
     pub(super) has_led: bool,
-    /// It was deposed, and its broker is not gone before this beat.
-    retiring: Option<u64>,
+    /// It was deposed, and its broker is not gone before this beat; so many bytes of that one were not committed.
+    retiring: Option<(u64, u64)>,
     pub(super) guest: Guest,
     pub(super) stream_guest: Option<Guest>,
 }
@@ -434,7 +434,7 @@ impl World {
     fn retire(&mut self, at: usize) {
         let until = self.beat + self.dice.pick(&[0, 0, 2, 10]);
         let process = self.machines[at].process.as_mut().unwrap();
-        process.retiring.get_or_insert(until);
+        process.retiring.get_or_insert_with(|| (until, process.journal.bytes()));
         if let Some(house) = process.house.take() {
             watch(0, &(self.beat, at, "is deposed"));
             house.close(&mut self.oracle);
@@ -444,7 +444,8 @@ impl World {
 
     fn step_down_if_due(&mut self, at: usize) {
         let (beat, process) = (self.beat, self.process_mut(at));
-        if process.retiring.take_if(|until| *until <= beat).is_some() {
+        if let Some((_, uncommitted)) = process.retiring.take_if(|(until, _)| *until <= beat) {
+            assert_eq!(process.journal.bytes(), uncommitted, "a broker hears of commits of a later term");
             process.claims.clear();
             process.journal.step_down();
             process.view = *process.journal.view().borrow();
