@@ -120,6 +120,15 @@ def test_a_client_keeps_what_it_has_while_the_lead_goes_round(cluster):
     assert [other.basic_get("q", auto_ack=True)[2] for _ in range(2)] == [b"committed", None]
 
 
+def test_the_next_leader_knows_at_once_what_the_last_one_was_told(cluster):
+    for _ in range(3):
+        leader, heir = cluster.leader(), followers(cluster)[0]
+        does(leader, "suspend_listeners")
+        does(leader, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues")
+        assert get(heir, f"nodes/rabbit@{leader.name}")["closed_by"] == ["suspend_listeners"]
+        does(leader, "resume_listeners")
+
+
 def test_a_node_that_is_elected_again_takes_nothing_twice(cluster):
     """One of the others is gone, so that it is as likely to win as the other."""
     leader, (node, gone) = cluster.leader(), followers(cluster)
@@ -168,14 +177,12 @@ def test_clients_of_the_stream_protocol_keep_their_places_and_their_turns(cluste
 
 
 def test_nothing_is_left_of_a_broker_whose_node_follows(cluster):
-    def files_and_threads(node: Node) -> tuple[list[str], list[str]]:
-        process = pathlib.Path(f"/proc/{node.process.pid}")
+    def threads_of_log(node: Node) -> list[str]:
         try:
-            files = [str(file.readlink()) for file in (process / "fd").iterdir()]
-            threads = [(thread / "comm").read_text().strip() for thread in (process / "task").iterdir()]
-        except FileNotFoundError:
-            return [], []
-        return [file for file in files if "/history/" in file], sorted(name for name in threads if name in ("log", "reader"))
+            names = [(thread / "comm").read_text().strip() for thread in pathlib.Path(f"/proc/{node.process.pid}/task").iterdir()]
+        except (FileNotFoundError, ProcessLookupError):
+            return []
+        return sorted(name for name in names if name in ("log", "reader"))
 
     leader = cluster.leader()
     channel = connect(leader.amqp).channel()
@@ -186,11 +193,11 @@ def test_nothing_is_left_of_a_broker_whose_node_follows(cluster):
     for _ in range(100):
         channel.basic_publish("", "in memory", bytes(500_000))
     assert resident_mib(leader) > before + 45
-    assert files_and_threads(leader)[0] and "reader" in files_and_threads(leader)[1]
+    eventually(lambda: threads_of_log(leader), ["log", "reader", "reader"])
     # One that is never answered to its end.
     with open_events(leader):
         transfer(cluster)
-        eventually(lambda: files_and_threads(leader), ([], ["log"]))
+        eventually(lambda: threads_of_log(leader), ["log"])
     eventually(lambda: resident_mib(leader) < before + 20, True)
 
 

@@ -930,6 +930,8 @@ impl Cluster {
     pub(super) fn close(&self) {
         self.house.send_replace(None);
         self.begun.send_replace(None);
+        // The next leader goes by what this node has said, which operators may have changed since.
+        self.report();
     }
 
     /// Closes the connections of this node's clients, each with a word: it stops.
