@@ -1,6 +1,10 @@
 //! Front ends as whoever drives them sees them: state machines without sockets or tasks. Bytes and events go in, requests and bytes
 //! come out.
 
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
 use super::ids::Timestamp;
 use super::output::Output;
 use super::request::{Event, Request};
@@ -22,6 +26,11 @@ pub trait FrontEnd {
 
     /// Keeps what `receive` has left over, until the broker takes more requests.
     fn keep_input(&mut self, rest: &[u8]);
+
+    /// The same for input that may be referred to instead of copied.
+    fn keep_pieces(&mut self, pieces: VecDeque<Bytes>) {
+        pieces.iter().for_each(|piece| self.keep_input(piece));
+    }
 
     /// Whether there is something to be done by `go_on` before the socket is read, and it can be done.
     fn can_go_on(&self) -> bool;

@@ -213,9 +213,9 @@ impl Message {
     }
 
     /// Puts in a large body where there is none.
-    pub fn put_large_body(&mut self, body: Bytes) {
-        self.body_length = narrow(body.len(), "max_message_size is below 4 GiB");
-        self.large_body = Some(Arc::new(vec![body]));
+    pub fn put_large_body(&mut self, body: Vec<Bytes>) {
+        self.body_length = narrow(body.iter().map(Bytes::len).sum::<usize>(), "max_message_size is below 4 GiB");
+        self.large_body = Some(Arc::new(body));
     }
 
     /// The exchange's name; not necessarily UTF-8.

@@ -59,8 +59,11 @@ impl Output {
         Ok(())
     }
 
-    /// Takes the first of the bytes to be written, as many as lie together: for whoever waits until they are.
+    /// Takes the first of the bytes to be written, as many as lie together: for whoever waits until they are, or has no need to copy them.
     pub fn take_piece(&mut self) -> Option<Bytes> {
+        if self.tail.len() > TAIL_KEEP {
+            self.expected = self.tail.len().next_power_of_two().min(EXPECTED_MAX);
+        }
         self.finish_tail();
         let piece = self.chunks.pop_front()?.slice(std::mem::take(&mut self.written)..);
         self.length -= piece.len();

@@ -1,9 +1,10 @@
 //! A client of another node, as the node sees it that leads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 
 use super::{Frames, Told, append, message_of, tell_numbers};
 use crate::model::front_end::{Departure, FrontEnd, Status};
@@ -45,6 +46,7 @@ pub struct RemoteClient {
     departure: Departure,
     is_closed: bool,
     deadline: Option<Timestamp>,
+    has_pulses: bool,
     next_pulse: Option<Timestamp>,
     reason: Option<String>,
 }
@@ -66,6 +68,7 @@ impl RemoteClient {
             departure: Departure::NodeLost,
             is_closed: false,
             deadline: None,
+            has_pulses: true,
             next_pulse: None,
             reason: None,
         }
@@ -75,6 +78,11 @@ impl RemoteClient {
     #[must_use]
     pub fn of_streams(record: &Arc<ConnectionRecord>, nodes: Arc<ArcSwap<Nodes>>) -> Self {
         Self { nodes: Some(nodes), ..Self::new(record) }
+    }
+
+    /// Its link cannot fall silent.
+    pub fn send_no_pulses(&mut self) {
+        self.has_pulses = false;
     }
 
     fn read(&mut self, requests: &mut Vec<Request>) {
@@ -171,6 +179,10 @@ impl FrontEnd for RemoteClient {
         self.frames.add(rest);
     }
 
+    fn keep_pieces(&mut self, pieces: VecDeque<Bytes>) {
+        self.frames.add_pieces(pieces);
+    }
+
     fn can_go_on(&self) -> bool {
         self.frames.has_next() && !self.is_closed
     }
@@ -238,7 +250,9 @@ impl FrontEnd for RemoteClient {
     }
 
     fn flush(&mut self, now: Timestamp, _: &mut Vec<Request>) {
-        self.next_pulse.get_or_insert_with(|| now.plus(PULSE_MS));
+        if self.has_pulses {
+            self.next_pulse.get_or_insert_with(|| now.plus(PULSE_MS));
+        }
     }
 
     fn output(&mut self) -> &mut Output {
@@ -258,7 +272,7 @@ impl FrontEnd for RemoteClient {
     }
 
     fn wants_input(&self) -> bool {
-        !self.is_closed && (!self.frames.has_next() || self.frames.bytes.len() < WAITING_MAX)
+        !self.is_closed && (!self.frames.has_next() || self.frames.waiting() < WAITING_MAX)
     }
 
     fn is_alarmed(&self) -> bool {

@@ -19,6 +19,8 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -35,7 +37,7 @@ use crate::model::table::FieldTable;
 
 pub use client::{PULSE_MS, RemoteClient};
 pub use kept::KeptPool;
-pub use session::RemoteSession;
+pub use session::{Leading, RemoteSession};
 
 /// The longest frame: a message of the largest size, or nearly.
 const FRAME_MAX: usize = 1 << 30;
@@ -161,7 +163,7 @@ impl StreamNews {
 /// What may have a large message in it, or entries of a stream: those follow the rest as its body, and are not copied for that.
 trait Carrier {
     /// None if it has no place for one.
-    fn put_body(&mut self, body: Bytes) -> Option<()>;
+    fn put_body(&mut self, body: Vec<Bytes>) -> Option<()>;
 }
 
 fn message_of(event: &mut Event) -> Option<&mut Message> {
@@ -173,21 +175,21 @@ fn message_of(event: &mut Event) -> Option<&mut Message> {
 }
 
 impl Carrier for Event {
-    fn put_body(&mut self, body: Bytes) -> Option<()> {
+    fn put_body(&mut self, body: Vec<Bytes>) -> Option<()> {
         let Self::Stream(event) = self else { return message_of(self).map(|message| message.put_large_body(body)) };
         let StreamEvent::Chunk { chunk, .. } = &mut **event else { return None };
-        chunk.pieces = vec![body];
+        chunk.pieces = body;
         Some(())
     }
 }
 
 impl Carrier for Told {
-    fn put_body(&mut self, body: Bytes) -> Option<()> {
+    fn put_body(&mut self, body: Vec<Bytes>) -> Option<()> {
         match self {
             Self::Request(Request::Publish(publish)) => publish.message.put_large_body(body),
             Self::Request(Request::OrderOfStream { order, .. }) => {
                 let StreamOrder::Append(append) = &mut **order else { return None };
-                append.entries.bytes = body;
+                append.entries.bytes = <[Bytes; 1]>::try_from(body).map_or_else(|all| all.concat().into(), |[one]| one);
             }
             _ => return None,
         }
@@ -219,19 +221,52 @@ struct Frames {
     taken: usize,
     /// Frames that were.
     count: u64,
+    /// What follows the bytes, as it lies at the other end of a pipe: large bodies stay there, once for all who have them.
+    pieces: VecDeque<Bytes>,
+    pieces_length: usize,
 }
 
 impl Frames {
     fn add(&mut self, input: &[u8]) {
+        assert!(input.is_empty() || self.pieces.is_empty(), "once pieces come, all comes so");
+        self.copy(input);
+    }
+
+    fn add_pieces(&mut self, mut pieces: VecDeque<Bytes>) {
+        self.pieces_length += pieces.iter().map(Bytes::len).sum::<usize>();
+        self.pieces.append(&mut pieces);
+        self.gather_front();
+    }
+
+    fn copy(&mut self, input: &[u8]) {
         if self.taken > 0 {
             self.bytes.drain(..std::mem::take(&mut self.taken));
         }
         self.bytes.extend_from_slice(input);
     }
 
+    /// Has all of the next frame but its body among the bytes, as far as it has come.
+    fn gather_front(&mut self) {
+        while !self.pieces.is_empty() && self.bytes.len() - self.taken < FRONT + self.lengths().map_or(0, |it| it.0) {
+            let piece = self.next_piece();
+            self.copy(&piece);
+        }
+    }
+
+    fn next_piece(&mut self) -> Bytes {
+        let piece = self.pieces.pop_front().expect("it was counted");
+        self.pieces_length -= piece.len();
+        piece
+    }
+
+    /// Bytes that were not taken.
+    fn waiting(&self) -> usize {
+        self.bytes.len() - self.taken + self.pieces_length
+    }
+
     /// Whether there is a whole frame.
     fn has_next(&self) -> bool {
-        self.lengths().is_some_and(|(length, body)| self.bytes.len() - self.taken - FRONT >= length + body)
+        self.lengths().is_some_and(|(length, body)| self.waiting() - FRONT >= length + body)
     }
 
     fn lengths(&self) -> Option<(usize, usize)> {
@@ -249,7 +284,7 @@ impl Frames {
         }
         let (length, body) = self.lengths().unwrap_or_default();
         let start = self.taken + FRONT;
-        (self.taken, self.count) = (start + length + body, self.count + 1);
+        (self.taken, self.count) = (start + length, self.count + 1);
         let mut frame: T = postcard::from_bytes(&self.bytes[start..start + length]).map_err(|_| BadFrame)?;
         if body > 0 {
             frame.put_body(self.take_body(body)).ok_or(BadFrame)?;
@@ -261,12 +296,33 @@ impl Frames {
                 self.bytes = Vec::new();
             }
         }
+        self.gather_front();
         Ok(Some(frame))
     }
 
-    /// The last so many bytes that were taken. A very large body keeps the buffer, and what follows it gets another.
-    fn take_body(&mut self, length: usize) -> Bytes {
-        let body = self.taken - length..self.taken;
+    /// The next so many bytes, which are there. A piece that has nothing else is not copied.
+    fn take_body(&mut self, mut length: usize) -> Vec<Bytes> {
+        let mut body = Vec::with_capacity(1);
+        while length > 0 {
+            let piece = match self.bytes.len() - self.taken {
+                0 if self.pieces.front().is_some_and(|piece| piece.len() <= length) => self.next_piece(),
+                0 => {
+                    let piece = self.next_piece();
+                    self.copy(&piece);
+                    continue;
+                }
+                there => self.take_bytes(there.min(length)),
+            };
+            length -= piece.len();
+            body.push(piece);
+        }
+        body
+    }
+
+    /// The next so many of the bytes. Very many keep the buffer, and what follows them gets another.
+    fn take_bytes(&mut self, length: usize) -> Bytes {
+        let body = self.taken..self.taken + length;
+        self.taken = body.end;
         if length <= COPY_MAX {
             return Bytes::copy_from_slice(&self.bytes[body]);
         }

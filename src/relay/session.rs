@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
 use super::receipts::Receipts;
@@ -23,6 +25,8 @@ use crate::model::table::FieldValue;
 
 /// Bytes for the other node that may wait before the client is not heard.
 const OUTPUT_MAX: usize = 1024 * 1024;
+/// The same for the broker of this very node: it is not far, and all that waits is in memory twice.
+const OWN_OUTPUT_MAX: usize = 128 * 1024;
 /// Deliveries settled since it was known that all settlements are in the log: from here on that is asked.
 const SETTLED_MIN: usize = 1024;
 /// The same after this time, however few they are.
@@ -33,6 +37,15 @@ const SETTLED_MAX: usize = 1024 * 1024;
 const TIMED_OUT_MAX: usize = 1024;
 /// How long after it was sent first a publish is sent again. So long it is known whether the queues have it.
 const AGAIN_MS: u64 = 30_000;
+
+/// Whose broker it is that leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leading {
+    ThisNode,
+    Other,
+    /// One that takes the last numbers of a channel for no frame.
+    EarlierRelease,
+}
 
 /// What the next node that leads has to know of a channel.
 #[derive(Debug)]
@@ -66,8 +79,8 @@ impl Channel {
     }
 
     /// News come once a second, and many channels live shorter.
-    fn tell_last_numbers(&mut self, are_understood: bool, output: &mut Output) {
-        if let Some(record) = self.record.take().filter(|_| are_understood) {
+    fn tell_last_numbers(&mut self, leading: Leading, output: &mut Output) {
+        if let Some(record) = self.record.take().filter(|_| leading != Leading::EarlierRelease) {
             append(output, &Telling::LastNumbers(record.number, &record.statistics.snapshot()), None);
         }
     }
@@ -124,8 +137,7 @@ pub struct RemoteSession {
     connection: ConnectionId,
     /// What the front end counts.
     record: Arc<ConnectionRecord>,
-    /// The node that leads understands [`Telling::LastNumbers`].
-    tells_last_numbers: bool,
+    leading: Leading,
     frames: Frames,
     output: Output,
     /// There is a node that leads.
@@ -175,7 +187,7 @@ impl RemoteSession {
         Self {
             connection,
             record: Arc::default(),
-            tells_last_numbers: true,
+            leading: Leading::Other,
             frames: Frames::default(),
             output: Output::default(),
             is_linked: false,
@@ -220,9 +232,13 @@ impl RemoteSession {
         Self { record: Arc::clone(record), ..self }
     }
 
-    /// Whether the node that leads is told what a channel has counted when that ends. Those of earlier releases take it for no frame.
-    pub fn tell_last_numbers(&mut self, does: bool) {
-        self.tells_last_numbers = does;
+    /// To be called before [`Self::meet`].
+    pub fn set_leading(&mut self, leading: Leading) {
+        self.leading = leading;
+    }
+
+    fn has_room_in_output(&self) -> bool {
+        self.output.len() < if self.leading == Leading::ThisNode { OWN_OUTPUT_MAX } else { OUTPUT_MAX }
     }
 
     /// As whom the client has logged in, if it has said a name.
@@ -267,7 +283,7 @@ impl RemoteSession {
     /// The same while an alarm holds its publishes back: its acknowledgements may be what ends that.
     #[must_use]
     pub fn takes_all_but_publishes(&self) -> bool {
-        self.is_current && self.output.len() < OUTPUT_MAX && self.settled_count < SETTLED_MAX
+        self.is_current && self.has_room_in_output() && self.settled_count < SETTLED_MAX
     }
 
     /// Passes requests on, in order; as long as nobody leads they wait.
@@ -364,6 +380,11 @@ impl RemoteSession {
         };
         self.send_receipts(now);
         outcome
+    }
+
+    /// Keeps input for [`Self::receive`] that may be referred to instead of copied.
+    pub fn keep_pieces(&mut self, pieces: VecDeque<Bytes>) {
+        self.frames.add_pieces(pieces);
     }
 
     /// Whether whole frames are left of what was received.
@@ -592,7 +613,7 @@ impl RemoteSession {
     /// Whether there is more to tell to a node that begins to lead, and room for it.
     #[must_use]
     pub fn can_go_on(&self) -> bool {
-        !self.steps.is_empty() && self.awaited.is_none() && self.output.len() < OUTPUT_MAX
+        !self.steps.is_empty() && self.awaited.is_none() && self.has_room_in_output()
     }
 
     /// Tells the next of what has to be told, until an answer is awaited or much is on its way; at last what came meanwhile. To be
@@ -689,13 +710,13 @@ impl RemoteSession {
             }
             Request::CloseChannel(reference) => {
                 let Some(channel) = self.channels.get_mut(&reference.serial) else { return };
-                channel.tell_last_numbers(self.tells_last_numbers, &mut self.output);
+                channel.tell_last_numbers(self.leading, &mut self.output);
                 self.kept.remove(channel.close(&mut self.receipts));
             }
             Request::CloseConnection => {
                 self.is_closing = true;
                 for channel in self.channels.values_mut() {
-                    channel.tell_last_numbers(self.tells_last_numbers, &mut self.output);
+                    channel.tell_last_numbers(self.leading, &mut self.output);
                 }
                 self.kept.remove(self.channels.values_mut().map(|channel| channel.close(&mut self.receipts)).sum());
             }

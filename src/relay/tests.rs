@@ -9,10 +9,10 @@ use crate::model::claim::Claims;
 use crate::model::entity::Destination;
 use crate::model::exception::ReplyCode;
 use crate::model::front_end::FrontEnd;
-use crate::model::ids::{ConnectionId, Timestamp};
+use crate::model::ids::{ChannelRef, ConnectionId, Timestamp};
 use crate::model::message::{Envelope, Properties};
 use crate::model::names::UserName;
-use crate::model::request::{Ask, Mechanism, RESUMED, SettleOutcome};
+use crate::model::request::{Ask, Mechanism, PublishRequest, RESUMED, SettleOutcome};
 use crate::model::stream;
 
 proptest! {
@@ -26,6 +26,35 @@ proptest! {
         let mut session = RemoteSession::new(ConnectionId(1));
         session.meet(Timestamp(0), &mut Vec::new());
         let _ = session.receive(&frame, Timestamp(0), &mut Vec::new());
+    }
+}
+
+proptest! {
+    #[test]
+    fn bodies_cross_a_pipe_whole_and_large_pieces_are_not_copied(
+        bodies in vec(vec(prop_oneof![1usize..3, 4090usize..4100, Just(40_000usize)], 1..5), 1..5),
+        at_once in 1usize..6,
+    ) {
+        let piece = |(number, length): (u8, &usize)| Bytes::from(vec![number; *length]);
+        let bodies: Vec<Vec<Bytes>> = bodies.iter().map(|lengths| (1..).zip(lengths).map(piece).collect()).collect();
+        let (mut output, mut frames, mut found) = (Output::default(), Frames::default(), Vec::new());
+        let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::parse(&[0, 0]).unwrap(), b"");
+        let channel = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
+        let publish = PublishRequest { channel, message, mandatory: false, sequence: None, transactional: false };
+        let request = Request::Publish(publish);
+        bodies.iter().for_each(|body| append(&mut output, &Telling::Request(&request), Some(body)));
+        while !output.is_empty() {
+            frames.add_pieces(std::iter::from_fn(|| output.take_piece()).take(at_once).collect());
+            while let Some(Told::Request(Request::Publish(mut publish))) = frames.next().unwrap() {
+                found.push(publish.message.take_large_body().unwrap());
+            }
+        }
+        prop_assert_eq!((found.len(), frames.waiting()), (bodies.len(), 0));
+        for (sent, found) in bodies.iter().zip(found) {
+            prop_assert!(sent.concat() == found.concat());
+            let is_shared = |large: &Bytes| found.iter().any(|piece| piece.as_ptr() == large.as_ptr());
+            prop_assert!(sent.iter().filter(|piece| piece.len() > 4096).all(is_shared));
+        }
     }
 }
 
@@ -97,7 +126,7 @@ fn no_more_waits_for_another_node_than_from_a_client() {
 #[test]
 fn neither_a_removal_is_repeated_nor_a_publish_that_it_has_overtaken() {
     use crate::model::request::{Answer, PublishRequest};
-    let channel = crate::model::ids::ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
+    let channel = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
     let publish = |sequence| {
         let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), b"");
         Request::Publish(PublishRequest {
@@ -206,8 +235,7 @@ fn nodes_of_two_releases_understand_each_other() {
 
 mod transactions {
     use super::*;
-    use crate::model::ids::ChannelRef;
-    use crate::model::request::{Answer, PublishRequest};
+    use crate::model::request::Answer;
 
     const CHANNEL: ChannelRef = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
 

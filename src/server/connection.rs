@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::time::{Instant, Sleep};
 
@@ -154,6 +155,9 @@ pub(super) async fn converse(
     } else {
         RemoteClient::new(&record)
     };
+    if stream.socket().is_none() {
+        protocol.send_no_pulses();
+    }
     protocol.keep_input(&std::mem::take(&mut first));
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {
@@ -436,8 +440,7 @@ impl<P: FrontEnd> Driver<P> {
             return self.stream.flush();
         }
         let before = self.protocol.output().len();
-        let stream = &mut self.stream;
-        let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
+        let outcome = self.stream.send(self.protocol.output());
         let left = self.protocol.output().len();
         self.protocol.note_written(before - left);
         if self.counts_traffic() {
@@ -513,6 +516,14 @@ impl<P: FrontEnd> Driver<P> {
         // What was sent after an alarm was set is not to overtake the news of it.
         if self.shared.alarms.is_set() != self.protocol.is_alarmed() {
             self.work(self.shared.clock.now());
+        }
+        if let Stream::Pipe(pipe) = &self.stream {
+            let Ok(pieces) = pipe.take() else { return Ok(0) };
+            let length = pieces.iter().map(Bytes::len).sum();
+            self.end_of_input = length == 0;
+            self.protocol.keep_pieces(pieces);
+            self.go_on();
+            return Ok(length);
         }
         with_read_buffer(|buffer| match self.stream.try_read(buffer) {
             Ok(0) => {

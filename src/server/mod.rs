@@ -472,26 +472,43 @@ async fn lead(
         }
         None => premises.listen(&Host::Broker(Arc::clone(&shared), Arc::clone(&management)), loaded)?,
     }
-    tokio::select! {
+    let stopped = async {
+        signals::stopping().await;
+        let patience = process.loaded.lock().config.shutdown.timeout;
+        stop(premises, (&shared, &management, &shard_tasks), cluster, patience).await;
+    };
+    // Also while it stops: without a lease no connection would come to its end.
+    let interruption = tokio::select! {
         biased;
-        _ = signals::stopping() => {}
-        cluster = interrupted(cluster, &mut failure) => {
-            let cluster = cluster.map_err(failed_log)?;
-            return step_back(cluster, Retirement::of(shared, Some(management), writer, failure)).await.map_err(failed_log);
-        }
+        () = stopped => None,
+        cluster = interrupted(cluster, &mut failure) => Some(cluster.map_err(failed_log)?),
+    };
+    match interruption {
+        Some(cluster) => step_back(cluster, Retirement::of(shared, Some(management), writer, failure)).await,
+        None => end_log(&shared, writer, &mut failure).await.map(Led::Ends),
     }
-    let patience = process.loaded.lock().config.shutdown.timeout;
+    .map_err(failed_log)
+}
+
+/// Closes all connections, within that time, and has another node lead if there is one.
+async fn stop(
+    premises: &Premises<'_>,
+    (shared, management, shard_tasks): (&Shared, &Management, &[AbortHandle]),
+    cluster: Option<&Arc<Cluster>>,
+    patience: Duration,
+) {
     notify::Supervisor::from_environment().stopping(patience);
     premises.stop.send_replace(true);
-    management::stop(&management);
+    management::stop(management);
+    let since = tokio::time::Instant::now();
     if let Some(cluster) = cluster {
         cluster.end_clients().await;
     }
-    close_connections(&shared, &shard_tasks, patience).await;
+    let left = patience.saturating_sub(since.elapsed()).max(LAST_MOMENT.min(patience));
+    close_connections(shared, shard_tasks, left).await;
     if let Some(cluster) = cluster {
         cluster.hand_over().await;
     }
-    end_log(&shared, writer, &mut failure).await.map(Led::Ends).map_err(failed_log)
 }
 
 /// Has a broker promise nothing more: what it has promised is on the disks. Its clients go on with the next one.

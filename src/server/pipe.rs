@@ -1,17 +1,20 @@
 //! A connection within this process, with the reads and writes of a socket: what links a client to the broker of its own node. It
-//! takes no file, no system call and no encryption, and no network can break it.
+//! takes no file, no system call and no encryption, and no network can break it. What is given to it is not copied: a large message is in memory
+//! once, however many clients it is on its way to.
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use tokio::io::{Interest, Ready};
 
-/// Bytes that may be under way in each direction: as many as are read at once.
+use crate::model::output::Output;
+
+/// Bytes under way in one direction from which on no further piece is taken.
 const CAPACITY: usize = 128 * 1024;
-/// An emptied buffer that is larger is given back: most connections are idle.
-const KEEP: usize = 1024;
 
 /// One end. The other one reads what was written before this is dropped, and then the end of the input.
 pub(super) struct Pipe {
@@ -21,7 +24,9 @@ pub(super) struct Pipe {
 
 #[derive(Default)]
 struct Direction {
-    bytes: Vec<u8>,
+    /// None is empty.
+    pieces: VecDeque<Bytes>,
+    length: usize,
     /// Nothing more is written.
     is_shut: bool,
     /// Nothing more is read.
@@ -36,46 +41,64 @@ impl Pipe {
         (Self { incoming: Arc::clone(&one), outgoing: Arc::clone(&other) }, Self { incoming: other, outgoing: one })
     }
 
-    /// Reads what is there. Ok(0) is the end.
-    pub(super) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut incoming = self.incoming.lock();
-        if incoming.bytes.is_empty() && !incoming.is_shut {
-            return Err(io::ErrorKind::WouldBlock.into());
-        }
-        let length = buffer.len().min(incoming.bytes.len());
-        buffer[..length].copy_from_slice(&incoming.bytes[..length]);
-        incoming.bytes.drain(..length);
-        if incoming.bytes.is_empty() && incoming.bytes.capacity() > KEEP {
-            incoming.bytes = Vec::new();
-        }
-        let writer = incoming.writer.take();
-        drop(incoming);
-        writer.into_iter().for_each(Waker::wake);
-        Ok(length)
+    /// Takes all that is there. Nothing is the end.
+    pub(super) fn take(&self) -> io::Result<VecDeque<Bytes>> {
+        self.read(|incoming| {
+            incoming.length = 0;
+            std::mem::take(&mut incoming.pieces)
+        })
     }
 
-    /// Writes what there is room for. What nobody will read is taken and lost: an error would keep the writer from reading the last
-    /// words of the other end.
-    pub(super) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let all: usize = slices.iter().map(|slice| slice.len()).sum();
-        let mut outgoing = self.outgoing.lock();
-        if outgoing.is_abandoned {
-            return Ok(all);
-        }
-        let length = all.min(CAPACITY - outgoing.bytes.len());
-        if length == 0 && all > 0 {
+    /// Copies some of what is there. Ok(0) is the end.
+    pub(super) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read(|incoming| {
+            let Some(piece) = incoming.pieces.front_mut() else { return 0 };
+            let length = buffer.len().min(piece.len());
+            piece.copy_to_slice(&mut buffer[..length]);
+            if piece.is_empty() {
+                incoming.pieces.pop_front();
+            }
+            incoming.length -= length;
+            length
+        })
+    }
+
+    fn read<T>(&self, take: impl FnOnce(&mut Direction) -> T) -> io::Result<T> {
+        let mut incoming = self.incoming.lock();
+        if incoming.length == 0 && !incoming.is_shut {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        outgoing.bytes.reserve(length);
-        let end = outgoing.bytes.len() + length;
-        for slice in slices {
-            let room = end - outgoing.bytes.len();
-            outgoing.bytes.extend_from_slice(&slice[..slice.len().min(room)]);
+        let (taken, writer) = (take(&mut incoming), incoming.writer.take());
+        drop(incoming);
+        writer.into_iter().for_each(Waker::wake);
+        Ok(taken)
+    }
+
+    /// Takes pieces out of an output while there is room; `WouldBlock` if some are left. What nobody will read is taken and lost: an error
+    /// would keep the writer from reading the last words of the other end.
+    pub(super) fn give(&self, output: &mut Output) -> io::Result<()> {
+        let mut outgoing = self.outgoing.lock();
+        if outgoing.is_abandoned {
+            *output = Output::default();
+        }
+        while outgoing.length < CAPACITY
+            && let Some(piece) = output.take_piece()
+        {
+            outgoing.length += piece.len();
+            outgoing.pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
         }
         let reader = outgoing.reader.take();
         drop(outgoing);
         reader.into_iter().for_each(Waker::wake);
-        Ok(length)
+        if output.is_empty() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+    }
+
+    /// The same with a copy of some bytes; how many.
+    pub(super) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        let Some(first) = slices.iter().find(|slice| !slice.is_empty()) else { return Ok(0) };
+        let (some, mut output) = (&first[..first.len().min(CAPACITY)], Output::default());
+        output.append(|bytes| bytes.extend_from_slice(some));
+        self.give(&mut output).map(|()| some.len())
     }
 
     /// Whether it can be read or written, or the other end is gone ([`Interest::ERROR`]). One task at a time waits for that.
@@ -83,7 +106,7 @@ impl Pipe {
         let mut ready = Ready::EMPTY;
         if interest.is_readable() {
             let mut incoming = self.incoming.lock();
-            if incoming.is_shut || !incoming.bytes.is_empty() {
+            if incoming.is_shut || incoming.length > 0 {
                 ready |= Ready::READABLE;
             } else {
                 incoming.reader = Some(context.waker().clone());
@@ -93,7 +116,7 @@ impl Pipe {
             let mut outgoing = self.outgoing.lock();
             if interest.is_error() && outgoing.is_abandoned {
                 ready |= Ready::ERROR;
-            } else if interest.is_writable() && outgoing.bytes.len() < CAPACITY {
+            } else if interest.is_writable() && outgoing.length < CAPACITY {
                 ready |= Ready::WRITABLE;
             } else {
                 outgoing.writer = Some(context.waker().clone());
@@ -131,31 +154,31 @@ mod tests {
     #[test]
     fn a_writer_waits_until_the_other_end_reads_or_is_gone() {
         let ((one, other), context) = (Pipe::pair(), Context::from_waker(Waker::noop()));
-        let bytes = vec![7; CAPACITY - 1];
-        let write = || one.try_write_vectored(&[IoSlice::new(&bytes), IoSlice::new(&bytes)]).ok();
+        let (body, mut output) = (Bytes::from(vec![7; CAPACITY - 1]), Output::default());
+        (0..5).for_each(|_| output.append_shared(&body));
+        let mut left = || (one.give(&mut output).is_ok(), output.len() / body.len());
         let is = |interest| one.poll_ready(interest, &context).is_ready();
-        assert_eq!((write(), write()), (Some(CAPACITY), None));
+        assert_eq!([left(), left()], [(false, 3); 2]);
         assert!(!is(Interest::WRITABLE) && !is(Interest::READABLE) && !is(Interest::ERROR));
-        assert_eq!(other.try_read(&mut [0; 3]).ok(), Some(3));
+        assert!(other.take().unwrap().iter().map(|piece| piece.as_ptr()).eq([body.as_ptr(); 2]));
         assert!(is(Interest::WRITABLE));
-        assert_eq!(write(), Some(3));
+        assert_eq!(left(), (false, 1));
         other.try_write_vectored(&[IoSlice::new(b"last")]).unwrap();
         drop(other);
         assert!(is(Interest::WRITABLE) && is(Interest::READABLE) && is(Interest::ERROR));
-        assert_eq!(write(), Some(2 * bytes.len()));
+        assert_eq!(left(), (true, 0));
         assert_eq!([(); 2].map(|()| one.try_read(&mut [0; 9]).ok()), [Some(4), Some(0)]);
     }
 
     #[tokio::test]
-    async fn more_than_fits_crosses_in_order_and_leaves_no_buffer() {
+    async fn more_than_fits_crosses_in_order() {
         let (one, other) = Pipe::pair();
-        let (direction, mut one, mut other) = (Arc::clone(&one.outgoing), Stream::Pipe(one), Stream::Pipe(other));
+        let (mut one, mut other) = (Stream::Pipe(one), Stream::Pipe(other));
         let sent: Vec<u8> = (0..CAPACITY).flat_map(usize::to_le_bytes).collect();
         let copy = sent.clone();
         tokio::spawn(async move { one.write_all(&copy).await });
         let mut received = Vec::new();
         other.read_to_end(&mut received).await.unwrap();
         assert!(received == sent);
-        assert!(direction.lock().bytes.capacity() <= KEEP);
     }
 }

@@ -11,6 +11,8 @@ use rustls::{Connection, ServerConfig, ServerConnection};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
+use crate::model::output::Output;
+
 use super::pipe::Pipe;
 use super::tls::explained;
 
@@ -131,6 +133,14 @@ impl Stream {
         }
     }
 
+    /// Writes an output as far as it is taken; `WouldBlock` if some is left.
+    pub(super) fn send(&mut self, output: &mut Output) -> io::Result<()> {
+        match self {
+            Self::Pipe(pipe) => pipe.give(output),
+            Self::Plain(_) | Self::Tls(_) => output.drain(|slices| self.try_write_vectored(slices)),
+        }
+    }
+
     /// Writes the ciphertext that waits, as far as the socket takes it.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         match self {
@@ -156,6 +166,11 @@ impl Stream {
             Self::Plain(_) | Self::Pipe(_) => false,
             Self::Tls(tls) => tls.has_input,
         }
+    }
+
+    /// Whether the system has input for it, whatever the runtime has heard of that.
+    pub(super) fn has_unread(&self) -> bool {
+        self.socket().is_some_and(|socket| rustix::io::ioctl_fionread(socket).is_ok_and(|count| count > 0))
     }
 
     /// Waits until the peer has reset the connection, for whoever neither reads nor writes it and would not find out.

@@ -1,5 +1,6 @@
 """In a cluster each client is relayed, also by the node that leads. It is to be served and shown as one of a lone broker is."""
 
+import contextlib
 import signal
 import time
 
@@ -8,6 +9,7 @@ import pytest
 
 from nodes import Cluster, get
 from test_operation import eventually, one_that
+from test_streams import resident_mib
 from traffic import PERSISTENT, connect
 
 PARTS = pytest.mark.parametrize("part", ["leads", "follows"])
@@ -74,3 +76,41 @@ def test_a_node_that_stops_takes_what_its_clients_have_sent(part):
         node.end(signal.SIGTERM)
         other = connect(cluster.leader().amqp).channel()
         eventually(lambda: other.queue_declare("q", passive=True).method.message_count, 1000)
+
+
+def test_a_node_that_stops_takes_a_backlog_of_many_clients(monkeypatch):
+    monkeypatch.setenv("WARREN_SHUTDOWN__TIMEOUT", "60s")
+    with Cluster("a") as cluster:
+        node = cluster.leader()
+        channels = [connect(node.amqp).channel() for _ in range(24)]
+        channels[0].queue_declare("q", durable=True)
+        publish = pika.frame.Method(1, pika.spec.Basic.Publish(routing_key="q")).marshal()
+        publish += pika.frame.Header(1, 200, PERSISTENT).marshal() + pika.frame.Body(1, bytes(200)).marshal()
+        node.freeze()
+        sent = 0
+        for channel in channels:
+            # As much as the system takes.
+            with contextlib.suppress(BlockingIOError):
+                while (length := channel.connection._impl._transport._sock.send(publish * 1000)) == len(publish) * 1000:
+                    sent += 1000
+                sent += length // len(publish)
+        node.signal(signal.SIGTERM)
+        node.signal(signal.SIGCONT)
+        assert node.process.wait(70) == 0
+        cluster.start("a")
+        assert connect(cluster.leader().amqp).channel().queue_declare("q", passive=True).method.message_count == sent
+
+
+def test_a_large_message_is_in_the_memory_of_the_node_that_leads_once_however_many_do_not_read_it(cluster):
+    node = cluster.leader()
+    publishing, deaf = connect(node.amqp).channel(), [connect(node.amqp).channel() for _ in range(60)]
+    for channel in deaf:
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        channel.queue_bind(queue, "amq.fanout")
+        channel.basic_consume(queue, print, auto_ack=True)
+    before = resident_mib(node)
+    publishing.confirm_delivery()
+    for _ in range(12):
+        publishing.basic_publish("amq.fanout", "", bytes(900_000))
+    time.sleep(1)
+    assert resident_mib(node) < before + 50

@@ -3,6 +3,7 @@
 import base64
 import pathlib
 import signal
+import time
 import urllib.request
 
 import pika
@@ -79,9 +80,12 @@ def test_what_clients_of_all_nodes_publish_and_consume_arrives_once_and_in_order
         publisher.start()
 
     def consume_all_that_is_confirmed() -> None:
-        for publisher, (connection, got) in work.items():
-            count = publisher.count + (0 if publisher.is_over else 100)
-            eventually(lambda: connection.sleep(0.1) or publisher.error or len(got) >= count, True, seconds=30)  # noqa: B023
+        """And more, while more is published."""
+        counts, end = {it: it.count + (0 if it.is_over else 100) for it in work}, time.monotonic() + 30
+        while any(len(got) < counts[it] and not it.error for it, (_, got) in work.items()):
+            assert time.monotonic() < end, [(counts[it], len(got)) for it, (_, got) in work.items()]
+            for connection, _ in work.values():
+                connection.process_data_events(0.005)
 
     try:
         for _ in range(rounds):
@@ -127,6 +131,17 @@ def test_the_next_leader_knows_at_once_what_the_last_one_was_told(cluster):
         does(leader, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues")
         assert get(heir, f"nodes/rabbit@{leader.name}")["closed_by"] == ["suspend_listeners"]
         does(leader, "resume_listeners")
+
+
+def test_a_leader_that_is_deposed_while_it_stops_does_not_wait_for_its_clients(cluster):
+    leader, others = cluster.leader(), followers(cluster)
+    _staying = [connect(node.amqp).channel() for node in others]
+    leader.freeze()
+    eventually(lambda: any("this node leads" in cluster.says(node.name) for node in others), True)
+    leader.signal(signal.SIGTERM)
+    leader.signal(signal.SIGCONT)
+    assert leader.process.wait(8) == 0
+    assert "did not close in time" not in cluster.says(leader.name)
 
 
 def test_a_node_that_is_elected_again_takes_nothing_twice(cluster):

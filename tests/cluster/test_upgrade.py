@@ -10,6 +10,7 @@ import time
 import pytest
 
 from nodes import BINARY, Cluster, Node, free_ports
+from test_clients_stay import Publisher as Steady
 from test_cluster import begin
 from test_operation import ctl
 from test_streams import StreamClient
@@ -62,3 +63,25 @@ def test_node_after_node(old, new, order):
                     assert client.delivered().offsets == [0, 1, 2]
         publisher.stop()
         check(publisher, cluster.leader().amqp)
+
+
+@pytest.mark.skipif(not PREVIOUS, reason="it takes the binary of an earlier release")
+def test_clients_of_an_earlier_release_publish_once_while_the_lead_passes_between_later_ones():
+    with Cluster(begins=False) as cluster:
+        a, b, c = cluster.nodes.values()
+        c.binary = PREVIOUS
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        channel = connect(c.amqp).channel()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        (publisher := Steady(c, "q")).start()
+        try:
+            for heir in (b, a, b):
+                done = ctl(heir, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues")
+                assert done.returncode == 0, done
+                cluster.wait_for_voters(3)
+        finally:
+            publisher.is_over = True
+            publisher.join()
+        assert (publisher.error, channel.queue_declare("q", passive=True).method.message_count) == (None, publisher.count)

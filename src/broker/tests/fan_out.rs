@@ -664,7 +664,7 @@ fn the_copies_for_streams_wait_for_credit_and_requests_for_them() {
         while bench.broker.maintain_log().unwrap() {}
     }
     let Request::Publish(mut publish) = bench.request("amq.fanout", "", NO_PROPERTIES) else { unreachable!() };
-    publish.message.put_large_body(vec![0; 30_000].into());
+    publish.message.put_large_body(vec![vec![0; 30_000].into()]);
     let (mut requests, mut events) =
         (vec![Request::Publish(publish), bench.request("", "s0", NO_PROPERTIES)], Vec::new());
     let mut confirmed = Vec::new();

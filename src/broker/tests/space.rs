@@ -23,7 +23,7 @@ fn with_streams() -> Bench {
 
 fn large(bench: &mut Bench, (exchange, key): (&str, &str), raw: &[u8], bytes: usize) -> Request {
     let Request::Publish(mut publish) = bench.request(exchange, key, raw) else { unreachable!() };
-    publish.message.put_large_body(vec![0; bytes].into());
+    publish.message.put_large_body(vec![vec![0; bytes].into()]);
     Request::Publish(publish)
 }
 

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
@@ -16,7 +17,7 @@ use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
 use crate::queue::stream::{chunks_for, messages_for};
-use crate::relay::{PULSE_MS, RemoteSession};
+use crate::relay::{Leading, PULSE_MS, RemoteSession};
 
 use super::super::admission::Place;
 use super::super::advertising;
@@ -25,7 +26,7 @@ use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, facts, let_other
 use super::super::opening::Opened;
 use super::super::stream::Stream;
 use super::Cluster;
-use super::clients::{Era, Outage, PATIENCE, REPORTING, find, report, within};
+use super::clients::{Ending, Era, Outage, PATIENCE, REPORTING, find, report, within};
 use super::hello::{Guest, PULSES, RELAYED_STREAMS, STEPS_DOWN};
 use super::large::Room;
 use super::readers::Readers;
@@ -47,6 +48,12 @@ const OUTPUT_MAX: usize = 8 * 1024 * 1024;
 const REPORTING_MAX: Duration = Duration::from_secs(30);
 /// A link on which nothing comes for so long is broken.
 const SILENCE_MS: u64 = 3 * PULSE_MS;
+/// How long a client has to answer the word that its node stops.
+const LEAVING: Duration = Duration::from_secs(2);
+/// Bytes that the buffers of both ends of a socket hold, at most: what a client had sent before its node stopped.
+const BACKLOG_MAX: usize = 16 << 20;
+/// What the log says of connections has one name, on lone nodes and in clusters.
+const TARGET: &str = "warren::server::connection";
 const NOBODY: &str = "no node of the cluster leads";
 const BROKEN: &str = "the connection between this node and the one that leads was broken";
 
@@ -91,16 +98,34 @@ struct Client<P> {
     events: Vec<Event>,
     end_of_input: bool,
     farewell: Option<Farewell>,
+    /// It was told, and is not waited for any longer then.
+    leaves_at: Option<Instant>,
     /// It waits for close-ok, and no node will say that all before it is kept: it is not told that all is well.
     is_unheard: bool,
 }
 
 /// The node stops, and says so once it has taken what the client had sent before.
 struct Farewell {
-    text: &'static str,
-    /// When that is so unless more comes, and when it is said at the latest.
+    ending: Ending,
+    /// When that is so unless more comes.
     silent_at: Instant,
-    until: Instant,
+    /// One that is never silent is heard until then, and afterwards as long as it may have a backlog.
+    heard_until: Instant,
+    backlog_left: usize,
+}
+
+impl Farewell {
+    fn of(ending: Ending) -> Self {
+        let now = Instant::now();
+        Self { ending, silent_at: now + LAST_SILENCE, heard_until: now + LAST_READS, backlog_left: BACKLOG_MAX }
+    }
+
+    fn note_read(&mut self, length: usize) {
+        let now = Instant::now();
+        self.silent_at = now + LAST_SILENCE;
+        let has_caught_up = length < FLOOD && now >= self.heard_until;
+        self.backlog_left = if has_caught_up { 0 } else { self.backlog_left.saturating_sub(length) };
+    }
 }
 
 /// What a client waits for.
@@ -159,6 +184,7 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         events: Vec::new(),
         end_of_input: false,
         farewell: None,
+        leaves_at: None,
         is_unheard: false,
         cluster,
     });
@@ -179,9 +205,15 @@ impl<P: Relayed> Client<P> {
         let (peer, name) = (self.guest.peer, self.protocol.connection_name().unwrap_or_default());
         let user = self.session.user().map_or("", |user| user.as_str());
         match (self.protocol.take_reason(), &outcome) {
-            (Some(reason), _) => tracing::warn!(connection = id.0, %peer, user, name, reason, "connection closed"),
-            (None, Err(error)) => tracing::warn!(connection = id.0, %peer, user, name, %error, "connection lost"),
-            (None, Ok(())) => tracing::debug!(connection = id.0, %peer, user, name, "connection closed"),
+            (Some(reason), _) => {
+                tracing::warn!(target: TARGET, connection = id.0, %peer, user, name, reason, "connection closed")
+            }
+            (None, Err(error)) => {
+                tracing::warn!(target: TARGET, connection = id.0, %peer, user, name, %error, "connection lost")
+            }
+            (None, Ok(())) => {
+                tracing::debug!(target: TARGET, connection = id.0, %peer, user, name, "connection closed")
+            }
         }
         let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
         let closed = async move {
@@ -207,7 +239,7 @@ impl<P: Relayed> Client<P> {
         tokio::join!(Box::pin(closed), Box::pin(within(Arc::clone(&cluster), era, told)));
     }
 
-    async fn run(&mut self, ending: &mut watch::Receiver<Option<&'static str>>) -> io::Result<()> {
+    async fn run(&mut self, ending: &mut watch::Receiver<Option<Ending>>) -> io::Result<()> {
         let mut era = self.cluster.clients.era.subscribe();
         let mut outage = self.cluster.clients.outage.subscribe();
         era.mark_changed();
@@ -231,7 +263,8 @@ impl<P: Relayed> Client<P> {
                 self.submit(now);
             }
             self.write_to_link();
-            if self.protocol.status() == Status::Closed || self.end_of_input {
+            let is_given_up = self.leaves_at.is_some_and(|at| at <= Instant::now());
+            if self.protocol.status() == Status::Closed || self.end_of_input || is_given_up {
                 return Ok(());
             }
             if self.takes_requests() && self.protocol.can_go_on() {
@@ -253,10 +286,7 @@ impl<P: Relayed> Client<P> {
                     let era = *era.borrow_and_update();
                     self.begin(era);
                 }
-                Wake::Ending => {
-                    let (silent_at, until) = (Instant::now() + LAST_SILENCE, Instant::now() + LAST_READS);
-                    self.farewell = ending.borrow_and_update().map(|text| Farewell { text, silent_at, until });
-                }
+                Wake::Ending => self.farewell = ending.borrow_and_update().map(Farewell::of),
                 Wake::Outage => {
                     let outage = outage.borrow_and_update().clone();
                     self.heed(&outage);
@@ -279,17 +309,28 @@ impl<P: Relayed> Client<P> {
         self.session.takes_requests() || self.protocol.is_alarmed() && self.session.takes_all_but_publishes()
     }
 
-    /// Says farewell once the client is silent, or nothing more of it can be taken.
+    /// Says farewell once all is taken that the client had sent, or nothing more of it can be.
     fn take_leave_if_due(&mut self) {
-        let is_held_up = !self.takes_requests() || self.protocol.can_go_on();
+        if self.farewell.is_none() {
+            return;
+        }
+        let (now, is_held_up) = (Instant::now(), !self.takes_requests() || self.protocol.can_go_on());
+        // It may be long since this task ran, and the system not have been asked meanwhile.
+        let has_more = is_held_up || self.protocol.wants_input() && self.stream.has_unread();
         let Some(farewell) = &mut self.farewell else { return };
-        let now = Instant::now();
-        if is_held_up {
+        if has_more {
             farewell.silent_at = now + LAST_SILENCE;
         }
-        if self.link.is_none() || now >= farewell.silent_at.min(farewell.until) {
-            self.events.push(Event::Shutdown { text: farewell.text.to_owned() });
-            self.farewell = None;
+        let is_through = now >= farewell.silent_at || farewell.backlog_left == 0 && !is_held_up;
+        let is_hopeless = self.link.is_none() || is_held_up && self.protocol.is_alarmed();
+        let is_late = now >= farewell.ending.by;
+        if is_late && has_more && !is_hopeless {
+            let (connection, peer) = (self.guest.connection, self.guest.peer);
+            tracing::warn!(target: TARGET, connection, %peer, "not all that a client has sent could be taken in time");
+        }
+        if is_through || is_hopeless || is_late {
+            self.events.push(Event::Shutdown { text: farewell.ending.text.to_owned() });
+            (self.farewell, self.leaves_at) = (None, Some(now + LEAVING));
         }
     }
 
@@ -368,8 +409,7 @@ impl<P: Relayed> Client<P> {
             return self.stream.flush();
         }
         self.note_news();
-        let stream = &mut self.stream;
-        let outcome = self.protocol.output().drain(|slices| stream.try_write_vectored(slices));
+        let outcome = self.stream.send(self.protocol.output());
         let left = self.protocol.output().len();
         self.protocol.note_written(before - left);
         self.record.traffic.add(TrafficNumber::Sent, (before - left) as u64);
@@ -382,11 +422,7 @@ impl<P: Relayed> Client<P> {
         loop {
             let Some(link) = &mut self.link else { return };
             let before = self.session.output().len();
-            let outcome = if before == 0 {
-                link.flush()
-            } else {
-                self.session.output().drain(|slices| link.try_write_vectored(slices))
-            };
+            let outcome = if before == 0 { link.flush() } else { link.send(self.session.output()) };
             if unless_blocked(outcome).is_err() {
                 return self.break_off();
             }
@@ -413,7 +449,7 @@ impl<P: Relayed> Client<P> {
                 self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
                 self.receive(&buffer[..length], now);
                 self.note_news();
-                self.farewell.iter_mut().for_each(|farewell| farewell.silent_at = Instant::now() + LAST_SILENCE);
+                self.farewell.iter_mut().for_each(|farewell| farewell.note_read(length));
                 Ok(length)
             }
             Err(error) => unless_blocked(Err(error)).map(|()| 0),
@@ -424,11 +460,24 @@ impl<P: Relayed> Client<P> {
     fn read_from_link(&mut self) -> usize {
         let now = self.clock.now();
         let Some(link) = &mut self.link else { return 0 };
-        let mut is_open = with_read_buffer(|buffer| match link.try_read(buffer) {
-            Ok(0) => None,
-            Ok(length) => self.session.receive(&buffer[..length], now, &mut self.events).ok().map(|()| length),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
-            Err(_) => None,
+        let mut is_open = with_read_buffer(|buffer| {
+            // Bytes that have come, and those of them that are in the buffer.
+            let read = match link {
+                Stream::Pipe(pipe) => pipe.take().map(|pieces| {
+                    let length = pieces.iter().map(Bytes::len).sum();
+                    self.session.keep_pieces(pieces);
+                    (length, 0)
+                }),
+                socket => socket.try_read(buffer).map(|length| (length, length)),
+            };
+            match read {
+                Ok((0, _)) => None,
+                Ok((length, copied)) => {
+                    self.session.receive(&buffer[..copied], now, &mut self.events).ok().map(|()| length)
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
+                Err(_) => None,
+            }
         });
         while is_open.is_some() && self.session.has_unheard() {
             self.work(now);
@@ -530,8 +579,11 @@ impl<P: Relayed> Client<P> {
         self.has_pulses =
             matches!(self.era, Era::Of(leader) if self.cluster.links.speaking(PULSES).contains(&leader.node));
         self.term = self.cluster.clients.link(ConnectionId(self.guest.connection));
-        let is_earlier = matches!(self.era, Era::Of(leader) if self.cluster.links.is_before(leader.node, STEPS_DOWN));
-        self.session.tell_last_numbers(!is_earlier);
+        self.session.set_leading(match self.era {
+            Era::Of(leader) if leader.process == self.cluster.process => Leading::ThisNode,
+            Era::Of(leader) if self.cluster.links.is_before(leader.node, STEPS_DOWN) => Leading::EarlierRelease,
+            Era::Of(_) | Era::Between => Leading::Other,
+        });
         self.session.meet(self.clock.now(), &mut self.events);
         self.session.tell_news();
         // Once its channels are there.
@@ -605,7 +657,7 @@ impl<P: Relayed> Client<P> {
     async fn wait(
         &mut self,
         era: &mut watch::Receiver<Era>,
-        ending: &mut watch::Receiver<Option<&'static str>>,
+        ending: &mut watch::Receiver<Option<Ending>>,
         outage: &mut watch::Receiver<Outage>,
     ) -> io::Result<Wake> {
         if self.protocol.is_ending() {
@@ -619,7 +671,9 @@ impl<P: Relayed> Client<P> {
         if is_heard && self.stream.has_input() {
             return Ok(Wake::Client);
         }
-        let (incoming, waiting) = (self.session.incoming(), self.protocol.output().len());
+        // What comes through a pipe is in memory already.
+        let incoming = self.session.incoming().filter(|_| !matches!(self.link, Some(Stream::Pipe(_))));
+        let waiting = self.protocol.output().len();
         let has_room = self.room.admits(incoming, waiting) && waiting < OUTPUT_MAX;
         if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
@@ -628,8 +682,11 @@ impl<P: Relayed> Client<P> {
             .then(|| self.link_deadline.unwrap_or_else(|| self.clock.now().plus(SILENCE_MS)));
         let deadline =
             self.protocol.deadline().into_iter().chain(self.link_deadline).map(|deadline| self.clock.instant(deadline));
-        let deadline =
-            deadline.chain(self.news).chain(self.patience).chain(self.farewell.as_ref().map(|it| it.silent_at));
+        let deadline = deadline
+            .chain(self.news)
+            .chain(self.patience)
+            .chain(self.farewell.as_ref().map(|it| it.silent_at))
+            .chain(self.leaves_at);
         let deadline = deadline.chain(self.readers.deadline()).chain(self.room.deadline()).min();
         if let Some(deadline) = deadline
             && (deadline < self.timer.deadline() || self.timer.is_elapsed())
@@ -670,7 +727,7 @@ impl<P: Relayed> Client<P> {
 async fn end_link(mut link: Stream, output: &mut Output) -> io::Result<()> {
     while !output.is_empty() {
         link.ready(Interest::WRITABLE).await?;
-        unless_blocked(output.drain(|slices| link.try_write_vectored(slices)))?;
+        unless_blocked(link.send(output))?;
     }
     link.shutdown().await?;
     tokio::io::copy(&mut link, &mut tokio::io::sink()).await.map(drop)

@@ -64,6 +64,14 @@ impl Leader {
     }
 }
 
+/// The process is about to end.
+#[derive(Clone, Copy)]
+pub(super) struct Ending {
+    /// What clients are told, and when at the latest.
+    pub(super) text: &'static str,
+    pub(super) by: Instant,
+}
+
 /// Which links lead nowhere, although they have not ended here.
 #[derive(Clone, Default)]
 pub(super) enum Outage {
@@ -82,8 +90,7 @@ pub(super) struct Clients {
     parted: Notify,
     /// A client was turned away by the node of the era: that may be another process by now, and lead again.
     doubted: Notify,
-    /// What they are told when the process is about to end.
-    pub(super) ending: watch::Sender<Option<&'static str>>,
+    pub(super) ending: watch::Sender<Option<Ending>>,
     /// Holds at the moment at which it is sent, which is repeated while it lasts.
     pub(super) outage: watch::Sender<Outage>,
     /// What is kept for all of them.
@@ -209,11 +216,12 @@ impl Clients {
         }
     }
 
-    /// Closes all connections with that text, and waits so long for them at most.
-    pub(super) async fn end(&self, text: &'static str, patience: Duration) {
-        self.ending.send_replace(Some(text));
+    /// Closes all connections with that text, and waits so long for them at most. How many are left.
+    pub(super) async fn end(&self, text: &'static str, patience: Duration) -> usize {
+        self.ending.send_replace(Some(Ending { text, by: Instant::now() + patience * 3 / 4 }));
         // Each listens until the broker has its last words.
         let _ = tokio::time::timeout(patience, self.ending.closed()).await;
+        self.ending.receiver_count()
     }
 
     /// A client is there and has nothing: it is new, or has given up what it had.

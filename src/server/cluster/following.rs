@@ -16,9 +16,34 @@ use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
 
 /// The longest wait of a node that follows for something to write.
 const REST: Duration = Duration::from_secs(1);
+/// How long nodes have to say what their clients have.
+const CLAIMING: Duration = Duration::from_secs(2);
+
+/// The wait of a node that is elected for what clients have. It goes on writing meanwhile: others have to hear that it leads, and it that it
+/// does not any more.
+#[derive(Default)]
+struct Claiming {
+    /// The term, and when the wait ends.
+    wait: Option<(u64, Instant)>,
+}
+
+impl Claiming {
+    fn is_over(&mut self, cluster: &Cluster) -> bool {
+        let (is_to_lead, term) = (cluster.is_to_lead(), cluster.view().borrow().term);
+        self.wait.take_if(|(of, _)| !is_to_lead || *of != term);
+        if !is_to_lead {
+            return false;
+        }
+        let (_, until) = *self.wait.get_or_insert_with(|| {
+            tracing::info!("this node leads");
+            (term, Instant::now() + CLAIMING)
+        });
+        cluster.missing_claims().is_none() || Instant::now() >= until
+    }
+}
 
 impl Cluster {
-    /// Writes what the node that leads sends, until this node is to lead; then hears what clients have.
+    /// Writes what the node that leads sends, until this node is to lead and has heard what clients have.
     pub(in crate::server) async fn follow(self: &Arc<Self>, config: &Config) -> Result<Claims, ServerError> {
         let (mut told, mut synced, options) = (None, Instant::now(), settings::log(config));
         let interval = match options.sync {
@@ -33,8 +58,8 @@ impl Cluster {
             Upkeep::start(self.log.clone(), move || cluster.look_at_disk())
         };
         let mut upkeep = upkeep.map_err(ServerError::Thread)?;
-        let mut clog = Clog::default();
-        while !self.is_to_lead() && !upkeep.has_failed() {
+        let (mut clog, mut claiming) = (Clog::default(), Claiming::default());
+        while !claiming.is_over(self) && !upkeep.has_failed() {
             // One that was only unfinished may have got the rest since, and count.
             let needs_repair = self.is_damaged() && !data::is_whole(&self.log) && self.detector.lock().has_leader();
             if needs_repair || clog.has_lasted(self) {
@@ -46,7 +71,11 @@ impl Cluster {
                 self.begins_anew.send_replace(true);
                 return std::future::pending().await;
             }
-            self.journal.wait(if self.is_damaged() { BEAT } else { REST }.min(interval.unwrap_or(REST))).await;
+            let rest = if self.is_damaged() || claiming.wait.is_some() { BEAT } else { REST };
+            tokio::select! {
+                () = self.journal.wait(rest.min(interval.unwrap_or(REST))) => {}
+                () = self.claimed.notified(), if claiming.wait.is_some() => {}
+            }
             // That is no wait while frames keep coming, and whoever runs this looks at signals as well.
             tokio::task::yield_now().await;
             self.write(&upkeep).await.map_err(|error| failed_log(config, error))?;
@@ -70,8 +99,7 @@ impl Cluster {
         }
         self.is_unwritable.store(false, Ordering::Relaxed);
         upkeep.end().map_err(|error| failed_log(config, error))?;
-        tracing::info!("this node leads");
-        Ok(self.gather_claims().await)
+        Ok(self.gather_claims())
     }
 
     /// Writes what has come, or waits a moment for room.

@@ -103,10 +103,7 @@ const RETRY: Duration = Duration::from_millis(100);
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// Bytes of what the clients of a node have, at most.
 const CLAIMS_MAX: u64 = 1 << 30;
-/// How long nodes have to say what their clients have.
-const CLAIMING: Duration = Duration::from_secs(2);
-/// How long clients have to hear that their node stops, and that it begins anew. Who has not by then loses the connection without a word.
-const LEAVING: Duration = Duration::from_secs(2);
+/// How long clients have to hear that their node begins anew. Who has not by then loses the connection without a word.
 const SEEING_OFF: Duration = Duration::from_millis(200);
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
@@ -544,18 +541,18 @@ impl Cluster {
         }
     }
 
-    /// What clients of all nodes have that are there, this one among them; they have a moment to say it.
-    async fn gather_claims(&self) -> Claims {
-        let until = tokio::time::Instant::now() + CLAIMING;
-        let missing = || {
-            let staying = self.links.speaking(STEPS_DOWN);
-            let nodes: Vec<u16> = self.detector.lock().claimants(&staying).chain([number_of(&self.own.0)]).collect();
-            let claims = self.claims.lock();
-            nodes.into_iter().find(|node| !claims.contains_key(node))
-        };
-        while missing().is_some() && tokio::time::timeout_at(until, self.claimed.notified()).await.is_ok() {}
+    /// A node that is there, this one among them, and has not said what its clients have.
+    fn missing_claims(&self) -> Option<u16> {
+        let staying = self.links.speaking(STEPS_DOWN);
+        let nodes: Vec<u16> = self.detector.lock().claimants(&staying).chain([number_of(&self.own.0)]).collect();
+        let claims = self.claims.lock();
+        nodes.into_iter().find(|node| !claims.contains_key(node))
+    }
+
+    /// What clients have, as far as their nodes have said it. The others come too late from now on.
+    fn gather_claims(&self) -> Claims {
         *self.has_begun.lock() = true;
-        if let Some(node) = missing().map(|node| self.name_of(Node(node))) {
+        if let Some(node) = self.missing_claims().map(|node| self.name_of(Node(node))) {
             tracing::warn!(
                 node,
                 "another node has not said in time what its clients hold: those who hold something are closed"
@@ -936,7 +933,11 @@ impl Cluster {
 
     /// Closes the connections of this node's clients, each with a word: it stops.
     pub(super) async fn end_clients(&self) {
-        self.clients.end("broker forced connection closure with reason 'shutdown'", LEAVING).await;
+        let patience = self.observer.loaded.lock().config.shutdown.timeout;
+        let left = self.clients.end("broker forced connection closure with reason 'shutdown'", patience).await;
+        if left > 0 {
+            tracing::warn!(left, "connections did not close in time");
+        }
     }
 
     /// The same when it begins anew.

@@ -232,7 +232,10 @@ impl World {
     /// A node writes, and does what follows from that.
     pub(super) fn write(&mut self, at: usize) {
         if self.process(at).claiming.is_some() {
-            return self.lead(at);
+            self.lead(at);
+            if self.machines[at].process.as_ref().is_none_or(|process| process.claiming.is_none()) {
+                return;
+            }
         }
         if self.is_disk_busy(at) {
             return;
@@ -422,7 +425,8 @@ impl World {
             (Standing::Leads(term), _) => {
                 self.oracle.leads(term, life);
                 if self.process(at).house.is_none() && !self.is_forming(at) {
-                    self.process_mut(at).claiming = Some(self.beat + 3);
+                    let until = self.beat + 3;
+                    self.process_mut(at).claiming.get_or_insert(until);
                 }
             }
             (Standing::Deposed, _) if self.begins_anew => self.end(at, End::Kill),
@@ -432,8 +436,9 @@ impl World {
 
     /// The broker of a node that was deposed says nothing more. It is gone at once, or after some beats in which its node may be elected again.
     fn retire(&mut self, at: usize) {
-        let until = self.beat + self.dice.pick(&[0, 0, 2, 10]);
+        let until = self.beat + self.dice.pick(&[0, 5, 30]);
         let process = self.machines[at].process.as_mut().unwrap();
+        process.claiming = None;
         process.retiring.get_or_insert_with(|| (until, process.journal.bytes()));
         if let Some(house) = process.house.take() {
             watch(0, &(self.beat, at, "is deposed"));
