@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// Bodies larger than this are written from where they lie; smaller ones are copied behind their headers.
-const COPY_MAX: usize = 4096;
+/// Bodies larger than this are written from where they lie; smaller ones are copied behind their headers. It is less than the
+/// smallest frames carry, or whoever asks for those would have a copy of each large message.
+const COPY_MAX: usize = 4000;
 
 /// Bytes to be written, in order: finished chunks, then the buffer being filled.
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ pub struct Output {
 /// Buffers above this capacity are given back when they are empty.
 const TAIL_KEEP: usize = 16 * 1024;
 const EXPECTED_MAX: usize = 512 * 1024;
+/// Bytes of a delivery with the largest body that is copied, and more.
+const APPENDED_USUALLY: usize = 8 * 1024;
 const SLICES_MAX: usize = 64;
 
 impl Output {
@@ -98,7 +101,7 @@ impl Output {
     /// Appends through `fill`, which may only add to the buffer.
     #[inline]
     pub fn append(&mut self, fill: impl FnOnce(&mut Vec<u8>)) {
-        if self.tail.len() > EXPECTED_MAX - 2 * COPY_MAX {
+        if self.tail.len() > EXPECTED_MAX - APPENDED_USUALLY {
             // It would be copied to grow.
             self.finish_tail();
             self.expected = EXPECTED_MAX;

@@ -24,6 +24,8 @@ const PARTING_MS: u64 = 10_000;
 /// So often the client's node hears something at least. The system does not probe a connection with bytes under way: it sends them again
 /// for a quarter of an hour.
 pub const PULSE_MS: u64 = 7_000;
+/// Without pulses time passes for it so often: that is when its buffers shrink.
+const TICK_MS: u64 = 30_000;
 /// The answer to what nobody has asked, which nodes of all releases pass over.
 const PULSE: Event = Event::Synced { number: u64::MAX };
 
@@ -250,9 +252,7 @@ impl FrontEnd for RemoteClient {
     }
 
     fn flush(&mut self, now: Timestamp, _: &mut Vec<Request>) {
-        if self.has_pulses {
-            self.next_pulse.get_or_insert_with(|| now.plus(PULSE_MS));
-        }
+        self.next_pulse.get_or_insert_with(|| now.plus(if self.has_pulses { PULSE_MS } else { TICK_MS }));
     }
 
     fn output(&mut self) -> &mut Output {
@@ -286,7 +286,7 @@ impl FrontEnd for RemoteClient {
     }
 
     fn tick(&mut self, now: Timestamp) {
-        if self.next_pulse.take_if(|due| *due <= now).is_some() && self.output.is_empty() {
+        if self.next_pulse.take_if(|due| *due <= now).is_some() && self.has_pulses && self.output.is_empty() {
             self.send(&PULSE);
         }
         if self.deadline.is_some_and(|deadline| deadline <= now) {

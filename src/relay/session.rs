@@ -274,6 +274,12 @@ impl RemoteSession {
         self.may_own_queues
     }
 
+    /// Whether a channel waits for an answer: what the client has sent behind that waits, too.
+    #[must_use]
+    pub fn awaits_answer(&self) -> bool {
+        self.channels.values().any(|channel| channel.asked.is_some())
+    }
+
     /// Whether the client may be heard.
     #[must_use]
     pub fn takes_requests(&self) -> bool {

@@ -32,7 +32,7 @@ proptest! {
 proptest! {
     #[test]
     fn bodies_cross_a_pipe_whole_and_large_pieces_are_not_copied(
-        bodies in vec(vec(prop_oneof![1usize..3, 4090usize..4100, Just(40_000usize)], 1..5), 1..5),
+        bodies in vec(vec(prop_oneof![1usize..3, 3995usize..4005, Just(4088usize), Just(40_000usize)], 1..5), 1..5),
         at_once in 1usize..6,
     ) {
         let piece = |(number, length): (u8, &usize)| Bytes::from(vec![number; *length]);
@@ -53,7 +53,7 @@ proptest! {
         for (sent, found) in bodies.iter().zip(found) {
             prop_assert!(sent.concat() == found.concat());
             let is_shared = |large: &Bytes| found.iter().any(|piece| piece.as_ptr() == large.as_ptr());
-            prop_assert!(sent.iter().filter(|piece| piece.len() > 4096).all(is_shared));
+            prop_assert!(sent.iter().filter(|piece| piece.len() >= 4088).all(is_shared));
         }
     }
 }

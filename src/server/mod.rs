@@ -483,14 +483,17 @@ async fn lead(
         () = stopped => None,
         cluster = interrupted(cluster, &mut failure) => Some(cluster.map_err(failed_log)?),
     };
-    match interruption {
-        Some(cluster) => step_back(cluster, Retirement::of(shared, Some(management), writer, failure)).await,
-        None => end_log(&shared, writer, &mut failure).await.map(Led::Ends),
+    if let Some(cluster) = interruption {
+        let retirement = Retirement::of(shared, Some(management), writer, failure);
+        return step_back(cluster, retirement).await.map_err(failed_log);
     }
-    .map_err(failed_log)
+    if let Some(cluster) = cluster {
+        cluster.hand_over().await;
+    }
+    end_log(&shared, writer, &mut failure).await.map(Led::Ends).map_err(failed_log)
 }
 
-/// Closes all connections, within that time, and has another node lead if there is one.
+/// Closes all connections, within that time.
 async fn stop(
     premises: &Premises<'_>,
     (shared, management, shard_tasks): (&Shared, &Management, &[AbortHandle]),
@@ -506,16 +509,14 @@ async fn stop(
     }
     let left = patience.saturating_sub(since.elapsed()).max(LAST_MOMENT.min(patience));
     close_connections(shared, shard_tasks, left).await;
-    if let Some(cluster) = cluster {
-        cluster.hand_over().await;
-    }
 }
 
 /// Has a broker promise nothing more: what it has promised is on the disks. Its clients go on with the next one.
 async fn step_back(cluster: &Cluster, mut retirement: Retirement) -> Result<Led, LogError> {
     cluster.close();
     retirement.begin();
-    if cluster.has_to_begin_anew() {
+    // One that stops leads no more, and has its log to end.
+    if !signals::is_to_stop() && cluster.has_to_begin_anew() {
         return Ok(Led::Ends(Ended::Anew));
     }
     tracing::warn!("this node does not lead any more");
@@ -600,14 +601,17 @@ async fn follow(
         if signals::stopping().await == Reason::Order {
             tokio::time::sleep(ANSWERING).await;
         }
+        notify::Supervisor::from_environment().stopping(cluster.observer().loaded().config.shutdown.timeout);
         premises.stop.send_replace(true);
+        // It follows meanwhile: what they have sent may not be committed without it.
+        cluster.end_clients().await;
     };
     // It ends with this function: a node that leads imports for itself.
     let mut importing = tokio::task::JoinSet::new();
     importing.spawn(Arc::clone(cluster).offer_definitions());
     tokio::select! {
         biased;
-        () = stopping => cluster.end(config).await.map(Followed::Ends),
+        () = stopping => cluster.end(config).map(Followed::Ends),
         () = cluster.begins_anew() => Ok(Followed::Ends(Ended::Anew)),
         ended = step_down(premises, cluster, former) => ended.map(Followed::Ends).map_err(|error| failed_log(config, error)),
         claims = cluster.follow(config) => claims.map(Followed::Leads),

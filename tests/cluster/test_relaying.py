@@ -1,6 +1,5 @@
 """In a cluster each client is relayed, also by the node that leads. It is to be served and shown as one of a lone broker is."""
 
-import contextlib
 import signal
 import time
 
@@ -78,26 +77,25 @@ def test_a_node_that_stops_takes_what_its_clients_have_sent(part):
         eventually(lambda: other.queue_declare("q", passive=True).method.message_count, 1000)
 
 
-def test_a_node_that_stops_takes_a_backlog_of_many_clients(monkeypatch):
+@PARTS
+def test_a_node_that_stops_takes_a_backlog_of_many_clients(monkeypatch, part):
+    """Nothing is committed without it: the third node is gone."""
     monkeypatch.setenv("WARREN_SHUTDOWN__TIMEOUT", "60s")
-    with Cluster("a") as cluster:
-        node = cluster.leader()
-        channels = [connect(node.amqp).channel() for _ in range(24)]
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        one_that(cluster, "follows").end()
+        node = one_that(cluster, part)
+        channels = [connect(node.amqp).channel() for _ in range(16)]
         channels[0].queue_declare("q", durable=True)
         publish = pika.frame.Method(1, pika.spec.Basic.Publish(routing_key="q")).marshal()
         publish += pika.frame.Header(1, 200, PERSISTENT).marshal() + pika.frame.Body(1, bytes(200)).marshal()
-        node.freeze()
-        sent = 0
+        sent, many = 0, publish * 15_000
         for channel in channels:
-            # As much as the system takes.
-            with contextlib.suppress(BlockingIOError):
-                while (length := channel.connection._impl._transport._sock.send(publish * 1000)) == len(publish) * 1000:
-                    sent += 1000
-                sent += length // len(publish)
+            # As much of it as the system takes at once.
+            sent += channel.connection._impl._transport._sock.send(many) // len(publish)
         node.signal(signal.SIGTERM)
-        node.signal(signal.SIGCONT)
         assert node.process.wait(70) == 0
-        cluster.start("a")
+        cluster.start(node.name)
         assert connect(cluster.leader().amqp).channel().queue_declare("q", passive=True).method.message_count == sent
 
 

@@ -121,10 +121,8 @@ impl Farewell {
     }
 
     fn note_read(&mut self, length: usize) {
-        let now = Instant::now();
-        self.silent_at = now + LAST_SILENCE;
-        let has_caught_up = length < FLOOD && now >= self.heard_until;
-        self.backlog_left = if has_caught_up { 0 } else { self.backlog_left.saturating_sub(length) };
+        self.silent_at = Instant::now() + LAST_SILENCE;
+        self.backlog_left = self.backlog_left.saturating_sub(length);
     }
 }
 
@@ -314,14 +312,16 @@ impl<P: Relayed> Client<P> {
         if self.farewell.is_none() {
             return;
         }
-        let (now, is_held_up) = (Instant::now(), !self.takes_requests() || self.protocol.can_go_on());
+        let now = Instant::now();
+        let is_held_up = !self.takes_requests() || self.protocol.can_go_on() || self.session.awaits_answer();
         // It may be long since this task ran, and the system not have been asked meanwhile.
         let has_more = is_held_up || self.protocol.wants_input() && self.stream.has_unread();
         let Some(farewell) = &mut self.farewell else { return };
         if has_more {
             farewell.silent_at = now + LAST_SILENCE;
         }
-        let is_through = now >= farewell.silent_at || farewell.backlog_left == 0 && !is_held_up;
+        let has_caught_up = now >= farewell.heard_until && !has_more;
+        let is_through = now >= farewell.silent_at || has_caught_up || farewell.backlog_left == 0 && !is_held_up;
         let is_hopeless = self.link.is_none() || is_held_up && self.protocol.is_alarmed();
         let is_late = now >= farewell.ending.by;
         if is_late && has_more && !is_hopeless {

@@ -9,7 +9,7 @@ use crate::log::{CommitError, LogError, SyncMode};
 use crate::model::claim::Claims;
 use crate::raft::ALL;
 
-use super::super::{ServerError, failed_log, settings, wal_writer};
+use super::super::{ServerError, failed_log, settings, signals, wal_writer};
 use super::space::Clog;
 use super::upkeep::Upkeep;
 use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
@@ -29,7 +29,7 @@ struct Claiming {
 
 impl Claiming {
     fn is_over(&mut self, cluster: &Cluster) -> bool {
-        let (is_to_lead, term) = (cluster.is_to_lead(), cluster.view().borrow().term);
+        let (is_to_lead, term) = (cluster.is_to_lead() && !signals::is_to_stop(), cluster.view().borrow().term);
         self.wait.take_if(|(of, _)| !is_to_lead || *of != term);
         if !is_to_lead {
             return false;

@@ -945,9 +945,8 @@ impl Cluster {
         self.clients.end("this node begins anew: connect again", SEEING_OFF).await;
     }
 
-    /// This node stops while it follows.
-    pub(super) async fn end(&self, config: &Config) -> Result<Ended, ServerError> {
-        self.end_clients().await;
+    /// This node stops while it follows, and its clients are gone.
+    pub(super) fn end(&self, config: &Config) -> Result<Ended, ServerError> {
         self.journal.end().map_err(|error| failed_log(config, error))?;
         tracing::info!("stopped");
         Ok(Ended::Stopped)
