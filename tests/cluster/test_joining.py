@@ -100,6 +100,14 @@ def test_one_node_grows_to_three_and_shrinks_again_while_its_clients_work(apart)
     assert "ERROR" not in "".join(map(apart.says, "abc"))
 
 
+def test_a_reset_is_answered_although_a_client_does_not_answer_its_close(apart):
+    a, b, _ = apart.nodes.values()
+    join(b, a)
+    _deaf = connect(b.amqp)
+    does(b, "force_reset")
+    assert names(b) == ["b"]
+
+
 def test_the_node_that_leads_leaves_and_joins_again(apart):
     a, b, c = apart.nodes.values()
     keep_a_message(a, "orders")

@@ -25,16 +25,18 @@ async fn set(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answ
     Ok(Answer::done())
 }
 
-/// Closes all connections of the node that was asked, and waits until they are gone, for a while.
+/// Closes all connections of the node that was asked.
+fn tell_connections(call: &Call, text: &str) {
+    let all = call.management.broker.registry.all();
+    all.iter().filter(|it| it.id.node() == call.target.number).for_each(|connection| connection.close(text));
+}
+
+/// The same, and waits until they are gone, for a while.
 async fn close_connections(call: &Call, text: &str) {
-    let are_there = || {
-        let mut connections = call.management.broker.registry.all();
-        connections.retain(|connection| connection.id.node() == call.target.number);
-        connections
-    };
-    are_there().iter().for_each(|connection| connection.close(text));
+    let are_there = || call.management.broker.registry.all().iter().any(|it| it.id.node() == call.target.number);
+    tell_connections(call, text);
     let Timestamp(began) = call.management.node.now();
-    while !are_there().is_empty() {
+    while are_there() {
         if call.management.node.now().0.saturating_sub(began) > GONE_WITHIN_MS {
             return;
         }
@@ -114,7 +116,8 @@ async fn leave(call: &Call) -> Result<Answer, Failure> {
         )
     };
     call.target.node.order(Order::Reset).await.map_err(|error| Failure::unavailable(half_done(error)))?;
-    close_connections(call, SHUTDOWN).await;
+    // The node does not wait for a client that is slow to answer, and this answer goes through it.
+    tell_connections(call, SHUTDOWN);
     Ok(Answer::status(StatusCode::ACCEPTED))
 }
 
