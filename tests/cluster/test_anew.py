@@ -86,6 +86,31 @@ def test_a_node_goes_on_with_the_configuration_that_is_in_force_whatever_its_fil
         assert "chanel_max" in refuses(first, "reload")
 
 
+def test_a_process_that_begins_anew_has_the_configuration_and_the_limits_that_were_in_force():
+    with Cluster("ab", begins=False) as cluster:
+        (file := cluster.folder / "broker.toml").write_text("[amqp]\nchannel_max = 11\n")
+        (node, other), (port,) = cluster.nodes.values(), free_ports(1)
+        for each in (node, other):
+            each.options = ["--config", file, "--cluster-listen", f"127.0.0.1:{each.port}"]
+            each.start(None)
+        for each in (node, other):
+            wait_until_it_serves(each)
+        file.write_text(f'[amqp]\nchannel_max = 22\nlisten = ["127.0.0.1:{port}"]\n')
+        assert "amqp.listen" in does(node, "reload")
+        does(node, "set_vm_memory_high_watermark", "absolute", "5GiB")
+        file.write_text("[amqp]\nchanel_max = 33\n")
+        uptime = get(node, f"nodes/rabbit@{node.name}")["uptime"]
+
+        join(node, other)
+        assert "the process of this node begins anew" in cluster.says(node.name)
+        assert connect(node.amqp)._impl.params.channel_max == 22
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", port))
+        eventually(lambda: get(node, f"nodes/rabbit@{node.name}").get("mem_limit"), 5 << 30)
+        assert get(node, f"nodes/rabbit@{node.name}")["uptime"] > uptime
+        assert "chanel_max" in refuses(node, "reload")
+
+
 def test_a_node_comes_to_lead_although_a_file_of_its_backends_is_gone():
     with Cluster(begins=False) as cluster:
         file = Authority(cluster.folder).file
@@ -140,13 +165,14 @@ def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes_o
             file.unlink()
         key_set.write_text("{")
         pass_the_lead_round(cluster)
-        # Twice: a process hands on what it was handed.
-        does(others[0], "force_reset")
-        join(others[0], first)
-        cluster.wait_for_voters(3)
+        for node, other in zip([*others, first], [first, first, others[0]], strict=True):
+            # Twice: a process hands on what it was handed.
+            does(node, "force_reset")
+            join(node, other)
+            cluster.wait_for_voters(3)
         pass_the_lead_round(cluster)
         assert shown() == {"second"}
-        assert "would not start again" in cluster.says(others[0].name)
+        assert all("would not start again" in cluster.says(name) for name in cluster.nodes)
         renew("fourth")
 
 
