@@ -473,7 +473,7 @@ fn what_has_no_effect_is_named_once() {
         "rabbitmq.conf:2: cluster_formation.classic_config.nodes.1, cluster_formation.classic_config.nodes.2 have no effect: nodes \
          are joined with cluster.peers, or by this where all have the same RABBITMQ_ERLANG_COOKIE or ~/.erlang.cookie",
         "rabbitmq.conf:4: mqtt.listeners.tcp.default has no effect: there is no MQTT in this version",
-        "rabbitmq.conf:6: cluster_partition_handling has no effect: nodes are joined with cluster.peers",
+        "rabbitmq.conf:6: cluster_partition_handling has no effect: the side with most nodes goes on; for the other one see cluster.read_in_minority",
         "rabbitmq.conf:10: queue_types.stream.enabled has no effect: no type of queues can be turned off",
     ];
     assert_eq!(notes(text), expected);

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use warren::protocol::amqp091::AmqpSettings;
+use warren::protocol::amqp091::{AmqpSettings, ReadAhead};
 
 const METHOD: u8 = 1;
 const HEADER: u8 = 2;
@@ -45,6 +45,7 @@ pub fn settings() -> AmqpSettings {
         consumers_per_channel_max: 0,
         default_prefetch: 0,
         global_qos: true,
+        read_ahead: ReadAhead::default(),
     }
 }
 

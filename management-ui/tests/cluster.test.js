@@ -48,6 +48,11 @@ test('the page of any node has all of them, each with what is its own', async ()
   await addressOf(other).waitFor();
   assert.equal(await addressOf(leader).count(), 0);
   assert.equal(await page.getByText('What takes memory').count(), 0);
+  await page.getByText('Memory in MiB', { exact: true }).waitFor();
+  await page
+    .getByText(/B\/s sent, .*B\/s received$/)
+    .nth(1)
+    .waitFor();
   await visited.to('queues/%2F/jobs');
   for (const member of [`${leader} leads`, follower, other]) {
     await page.getByText(`rabbit@${member}`, { exact: true }).waitFor();
@@ -138,6 +143,7 @@ test('a node that is away is seen at once, and taken out after a word about what
   await page
     .getByText(`The others go on without rabbit@${lost}. If one more goes away, nothing can be written`)
     .waitFor();
+  await page.getByRole('heading', { name: 'Memory in MiB, until it went away' }).waitFor();
 
   for (const colorScheme of ['light', 'dark']) {
     const watched = await visit(browser, cluster.url(follower), { user: 'watcher:watcher', colorScheme });

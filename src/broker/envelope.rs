@@ -17,9 +17,9 @@ use crate::queue::stream::{Found, Stream, Wanted};
 use crate::queue::{Command, Fifo, Loaded, Publish};
 use crate::routing::QueueTarget;
 
-use super::link::ChannelLimit;
 use super::moving::{Landing, Move};
 use super::outbox::{Outbox, Spent};
+use super::prefetch::ChannelLimit;
 use super::shard::Lifting;
 
 /// One thing for a shard to do.
@@ -72,7 +72,7 @@ pub(super) enum Envelope {
     Limit {
         connection: ConnectionId,
         channel: u16,
-        limit: Option<Arc<ChannelLimit>>,
+        limit: Arc<ChannelLimit>,
     },
     /// Delivery credit returned, or room under a channel-wide limit was made in another shard.
     Resume(ConnectionId),

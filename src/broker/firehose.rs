@@ -20,6 +20,7 @@ const KEY_MAX: usize = 255;
 /// Where a message passed.
 #[derive(Clone, Copy)]
 pub(super) struct TracePlace<'a> {
+    /// That of the broker; a client may be at another one.
     pub(super) node: &'a str,
     pub(super) vhost: &'a VhostName,
     pub(super) connection: &'a ConnectionRecord,
@@ -81,7 +82,7 @@ fn described(message: &Message, more_keys: &[Vec<u8>], place: TracePlace<'_>) ->
     headers.push("exchange_name", text(message.exchange()));
     headers.push("routing_keys", FieldValue::Array(keys.map(text).collect()));
     headers.push("properties", FieldValue::Table(properties_of(message)));
-    headers.push("node", FieldValue::string(place.node));
+    headers.push("node", FieldValue::string(facts.node.as_deref().unwrap_or(place.node)));
     headers.push("vhost", FieldValue::string(place.vhost.as_str()));
     headers.push("connection", FieldValue::string(&facts.name));
     headers.push("channel", FieldValue::I32(place.channel.into()));

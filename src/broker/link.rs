@@ -1,8 +1,9 @@
 //! A connection as a shard sees it: where its events go, how much it can take, and who waits for that to change.
+//!
+//! Queues that wait get what there is in turns: one with a backlog would otherwise take all of it until it is empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 
 use crate::model::hash::IdMap;
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId};
@@ -12,38 +13,18 @@ use crate::model::statistics::ConnectionRecord;
 use crate::queue::{AckMode, Gate};
 
 use super::holdings::Holdings;
+use super::line::{Line, Place};
 use super::outbox::Outbox;
+use super::prefetch::{ChannelLimit, LimitShare};
 use super::shard::Turns;
 
-/// A channel-wide prefetch limit (`basic.qos global=true`), shared by the shards its consumers are in.
-#[derive(Debug)]
-pub(super) struct ChannelLimit {
-    limit: AtomicU32,
-    unacked: AtomicI64,
+/// A queue that is asked whether it has something for the connection.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    queue: QueueId,
+    /// Where it has waited, and does again if it gets nothing through.
+    place: Option<Place>,
 }
-
-impl ChannelLimit {
-    pub(super) fn new(limit: u16) -> Self {
-        Self { limit: AtomicU32::new(limit.into()), unacked: AtomicI64::new(0) }
-    }
-
-    pub(super) fn set(&self, limit: u16) {
-        self.limit.store(limit.into(), Ordering::Release);
-    }
-
-    /// Deliveries of the channel that may be unacknowledged; 0 is no limit.
-    pub(super) fn get(&self) -> u16 {
-        u16::try_from(self.limit.load(Ordering::Acquire)).expect("it is set in 16 bits")
-    }
-
-    fn admits(&self) -> bool {
-        let limit = i64::from(self.limit.load(Ordering::Acquire));
-        limit == 0 || self.unacked.load(Ordering::Acquire) < limit
-    }
-}
-
-/// Limits by channel number.
-type Limits = BTreeMap<u16, Arc<ChannelLimit>>;
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -63,10 +44,25 @@ pub(super) struct Link {
     /// Its consumers, and the queue each is on.
     pub(super) consumers: IdMap<ConsumerId, QueueId>,
     /// Queues whose consumers the gate refused.
-    pub(super) refused: BTreeSet<QueueId>,
-    limits: Limits,
+    refused: Line,
+    asked: Option<Asked>,
+    next_place: Place,
+    /// By channel number.
+    limits: BTreeMap<u16, LimitShare>,
+    /// Channels below whose limits this shard waits for room.
+    limited: BTreeSet<u16>,
+    /// [`Outbox::refills`] when its queues were last asked.
+    refills: u64,
     /// Bytes of delivery credit that are spent, and that the outbox does not know of yet.
     unbooked: usize,
+    /// Bytes that are being read for its consumers.
+    pub(super) loading: usize,
+    /// Queues that wait until that is less.
+    unloaded: Line,
+    /// Bytes for which there was credit, which others may have spent since: when they were read, or when this shard was told of it.
+    pub(super) prepaid: usize,
+    /// The same for one stream. Streams deliver at the end of a turn, when queues have had all there was.
+    prepaid_stream: Option<(QueueId, usize)>,
     /// Deliveries of streams that it has not settled.
     pub(super) read: usize,
 }
@@ -77,6 +73,7 @@ impl Link {
 
     pub(super) fn new(outbox: Arc<Outbox>, record: Arc<ConnectionRecord>) -> Self {
         Self {
+            refills: outbox.refills(),
             outbox,
             record,
             events: Vec::new(),
@@ -85,9 +82,16 @@ impl Link {
             holdings: Holdings::default(),
             last_rejection: None,
             consumers: IdMap::default(),
-            refused: BTreeSet::new(),
-            limits: Limits::new(),
+            refused: Line::default(),
+            asked: None,
+            next_place: 0,
+            limits: BTreeMap::new(),
+            limited: BTreeSet::new(),
             unbooked: 0,
+            loading: 0,
+            unloaded: Line::default(),
+            prepaid: 0,
+            prepaid_stream: None,
             read: 0,
         }
     }
@@ -112,15 +116,18 @@ impl Link {
         &mut self.held
     }
 
-    pub(super) fn set_limit(&mut self, channel: u16, limit: Option<Arc<ChannelLimit>>) {
-        match limit {
-            Some(limit) => self.limits.insert(channel, limit),
-            None => self.limits.remove(&channel),
-        };
+    /// A channel has one limit for all its life.
+    pub(super) fn set_limit(&mut self, channel: u16, limit: Arc<ChannelLimit>) {
+        self.limits.entry(channel).or_insert_with(|| LimitShare::new(limit));
+    }
+
+    pub(super) fn remove_limit(&mut self, channel: u16) {
+        self.limits.remove(&channel);
+        self.limited.remove(&channel);
     }
 
     pub(super) fn has_limit(&self, channel: u16) -> bool {
-        self.limits.get(&channel).is_some_and(|limit| limit.get() > 0)
+        self.limits.get(&channel).is_some_and(LimitShare::is_set)
     }
 
     /// Tells the outbox what was spent. That comes before the connection has the deliveries, whose credit it returns.
@@ -130,17 +137,87 @@ impl Link {
         }
     }
 
-    fn has_credit(&mut self) -> bool {
+    fn has_credit(&mut self, queue: QueueId) -> bool {
         if self.outbox.has_delivery_credit_beyond(self.unbooked) {
             return true;
         }
         self.book();
-        self.outbox.admits_delivery()
+        let is_prepaid =
+            self.prepaid > 0 || self.prepaid_stream.is_some_and(|(stream, left)| stream == queue && left > 0);
+        self.outbox.admits_delivery() || is_prepaid && self.outbox.takes_deliveries()
+    }
+
+    /// Whether more may be read for it.
+    fn may_load(&self) -> bool {
+        self.loading == 0 || self.outbox.has_delivery_credit_beyond(self.unbooked + self.loading)
+    }
+
+    /// The next queue for which something may be read.
+    pub(super) fn next_to_load(&mut self) -> Option<(Place, QueueId)> {
+        self.may_load().then(|| self.unloaded.pop()).flatten()
+    }
+
+    /// Those that wait for a read are asked with the others instead.
+    pub(super) fn give_up_loads(&mut self) {
+        self.unloaded.take().into_iter().for_each(|(place, queue)| self.refused.join(place, queue));
     }
 
     pub(super) fn refuse(&mut self, queue: QueueId) -> bool {
-        self.refused.insert(queue);
+        let place = self.place_of(queue);
+        self.refused.join(place, queue);
         false
+    }
+
+    /// The one that it had, or the last.
+    fn place_of(&mut self, queue: QueueId) -> Place {
+        self.asked.filter(|asked| asked.queue == queue).and_then(|asked| asked.place).unwrap_or_else(|| {
+            self.next_place += 1;
+            self.next_place
+        })
+    }
+
+    /// All queues that were refused, to be asked in this order; and the channels for [`Self::end_round`].
+    pub(super) fn begin_round(&mut self, is_stream: impl Fn(QueueId) -> bool) -> (BTreeMap<Place, QueueId>, Vec<u16>) {
+        // Shards are told of credit one after the other, and the first may have taken it all.
+        let refills = self.outbox.refills();
+        if std::mem::replace(&mut self.refills, refills) != refills {
+            self.prepaid = self.outbox.portion();
+            let streams = || self.refused.queues().filter(|queue| is_stream(*queue));
+            let next = refills.checked_rem(streams().count() as u64).map(|at| narrow(at, "it is below a count"));
+            self.prepaid_stream = next.and_then(|at| streams().nth(at)).map(|stream| (stream, self.prepaid));
+        }
+        let has_turn = |channel: &u16| self.limits.get_mut(channel).is_some_and(LimitShare::begin_turn);
+        (self.refused.take(), self.limited.iter().copied().filter(has_turn).collect())
+    }
+
+    /// Whether all shards are to be resumed.
+    pub(super) fn end_round(&mut self, channels: Vec<u16>) -> bool {
+        (self.prepaid, self.asked) = (0, None);
+        let mut is_passed_on = false;
+        for channel in channels {
+            let share = self.limits.get_mut(&channel).expect("no channel ends in a round");
+            is_passed_on |= share.end_turn();
+            if !share.is_waiting() {
+                self.limited.remove(&channel);
+            }
+        }
+        is_passed_on
+    }
+
+    /// A stream has delivered so many bytes.
+    pub(super) fn note_copy(&mut self, stream: QueueId, cost: usize) {
+        if let Some((_, left)) = self.prepaid_stream.as_mut().filter(|(prepaid, _)| *prepaid == stream) {
+            *left = left.saturating_sub(cost);
+        }
+    }
+
+    /// A queue is asked now, which may have had a place in a line.
+    pub(super) fn begin_asking(&mut self, queue: QueueId, place: Option<Place>) {
+        self.asked = Some(Asked { queue, place });
+    }
+
+    pub(super) fn end_asking(&mut self) {
+        self.asked = None;
     }
 }
 
@@ -162,16 +239,46 @@ impl<'a> LinkGate<'a> {
     }
 }
 
+impl LinkGate<'_> {
+    /// As [`Gate::admits`], for a stream. That cannot use a turn below the limit of a channel, and takes what room it finds.
+    pub(super) fn admits_reader(&mut self, consumer: ConsumerId) -> bool {
+        let Some(link) = self.links.get_mut(&consumer.connection) else { return false };
+        link.has_credit(self.queue) && link.limits.get(&consumer.channel).is_none_or(LimitShare::has_room)
+            || link.refuse(self.queue)
+    }
+}
+
 impl Gate for LinkGate<'_> {
     fn admits(&mut self, consumer: ConsumerId) -> bool {
         let Some(link) = self.links.get_mut(&consumer.connection) else { return false };
-        if !link.has_credit() {
+        if !link.has_credit(self.queue) {
             return link.refuse(self.queue);
         }
-        if !link.limits.is_empty() && link.limits.get(&consumer.channel).is_some_and(|limit| !limit.admits()) {
+        if !link.limits.is_empty()
+            && let Some(share) = link.limits.get_mut(&consumer.channel)
+            && !share.admits(link.asked.is_some_and(|asked| asked.queue == self.queue))
+        {
+            share.wait();
+            // Whoever had the turn may have passed it on before this number was there to be seen.
+            if link.limited.insert(consumer.channel) && share.has_turn() {
+                self.resumed.push(consumer.connection);
+            }
             return link.refuse(self.queue);
         }
         true
+    }
+
+    fn admits_load(&mut self, consumer: ConsumerId) -> bool {
+        if !self.admits(consumer) {
+            return false;
+        }
+        let link = self.links.get_mut(&consumer.connection).expect("it is admitted");
+        let place = link.place_of(self.queue);
+        let may = link.may_load() && link.unloaded.first_place().is_none_or(|first| place <= first);
+        if !may {
+            link.unloaded.join(place, self.queue);
+        }
+        may
     }
 
     fn sends_receipts(&self, consumer: ConsumerId) -> bool {
@@ -180,15 +287,18 @@ impl Gate for LinkGate<'_> {
 
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
         let Some(link) = self.links.get_mut(&consumer.connection) else { return };
-        link.unbooked += cost;
+        (link.unbooked, link.prepaid) = (link.unbooked + cost, link.prepaid.saturating_sub(cost));
         if link.unbooked >= Link::BOOKING {
             link.book();
+        }
+        if let Some(asked) = link.asked.as_mut().filter(|asked| asked.queue == self.queue) {
+            asked.place = None;
         }
         if mode == AckMode::Manual
             && !link.limits.is_empty()
             && let Some(limit) = link.limits.get(&consumer.channel)
         {
-            limit.unacked.fetch_add(1, Ordering::AcqRel);
+            limit.note_delivery();
         }
     }
 
@@ -198,12 +308,7 @@ impl Gate for LinkGate<'_> {
             return;
         }
         if let Some(limit) = link.limits.get(&consumer.channel) {
-            let count: i64 = narrow(count, "as many as there are deliveries in memory");
-            let before = limit.unacked.fetch_sub(count, Ordering::AcqRel);
-            // Deliveries from before the limit was set are not in the count.
-            if before < count {
-                limit.unacked.fetch_max(0, Ordering::AcqRel);
-            }
+            limit.note_settled(count);
             if self.resumed.last() != Some(&consumer.connection) {
                 self.resumed.push(consumer.connection);
             }

@@ -334,6 +334,7 @@ impl Metadata {
         }
         self.change(&queue.vhost, |snapshot| {
             snapshot.routing.insert_queue(queue.name.clone(), target);
+            queue.exclusive.into_iter().for_each(|owner| snapshot.routing.set_home(&queue.name, owner.node()));
             snapshot.names.insert_mut(queue.id, queue.name.clone());
             snapshot.streams += u64::from(queue.queue_type() == QueueType::Stream);
             snapshot.queues.insert_mut(queue.name.clone(), Arc::clone(&queue));

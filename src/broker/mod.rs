@@ -13,6 +13,7 @@ mod administration;
 mod arguments;
 mod auth;
 mod authority;
+mod bodies;
 mod chunks;
 mod claims;
 pub mod definitions;
@@ -23,6 +24,7 @@ mod firehose;
 mod headroom;
 mod holdings;
 mod journal;
+mod line;
 mod link;
 mod loads;
 pub mod login_attempts;
@@ -34,6 +36,7 @@ mod origins;
 mod orphans;
 mod outbox;
 pub mod policy;
+mod prefetch;
 mod reading;
 mod recall;
 mod recovery;
@@ -42,6 +45,7 @@ mod replies;
 mod resumption;
 mod session;
 mod shard;
+mod stand_in;
 mod stirred;
 mod stored;
 #[cfg(test)]
@@ -96,6 +100,7 @@ use crate::raft::Standing;
 
 pub use recovery::OpenError;
 
+pub use bodies::SharedBodies;
 use envelope::{Envelope, LoadRequest};
 use events::{EVENT_EXCHANGE, EVENT_VHOST, News};
 pub use headroom::Headroom;
@@ -111,6 +116,7 @@ use recovery::DefinitionsLog;
 use replies::ReplyRegistry;
 use resumption::Resumption;
 use shard::{Removed, Shard, TurnOutput};
+pub use stand_in::NO_LEADER;
 
 /// Turns a caller runs in a row before it leaves the rest to the shard's own task.
 const INLINE_TURNS: usize = 4;
@@ -197,7 +203,10 @@ pub struct Broker {
     disk: Arc<dyn Storage>,
     log: Log,
     journal: Arc<Journal>,
+    /// What the log has, if this is a stand-in.
+    recalled: Option<Recalled>,
     loads: Loads,
+    bodies: SharedBodies,
     /// What the shards share.
     common: shard::Common,
     /// Bytes of publishes that open transactions hold.
@@ -582,6 +591,7 @@ impl Broker {
     /// of it, then everybody sees it, then events tell of it. So nothing is in the log that relies on a definition which is
     /// not, and nobody routes to a queue of which its shard has not heard.
     fn apply(&self, operation: Operation) -> Outcome {
+        assert!(!self.is_stand_in(), "definitions change only where a node leads");
         let mut metadata = self.metadata.lock();
         let outcome = metadata.apply(operation);
         self.log_definitions(&mut metadata);
@@ -627,7 +637,11 @@ impl Broker {
     }
 
     /// Hands to the journal what is to be written, and what waits for it.
-    fn submit(&self, submission: Submission) {
+    fn submit(&self, mut submission: Submission) {
+        if self.is_stand_in() {
+            // Memos of segments, and of clients that have left: nobody needs those of a broker that changes nothing.
+            submission.batch.clear();
+        }
         self.journal.submit(submission, self);
     }
 
@@ -722,7 +736,13 @@ impl Broker {
         let mut entries = Vec::with_capacity(read.entries.len());
         for entry in &read.entries {
             match stored::read(entry, &mut scratch) {
-                Ok(loaded) => entries.push(loaded),
+                Ok(mut loaded) => {
+                    if let Some(body) = loaded.message.take_large_body() {
+                        let shared = |piece: &bytes::Bytes| self.bodies.share(piece, || piece.clone());
+                        loaded.message.put_large_body(body.iter().map(shared).collect());
+                    }
+                    entries.push(loaded);
+                }
                 Err(error) => {
                     tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
                 }
@@ -761,12 +781,6 @@ impl Broker {
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.log
-    }
-
-    /// What the log takes on the disk.
-    #[must_use]
-    pub fn log_usage(&self) -> crate::log::Usage {
-        self.log.usage()
     }
 
     /// Lets what is under way come to its end, until [`Self::resume`]: time stands still for the queues, and clients of other nodes are not heard.

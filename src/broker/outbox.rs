@@ -9,7 +9,7 @@
 
 use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -133,7 +133,7 @@ pub struct Outbox {
     pool: Arc<CreditPool>,
     /// The connection was told that it has no credit to publish.
     is_held_back: AtomicBool,
-    /// Bytes of deliveries that the connection has not sent; may exceed its share by one message a shard.
+    /// Bytes of deliveries that the connection has not sent; may exceed its share by two portions and messages a shard, and one for each read of the log that began within it.
     delivering: AtomicI64,
     /// The most credit to publish, in bytes, whatever the share is.
     publish_max: i64,
@@ -141,6 +141,10 @@ pub struct Outbox {
     delivery_max: AtomicI64,
     /// Some shard has refused this connection a delivery for want of credit.
     starved: AtomicBool,
+    /// Bytes of credit that have returned since.
+    returned: AtomicI64,
+    /// How often shards were told of credit.
+    refills: AtomicU64,
     /// Bytes of direct replies in `events`.
     replies: AtomicUsize,
     relay: Relay,
@@ -172,6 +176,8 @@ impl Outbox {
             publish_max,
             delivery_max: AtomicI64::new(delivery_max),
             starved: AtomicBool::new(false),
+            returned: AtomicI64::new(0),
+            refills: AtomicU64::new(0),
             replies: AtomicUsize::new(0),
             relay: Relay::default(),
         }
@@ -331,6 +337,11 @@ impl Outbox {
         self.delivery_max.store(0, Ordering::SeqCst);
     }
 
+    /// Unless that was done.
+    pub(super) fn takes_deliveries(&self) -> bool {
+        self.delivery_max.load(Ordering::SeqCst) > 0
+    }
+
     /// Whether there is credit left beyond so many bytes. Nothing is noted.
     pub(super) fn has_delivery_credit_beyond(&self, bytes: usize) -> bool {
         self.delivering.load(Ordering::SeqCst) + signed(bytes) < self.delivery_share()
@@ -367,7 +378,28 @@ impl Outbox {
         if left < SHARE_MIN && left + bytes >= SHARE_MIN {
             self.pool.change_delivering(-1);
         }
-        left <= self.delivery_share() / 4 * 3 && self.starved.swap(false, Ordering::SeqCst)
+        if !self.starved.load(Ordering::SeqCst) {
+            return false;
+        }
+        let (share, returned) = (self.delivery_share(), self.returned.fetch_add(bytes, Ordering::Relaxed) + bytes);
+        // A queue that was never refused may take each byte as it returns.
+        let is_due = left <= share / 4 * 3 || left < share && returned >= share / 2;
+        if is_due {
+            self.returned.store(0, Ordering::Relaxed);
+            self.refills.fetch_add(1, Ordering::SeqCst);
+            self.starved.store(false, Ordering::SeqCst);
+        }
+        is_due
+    }
+
+    /// Goes up each time that [`Self::return_delivery_credit`] says so.
+    pub(super) fn refills(&self) -> u64 {
+        self.refills.load(Ordering::SeqCst)
+    }
+
+    /// Bytes that each shard may deliver for that, although others have been quicker; none while memory is short.
+    pub(super) fn portion(&self) -> usize {
+        if self.is_memory_short() { 0 } else { narrow(self.delivery_share() / 8, "it is a part of the pool") }
     }
 }
 

@@ -37,7 +37,7 @@ impl ReadingGate<'_> {
 
 impl Gate for ReadingGate<'_> {
     fn admits(&mut self, consumer: ConsumerId) -> bool {
-        self.gate.admits(consumer)
+        self.gate.admits_reader(consumer)
     }
 
     fn admits_copy(&mut self, consumer: ConsumerId, cost: usize) -> bool {
@@ -58,6 +58,7 @@ impl Gate for ReadingGate<'_> {
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
         if let Some(link) = self.gate.links.get_mut(&consumer.connection) {
             link.read += usize::from(mode == AckMode::Manual);
+            link.note_copy(self.gate.queue, cost);
         }
         self.gate.spend(consumer, cost, mode);
     }

@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::log::memory::MemoryDisk;
-use crate::log::{Keeping, Log, LogId, METADATA, Options, Stored, SyncMode};
+use crate::log::{Log, LogId, METADATA, Stored};
 use crate::model::claim::Claims;
 use crate::model::entity::{Queue, QueueType};
 use crate::model::ids::Timestamp;
@@ -16,21 +15,15 @@ use super::metadata::Metadata;
 use super::recovery::replay;
 use super::{Broker, BrokerSettings};
 
-/// Of a log that nothing is written to.
-const UNUSED: Options = Options {
-    sync: SyncMode::Os,
-    wal_file_bytes: 64 << 10,
-    reserve_bytes: 0,
-    segment_bytes: 64 << 10,
-    stream_bytes: 64 << 10,
-    keeping: Keeping::USUAL,
-};
-
 /// What the log of a node has, besides the definitions.
 #[derive(Debug)]
 pub struct Recalled(BTreeMap<LogId, u64>);
 
 impl Recalled {
+    pub(super) fn of(log: &Log) -> Self {
+        Self(log.count_written(ALL))
+    }
+
     /// Messages of a queue that are on this disk, delivered or not. None for a stream: its entries are chunks.
     #[must_use]
     pub fn messages(&self, queue: &Queue) -> Option<u64> {
@@ -50,19 +43,18 @@ impl Broker {
         let read = |log: &Log| {
             let entries = log.read_written(METADATA);
             let entries = entries.inspect_err(|error| tracing::warn!(%error, "the definitions cannot be read")).ok()?;
-            Some((definitions_of(&entries, &settings)?, Recalled(log.count_written(ALL))))
+            Some((definitions_of(&entries, &settings)?, Recalled::of(log)))
         };
         let (metadata, recalled) = log.and_then(read).unzip();
         let mut metadata = metadata.unwrap_or_else(|| Metadata::shared(&settings));
         metadata.end_transient(&Claims::default());
-        let disk = Arc::new(MemoryDisk::new());
-        let broker = Self::with_definitions(settings, (disk, UNUSED), metadata, now);
+        let broker = Self::with_definitions(settings, metadata, None, now);
         (broker.expect("a disk in memory does not fail"), recalled)
     }
 }
 
 /// None unless the entries are all since the first, or since a snapshot.
-fn definitions_of(entries: &[Stored], settings: &BrokerSettings) -> Option<Metadata> {
+pub(super) fn definitions_of(entries: &[Stored], settings: &BrokerSettings) -> Option<Metadata> {
     let mut snapshots = entries.iter().enumerate().rev();
     let snapshot = snapshots.find_map(|(at, entry)| Some((at, definitions::decode_snapshot(&entry.payload).ok()?)));
     let (mut changes, first, rest) = match snapshot {

@@ -11,9 +11,11 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::log::memory::MemoryDisk;
 use crate::log::storage::is_shortage;
 use crate::log::{
-    self, Batch, CommitError, Head, Log, LogError, LogId, METADATA, Range, RecoveredLog, Report, Severity, Storage,
+    self, Batch, CommitError, Head, Keeping, Log, LogError, LogId, METADATA, Range, RecoveredLog, Report, Severity,
+    Storage, SyncMode,
 };
 use crate::model::claim::Claims;
 use crate::model::entity::{Queue, QueueType};
@@ -24,6 +26,7 @@ use crate::queue::stream::{Piece, RecoveredStream, Stream};
 use crate::queue::{ColdChunk, Fifo, IndexRange, Members, RecoveredQueue};
 use crate::raft::ALL;
 
+use super::bodies::SharedBodies;
 use super::claims::Claimed;
 use super::definitions::{self, Change, DecodeError, FileError};
 use super::envelope::Envelope;
@@ -35,10 +38,12 @@ use super::memos;
 use super::metadata::{Metadata, shard_of};
 use super::origins::{Known, ORIGINS, Origins};
 use super::orphans;
+use super::recall::Recalled;
 use super::registry::Registry;
 use super::replies::ReplyRegistry;
 use super::resumption::Resumption;
 use super::shard::{Common, Shard};
+use super::stand_in::Replicas;
 use super::topology::Topology;
 use super::{Broker, BrokerSettings, ShardCell, tell};
 
@@ -46,6 +51,15 @@ use super::{Broker, BrokerSettings, ShardCell, tell};
 const SNAPSHOT_CHANGES_MIN: u64 = 1000;
 /// Entries of the definitions' log read at once.
 const READ_ENTRIES: u64 = 4096;
+/// Of a log that nothing is written to.
+const UNUSED: log::Options = log::Options {
+    sync: SyncMode::Os,
+    wal_file_bytes: 64 << 10,
+    reserve_bytes: 0,
+    segment_bytes: 64 << 10,
+    stream_bytes: 64 << 10,
+    keeping: Keeping::USUAL,
+};
 
 /// Why a broker cannot start on a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +121,8 @@ struct Found {
     /// What clients have who are still there; none where no other node led.
     claims: Claims,
     known: Option<Known>,
+    /// Of a stand-in.
+    recalled: Option<Recalled>,
 }
 
 impl Broker {
@@ -150,6 +166,7 @@ impl Broker {
             journal,
             claims,
             known: None,
+            recalled: None,
         };
         Self::begin(settings, disk, found, now)
     }
@@ -182,7 +199,7 @@ impl Broker {
         claims.drop_contested(&streams.map(|stream| stream.id).collect());
         metadata.end_transient(&claims);
         let was_alone = definitions.is_due;
-        let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known };
+        let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
         broker.resumption.lock().wait_for(returning);
         let mut batch = Batch::default();
@@ -199,17 +216,25 @@ impl Broker {
         Ok(broker)
     }
 
-    /// A broker with these definitions and no messages, on a disk that has nothing.
+    /// A broker with these definitions that writes to no disk. It has no messages, unless it is a stand-in with these replicas.
     pub(super) fn with_definitions(
         settings: BrokerSettings,
-        (disk, options): (Arc<dyn Storage>, log::Options),
-        metadata: Metadata,
+        mut metadata: Metadata,
+        replicas: Option<Replicas>,
         now: Timestamp,
     ) -> Result<Arc<Self>, OpenError> {
-        let log::Opened { log, writer, logs, .. } = Log::open(Arc::clone(&disk), options)?;
-        let definitions = DefinitionsLog { next_index: 1, ..DefinitionsLog::default() };
-        let (journal, claims) = (Arc::new(Journal::new(writer)), Claims::default());
-        let found = Found { metadata, definitions, is_complete: true, log, logs, journal, claims, known: None };
+        if replicas.is_some() {
+            // Copies would be written to streams that it may only read.
+            metadata.end_tracing();
+            metadata.take_changes();
+        }
+        let disk: Arc<dyn Storage> = Arc::new(MemoryDisk::new());
+        let log::Opened { log, writer, logs, .. } = Log::open(Arc::clone(&disk), UNUSED)?;
+        let (log, logs, recalled) = replicas.map_or((log, logs, None), |it| (it.log, it.streams, Some(it.recalled)));
+        // Nothing is taken out of a log that others have, but through the journal.
+        let definitions = DefinitionsLog { next_index: 1, is_shared: recalled.is_some(), ..DefinitionsLog::default() };
+        let (journal, claims, is_complete) = (Arc::new(Journal::new(writer)), Claims::default(), true);
+        let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known: None, recalled };
         Self::begin(settings, disk, found, now)
     }
 
@@ -219,7 +244,7 @@ impl Broker {
         found: Found,
         now: Timestamp,
     ) -> Result<Arc<Self>, OpenError> {
-        let Found { mut metadata, definitions, is_complete, log, logs, journal, claims, known } = found;
+        let Found { mut metadata, definitions, is_complete, log, logs, journal, claims, known, recalled } = found;
         let count = settings.shards.max(1);
         let mut logs: BTreeMap<u64, RecoveredLog> = logs.into_iter().map(|log| (log.log.0, log)).collect();
         logs.remove(&METADATA.0);
@@ -228,10 +253,12 @@ impl Broker {
         let common = Common { is_shared: definitions.is_shared, known: known.map(Arc::new), ..Common::default() };
         let (mut claimed, mut consumed) = (Claimed::of(&claims), Vec::new());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
-        for queue in queues_of(metadata.topology()) {
+        let is_replica = recalled.is_some();
+        let has_machine = |queue: &Arc<Queue>| !is_replica || queue.queue_type() == QueueType::Stream;
+        for queue in queues_of(metadata.topology()).into_iter().filter(has_machine) {
             let found = (logs.remove(&queue.id.0), logs.remove(&memos::log_of(queue.id).0));
             let shard = usize::from(shard_of(queue.id, count));
-            let envelope = adoption(queue, &log, found, &mut claimed, now)?;
+            let envelope = adoption(queue, (&log, is_replica), found, &mut claimed, now)?;
             if let Envelope::Adopt { queue, machine } = &envelope {
                 consumed.extend(machine.was_consumed().then_some(queue.id));
             }
@@ -258,7 +285,9 @@ impl Broker {
             disk,
             log,
             journal,
+            recalled,
             loads: Loads::default(),
+            bodies: SharedBodies::default(),
             common,
             transactions: Arc::default(),
             replies: ReplyRegistry::default(),
@@ -429,7 +458,7 @@ fn commit_error(error: FileError) -> CommitError {
     }
 }
 
-fn queues_of(topology: &Topology) -> Vec<Arc<Queue>> {
+pub(super) fn queues_of(topology: &Topology) -> Vec<Arc<Queue>> {
     topology.vhosts.values().flat_map(|vhost| vhost.queues.values()).cloned().collect()
 }
 
@@ -560,13 +589,13 @@ fn revive(
 /// What tells a queue's shard of it, as it was.
 fn adoption(
     queue: Arc<Queue>,
-    log: &Log,
+    (log, is_replica): (&Log, bool),
     found: (Option<RecoveredLog>, Option<RecoveredLog>),
     claimed: &mut Claimed,
     now: Timestamp,
 ) -> Result<Envelope, OpenError> {
     if queue.queue_type() == QueueType::Stream {
-        let machine = Box::new(revive_stream(&queue, log, found, claimed)?);
+        let machine = Box::new(revive_stream(&queue, (log, is_replica), found, claimed)?);
         return Ok(Envelope::AdoptStream { queue, machine });
     }
     let machine = Box::new(revive(&queue, log, found, claimed, now)?);
@@ -576,11 +605,11 @@ fn adoption(
 /// A stream as the log has it.
 fn revive_stream(
     queue: &Queue,
-    log: &Log,
+    (log, is_replica): (&Log, bool),
     (own, tracked): (Option<RecoveredLog>, Option<RecoveredLog>),
     claimed: &mut Claimed,
 ) -> Result<Stream, LogError> {
-    let mut recovered = RecoveredStream { held: claimed.counts(queue.id), ..RecoveredStream::default() };
+    let mut recovered = RecoveredStream { held: claimed.counts(queue.id), is_replica, ..RecoveredStream::default() };
     if let Some(tracked) = tracked {
         tell(&memos::read_of_stream(log, &tracked, &mut recovered)?);
     }

@@ -1,5 +1,6 @@
 //! The connections of this node: what listings show of each, and how each can be reached.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dashmap::DashMap;
@@ -20,13 +21,23 @@ pub struct Registered {
     pub id: ConnectionId,
     pub record: Arc<ConnectionRecord>,
     outbox: Arc<Outbox>,
+    unheard: Arc<Unheard>,
 }
+
+/// Relayed connections that were closed, with the text, and whose nodes have not answered: that may have gone into a dead link.
+type Unheard = Mutex<BTreeMap<ConnectionId, Arc<str>>>;
+
+/// So many of those are remembered.
+const UNHEARD_MAX: usize = 64 * 1024;
+/// Bytes of such a text: AMQP has no room for more.
+const TEXT_MAX: usize = 255;
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
 pub struct Registry {
     connections: DashMap<ConnectionId, Registered>,
     closed: Arc<Mutex<ClosedSum>>,
+    unheard: Arc<Unheard>,
     pub churn: Arc<ChurnStatistics>,
     pub stream_totals: Arc<StreamTotals>,
 }
@@ -49,17 +60,41 @@ impl Registered {
 
     /// Has the connection closed with 320 and this text.
     pub fn close(&self, text: &str) {
+        if self.id.is_relayed() {
+            let mut unheard = self.unheard.lock();
+            if unheard.len() == UNHEARD_MAX {
+                unheard.pop_first();
+            }
+            let end = (0..=TEXT_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
+            unheard.insert(self.id, text[..end].into());
+        }
+        self.give_up(text);
+    }
+
+    /// The same because its node is not heard. It may come back.
+    pub fn give_up(&self, text: &str) {
         self.outbox.push_one(Event::ForceClose { text: text.to_owned() });
     }
 }
 
 impl Registry {
-    /// Makes a connection known until `remove`.
+    /// Makes a connection known until `remove`. One that was closed, and comes back, is closed again.
     pub fn add(&self, id: ConnectionId, facts: ConnectionFacts, outbox: &Arc<Outbox>) -> Arc<ConnectionRecord> {
+        self.churn.add_shared(ChurnNumber::ConnectionsCreated, u64::from(!facts.is_returning));
         let record = Arc::new(ConnectionRecord::new(facts, &self.closed, &self.churn, &self.stream_totals));
-        self.churn.add_shared(ChurnNumber::ConnectionsCreated, 1);
-        self.connections.insert(id, Registered { id, record: Arc::clone(&record), outbox: Arc::clone(outbox) });
+        let (outbox, unheard) = (Arc::clone(outbox), Arc::clone(&self.unheard));
+        if let Some(text) = unheard.lock().get(&id) {
+            outbox.push_one(Event::ForceClose { text: text.to_string() });
+        }
+        self.connections.insert(id, Registered { id, record: Arc::clone(&record), outbox, unheard });
         record
+    }
+
+    /// The client of a connection is gone, and so it does not come back.
+    pub fn note_gone(&self, id: ConnectionId) {
+        if id.is_relayed() {
+            self.unheard.lock().remove(&id);
+        }
     }
 
     pub fn remove(&self, id: ConnectionId) {
@@ -139,5 +174,23 @@ impl Registry {
             add_all(&mut totals, &entry.record.traffic.snapshot());
         }
         (totals, open)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::ids::{ConnectionNumbers, Timestamp};
+
+    #[test]
+    fn closes_that_nobody_answers_take_no_more_room_than_they_have() {
+        let (registry, numbers) = (Registry::default(), ConnectionNumbers::of_node(1, Timestamp(1)));
+        for id in std::iter::repeat_with(|| numbers.next()).take(UNHEARD_MAX + 2) {
+            registry.add(id, ConnectionFacts::default(), &Arc::new(Outbox::new(0, 0)));
+            registry.get(id).unwrap().close(&"ä".repeat(200));
+            registry.remove(id);
+        }
+        let unheard = registry.unheard.lock();
+        assert!(unheard.len() == UNHEARD_MAX && unheard.values().all(|text| text.len() <= TEXT_MAX));
     }
 }

@@ -203,6 +203,10 @@ schema! {
         /// which others join with `join_cluster`; they reach it there, or by its node.name if that is 0.0.0.0.
         listen: Vec<SocketAddr> = "", List::of(Endpoint);
 
+        /// Whether a node that reaches no majority lets clients in, answers declarations of what is there and has streams read, all as its
+        /// own disk has it. With false it closes all clients after 10 seconds, and new ones at once.
+        read_in_minority: bool = "true", Boolean;
+
         /// What all nodes know and nobody else, long and random: who does not know it is refused. From it follows the key that
         /// encrypts what nodes tell each other.
         secret: Option<Secret> = "", OptionalPassword;
@@ -598,8 +602,12 @@ schema! {
         connection_publish_credit: u64 = "1MiB", CREDIT;
 
         /// The bytes of deliveries that may wait for a connection's socket. At this mark queues
-        /// stop delivering to the connection until some have been written.
+        /// stop delivering to the connection until some have been written, and then take turns.
         connection_delivery_credit: u64 = "1MiB", CREDIT;
+
+        /// A connection is closed whose client reads nothing for so long during a memory alarm:
+        /// what waits for it cannot leave memory. Without an alarm none is. "0s": never.
+        send_timeout: Option<Duration> = "30s", ZeroIsNone(Time::between(Duration::ZERO, HOUR));
     }
 
     /// Queues.

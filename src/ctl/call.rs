@@ -107,8 +107,7 @@ impl<'a> Call<'a> {
     /// The name of the broker's node; asked for once.
     pub(crate) fn node(&self) -> &str {
         self.node.get_or_init(|| {
-            let overview = self.client.get("/api/overview?columns=node");
-            let name = overview.ok().and_then(|overview| overview["node"].as_str().map(str::to_owned));
+            let name = self.client.node_name();
             name.or_else(|| self.arguments.option("node").map(str::to_owned))
                 .unwrap_or_else(|| self.client.target.name())
         })

@@ -220,11 +220,22 @@ impl Client {
             if let Some(refusal) = self.refusal_without_leader(method, &answer) {
                 return Ok(refusal);
             }
-            let status = answer.status().as_u16();
-            let limited = http_body_util::Limited::new(answer.into_body(), LONGEST_ANSWER);
-            let body = limited.collect().await.map_err(|error| self.bad_answer(&*error))?.to_bytes();
-            Ok(Reply { status, body })
+            self.whole(answer).await
         })
+    }
+
+    /// What the node calls itself. That holds whether or not one leads.
+    pub(crate) fn node_name(&self) -> Option<String> {
+        let asked =
+            async { self.whole(self.exchange(&Method::GET, "/api/overview?columns=node", None, &[]).await?).await };
+        self.in_time(asked).ok()?.json()["node"].as_str().map(str::to_owned)
+    }
+
+    async fn whole(&self, answer: Response<Incoming>) -> Result<Reply, CtlError> {
+        let status = answer.status().as_u16();
+        let limited = http_body_util::Limited::new(answer.into_body(), LONGEST_ANSWER);
+        let body = limited.collect().await.map_err(|error| self.bad_answer(&*error))?.to_bytes();
+        Ok(Reply { status, body })
     }
 
     /// What takes the place of something that a node has read while none leads, unless the verb only shows it; then that is told, once.

@@ -99,6 +99,18 @@ fn ask(call: &Call<'_>, path: &str) -> Result<Reply, CtlError> {
     if reply.status == 503 { Ok(reply) } else { reply.success() }
 }
 
+/// Why a check has failed, and what else its answer says: `reason (nodes: 3, running: 2)`.
+fn explanation(reply: &Reply) -> String {
+    let answer = reply.json();
+    let more = answer
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| !["status", "error", "reason"].contains(&key.as_str()));
+    let more: Vec<String> = more.map(|(key, value)| format!("{key}: {value}")).collect();
+    if more.is_empty() { reply.reason() } else { format!("{} ({})", reply.reason(), more.join(", ")) }
+}
+
 fn failed(text: String) -> CtlError {
     CtlError::failed(code::UNAVAILABLE, text)
 }
@@ -182,7 +194,9 @@ fn check_port_connectivity(call: &Call<'_>) -> Done {
     call.banner(&format!("Testing TCP connections to all active listeners on node {node} {how} ..."));
     needs_app(call)?;
     let mut ports: Vec<u16> = Vec::new();
-    for listener in listeners(call)? {
+    // The address of the API says nothing of where nodes reach each other, and only they have to.
+    let is_local = matches!(call.client.target.place, TargetPlace::Unix(_));
+    for listener in listeners(call)?.into_iter().filter(|it| is_local || it["protocol"] != "clustering") {
         let port = listener["port"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
         let address = given.unwrap_or_else(|| address_of(call, &listener));
         call.banner(&format!("Will connect to {address}:{port}"));
@@ -282,7 +296,7 @@ fn check_virtual_hosts(call: &Call<'_>) -> Done {
     call.banner(&format!("Checking if all vhosts are running on node {node} ..."));
     let reply = ask(call, "/api/health/checks/virtual-hosts")?;
     if reply.status == 503 {
-        return Err(failed(format!("Some virtual hosts on node {node} are down: {}", reply.body_text())));
+        return Err(failed(format!("Some virtual hosts on node {node} are down: {}", explanation(&reply))));
     }
     call.line(&format!("Node {node} reported all vhosts as running"));
     Ok(())
@@ -311,7 +325,7 @@ fn check_if_node_is_quorum_critical(call: &Call<'_>) -> Done {
     call.banner(&format!("Checking if node {node} is critical for quorum of any queues/streams ..."));
     let reply = ask(call, "/api/health/checks/node-is-quorum-critical")?;
     if reply.status == 503 {
-        return Err(failed(format!("Node {node} is critical for the quorum of queues: {}", reply.body_text())));
+        return Err(failed(format!("Node {node} is critical for the quorum of queues: {}", explanation(&reply))));
     }
     if reply.json()["reason"] == "single node cluster" {
         call.line(&format!("Node {node} seems to be the only one in a single node cluster, the check does not apply"));
@@ -333,7 +347,7 @@ fn check_for_leaders(call: &Call<'_>) -> Done {
     call.banner(&format!("Checking leader replicas of quorum queues matching '{pattern}' in {place} ..."));
     let reply = ask(call, &path)?;
     if reply.status == 503 {
-        return Err(failed(format!("Some quorum queues have no responsive leader replicas: {}", reply.body_text())));
+        return Err(failed(format!("Some quorum queues have no responsive leader replicas: {}", explanation(&reply))));
     }
     let text = format!("Node {} reported all quorum queue as having responsive leader replicas", call.node());
     call.document(&json!({"message": text, "result": "ok"}), || format!("{text}\n"))

@@ -151,7 +151,8 @@ fn list(call: &Call<'_>, path: &str) -> Result<Vec<Value>, CtlError> {
 fn is_wanted(call: &Call<'_>, queue: &Value) -> bool {
     let is_down = queue["state"] == "down" || queue["state"] == "minority";
     let options = call.arguments;
-    (!options.has("offline") || is_down) && (!options.has("online") || !is_down)
+    let is_here = || !options.has("local") || queue["node"] == call.node();
+    (!options.has("offline") || is_down) && (!options.has("online") || !is_down) && is_here()
 }
 
 fn queue_cell(queue: &Value, column: &str) -> Cell {

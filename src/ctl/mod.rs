@@ -149,6 +149,17 @@ fn attempt(
 /// Refuses a node's name beside the address or the directory of another one: the command would be carried out there.
 fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlError> {
     let Some(node) = call.arguments.option("node") else { return Ok(()) };
+    // To RabbitMQ's tools a name without a host is one of this machine, and so is `rabbit`.
+    if !node.contains('@') && node != "rabbit" && !call.node().ends_with(&format!("@{node}")) {
+        let named = format!("rabbit@{node}");
+        if matches!(call.client.find(&client::path(&["nodes", &named])), Ok(Some(_))) {
+            return Err(CtlError::BadArgument(format!(
+                "{} is the address of {}, not of {named}",
+                call.client.target.name(),
+                call.node()
+            )));
+        }
+    }
     let (place, host) = match (call.arguments.option("uri"), call.arguments.option("data-dir")) {
         (Some(_), _) => {
             let host = node.split_once('@').map(|(_, host)| host).filter(|host| *host != "localhost");

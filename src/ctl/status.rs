@@ -87,6 +87,15 @@ impl Node {
         report::alarms(&self.node)
     }
 
+    /// Of this node, if it is one of several and says so.
+    fn connections(&self) -> &Value {
+        if self.node["cluster_part"].is_null() {
+            &self.overview["object_totals"]["connections"]
+        } else {
+            &self.node["sockets_used"]
+        }
+    }
+
     fn listeners(&self) -> Vec<Value> {
         report::own_listeners(&self.overview)
     }
@@ -132,7 +141,7 @@ fn status_json(status: &Node) -> Value {
         "disk_free_limit": node["disk_free_limit"],
         "disk_free": node["disk_free"],
         "totals": {
-            "connection_count": overview["object_totals"]["connections"],
+            "connection_count": status.connections(),
             "queue_count": overview["object_totals"]["queues"],
             "virtual_host_count": status.vhosts,
         },
@@ -193,7 +202,7 @@ fn status_text(status: &Node, unit: report::Unit) -> String {
     ));
     page.line(&format!("Free disk space: {}", unit.text(node["disk_free"].as_f64().unwrap_or_default())));
     page.begin("Totals");
-    page.field("Connection count", &overview["object_totals"]["connections"]);
+    page.field("Connection count", status.connections());
     page.field("Queue count", &overview["object_totals"]["queues"]);
     page.field("Virtual host count", &json!(status.vhosts));
     page.begin("Listeners");

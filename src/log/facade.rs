@@ -21,6 +21,7 @@ use super::{
     CommitError, Copies, LogError, Maintained, Options, RecoveredLog, Report, Usage, finds_no_room, flush, merge,
     recovery, wal,
 };
+use crate::model::statistics::WalStatistics;
 
 /// Bytes that are read at once, where a chunk is not longer.
 const READ_BYTES: u64 = 8 << 20;
@@ -254,6 +255,12 @@ impl Log {
     #[must_use]
     pub fn commit_under_way(&self) -> Option<u64> {
         Some(self.shared.commit_edges.load(Ordering::Relaxed)).filter(|edges| edges % 2 == 1)
+    }
+
+    /// It counts the bytes itself; how long a commit takes, whoever has a clock does.
+    #[must_use]
+    pub fn statistics(&self) -> &WalStatistics {
+        &self.shared.statistics
     }
 
     /// Makes the writer begin another WAL file with the next commit.

@@ -84,7 +84,8 @@ impl NextEntries {
         Some(Self { logs, shares: rest.first().is_some_and(|flags| flags & SHARES != 0) })
     }
 
-    pub(super) fn of(&self, log: LogId) -> u64 {
+    #[must_use]
+    pub fn of(&self, log: LogId) -> u64 {
         self.logs.get(&log).copied().unwrap_or(1)
     }
 

@@ -25,6 +25,7 @@ use super::wal::{self, BatchPlace, Fresh, PrepareError, WalFile, WalWriter};
 use super::writer::Writer;
 use super::{CommitError, LogError, Options, RecoveredLog, Report, Severity};
 use crate::model::hash::IdMap;
+use crate::model::statistics::WalStatistics;
 
 /// Bytes of the first WAL file, at least, however full the disk is.
 const FIRST_FILE_MIN: u64 = 64 * 1024;
@@ -69,6 +70,7 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
         renaming: Mutex::default(),
         has_again: AtomicBool::new(false),
         commit_edges: AtomicU64::new(0),
+        statistics: WalStatistics::default(),
         copies: Mutex::default(),
         repair: Repair::default(),
     };

@@ -17,6 +17,7 @@ use super::storage::{File, Storage};
 use super::wal::{self, BatchPlace, Fresh, WalFile};
 use super::{CommitError, Copies, LogError, Options, Report, SyncMode};
 use crate::model::hash::IdMap;
+use crate::model::statistics::WalStatistics;
 
 /// Segments of this many bytes are left in the system's cache, for those who will read them soon.
 const READ_SOON: u64 = 64 << 20;
@@ -38,6 +39,7 @@ pub(super) struct Shared {
     pub(super) has_again: AtomicBool,
     /// Goes up when a commit begins, and when it ends.
     pub(super) commit_edges: AtomicU64,
+    pub(super) statistics: WalStatistics,
     pub(super) copies: Mutex<Copies>,
     pub(super) repair: Repair,
     /// See `peers`.

@@ -205,13 +205,27 @@ impl Log {
     ///
     /// When the disk refuses. Damage is told in the reports.
     pub fn recover(&self, group: LogId) -> Result<(Vec<RecoveredLog>, Vec<Report>), LogError> {
+        self.recover_some(group, &|_| true)
+    }
+
+    /// The same for some of them: files that have nothing of those are not read.
+    ///
+    /// # Errors
+    ///
+    /// Likewise.
+    pub fn recover_some(
+        &self,
+        group: LogId,
+        is_wanted: &dyn Fn(LogId) -> bool,
+    ) -> Result<(Vec<RecoveredLog>, Vec<Report>), LogError> {
         let shared = self.shared();
         // No segment may go while its footer is read.
         let _maintenance = shared.maintenance.lock();
         let (mut summaries, mut reports) = (adopt::Summaries::default(), Vec::new());
         let (logs, segments) = {
             let state = shared.state.lock();
-            let logs = state.index.logs_of_group(group);
+            let mut logs = state.index.logs_of_group(group);
+            logs.retain(|log| is_wanted(*log));
             let segments = state.index.segments_of(&logs);
             (logs, segments)
         };
@@ -225,7 +239,7 @@ impl Log {
         let mut recovered = chunks::recovered(shared, &logs, summaries, &mut reports)?;
         shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
-        unflushed(shared, (group, Proposals::Committed), &|_, _| true, &mut |header, payload| {
+        unflushed(shared, (group, Proposals::Committed), &|log, _| is_wanted(log), &mut |header, payload| {
             let Head { log, index, .. } = header.head;
             let length = HEADER_LENGTH + payload.len();
             entries.entry(log).or_default().entry(index).or_insert((header.head, length));

@@ -11,6 +11,7 @@ use super::state::{Appended, Shared};
 use super::tail;
 use super::wal::{self, BatchPlace, WalWriter};
 use super::{CommitError, LogError, SyncMode, finds_no_room};
+use crate::model::statistics::WalNumber;
 
 /// Records in a file, about: what they say takes memory until the file is flushed, however small they are.
 const RECORDS_MAX: usize = 64 * 1024;
@@ -105,6 +106,7 @@ impl Writer {
         }
         self.is_unsynced = true;
         self.records += records;
+        self.shared.statistics.add(WalNumber::WrittenBytes, bytes as u64);
         self.note_appended(place, batches);
         if self.shared.options.sync == SyncMode::Always {
             self.sync()?;

@@ -19,6 +19,7 @@
 //! - What does not change costs nothing but its name and its newest values.
 //! - Connections and channels are not written to the disk, and of channels there are ten minutes only.
 
+mod changes;
 mod disk;
 mod entry;
 mod memory;
@@ -33,6 +34,7 @@ mod varint;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -41,7 +43,7 @@ use memory::Memory;
 
 pub use disk::Written;
 pub use rows::FIELDS_MAX;
-pub use samples::{FieldSamples, InvalidRange, Range, Rounding, Samples};
+pub use samples::{Before, FieldSamples, InvalidRange, Range, Rounding, Samples};
 pub use subject::{Round, Subject};
 
 /// Subjects handled in one go with the lock held.
@@ -59,8 +61,11 @@ pub struct Rate {
 #[derive(Debug)]
 pub struct History {
     memory: Mutex<Memory>,
-    /// Held during a round, so that rounds do not mingle.
+    /// Held during a round, and while the disk is written: it is to get no half of one.
     recording: Mutex<()>,
+    was_cleared: AtomicBool,
+    /// For [`Self::samples`].
+    pub before: Before,
     disk: Mutex<Option<Disk>>,
 }
 
@@ -134,7 +139,13 @@ impl History {
     }
 
     fn from_parts(memory: Memory, disk: Option<Disk>) -> Self {
-        Self { memory: Mutex::new(memory), recording: Mutex::new(()), disk: Mutex::new(disk) }
+        Self {
+            memory: Mutex::new(memory),
+            recording: Mutex::new(()),
+            was_cleared: AtomicBool::new(false),
+            before: Before::Zero,
+            disk: Mutex::new(disk),
+        }
     }
 
     /// Takes the samples of one round. All subjects there are must be in every round, changed or not: what is missing in
@@ -162,6 +173,12 @@ impl History {
     /// Drops the past of everything; the next round begins anew.
     pub fn clear(&self) {
         self.memory.lock().clear();
+        self.was_cleared.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that was done since the last call.
+    pub fn take_cleared(&self) -> bool {
+        self.was_cleared.swap(false, Ordering::Relaxed)
     }
 
     /// The newest value of one field with its rate.
@@ -188,7 +205,7 @@ impl History {
         let ahead_ms = memory.ahead_ms;
         let (entry, timelines) = memory.find(subject)?;
         entry.settle(timelines);
-        Some(samples::sample(entry, timelines, ahead_ms, fields, range))
+        Some(samples::sample(entry, timelines, (ahead_ms, self.before), fields, range))
     }
 
     /// Writes what is new to the disk, and removes there what is too old. To be called every minute and at the end; what
@@ -197,6 +214,7 @@ impl History {
     /// # Errors
     /// The disk refused.
     pub fn persist(&self) -> Result<Written, PersistError> {
+        let _recording = self.recording.lock();
         let mut disk = self.disk.lock();
         let Some(disk) = disk.as_mut() else {
             self.memory.lock().forgotten.clear();

@@ -185,9 +185,17 @@ fn copy_path(from: &Value, path: &[String], into: &mut Map<String, Value>) {
         into.insert(first.clone(), value.clone());
         return;
     }
-    let inner = into.entry(first.clone()).or_insert_with(|| Value::Object(Map::new()));
-    if let Value::Object(inner) = inner {
-        copy_path(value, rest, inner);
+    let empty = || Value::Object(Map::new());
+    let inner = into
+        .entry(first.clone())
+        .or_insert_with(|| value.as_array().map_or_else(empty, |items| items.iter().map(|_| empty()).collect()));
+    match (value, inner) {
+        // The path goes on in each of its items.
+        (Value::Array(items), Value::Array(inner)) => {
+            let pairs = items.iter().zip(inner).filter_map(|(item, inner)| Some((item, inner.as_object_mut()?)));
+            pairs.for_each(|(item, inner)| copy_path(item, rest, inner));
+        }
+        (_, inner) => inner.as_object_mut().into_iter().for_each(|inner| copy_path(value, rest, inner)),
     }
 }
 
@@ -280,6 +288,13 @@ mod tests {
         assert_eq!(listed("page=1&page_size=501").unwrap_err(), text);
         let text = "Page out of range, page: 99 page size: 10, len: 250";
         assert_eq!(listed("page=99&page_size=10").unwrap_err(), text);
+    }
+
+    #[test]
+    fn a_column_goes_through_a_list() {
+        let item = json!({"links": [{"a": 1, "b": {"c": 2, "d": 3}}, {"a": 4, "e": 5}], "other": 6});
+        let reduced = Columns::of(&Query::parse("columns=links.a,links.b.c")).reduce(item);
+        assert_eq!(reduced, json!({"links": [{"a": 1, "b": {"c": 2}}, {"a": 4}]}));
     }
 
     #[test]

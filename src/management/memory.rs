@@ -95,7 +95,9 @@ impl Memory {
 
     /// Of a node that follows, as far as it tells.
     pub(crate) fn of_another(facts: &NodeFacts) -> Self {
-        Self::from_parts(facts, &[("code", facts.memory_code)])
+        let connections = ("connection_other", CONNECTION_MEMORY * facts.clients.connections());
+        let channels = ("connection_channels", CHANNEL_MEMORY * facts.clients.channels());
+        Self::from_parts(facts, &[("code", facts.memory_code), connections, channels])
     }
 
     /// Of parts in order of how well they are known: none is more than what the ones before have left.

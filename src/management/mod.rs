@@ -51,8 +51,8 @@ pub use identity::RequestOrigin;
 pub use leaderless::Leaderless;
 pub use logins::{Form, Logins, TokenLogin};
 pub use node::{
-    AdvertisedAddress, Certificate, ClusterNode, Listener, Node, NodeFacts, NodeReport, Order, Part, Reloaded,
-    ScrubFacts, ServiceState, Target, TargetNode,
+    AdvertisedAddress, Certificate, ClientFacts, ClusterNode, Flow, LinkFacts, Listener, LogFacts, Node, NodeFacts,
+    NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState, Target, TargetNode,
 };
 pub use passwords::PasswordRules;
 pub use sampler::Sampler;
@@ -114,6 +114,13 @@ impl Management {
     /// Now, in milliseconds since the epoch.
     fn now(&self) -> Timestamp {
         self.node.now()
+    }
+
+    /// All nodes of the cluster but this one.
+    fn other_nodes(&self) -> Vec<ClusterNode> {
+        let mut nodes = self.node.cluster();
+        nodes.retain(|node| node.name != self.settings.node_name && (node.part != Part::Outside || node.is_running));
+        nodes
     }
 
     /// This node, as one that was asked.

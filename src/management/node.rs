@@ -1,7 +1,7 @@
 //! What only the server knows of this process, and what only it can do.
 
 use std::borrow::Cow;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::broker::Eventually;
 use crate::model::ids::Timestamp;
+use crate::model::statistics::{ChurnNumber, ChurnStatistics};
 
 use super::Management;
 use super::logins::Form;
@@ -16,11 +17,16 @@ use super::logins::Form;
 /// A listening socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
-    /// As health checks name it: `amqp`, `amqp/ssl`, `http`, `https`, `http/prometheus`.
+    /// As health checks name it: `amqp`, `amqp/ssl`, `http`, `https`, `http/prometheus`, `clustering`.
     pub protocol: Cow<'static, str>,
     pub address: IpAddr,
     pub port: u16,
     pub tls: bool,
+}
+
+impl Listener {
+    /// What is spoken between nodes.
+    pub const CLUSTERING: &str = "clustering";
 }
 
 /// This process at a moment.
@@ -58,6 +64,83 @@ pub struct NodeFacts {
     pub config_files: Vec<String>,
     pub log_files: Vec<String>,
     pub scrub: ScrubFacts,
+    pub log: LogFacts,
+    pub clients: ClientFacts,
+    pub links: Vec<LinkFacts>,
+}
+
+/// Another node that a node reaches and hears. Counted are the log, beats, reports and samples; clients have connections of their own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkFacts {
+    /// As RabbitMQ names nodes.
+    pub name: String,
+    /// The ends of the connection that this node has opened.
+    pub local: SocketAddr,
+    pub peer: SocketAddr,
+    pub sent: Flow,
+    pub received: Flow,
+}
+
+/// What has gone one way since the process began, as of the last second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flow {
+    pub bytes: u64,
+    pub bytes_per_second: u64,
+}
+
+/// A node's log, and its writes since the process began.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LogFacts {
+    pub wal_bytes: u64,
+    /// With the files of streams.
+    pub segment_bytes: u64,
+    /// Of the entries in those, the ones that are in use.
+    pub live_bytes: u64,
+    /// Bytes of records that have gone to the WAL.
+    pub written_bytes: u64,
+    /// Times that it was written, and synced if it is to be.
+    pub commits: u64,
+    /// Microseconds that all of them took, and the latest.
+    pub commit_micros: u64,
+    pub latest_commit_micros: u64,
+    /// How many took up to each of `COMMIT_BOUNDS_MICROS`, and longer. Other nodes are not told.
+    #[serde(skip)]
+    pub commits_within: Vec<u64>,
+}
+
+/// The clients that have connected to a node since its process began, whichever one led.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClientFacts {
+    pub connections_opened: u64,
+    pub connections_closed: u64,
+    pub channels_opened: u64,
+    pub channels_closed: u64,
+}
+
+impl ClientFacts {
+    #[must_use]
+    pub fn of(churn: &ChurnStatistics) -> Self {
+        Self {
+            connections_opened: churn.get(ChurnNumber::ConnectionsCreated),
+            connections_closed: churn.get(ChurnNumber::ConnectionsClosed),
+            channels_opened: churn.get(ChurnNumber::ChannelsCreated),
+            channels_closed: churn.get(ChurnNumber::ChannelsClosed),
+        }
+    }
+
+    /// Those that are open.
+    #[must_use]
+    pub fn connections(&self) -> u64 {
+        self.connections_opened.saturating_sub(self.connections_closed)
+    }
+
+    /// Likewise.
+    #[must_use]
+    pub fn channels(&self) -> u64 {
+        self.channels_opened.saturating_sub(self.channels_closed)
+    }
 }
 
 /// What is known of the health of a node's disk. It outlives the process.
@@ -114,6 +197,8 @@ pub struct NodeReport {
     pub live_bytes: Option<u64>,
     /// What they take on a node that is filled, told by the node that leads: as many, unless that is of a release which sends a message once for each queue.
     pub filling_bytes: Option<u64>,
+    /// Whether it has the latest samples for the charts, so that what has changed since will do. Earlier releases take none.
+    pub has_samples: Option<bool>,
 }
 
 /// What a node is in its cluster.

@@ -81,6 +81,7 @@ impl Operation {
                     | Event::PublishRefused { .. }
                     | Event::LoggedIn
                     | Event::KnownByName
+                    | Event::Reads { .. }
                     | Event::LoginRefused
                     | Event::VhostOpened
                     | Event::SecretUpdated
@@ -131,6 +132,7 @@ impl Operation {
                     Event::Answer { .. }
                     | Event::LoggedIn
                     | Event::KnownByName
+                    | Event::Reads { .. }
                     | Event::LoginRefused
                     | Event::VhostOpened
                     | Event::SecretUpdated

@@ -9,7 +9,7 @@
 //!
 //! What RabbitMQ counts and this broker cannot tell truthfully is left out:
 //! - what is of the Erlang runtime: `erlang_*` but for the uptime, `*_process_reductions_total`;
-//! - reads, seeks and reopened files of a message store: `io_read_*`, `io_seek_*`, `io_reopen_*`, bytes and time of writes,
+//! - reads, seeks and reopened files of a message store: `io_read_*`, `io_seek_*`, `io_reopen_*`, the time of writes without their syncs,
 //!   `queue_index_*`, `schema_db_*`;
 //! - `auth_attempts_detailed_*`: scrapes need no login, and names that were typed wrong are nobody's business;
 //! - of `raft_*` what the log has for all queues together, and what nodes tell each other;
@@ -30,13 +30,14 @@ mod text;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::body::Body;
-use axum::http::StatusCode;
 use axum::http::header::{ACCEPT, CONTENT_ENCODING, HeaderMap};
+use axum::http::request::Parts;
+use axum::http::{Method, Response, StatusCode};
 
 use super::answer::{Answer, Content, Failure};
-use super::call::Call;
+use super::call::{Call, Query};
 use super::dispatch::accepts_gzip;
-use super::node::{ClusterNode, NodeReport};
+use super::node::{ClusterNode, NodeFacts};
 
 use body::{Coding, Lines};
 use plan::Writer;
@@ -68,18 +69,28 @@ impl Scrapes {
     }
 }
 
+/// A node as it is seen without a broker.
+pub struct Own {
+    pub node_name: String,
+    /// The cluster's name, and the one that stays when it is renamed.
+    pub cluster_names: (String, String),
+    /// RabbitMQ's version that clients take it for.
+    pub version: String,
+    pub facts: NodeFacts,
+    /// None if it is alone.
+    pub nodes: Vec<ClusterNode>,
+    /// Milliseconds since the epoch.
+    pub now_ms: u64,
+}
+
+fn unknown_registry() -> Answer {
+    Answer::with(StatusCode::NOT_FOUND, Content::Text("text/plain", "Unknown Registry".to_owned()))
+}
+
 /// The metrics of the kind that the path names.
 pub(super) fn answer(call: &Call) -> Result<Answer, Failure> {
-    let endpoint = match call.name(0) {
-        "" if call.management.settings.metrics_per_object => Endpoint::PerObject,
-        "" => Endpoint::Aggregated,
-        "per-object" => Endpoint::PerObject,
-        "detailed" => Endpoint::Detailed,
-        "memory-breakdown" => Endpoint::MemoryBreakdown,
-        _ => {
-            let text = "Unknown Registry".to_owned();
-            return Ok(Answer::with(StatusCode::NOT_FOUND, Content::Text("text/plain", text)));
-        }
+    let Some(endpoint) = Endpoint::named(call.name(0), call.management.settings.metrics_per_object) else {
+        return Ok(unknown_registry());
     };
     if !takes_text(&call.headers) {
         return Err(Failure::not_acceptable());
@@ -99,19 +110,24 @@ fn takes_text(headers: &HeaderMap) -> bool {
     })
 }
 
-/// The metrics of a node that follows another one: what can be seen of its process. `names` are its own, the cluster's, and the one
-/// of the cluster that stays.
+/// The answer of a node that follows: those of the same families that are of the node itself. `per_object` is what `/metrics` means.
 #[must_use]
-pub fn of_follower(names: [&str; 3], version: &str, report: &NodeReport, nodes: &[ClusterNode]) -> String {
-    let mut text = Text::default();
-    text.set_prefix("rabbitmq_");
-    node::coarse_of(&report.facts, &mut text);
-    node::limits_of(&report.facts, &mut text);
-    node::info_of(version, [names[0], names[1], names[2], Endpoint::Aggregated.name()], &mut text);
-    node::alarms_of(&report.facts, nodes, &mut text);
-    node::scrub_of(&report.facts, &mut text);
-    node::cluster_of(nodes, &mut text);
-    String::from_utf8_lossy(&text.bytes).into_owned()
+pub fn of_follower(own: &Own, request: &Parts, per_object: bool) -> Response<Body> {
+    let path = request.uri.path().trim_end_matches('/');
+    let name = if path == "/metrics" { Some("") } else { path.strip_prefix("/metrics/") };
+    let answer = match name.map(|name| Endpoint::named(name, per_object)) {
+        None => Failure::not_found().into_answer(),
+        Some(None) => unknown_registry(),
+        Some(Some(_)) if request.method == Method::OPTIONS => Answer::status(StatusCode::OK),
+        Some(Some(_)) if !matches!(request.method, Method::GET | Method::HEAD) => {
+            Failure::method_not_allowed().into_answer()
+        }
+        Some(Some(endpoint)) => {
+            let text = plan::without_broker(own, endpoint, &Query::parse(request.uri.query().unwrap_or_default()));
+            Answer::with(StatusCode::OK, Content::Text(CONTENT_TYPE, text))
+        }
+    };
+    answer.into_response("HEAD, GET, OPTIONS")
 }
 
 /// What earlier scrapes have cost.

@@ -11,7 +11,7 @@ use crate::model::statistics::ExchangeNumber;
 
 use super::Management;
 use super::history::{Round, Subject};
-use super::rates::{channel_row, churn_row, connection_row, exchange_row, node_row, queue_row};
+use super::rates::{channel_row, churn_row, connection_row, exchange_row, node_row, other_node_row, queue_row};
 
 /// See the module's documentation. Kept between rounds for its memory.
 pub struct Sampler {
@@ -70,7 +70,7 @@ impl Sampler {
     }
 
     /// Takes a round of samples.
-    pub fn sample(&mut self) {
+    pub fn sample(&mut self) -> &Round {
         let management = Arc::clone(&self.management);
         let now = management.now();
         let topology = management.broker.topology();
@@ -87,9 +87,19 @@ impl Sampler {
         }
         self.sample_connections();
         self.round.add(Subject::Global, &management.global_row_with(lengths));
-        self.round.add(Subject::Node, &node_row(&management.node.facts(), &management.broker.registry));
+        self.sample_nodes();
         management.history.record(now.0, &self.round);
         management.attention.look(&management, &mut self.roster);
+        &self.round
+    }
+
+    fn sample_nodes(&mut self) {
+        let Management { node, broker, settings, history, .. } = &*self.management;
+        self.round.add(Subject::Node(&settings.node_name), &node_row(&node.facts(), Some(broker)));
+        // Also those that are away: what is missing is soon forgotten, and their past may say why they are.
+        for other in self.management.other_nodes() {
+            self.round.add(Subject::Node(&other.name), &other_node_row(&other, history));
+        }
     }
 
     /// Begins the round with all queues, of which those are read that have new numbers. What they come to.

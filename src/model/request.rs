@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::browse::Browsed;
 use super::consumer::ConsumerView;
 use super::exception::Exception;
-use super::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId};
+use super::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId, Timestamp};
 use super::message::Message;
 use super::names::{ConsumerTag, ExchangeName, QueueName, RoutingKey, UserName, VhostName};
 use super::stream::{Progress, Referred, StreamAsk, StreamEvent, StreamOrder, TrackedKind};
@@ -197,6 +197,12 @@ pub enum Ask {
     Rollback,
     /// Nothing: answered when everything before it has been accepted.
     Proceed,
+    /// A consumer of this stream goes on with a broker that may know nothing of it, and holds so many deliveries. No front end asks that.
+    ReadOn {
+        request: ConsumeRequest,
+        stream: QueueId,
+        unsettled: u64,
+    },
 }
 
 /// `exchange.declare`.
@@ -326,6 +332,13 @@ pub enum Event {
     Referred(Box<Referred>),
     /// For clients of the stream protocol.
     Stream(Box<StreamEvent>),
+    /// From a stand-in, for the node of a client: which stream a consumer reads. Another one may have that name when a node leads again.
+    Reads {
+        consumer: ConsumerId,
+        stream: QueueId,
+        /// If it has said how long ago it begins: by then that would be another time.
+        since: Option<Timestamp>,
+    },
     /// For the session itself, never for a front end.
     #[serde(skip)]
     Internal(Internal),

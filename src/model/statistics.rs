@@ -276,6 +276,11 @@ impl<const N: usize> Lazily<N> {
         self.0.get().map_or([0; N], |shown| shown.each_ref().map(|number| number.load(Ordering::Relaxed)))
     }
 
+    fn taken_from(&self, numbers: [u64; N]) -> [u64; N] {
+        let own = self.get();
+        std::array::from_fn(|at| numbers[at].saturating_sub(own[at]))
+    }
+
     fn set(&self, numbers: &[u64; N]) {
         if self.0.get().is_some() || *numbers != [0; N] {
             let shown = self.0.get_or_init(|| Box::new([const { AtomicU64::new(0) }; N]));
@@ -378,6 +383,15 @@ numbers!(
         Writes,
         /// Records read for queues.
         Reads,
+    }
+);
+
+numbers!(
+    /// The writes of a node's WAL, whether it leads or follows.
+    WalStatistics,
+    WalNumber {
+        /// Bytes of records.
+        WrittenBytes,
         /// Times that what was submitted was written, and synced if it is to be.
         Commits,
         /// Microseconds that this took.
@@ -401,18 +415,18 @@ numbers!(
     }
 );
 
-/// The bounds of the classes of `LogNumber`, from `Within64` on, in microseconds.
+/// The bounds of the classes of `WalNumber`, from `Within64` on, in microseconds.
 pub const COMMIT_BOUNDS_MICROS: [u64; 11] = [64, 128, 256, 512, 1_024, 2_048, 4_096, 8_192, 16_384, 65_536, 262_144];
 
-impl LogStatistics {
+impl WalStatistics {
     /// Counts a commit that took this long.
     pub fn count_commit(&self, micros: u64) {
         let class =
             COMMIT_BOUNDS_MICROS.iter().position(|bound| micros <= *bound).unwrap_or(COMMIT_BOUNDS_MICROS.len());
-        self.add_shared(LogNumber::ALL[LogNumber::Within64 as usize + class], 1);
-        self.add_shared(LogNumber::Commits, 1);
-        self.add_shared(LogNumber::CommitMicros, micros);
-        self.set(LogNumber::LatestCommitMicros, micros);
+        self.add_shared(WalNumber::ALL[WalNumber::Within64 as usize + class], 1);
+        self.add_shared(WalNumber::Commits, 1);
+        self.add_shared(WalNumber::CommitMicros, micros);
+        self.set(WalNumber::LatestCommitMicros, micros);
     }
 }
 
@@ -524,6 +538,8 @@ pub fn add_all(sums: &mut [u64], numbers: &[u64]) {
 pub struct ConnectionRecord {
     pub facts: Mutex<ConnectionFacts>,
     pub traffic: TrafficStatistics,
+    /// See [`Self::count_anew`].
+    traffic_before: Lazily<{ TrafficStatistics::COUNT }>,
     /// Of the stream protocol.
     pub streams: Mutex<StreamClients>,
     channels: Mutex<BTreeMap<u16, Arc<ChannelRecord>>>,
@@ -550,6 +566,22 @@ impl Default for ClosedSum {
 pub struct ChannelRecord {
     pub number: u16,
     pub statistics: ChannelStatistics,
+    /// See [`ConnectionRecord::count_anew`].
+    before: Lazily<{ ChannelStatistics::COUNT }>,
+}
+
+impl ChannelRecord {
+    fn count_anew(&self) {
+        let mut numbers = self.statistics.snapshot();
+        numbers[..CHANNEL_COUNTERS_FROM].fill(0);
+        self.before.set(&numbers);
+    }
+
+    /// Its gauges, and what it has counted since [`ConnectionRecord::count_anew`].
+    #[must_use]
+    pub fn recent(&self) -> [u64; ChannelStatistics::COUNT] {
+        self.before.taken_from(self.statistics.snapshot())
+    }
 }
 
 /// Where a connection is in its life, as listings name it.
@@ -604,6 +636,8 @@ pub struct ConnectionFacts {
     /// Seconds.
     pub heartbeat: u16,
     pub connected_at: Timestamp,
+    /// It had another broker before, and is telling this one what it has: none of that is new.
+    pub is_returning: bool,
     pub tls: Option<Arc<TlsFacts>>,
     pub protocol: Protocol,
 }
@@ -678,12 +712,28 @@ impl ConnectionRecord {
         Self { facts: Mutex::new(facts), closed, churn, stream_totals, ..Self::default() }
     }
 
-    /// A channel that was just opened.
+    /// A channel that was just opened. After an error a client does not wait for the end of the one that had the number.
     pub fn open_channel(&self, number: u16) -> Arc<ChannelRecord> {
-        let record = Arc::new(ChannelRecord { number, statistics: ChannelStatistics::default() });
+        self.channel(number).iter().for_each(|former| self.close_channel(former));
+        let record =
+            Arc::new(ChannelRecord { number, statistics: ChannelStatistics::default(), before: Lazily::default() });
         self.channels.lock().insert(number, Arc::clone(&record));
-        self.churn.add_shared(ChurnNumber::ChannelsCreated, 1);
+        self.churn.add_shared(ChurnNumber::ChannelsCreated, u64::from(!self.facts.lock().is_returning));
         record
+    }
+
+    /// The connection goes on with another broker, which is told only what is counted from now on: it would take all for the work of a moment.
+    pub fn count_anew(&self) {
+        let mut traffic = self.traffic.snapshot();
+        traffic[TrafficNumber::Pending as usize] = 0;
+        self.traffic_before.set(&traffic);
+        self.channels().iter().for_each(|channel| channel.count_anew());
+    }
+
+    /// Since then.
+    #[must_use]
+    pub fn recent_traffic(&self) -> [u64; TrafficStatistics::COUNT] {
+        self.traffic_before.taken_from(self.traffic.snapshot())
     }
 
     /// A channel is gone: what it counted goes to the sum in the same breath, so that no reader misses it or sees it twice.
@@ -778,6 +828,29 @@ mod tests {
         assert_eq!(closed.lock().channels[ChannelNumber::Published as usize], 4);
         assert_eq!(churn.get(ChurnNumber::ChannelsCreated), 2);
         assert_eq!(churn.get(ChurnNumber::ChannelsClosed), 2, "each is closed once");
+    }
+
+    #[test]
+    fn the_next_broker_hears_of_gauges_and_of_what_is_counted_from_then_on() {
+        let connection = ConnectionRecord::default();
+        let channel = connection.open_channel(1);
+        let count = |count| {
+            [ChannelNumber::Published, ChannelNumber::Unacked]
+                .into_iter()
+                .for_each(|it| channel.statistics.add(it, count));
+            [TrafficNumber::Sent, TrafficNumber::Pending].into_iter().for_each(|it| connection.traffic.add(it, count));
+        };
+        count(100);
+        connection.count_anew();
+        count(1);
+        assert_eq!(
+            [ChannelNumber::Published, ChannelNumber::Unacked].map(|it| channel.recent()[it as usize]),
+            [1, 101]
+        );
+        assert_eq!(
+            [TrafficNumber::Sent, TrafficNumber::Pending].map(|it| connection.recent_traffic()[it as usize]),
+            [1, 101]
+        );
     }
 
     #[test]

@@ -333,6 +333,11 @@ pub enum StreamOrder {
     Regroup {
         consumer: ConsumerId,
     },
+    /// A consumer of AMQP that is about to come back has so many deliveries, whatever was claimed.
+    Holds {
+        consumer: ConsumerId,
+        count: u64,
+    },
 }
 
 /// What a stream keeps under names.

@@ -56,6 +56,8 @@ pub(super) struct Consumers {
     rings: Vec<Ring>,
     /// Consumers the gate refused, in that order.
     blocked: Vec<u32>,
+    /// Some of those only because nothing could be read for them.
+    are_passed_over: bool,
     /// All but those that left.
     consumers: usize,
     serving: Serving,
@@ -126,6 +128,7 @@ impl Consumers {
             by_id: IdMap::default(),
             rings: Vec::new(),
             blocked: Vec::new(),
+            are_passed_over: false,
             consumers: 0,
             serving,
             waiting: BTreeSet::new(),
@@ -376,10 +379,30 @@ impl Consumers {
     /// gate refuses are set aside on the way.
     #[inline]
     pub(super) fn pick(&mut self, gate: &mut impl Gate) -> Option<Turn> {
+        self.first_that(|consumer| gate.admits(consumer))
+    }
+
+    /// The same for a message that has to be read first.
+    pub(super) fn pick_for_load(&mut self, gate: &mut impl Gate) -> Option<ConsumerId> {
+        let before = self.blocked.len();
+        let turn = self.first_that(|consumer| gate.admits_load(consumer));
+        self.are_passed_over |= self.blocked.len() > before;
+        self.holder(turn?.slot).map(|holder| holder.id)
+    }
+
+    /// Something was read: who gets it does not depend on for whom that was done.
+    pub(super) fn reconsider(&mut self) {
+        if std::mem::take(&mut self.are_passed_over) {
+            std::mem::take(&mut self.blocked).into_iter().for_each(|slot| self.make_ready(slot));
+        }
+    }
+
+    #[inline]
+    fn first_that(&mut self, mut is_admitted: impl FnMut(ConsumerId) -> bool) -> Option<Turn> {
         for (at, ring) in self.rings.iter_mut().enumerate() {
             while let Some(&slot) = ring.ready.front() {
                 let holder = self.slots[slot as usize].as_mut().expect(HELD);
-                if gate.admits(holder.id) {
+                if is_admitted(holder.id) {
                     return Some(Turn { ring: at, slot });
                 }
                 ring.ready.pop_front();

@@ -77,6 +77,8 @@ pub struct Fifo {
     reach: Reach,
     /// Whether the current command needs messages at the head, or will soon.
     head_needed: ForHead,
+    /// For whom it has the head read.
+    loads_for: Option<ConsumerId>,
     /// What is left of `DROPS_MAX` for the current command.
     drops_left: u32,
     /// There are more messages than the limits allow.
@@ -110,6 +112,7 @@ impl Fifo {
             is_polled: false,
             reach: Reach::Window,
             head_needed: ForHead::Idle,
+            loads_for: None,
             drops_left: 0,
             untrimmed: false,
             owes_tick: false,
@@ -133,7 +136,7 @@ impl Fifo {
         if self.finished {
             return answer_finished(&command);
         }
-        self.head_needed = ForHead::Idle;
+        (self.head_needed, self.loads_for) = (ForHead::Idle, None);
         self.drops_left = DROPS_MAX;
         self.expire(now, effects);
         if self.ready.has_cold() {
@@ -644,11 +647,7 @@ impl Fifo {
                 return;
             }
             if self.ready.is_head_cold() {
-                if self.consumers.is_waiting() {
-                    self.head_needed = ForHead::Needed;
-                    self.ready.request_head(effects);
-                }
-                return;
+                return self.load_head(gate, effects);
             }
             let Some(turn) = self.consumers.pick(gate) else { return };
             self.head_needed = ForHead::Needed;

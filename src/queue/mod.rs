@@ -354,7 +354,11 @@ pub enum AckMode {
 pub trait Gate {
     /// Whether a delivery to this consumer may be made now.
     fn admits(&mut self, consumer: ConsumerId) -> bool;
-    /// The same for a message of `cost` bytes that stays in its stream.
+    /// Whether the log may be read for this consumer now. One that is refused waits as it does for a delivery.
+    fn admits_load(&mut self, _consumer: ConsumerId) -> bool {
+        true
+    }
+    /// Whether a message of `cost` bytes that stays in its stream may be delivered to it now.
     fn admits_copy(&mut self, consumer: ConsumerId, _cost: usize) -> bool {
         self.admits(consumer)
     }

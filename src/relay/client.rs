@@ -11,7 +11,7 @@ use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::output::Output;
-use crate::model::request::{Answer, Event, Request};
+use crate::model::request::{Answer, Event, RESUMED, Request};
 use crate::model::statistics::{ChannelRecord, ConnectionRecord};
 use crate::model::stream::{Nodes, StreamAnswer, StreamEvent};
 
@@ -115,9 +115,9 @@ impl RemoteClient {
             self.departure = Departure::Gone;
         }
         if let Request::OpenChannel(channel) = &request {
-            // After an error the client does not wait for the end of the one that had the number.
-            self.record.channel(channel.number).iter().for_each(|former| self.record.close_channel(former));
             self.channels.insert(channel.serial, self.record.open_channel(channel.number));
+        } else if matches!(request, Request::Sync { number: RESUMED }) {
+            self.record.facts.lock().is_returning = false;
         }
         requests.push(request);
     }
@@ -230,6 +230,7 @@ impl FrontEnd for RemoteClient {
             Event::LoggedIn
             | Event::LoginRefused
             | Event::KnownByName
+            | Event::Reads { .. }
             | Event::VhostOpened
             | Event::SecretUpdated
             | Event::Deliver { .. }

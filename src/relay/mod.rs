@@ -10,6 +10,7 @@
 //! Both ends are nodes that know each other by their secret. What comes is checked nevertheless: a frame that is none ends the
 //! connection, and no length is allocated before its bytes are there.
 
+mod channel;
 mod client;
 mod kept;
 mod publishes;
@@ -20,6 +21,8 @@ mod streams;
 mod tests;
 
 use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -45,6 +48,8 @@ const FRAME_MAX: usize = 1 << 30;
 const FRONT: usize = 8;
 /// An emptied buffer that is larger is given back.
 const BUFFER_KEEP: usize = 64 * 1024;
+/// So is a larger one that has only the beginning of the next frame left: that may have to wait.
+const BUFFER_KEEP_USED: usize = 256 * 1024;
 /// A larger body is not copied out of it.
 const COPY_MAX: usize = 1024 * 1024;
 
@@ -60,6 +65,12 @@ pub struct Incoming {
     pub number: u64,
     /// Bytes of all of it.
     pub length: usize,
+}
+
+/// What keeps the bodies of messages that have come from another node.
+pub trait Bodies: Debug + Send + Sync {
+    /// The same bytes, which other connections may have as well.
+    fn keep(&self, body: &[u8]) -> Bytes;
 }
 
 /// What a client's node tells.
@@ -106,8 +117,8 @@ impl News {
             channel_max: facts.channel_max,
             frame_max: facts.frame_max,
             heartbeat: facts.heartbeat,
-            traffic: record.traffic.snapshot().to_vec(),
-            channels: channels.iter().map(|channel| (channel.number, channel.statistics.snapshot().to_vec())).collect(),
+            traffic: record.recent_traffic().to_vec(),
+            channels: channels.iter().map(|channel| (channel.number, channel.recent().to_vec())).collect(),
         }
     }
 
@@ -224,9 +235,16 @@ struct Frames {
     /// What follows the bytes, as it lies at the other end of a pipe: large bodies stay there, once for all who have them.
     pieces: VecDeque<Bytes>,
     pieces_length: usize,
+    /// Without it each body is copied.
+    bodies: Option<Arc<dyn Bodies>>,
 }
 
 impl Frames {
+    /// Forgets all that has come.
+    fn clear(&mut self) {
+        *self = Self { bodies: self.bodies.take(), ..Self::default() };
+    }
+
     fn add(&mut self, input: &[u8]) {
         assert!(input.is_empty() || self.pieces.is_empty(), "once pieces come, all comes so");
         self.copy(input);
@@ -280,6 +298,9 @@ impl Frames {
             return Err(BadFrame);
         }
         if !self.has_next() {
+            if self.taken > 0 && self.bytes.capacity() > BUFFER_KEEP_USED {
+                self.bytes = self.bytes[std::mem::take(&mut self.taken)..].to_vec();
+            }
             return Ok(None);
         }
         let (length, body) = self.lengths().unwrap_or_default();
@@ -324,7 +345,8 @@ impl Frames {
         let body = self.taken..self.taken + length;
         self.taken = body.end;
         if length <= COPY_MAX {
-            return Bytes::copy_from_slice(&self.bytes[body]);
+            let body = &self.bytes[body];
+            return self.bodies.as_ref().map_or_else(|| Bytes::copy_from_slice(body), |bodies| bodies.keep(body));
         }
         let rest = self.bytes.split_off(std::mem::take(&mut self.taken));
         let mut whole = std::mem::replace(&mut self.bytes, rest);

@@ -1,27 +1,31 @@
 //! The broker of another node, as the node sees it where the client is. It keeps what the next node that leads has to know: who the
 //! client is, its channels and consumers, what was published and not confirmed, what was settled and may not be in the log.
 
+mod standing_in;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::channel::{Channel, removal_of};
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
 use super::receipts::Receipts;
 use super::streams::Streams;
-use super::{BadFrame, Frames, Incoming, News, StreamNews, Telling, append};
+use super::{BadFrame, Bodies, Frames, Incoming, News, StreamNews, Telling, append};
 use crate::model::claim::{Claim, Held};
-use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
-use crate::model::names::{REPLY_TO, UserName, VhostName};
+use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
+use crate::model::names::{UserName, VhostName};
 use crate::model::output::Output;
 use crate::model::request::{
     Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement, UNASKED,
 };
-use crate::model::statistics::{ChannelRecord, ConnectionRecord, Protocol};
+use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::model::stream::{ChunkDelivery, Progress, Referred, StreamAnswer, StreamEvent, StreamOrder};
 use crate::model::table::FieldValue;
+use standing_in::StandingIn;
 
 /// Bytes for the other node that may wait before the client is not heard.
 const OUTPUT_MAX: usize = 1024 * 1024;
@@ -37,6 +41,8 @@ const SETTLED_MAX: usize = 1024 * 1024;
 const TIMED_OUT_MAX: usize = 1024;
 /// How long after it was sent first a publish is sent again. So long it is known whether the queues have it.
 const AGAIN_MS: u64 = 30_000;
+/// The argument of a consumer that says where in a stream it begins. Other queues refuse it.
+const OFFSET: &str = "x-stream-offset";
 
 /// Whose broker it is that leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,72 +51,8 @@ pub enum Leading {
     Other,
     /// One that takes the last numbers of a channel for no frame.
     EarlierRelease,
-}
-
-/// What the next node that leads has to know of a channel.
-#[derive(Debug)]
-struct Channel {
-    reference: ChannelRef,
-    /// What it counts. The front end has dropped it when it says that the connection ends.
-    record: Option<Arc<ChannelRecord>>,
-    /// The channel-wide limit, once there was one.
-    prefetch: Option<u16>,
-    consumers: Vec<ConsumeRequest>,
-    publishes: Publishes,
-    /// Those for which the client awaits no confirm. Here they have numbers as well, see `UNASKED`.
-    unasked: Publishes,
-    next_unasked: u64,
-    /// What waits for an answer.
-    asked: Option<Ask>,
-    /// The numbers of the last publishes, with a confirm and without, that were under way when it last asked to take something away.
-    before_removal: [Option<u64>; 2],
-    /// It was told of an error: what it has published since then is nowhere, and stays so.
-    has_failed: bool,
-    is_closing: bool,
-}
-
-impl Channel {
-    /// It is being closed; bytes of the publishes that end with it. The others are kept until its end is answered.
-    fn close(&mut self, receipts: &mut Receipts) -> usize {
-        self.consumers.iter().for_each(|request| receipts.end(request.consumer));
-        (self.asked, self.is_closing) = (None, true);
-        let uncommitted = if self.publishes.are_transactional() { self.publishes.clear() } else { 0 };
-        uncommitted + if self.has_failed { self.publishes.clear() + self.unasked.clear() } else { 0 }
-    }
-
-    /// News come once a second, and many channels live shorter.
-    fn tell_last_numbers(&mut self, leading: Leading, output: &mut Output) {
-        if let Some(record) = self.record.take().filter(|_| leading != Leading::EarlierRelease) {
-            append(output, &Telling::LastNumbers(record.number, &record.statistics.snapshot()), None);
-        }
-    }
-
-    /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
-    fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
-        // It may have ended already, and would then take the place of its successor.
-        let gives_way = |request: &ConsumeRequest| {
-            request.exclusive
-                && matches!(self.asked, Some(Ask::Cancel { consumer, .. }) if consumer == request.consumer)
-        };
-        self.consumers
-            .iter()
-            .filter(move |request| !(self.is_closing || gives_way(request)) || request.queue.as_str() == REPLY_TO)
-    }
-
-    /// What the node that led may or may not have done, and the next one cannot do in its place.
-    fn doubt(&self) -> Option<String> {
-        let mut all = [&self.publishes, &self.unasked].into_iter().zip(self.before_removal);
-        // Sent again, they would miss the binding or queue that they were meant for.
-        let are_overtaken = all.any(|(publishes, last)| last.is_some_and(|last| publishes.has_up_to(last)));
-        let overtaken = || are_overtaken.then(|| "kept what was published before the last removal".to_owned());
-        self.asked.as_ref().and_then(removal_of).or_else(overtaken)
-    }
-
-    /// When its oldest publish was sent of which it is not known whether its queues have it.
-    fn oldest(&self) -> Option<Timestamp> {
-        let is_held = self.publishes.are_transactional() && !matches!(self.asked, Some(Ask::Commit { .. }));
-        self.publishes.oldest().filter(|_| !is_held).into_iter().chain(self.unasked.oldest()).min()
-    }
+    /// The client speaks with the stand-in of this node.
+    Nobody,
 }
 
 /// What is told to a node that begins to lead.
@@ -138,6 +80,7 @@ pub struct RemoteSession {
     /// What the front end counts.
     record: Arc<ConnectionRecord>,
     leading: Leading,
+    standing_in: StandingIn,
     frames: Frames,
     output: Output,
     /// There is a node that leads.
@@ -188,6 +131,7 @@ impl RemoteSession {
             connection,
             record: Arc::default(),
             leading: Leading::Other,
+            standing_in: StandingIn::default(),
             frames: Frames::default(),
             output: Output::default(),
             is_linked: false,
@@ -220,10 +164,10 @@ impl RemoteSession {
         }
     }
 
-    /// The same; what it keeps is counted with what others do.
+    /// The same; what it keeps is counted with what others do, and what comes for several of them may be there once.
     #[must_use]
-    pub fn sharing(self, pool: &KeptPool) -> Self {
-        Self { kept: Kept::in_pool(pool), ..self }
+    pub fn sharing(self, pool: &KeptPool, bodies: Arc<dyn Bodies>) -> Self {
+        Self { kept: Kept::in_pool(pool), frames: Frames { bodies: Some(bodies), ..self.frames }, ..self }
     }
 
     /// The same for a front end that has this record.
@@ -232,13 +176,19 @@ impl RemoteSession {
         Self { record: Arc::clone(record), ..self }
     }
 
-    /// To be called before [`Self::meet`].
-    pub fn set_leading(&mut self, leading: Leading) {
+    /// To be called before [`Self::meet`], with the deliveries that the client holds.
+    pub fn set_leading(
+        &mut self,
+        leading: Leading,
+        deliveries: impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)>,
+    ) {
         self.leading = leading;
+        self.count_unsettled(deliveries);
     }
 
     fn has_room_in_output(&self) -> bool {
-        self.output.len() < if self.leading == Leading::ThisNode { OWN_OUTPUT_MAX } else { OUTPUT_MAX }
+        self.output.len()
+            < if matches!(self.leading, Leading::ThisNode | Leading::Nobody) { OWN_OUTPUT_MAX } else { OUTPUT_MAX }
     }
 
     /// As whom the client has logged in, if it has said a name.
@@ -344,6 +294,14 @@ impl RemoteSession {
         if self.is_linked && !mem::replace(&mut self.is_closing, true) {
             self.tell(&Request::CloseConnection);
         }
+    }
+
+    /// All that a broker is told of a client that was closed before it had a link to that one.
+    #[must_use]
+    pub fn last_words() -> Output {
+        let mut output = Output::default();
+        append(&mut output, &Telling::Request(&Request::CloseConnection), None);
+        output
     }
 
     /// Whether listings lack more than the latest numbers, since the last call.
@@ -486,7 +444,8 @@ impl RemoteSession {
 
     /// The node that led is gone.
     pub fn part(&mut self, events: &mut Vec<Event>) {
-        (self.frames, self.output) = (Frames::default(), Output::default());
+        self.frames.clear();
+        self.output = Output::default();
         (self.is_linked, self.is_current, self.awaited, self.syncing) = (false, false, None, None);
         self.steps.clear();
         self.referrals.clear();
@@ -547,13 +506,7 @@ impl RemoteSession {
                 held.entry((*queue, *consumer)).or_default();
             }
         }
-        let asked = self.channels.values().filter_map(|channel| match &channel.asked {
-            Some(Ask::Commit { settlements } | Ask::Recover { settlements }) => Some(settlements),
-            _ => None,
-        });
-        for Settlement { queue, consumer, indexes, .. } in
-            self.settled.iter().chain(asked.flatten()).chain(self.waiting_settlements())
-        {
+        for Settlement { queue, consumer, indexes, .. } in self.settled.iter().chain(self.later_settlements()) {
             held.entry((*queue, *consumer)).or_default().extend(indexes);
         }
         held.retain(|(_, consumer), _| !self.timed_out.contains(consumer));
@@ -569,8 +522,13 @@ impl RemoteSession {
 
     /// There is a node that leads: tells it all that it has to know.
     pub fn meet(&mut self, now: Timestamp, events: &mut Vec<Event>) {
-        (self.is_linked, self.has_heard) = (true, false);
-        if let Some(text) = self.why_not_again(now) {
+        (self.is_linked, self.has_heard, self.standing_in.refusal) = (true, false, None);
+        if self.resumes {
+            self.record.count_anew();
+        }
+        let objection = self.why_not_again(now);
+        self.standing_in.is_detached = self.leading == Leading::Nobody;
+        if let Some(text) = objection {
             return events.push(Event::ForceClose { text });
         }
         let step = |is_done: bool| if is_done { Step::Ask } else { Step::Tell };
@@ -586,8 +544,9 @@ impl RemoteSession {
         for channel @ Channel { reference, prefetch, .. } in self.channels.values() {
             let ask = |ask| Request::Ask { channel: *reference, ask };
             let prefetch = prefetch.map(|limit| Step::Ask(ask(Ask::ChannelPrefetch { limit })));
-            let resumed = |request: &ConsumeRequest| resumed(request, self.offsets.get(&request.consumer.serial));
-            let consumers = channel.resumed().map(resumed).map(|request| Step::Ask(ask(Ask::Consume(request))));
+            let (offsets, standing_in) = (&self.offsets, &self.standing_in);
+            let consumers = channel.resumed().map(|request| resumed(request, offsets.get(&request.consumer.serial)));
+            let consumers = consumers.map(|request| Step::Ask(ask(standing_in.ask_for(request))));
             self.steps.extend(prefetch.into_iter().chain(consumers));
         }
         self.steps.extend(self.streams.had().map(Step::Tell));
@@ -612,7 +571,9 @@ impl RemoteSession {
         if oldest.is_some_and(|oldest| now > oldest.plus(AGAIN_MS)) {
             return Some("no node led for too long to say what became of the last publishes".to_owned());
         }
-        let doubt = self.channels.values().find_map(Channel::doubt).or_else(|| self.streams.doubt())?;
+        let doubt = self.channels.values().find_map(Channel::doubt).or_else(|| self.streams.doubt());
+        // A stand-in has done nothing.
+        let doubt = doubt.filter(|_| !self.is_detached())?;
         Some(format!("another node leads, and it is not known whether the one before has {doubt}"))
     }
 
@@ -738,7 +699,12 @@ impl RemoteSession {
         self.send_receipts(now);
         self.awaited = None;
         if matches!(event, Event::LoginRefused | Event::Exception { channel: None, .. }) {
-            let text = "the user may not log in any more".to_owned();
+            let why = if let Event::Exception { exception, .. } = event {
+                format!(": {}", exception.text)
+            } else {
+                String::new()
+            };
+            let text = format!("the user may not log in any more{why}");
             return events.push(Event::ForceClose { text });
         }
         if let Event::Exception { channel: Some(channel), .. } = event {
@@ -749,6 +715,9 @@ impl RemoteSession {
     }
 
     fn hear(&mut self, event: Event, now: Timestamp, events: &mut Vec<Event>) {
+        if self.leading == Leading::Nobody && self.standing_in.holds_back(&event) {
+            return;
+        }
         // A node with an alarm says so first of all. Until then that of the one before holds.
         if !mem::replace(&mut self.has_heard, true) && !matches!(event, Event::Blocked { .. }) {
             events.push(Event::Unblocked);
@@ -764,6 +733,7 @@ impl RemoteSession {
                 }
                 return;
             }
+            Event::Reads { consumer, stream, since } => return self.note_reader(*consumer, *stream, *since),
             Event::VhostOpened => self.is_open = true,
             Event::SecretUpdated => {
                 if let (Some(Mechanism::Password { password, .. }), Some(secret)) =
@@ -867,7 +837,8 @@ impl RemoteSession {
                 | Ask::Get { .. }
                 | Ask::Recover { .. }
                 | Ask::Rollback
-                | Ask::Proceed,
+                | Ask::Proceed
+                | Ask::ReadOn { .. },
             ) => {}
         }
     }
@@ -897,6 +868,15 @@ impl RemoteSession {
             .filter_map(|request| if let Request::Settle(settlement) = request { Some(settlement) } else { None })
     }
 
+    /// Those, and what is part of a request: all that the next broker hears when it has the consumers.
+    fn later_settlements(&self) -> impl Iterator<Item = &Settlement> {
+        let asked = self.channels.values().filter_map(|channel| match &channel.asked {
+            Some(Ask::Commit { settlements } | Ask::Recover { settlements }) => Some(settlements),
+            _ => None,
+        });
+        asked.flatten().chain(self.waiting_settlements())
+    }
+
     fn forget(&mut self, consumer: ConsumerId) {
         self.receipts.end(consumer);
         self.readers.remove(&consumer.serial);
@@ -917,35 +897,16 @@ impl RemoteSession {
     }
 }
 
-/// What a request takes away, if anything. Done twice, it would take what others have put there on seeing it done.
-fn removal_of(ask: &Ask) -> Option<String> {
-    match ask {
-        Ask::PurgeQueue { queue } => Some(format!("purged queue '{queue}'")),
-        Ask::DeleteQueue { queue, .. } => Some(format!("deleted queue '{queue}'")),
-        Ask::DeleteExchange { exchange, .. } => Some(format!("deleted exchange '{exchange}'")),
-        Ask::Unbind(binding) => Some(format!("removed a binding of exchange '{}'", binding.source)),
-        Ask::DeclareExchange(_)
-        | Ask::DeclareQueue(_)
-        | Ask::CheckAccess { .. }
-        | Ask::Bind(_)
-        | Ask::Consume(_)
-        | Ask::Cancel { .. }
-        | Ask::Get { .. }
-        | Ask::ChannelPrefetch { .. }
-        | Ask::Recover { .. }
-        | Ask::Commit { .. }
-        | Ask::Rollback
-        | Ask::Proceed => None,
-    }
-}
-
 /// What the next node gets of a consumer: in a stream it goes on where it was.
 fn resumed(request: &ConsumeRequest, offset: Option<&Option<u64>>) -> ConsumeRequest {
-    const OFFSET: &str = "x-stream-offset";
     let mut request = request.clone();
     if let Some(Some(offset)) = offset {
-        request.arguments.0.retain(|(key, _)| **key != *OFFSET);
-        request.arguments.push(OFFSET, FieldValue::I64(i64::try_from(*offset).unwrap_or(i64::MAX)));
+        begin_at(&mut request, FieldValue::I64(i64::try_from(*offset).unwrap_or(i64::MAX)));
     }
     request
+}
+
+fn begin_at(reader: &mut ConsumeRequest, place: FieldValue) {
+    reader.arguments.0.retain(|(key, _)| **key != *OFFSET);
+    reader.arguments.push(OFFSET, place);
 }

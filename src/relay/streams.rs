@@ -79,7 +79,8 @@ impl Streams {
             | StreamOrder::StoreOffset { .. }
             | StreamOrder::Ask { .. }
             | StreamOrder::Resume(_)
-            | StreamOrder::Regroup { .. } => unreachable!("front ends give no such orders"),
+            | StreamOrder::Regroup { .. }
+            | StreamOrder::Holds { .. } => unreachable!("front ends give no such orders"),
         }
     }
 
@@ -186,6 +187,16 @@ impl Streams {
             StreamAsk::DeleteSuper { name } => Some(format!("deleted super stream '{name}'")),
             _ => None,
         }
+    }
+
+    pub(super) fn has_readers(&self) -> bool {
+        !self.streams_of.is_empty()
+    }
+
+    /// Whether nothing that it has written is under way, and none of its readers takes turns with others.
+    pub(super) fn only_reads(&self) -> bool {
+        let mut readers = self.attachments.values().flat_map(|it| it.readers.values());
+        self.oldest().is_none() && self.doubt().is_none() && readers.all(|reader| reader.request.group.is_none())
     }
 
     /// What a node that begins to lead is told before anybody goes on. Who takes over from a reader asks for its offset then.

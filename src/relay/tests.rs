@@ -21,7 +21,7 @@ proptest! {
         // With a length that is right, so that the rest is looked at.
         let mut frame = vec![u8::try_from(noise.len()).unwrap_or(200).saturating_sub(body), 0, 0, 0, body, 0, 0, 0];
         frame.extend_from_slice(&noise);
-        let mut client = RemoteClient::new(&std::sync::Arc::default());
+        let mut client = RemoteClient::new(&Arc::default());
         client.receive(&frame, Timestamp(0), &mut Vec::new());
         let mut session = RemoteSession::new(ConnectionId(1));
         session.meet(Timestamp(0), &mut Vec::new());
@@ -165,7 +165,7 @@ fn a_vhost_that_was_only_asked_for_is_not_among_what_a_client_had() {
     let mut answer = Output::default();
     append(&mut answer, &Event::Synced { number: RESUMED }, None);
     session.receive(&answer.take_piece().unwrap(), Timestamp(1), &mut Vec::new()).unwrap();
-    let (mut leader, mut requests) = (RemoteClient::new(&std::sync::Arc::default()), Vec::new());
+    let (mut leader, mut requests) = (RemoteClient::new(&Arc::default()), Vec::new());
     while let Some(piece) = session.output().take_piece() {
         leader.receive(&piece, Timestamp(1), &mut requests);
     }
@@ -268,7 +268,7 @@ mod transactions {
         session.part(&mut events);
         session.meet(Timestamp(now), &mut events);
         hear(session, &Event::Synced { number: RESUMED });
-        let mut leader = RemoteClient::new(&std::sync::Arc::default());
+        let mut leader = RemoteClient::new(&Arc::default());
         while let Some(piece) = session.output().take_piece() {
             leader.receive(&piece, Timestamp(now), &mut requests);
         }

@@ -39,6 +39,8 @@ pub(super) struct NewBinding<'a> {
     pub(super) arguments: ArgumentBytes,
     /// The destination, if it is a queue that exists.
     pub(super) queue: Option<QueueTarget>,
+    /// The only node to which the destination is local; 0 for all.
+    pub(super) home: u16,
 }
 
 #[derive(Clone, Debug, Default)]

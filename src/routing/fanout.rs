@@ -10,7 +10,7 @@ pub(super) struct Fanout(Destinations);
 impl Fanout {
     pub(super) fn bind(&mut self, new: &NewBinding<'_>) -> bool {
         let arguments = with_key(new.binding, &new.arguments);
-        self.0.bind(&NewBinding { binding: new.binding, arguments, queue: new.queue })
+        self.0.bind(&NewBinding { arguments, ..*new })
     }
 
     pub(super) fn unbind(&mut self, binding: &Binding, arguments: &ArgumentBytes) -> bool {

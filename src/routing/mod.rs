@@ -41,7 +41,7 @@ use self::fanout::Fanout;
 use self::hash::ConsistentHash;
 use self::headers::Headers;
 use self::map::{TrieMap, trie_map};
-use self::random::PickOne;
+use self::random::{PickLocal, PickOne};
 use self::topic::Topic;
 use self::visit::Visit;
 use crate::model::entity::{Binding, Destination, Exchange, ExchangeKind};
@@ -79,6 +79,7 @@ enum Bindings {
     ConsistentHash(ConsistentHash),
     ModulusHash(PickOne),
     Random(PickOne),
+    LocalRandom(PickLocal),
     RecentHistory(Fanout),
 }
 
@@ -87,6 +88,8 @@ struct QueueEntry {
     target: Option<QueueTarget>,
     /// Bindings that lead to this name.
     bound: usize,
+    /// See [`RoutingTable::set_home`].
+    home: u16,
 }
 
 /// The exchange a message was sent to does not exist.
@@ -167,7 +170,12 @@ impl RoutingTable {
             self.remove_queue(&name);
         }
         self.stale.remove_mut(&target.id);
-        self.queues.insert_mut(name, QueueEntry { target: Some(target), bound: known.bound });
+        self.queues.insert_mut(name, QueueEntry { target: Some(target), bound: known.bound, home: 0 });
+    }
+
+    /// Says of a queue that nothing is bound to yet that it is local to the node with that number alone; with 0 it is to all.
+    pub fn set_home(&mut self, name: &QueueName, node: u16) {
+        self.queues.get_mut(name).into_iter().for_each(|entry| entry.home = node);
     }
 
     /// Forgets a queue, whose bindings should have been unbound; bindings left over lead nowhere until there is a queue
@@ -183,16 +191,16 @@ impl RoutingTable {
         if let Some(target) = entry.target {
             self.stale.insert_mut(target.id, name.clone());
         }
-        self.queues.insert_mut(name.clone(), QueueEntry { target: None, bound: entry.bound });
+        self.queues.insert_mut(name.clone(), QueueEntry { target: None, bound: entry.bound, home: 0 });
     }
 
     /// Adds a checked binding. Whether it is new; one whose source does not exist is ignored.
     pub fn bind(&mut self, binding: &Binding) -> bool {
-        let queue = self.destination_queue(binding);
+        let QueueEntry { target: queue, home, .. } = self.destination_queue(binding);
         let Some(entry) = self.exchanges.get_mut(&binding.source) else {
             return false;
         };
-        let new = NewBinding { binding, arguments: argument_bytes(&binding.arguments), queue };
+        let new = NewBinding { binding, arguments: argument_bytes(&binding.arguments), queue, home };
         let is_new = Arc::make_mut(entry).bindings.bind(&new);
         if is_new && let Destination::Queue(name) = &binding.destination {
             let mut entry = self.queues.get(name).cloned().unwrap_or_default();
@@ -204,7 +212,7 @@ impl RoutingTable {
 
     /// Removes a binding; whether it existed.
     pub fn unbind(&mut self, binding: &Binding) -> bool {
-        let queue = self.destination_queue(binding);
+        let queue = self.destination_queue(binding).target;
         let Some(entry) = self.exchanges.get_mut(&binding.source) else {
             return false;
         };
@@ -216,10 +224,10 @@ impl RoutingTable {
         existed
     }
 
-    fn destination_queue(&self, binding: &Binding) -> Option<QueueTarget> {
+    fn destination_queue(&self, binding: &Binding) -> QueueEntry {
         match &binding.destination {
-            Destination::Queue(name) => self.queues.get(name)?.target,
-            Destination::Exchange(_) => None,
+            Destination::Queue(name) => self.queues.get(name).cloned().unwrap_or_default(),
+            Destination::Exchange(_) => QueueEntry::default(),
         }
     }
 
@@ -252,7 +260,8 @@ impl Bindings {
             ExchangeKind::Headers => Self::Headers(Headers::default()),
             ExchangeKind::ConsistentHash => Self::ConsistentHash(ConsistentHash::new(&exchange.arguments)),
             ExchangeKind::ModulusHash => Self::ModulusHash(PickOne::default()),
-            ExchangeKind::Random | ExchangeKind::LocalRandom => Self::Random(PickOne::default()),
+            ExchangeKind::Random => Self::Random(PickOne::default()),
+            ExchangeKind::LocalRandom => Self::LocalRandom(PickLocal::default()),
             ExchangeKind::RecentHistory => Self::RecentHistory(Fanout::default()),
         }
     }
@@ -265,6 +274,7 @@ impl Bindings {
             Self::Headers(headers) => headers.bind(new),
             Self::ConsistentHash(hash) => hash.bind(new),
             Self::ModulusHash(pick) | Self::Random(pick) => pick.bind(new),
+            Self::LocalRandom(pick) => pick.bind(new),
         }
     }
 
@@ -276,6 +286,7 @@ impl Bindings {
             Self::Headers(headers) => headers.unbind(binding, arguments),
             Self::ConsistentHash(hash) => hash.unbind(binding, arguments, queue),
             Self::ModulusHash(pick) | Self::Random(pick) => pick.unbind(binding, arguments),
+            Self::LocalRandom(pick) => pick.unbind(binding, arguments),
         }
     }
 }

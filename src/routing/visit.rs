@@ -24,6 +24,8 @@ pub struct Facts<'a> {
     pub timestamp: Option<u64>,
     /// Uniformly distributed over all values, another one for each message.
     pub random: u64,
+    /// The number of the node where its publisher is; 0 if that is none in particular.
+    pub node: u16,
 }
 
 impl<'a> Facts<'a> {
@@ -35,6 +37,7 @@ impl<'a> Facts<'a> {
             message_id: properties.message_id,
             timestamp: properties.timestamp,
             random,
+            node: 0,
         }
     }
 }
@@ -107,6 +110,10 @@ impl<'t, 'm> Visit<'t, 'm> {
             Bindings::Random(pick) => {
                 self.targets.cacheable = false;
                 pick.route_random(mix(self.facts.random ^ entry.serial), self);
+            }
+            Bindings::LocalRandom(pick) => {
+                self.targets.cacheable = false;
+                pick.route(mix(self.facts.random ^ entry.serial), self);
             }
             Bindings::RecentHistory(fanout) => {
                 self.targets.cacheable = false;

@@ -115,7 +115,12 @@ impl Alarms {
         (self.holds(Cause::Memory), self.holds(Cause::Headroom) || self.is_own_disk_short())
     }
 
-    /// Whether that is for the disk of this node, so that another one might lead better.
+    /// Whether this node has too little memory, and not only by a watermark of 0, with which operators block publishers for a while.
+    pub(super) fn is_memory_short(&self) -> bool {
+        self.holds(Cause::Memory) && self.memory_limit.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether publishers are blocked for the disk of this node, so that another one might lead better.
     pub(super) fn is_own_disk_short(&self) -> bool {
         let lacks_headroom = self.holds(Cause::Headroom) && self.is_fullest.load(Ordering::Relaxed);
         lacks_headroom || self.causes.load(Ordering::Acquire) & OWN_DISK != 0
@@ -214,18 +219,16 @@ pub(super) fn start(shared: &Arc<Shared>, config: &Config, cluster: Option<&Arc<
 }
 
 async fn watch_memory(shared: Arc<Shared>, interval: Duration) {
-    let mut ticks = tokio::time::interval(interval);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
         check_memory(&shared);
+        shared.clock.next_multiple(interval).await;
     }
 }
 
 /// Has the runtime that it runs on give back what is free, as long as this node has too little memory.
 pub(super) async fn keep_releasing(shared: Arc<Shared>) {
     loop {
-        tokio::time::sleep(RELEASING).await;
+        shared.clock.next_multiple(RELEASING).await;
         if shared.alarms.holds(Cause::Memory) {
             release_memory(&tokio::runtime::Handle::current());
         }
@@ -262,13 +265,13 @@ fn check_memory(shared: &Shared) {
     if shared.alarms.holds(Cause::Memory) == alarm {
         return;
     }
+    shared.alarms.set(Cause::Memory, alarm, &shared.broker);
     let (used_mib, watermark_mib) = (used >> 20, watermark >> 20);
     if alarm {
         tracing::warn!(used_mib, watermark_mib, "memory alarm is set: publishers are blocked");
     } else {
         tracing::info!(used_mib, watermark_mib, "memory alarm is cleared");
     }
-    shared.alarms.set(Cause::Memory, alarm, &shared.broker);
 }
 
 /// Whether fewer bytes than that are known to be free where a directory is.

@@ -40,6 +40,13 @@ impl Clock {
         uptime().saturating_sub(self.booted)
     }
 
+    /// Waits until the time is a multiple of `period`. To wake a thread costs more than a look at something, and those who look
+    /// again and again do so in the same moments this way.
+    pub(super) async fn next_multiple(self, period: Duration) {
+        let at = (self.now().0 + 1).next_multiple_of(millis(period).max(1));
+        tokio::time::sleep_until(self.instant(Timestamp(at))).await;
+    }
+
     /// The runtime's instant of a timestamp, not before now.
     pub(super) fn instant(self, at: Timestamp) -> tokio::time::Instant {
         let (elapsed, awake) = (self.elapsed(), self.started.elapsed());

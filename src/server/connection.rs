@@ -22,6 +22,7 @@ use crate::relay::RemoteClient;
 use super::admission::Place;
 use super::cluster::{Guest, Stay};
 use super::opening::{Link, Opened};
+use super::send_timeout::SendTimeout;
 use super::stream::Stream;
 use super::{Shared, advertising};
 
@@ -52,9 +53,9 @@ thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_MAX]);
 }
 
-/// Lends the buffer that all reads of a thread share.
-pub(super) fn with_read_buffer<T>(read: impl FnOnce(&mut [u8]) -> T) -> T {
-    READ_BUFFER.with_borrow_mut(|buffer| read(buffer))
+/// Lends the buffer that all reads of a thread share; a small part if what is read `may_stay` in memory as long as an alarm lasts.
+pub(super) fn with_read_buffer<T>(may_stay: bool, read: impl FnOnce(&mut [u8]) -> T) -> T {
+    READ_BUFFER.with_borrow_mut(|buffer| read(&mut buffer[..if may_stay { FLOOD } else { READ_MAX }]))
 }
 
 struct Driver<P> {
@@ -74,6 +75,7 @@ struct Driver<P> {
     /// What the session waits for: somebody else's answer.
     pending: Option<Eventually<Verdict>>,
     end_of_input: bool,
+    send_timeout: SendTimeout,
     /// None for a relayed client of this very node, which has its place where it came in.
     place: Option<Place>,
     /// The broker is stopping: says so once what the client sent before is taken, at this time at the latest.
@@ -131,7 +133,7 @@ async fn displaced(place: Option<&Place>) {
 /// Speaks with a node of the cluster on behalf of one of its clients; `node` is its name unless it is this one.
 pub(super) async fn converse(
     shared: Arc<Shared>,
-    (guest, node, enter): (Guest, Option<Arc<str>>, impl FnOnce(ConnectionId) -> Stay),
+    (guest, node, enter): (Guest, Option<Arc<str>>, impl FnOnce(ConnectionId) -> Option<Stay>),
     mut stream: Stream,
     mut place: Option<Place>,
 ) {
@@ -146,9 +148,19 @@ pub(super) async fn converse(
         return;
     }
     let id = ConnectionId(guest.connection);
+    let stay = enter(id);
+    if let Some(former) = shared.broker.registry.get(id).filter(|_| guest.has_left) {
+        former.give_up("its node has lost the connection to this one");
+        // Shards know a client by its number: they have to hear of that end before they hear of it again.
+        while shared.broker.registry.get(id).is_some() {
+            tokio::time::sleep(super::LEASE_PAUSE).await;
+        }
+    }
     let link = Link::of_guest(&guest);
-    let Joined { record, outbox } = join(&shared, id, &link, guest.relay());
-    record.facts.lock().node = node;
+    let connected_at = guest.connected_at.unwrap_or_else(|| shared.clock.now());
+    // One that has left a broker has ended there, or was with a stand-in, which tells nobody.
+    let facts = ConnectionFacts { node, is_returning: guest.resumes && !guest.has_left, ..facts(&link, connected_at) };
+    let Joined { record, outbox } = join(&shared, id, (&link, facts), guest.relay());
     let mut protocol = if guest.advertised.is_some() {
         record.facts.lock().protocol = Protocol::Stream;
         RemoteClient::of_streams(&record, shared.streams.nodes.clone().unwrap_or_default())
@@ -163,9 +175,9 @@ pub(super) async fn converse(
     if guest.resumes {
         // All come at once, and are not to take each other's places.
         place.iter_mut().for_each(Place::log_in);
-        session.resume_connection(shared.clock.now());
+        session.resume_connection(!guest.has_left, shared.clock.now());
     }
-    Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, Some(enter(id))))).await;
+    Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, stay))).await;
 }
 
 /// Speaks the stream protocol with a client of a node of an earlier release, which passes on bytes.
@@ -187,10 +199,10 @@ struct Joined {
 }
 
 /// Makes a connection known to everybody.
-fn join(shared: &Shared, id: ConnectionId, link: &Link, relay: Relay) -> Joined {
+fn join(shared: &Shared, id: ConnectionId, (link, facts): (&Link, ConnectionFacts), relay: Relay) -> Joined {
     let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit).with_relay(relay);
     let outbox = Arc::new(outbox.sharing(shared.broker.credit_pool()));
-    let record = shared.broker.registry.add(id, facts(link, shared.clock.now()), &outbox);
+    let record = shared.broker.registry.add(id, facts, &outbox);
     if let Some(alarm) = shared.alarms.current() {
         outbox.push_one(alarm);
     }
@@ -220,7 +232,7 @@ async fn converse_since(accepted: Timestamp, shared: Arc<Shared>, opened: Opened
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link, Relay::default());
+    let Joined { record, outbox } = join(&shared, id, (&link, facts(&link, shared.clock.now())), Relay::default());
     let mut protocol = Connection::new(shared.amqp.load_full(), id, seed, accepted).with_record(&record);
     if let Some(user) = external {
         protocol.offer_external(user);
@@ -245,9 +257,8 @@ async fn stream_since(
         tracing::error!("no random numbers from the system: connection refused");
         return;
     };
-    let Joined { record, outbox } = join(&shared, id, &link, Relay::default());
-    record.facts.lock().node = node;
-    record.facts.lock().protocol = Protocol::Stream;
+    let facts = ConnectionFacts { node, protocol: Protocol::Stream, ..facts(&link, shared.clock.now()) };
+    let Joined { record, outbox } = join(&shared, id, (&link, facts), Relay::default());
     let address = guest.and_then(|guest| guest.advertised).unwrap_or_else(|| advertising::here(&shared.streams, &link));
     let mut protocol =
         streams::Connection::new(Arc::clone(&shared.streams), id, address, accepted).with_record(&record);
@@ -267,6 +278,8 @@ async fn drive(
 ) {
     protocol.set_requests_max(REQUESTS_MAX);
     let id = session.connection();
+    // That of a relayed client is with its node, which has its socket.
+    let send_timeout = SendTimeout::new(shared.send_timeout.filter(|_| !protocol.is_resumable()));
     let mut driver = Box::new(Driver {
         protocol,
         session,
@@ -281,6 +294,7 @@ async fn drive(
         armed: None,
         pending: None,
         end_of_input: false,
+        send_timeout,
         place,
         farewell: None,
         shared,
@@ -437,10 +451,11 @@ impl<P: FrontEnd> Driver<P> {
 
     fn write(&mut self) -> io::Result<()> {
         if self.protocol.output().is_empty() {
+            self.send_timeout.note_drained();
             return self.stream.flush();
         }
         let before = self.protocol.output().len();
-        let outcome = self.stream.send(self.protocol.output());
+        let outcome = self.send_timeout.send(&mut self.stream, self.protocol.output(), self.shared.clock);
         let left = self.protocol.output().len();
         self.protocol.note_written(before - left);
         if self.counts_traffic() {
@@ -450,7 +465,10 @@ impl<P: FrontEnd> Driver<P> {
         }
         match outcome {
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
-            _ => Ok(()),
+            _ => {
+                let Shared { clock, alarms, .. } = &*self.shared;
+                self.send_timeout.note_write((before, left), || clock.now(), || alarms.is_memory_short())
+            }
         }
     }
 
@@ -525,7 +543,7 @@ impl<P: FrontEnd> Driver<P> {
             self.go_on();
             return Ok(length);
         }
-        with_read_buffer(|buffer| match self.stream.try_read(buffer) {
+        with_read_buffer(self.protocol.is_alarmed(), |buffer| match self.stream.try_read(buffer) {
             Ok(0) => {
                 self.end_of_input = true;
                 Ok(0)
@@ -641,7 +659,8 @@ impl<P: FrontEnd> Driver<P> {
     /// Sets the timer to the protocol's deadline. A deadline that moved later is left: the early wake-up sets it anew.
     fn arm(&mut self) {
         let retry = self.session.defers().then(|| self.shared.clock.now().plus(DEFERRED_MS));
-        let deadline = self.protocol.deadline().into_iter().chain(self.session.expires()).chain(retry).min();
+        let deadline = self.protocol.deadline().into_iter().chain(self.session.expires()).chain(retry);
+        let deadline = deadline.chain(self.send_timeout.deadline()).min();
         match (self.armed, deadline) {
             (Some(armed), Some(deadline)) if armed <= deadline => {}
             (_, Some(deadline)) => {
@@ -712,7 +731,10 @@ impl<P: FrontEnd> Driver<P> {
     async fn finish(mut self: Box<Self>, id: ConnectionId, outcome: io::Result<()>) {
         self.end_sending().await;
         match self.protocol.departure() {
-            Departure::Gone => self.session.abandon(self.shared.clock.now()),
+            Departure::Gone => {
+                self.session.abandon(self.shared.clock.now());
+                self.shared.broker.registry.note_gone(id);
+            }
             Departure::NodeLost => self.session.lose_node(self.shared.clock.now()),
             Departure::Elsewhere => {}
         }

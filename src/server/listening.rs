@@ -89,7 +89,7 @@ impl Sockets {
 
     /// A socket was opened for the first time. `protocol` is RabbitMQ's name of what is spoken there.
     pub(super) fn add(&self, protocol: &'static str, bound: SocketAddr) {
-        let tls = protocol.ends_with("/ssl") || protocol.starts_with("https");
+        let tls = protocol.ends_with("/ssl") || protocol.starts_with("https") || protocol == Listener::CLUSTERING;
         let listener = Listener { protocol: Cow::Borrowed(protocol), address: bound.ip(), port: bound.port(), tls };
         self.sockets.send_modify(|sockets| sockets.push((listener, SocketState::Open)));
     }
@@ -122,7 +122,8 @@ impl Sockets {
             };
             format!(" {name}={}", SocketAddr::from(address_of(listener)))
         };
-        format!("ready{}", self.sockets.borrow().iter().map(named).collect::<String>())
+        let is_told = |(listener, _): &&(Listener, SocketState)| listener.protocol != Listener::CLUSTERING;
+        format!("ready{}", self.sockets.borrow().iter().filter(is_told).map(named).collect::<String>())
     }
 
     /// Changes the state and waits until the sockets are as it says.
@@ -150,9 +151,9 @@ fn address_of(listener: &Listener) -> (std::net::IpAddr, u16) {
     (listener.address, listener.port)
 }
 
-/// The others are for operators, and never closed.
+/// The others are for operators and other nodes, and never closed.
 fn is_for_clients(listener: &Listener) -> bool {
-    !listener.protocol.starts_with("http")
+    !listener.protocol.starts_with("http") && listener.protocol != Listener::CLUSTERING
 }
 
 #[cfg(test)]

@@ -56,11 +56,17 @@ pub(super) fn start(
     let writer = tokio::spawn(async move { report(wal_writer::run(&writing, mode).await, &heard) });
     let (keeper, heard) = (Arc::clone(shared), failed.clone());
     spawn("log", move || report(maintain(&keeper), &heard))?;
+    start_readers(shared, failed)?;
+    Ok(writer)
+}
+
+/// Starts those that read: a stand-in has no others.
+pub(super) fn start_readers(shared: &Arc<Shared>, failed: &tokio::sync::mpsc::Sender<LogError>) -> std::io::Result<()> {
     for _ in 0..READERS {
         let (shared, failed) = (Arc::clone(shared), failed.clone());
         spawn("reader", move || report(read(&shared), &failed))?;
     }
-    Ok(writer)
+    Ok(())
 }
 
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<thread::JoinHandle<()>> {

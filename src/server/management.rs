@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::broker::Broker;
 use crate::config::{Config, LogonType};
 use crate::management::attention::Attention;
-use crate::management::history::{History, Report};
+use crate::management::history::History;
 use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
@@ -18,20 +18,29 @@ use crate::management::{
 };
 
 use super::Shared;
+use super::charts::Charts;
+use super::cluster::Cluster;
 use super::process::Process;
 use super::settings::millis;
 
-/// How often the charts' past is written to the disk.
-const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
-/// The folder of the charts' past in the data directory.
-const HISTORY: &str = "history";
-
 /// What the API is made of.
-pub(super) async fn open(shared: &Shared, config: &Config, process: &Arc<Process>) -> Arc<Management> {
-    Arc::new(make(Arc::clone(&shared.broker), config, Arc::clone(process) as _, open_history(config).await))
+pub(super) async fn open(
+    shared: &Shared,
+    config: &Config,
+    process: &Arc<Process>,
+    charts: &Arc<Charts>,
+) -> Arc<Management> {
+    let charts = Arc::clone(charts);
+    let history = tokio::task::spawn_blocking(move || Arc::clone(charts.history())).await;
+    Arc::new(make(
+        Arc::clone(&shared.broker),
+        config,
+        Arc::clone(process) as _,
+        history.expect("a panic ends the process"),
+    ))
 }
 
-pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, history: History) -> Management {
+pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, history: Arc<History>) -> Management {
     Management {
         broker,
         settings: ManagementSettings {
@@ -52,7 +61,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
             logins: logins(config),
         },
         node,
-        history: Arc::new(history),
+        history,
         scrapes: Scrapes::default(),
         attention: Attention::default(),
         streams: Streams::default(),
@@ -92,7 +101,7 @@ pub(super) fn password_rules(config: &Config) -> PasswordRules {
 /// Starts its tasks, in the runtime given.
 pub(super) fn start(
     shared: &Shared,
-    management: &Arc<Management>,
+    (management, cluster): (&Arc<Management>, Option<&Arc<Cluster>>),
     config: &Config,
     stopped: &watch::Receiver<bool>,
     runtime: &tokio::runtime::Handle,
@@ -100,7 +109,12 @@ pub(super) fn start(
     let _context = runtime.enter();
     management.recover_redrives();
     shared.tasks.spawn(redrive(Arc::clone(management), stopped.clone()));
-    shared.tasks.spawn(take_samples(Arc::clone(management), config.management.sample_interval, stopped.clone()));
+    shared.tasks.spawn(take_samples(
+        Arc::clone(management),
+        cluster.cloned(),
+        config.management.sample_interval,
+        stopped.clone(),
+    ));
 }
 
 /// Works on jobs that send dead letters back. What is on its way at a stop is where it was after the next start.
@@ -111,67 +125,33 @@ async fn redrive(management: Arc<Management>, mut stopped: watch::Receiver<bool>
     }
 }
 
-async fn open_history(config: &Config) -> History {
-    let folder = config.node.data_dir.join(HISTORY);
-    let budget = usize::try_from(config.management.history_memory).unwrap_or(usize::MAX);
-    let opened = tokio::task::spawn_blocking(move || History::open(&folder, budget)).await;
-    let Ok(opened) = opened else { return History::new(budget) };
-    match opened.report {
-        Some(Report::Former { folder }) => tracing::info!(
-            folder = %folder.display(),
-            "the charts begin anew: what an earlier version kept of their past cannot be read any more and was removed"
-        ),
-        Some(Report::SetAside { folder, moved_to, reason }) => tracing::warn!(
-            folder = %folder.display(), moved_to = %moved_to.display(), reason,
-            "the charts' past could not be read and was set aside: it begins anew"
-        ),
-        Some(Report::MemoryOnly { folder, reason }) => tracing::warn!(
-            folder = %folder.display(), reason, "the charts' past is kept in memory only"
-        ),
-        None => {}
-    }
-    opened.history
-}
-
-/// Looks at all numbers again and again, and has them written now and then.
-async fn take_samples(management: Arc<Management>, interval: Duration, mut stopped: watch::Receiver<bool>) {
+/// Looks at all numbers again and again. The `cluster` tells its other nodes of them.
+async fn take_samples(
+    management: Arc<Management>,
+    cluster: Option<Arc<Cluster>>,
+    interval: Duration,
+    mut stopped: watch::Receiver<bool>,
+) {
     let mut sampler = Sampler::new(&management);
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut since_persisted = Duration::ZERO;
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             _ = stopped.changed() => return,
         }
-        sampler = match tokio::task::spawn_blocking(move || {
-            sampler.sample();
+        let cluster = cluster.clone();
+        let sampled = tokio::task::spawn_blocking(move || {
+            let round = sampler.sample();
+            cluster.inspect(|cluster| cluster.share_samples(round));
             sampler
-        })
-        .await
-        {
+        });
+        sampler = match sampled.await {
             Ok(sampler) => sampler,
             Err(error) => {
                 tracing::error!(%error, "samples for rates and charts are taken no more");
                 return;
             }
         };
-        since_persisted += interval;
-        if since_persisted >= PERSIST_INTERVAL {
-            since_persisted = Duration::ZERO;
-            let management = Arc::clone(&management);
-            let _ = tokio::task::spawn_blocking(move || persist(&management)).await;
-        }
     }
-}
-
-fn persist(management: &Management) {
-    if let Err(error) = management.history.persist() {
-        tracing::warn!(%error, "the charts' past could not be written");
-    }
-}
-
-/// Writes what is not written yet of the charts' past.
-pub(super) fn stop(management: &Management) {
-    persist(management);
 }

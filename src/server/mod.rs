@@ -7,6 +7,7 @@ mod admission;
 mod advertising;
 mod alarms;
 mod authentication;
+mod charts;
 mod check;
 mod clock;
 mod cluster;
@@ -32,6 +33,7 @@ mod reload;
 mod retirement;
 mod ripening;
 mod scrubber;
+mod send_timeout;
 mod settings;
 mod shards;
 mod signals;
@@ -70,6 +72,7 @@ use crate::protocol::streams::StreamSettings;
 pub use adjustments::Adjustments;
 use alarms::Alarms;
 use authentication::Authentication;
+use charts::Charts;
 pub use check::check;
 use clock::Clock;
 use cluster::{Cluster, House, Observer};
@@ -152,6 +155,7 @@ struct Shared {
     streams: Arc<StreamSettings>,
     /// A quarter of the delivery credit: deliveries are reported as sent in pieces of this size.
     credit_worth: usize,
+    send_timeout: Option<Duration>,
     alarms: Alarms,
     publish_credit: u64,
     delivery_credit: u64,
@@ -176,6 +180,50 @@ struct Shared {
 }
 
 impl Shared {
+    /// Of a node that is alone, or of one that has this `observer` and a broker under that `lease`.
+    fn new(
+        broker: Arc<Broker>,
+        config: &Config,
+        (clock, scrubber, authentication): (Clock, &Arc<Scrubber>, &Authentication),
+        node: Option<(&Observer, &Arc<AtomicU64>)>,
+    ) -> Arc<Self> {
+        broker.set_clock(move || clock.now());
+        authentication.serve(&broker);
+        let (observer, lease) = node.unzip();
+        Arc::new(Self {
+            broker,
+            clock,
+            amqp: observer
+                .map_or_else(|| Arc::new(ArcSwap::from_pointee(settings::amqp(config))), |it| Arc::clone(&it.amqp)),
+            streams: Arc::new(StreamSettings { nodes: observer.map(|_| Arc::default()), ..settings::streams(config) }),
+            credit_worth: settings::credit_worth(config),
+            send_timeout: config.memory.send_timeout,
+            alarms: Alarms::default(),
+            publish_credit: config.memory.connection_publish_credit,
+            delivery_credit: config.memory.connection_delivery_credit,
+            stopping: AtomicBool::new(false),
+            written: AtomicBool::new(false),
+            stalled_readers: AtomicUsize::new(0),
+            listening: observer.map(|observer| Arc::clone(&observer.sockets)).unwrap_or_default(),
+            scrubber: Arc::clone(scrubber),
+            authentication: authentication.clone(),
+            imported: imports::Imported::default(),
+            care: log_threads::Care::default(),
+            lease: lease.map_or_else(|| Arc::new(AtomicU64::new(u64::MAX)), Arc::clone),
+            is_deposed: AtomicBool::new(false),
+            tasks: Tasks::default(),
+        })
+    }
+
+    /// Has it say nothing more, and tells its tasks and threads to end.
+    fn end(&self) {
+        self.is_deposed.store(true, Ordering::Release);
+        self.written.store(true, Ordering::Release);
+        self.tasks.end();
+        self.broker.stop_loads();
+        self.care.want();
+    }
+
     /// Whether no other node can lead at this moment.
     fn has_lease(&self) -> bool {
         self.clock.now().0 < self.lease.load(Ordering::Relaxed) && !self.is_deposed.load(Ordering::Relaxed)
@@ -246,6 +294,7 @@ struct Premises<'a> {
     clock: Clock,
     scrubber: Arc<Scrubber>,
     authentication: Authentication,
+    charts: Arc<Charts>,
     /// Where HTTP is served.
     http: &'a Handle,
     /// Tells listeners that the node stops.
@@ -270,8 +319,7 @@ fn open(
     premises: &Premises<'_>,
     cluster: Option<(&Arc<Cluster>, &Claims)>,
 ) -> Result<Arc<Shared>, ServerError> {
-    let (clock, observer) = (premises.clock, cluster.map(|(cluster, _)| cluster.observer()));
-    let options = settings::log(config);
+    let (clock, options) = (premises.clock, settings::log(config));
     if options.sync != SyncMode::Always {
         tracing::warn!(
             "storage.sync is \"{}\": UNSAFE: messages are confirmed before they are on the disk, and a power failure \
@@ -284,30 +332,8 @@ fn open(
     if broker.is_new() && config.definitions.load.is_none() {
         definitions::define(&broker, config)?;
     }
-    broker.set_clock(move || clock.now());
-    premises.authentication.serve(&broker);
-    Ok(Arc::new(Shared {
-        broker,
-        clock,
-        amqp: observer
-            .map_or_else(|| Arc::new(ArcSwap::from_pointee(settings::amqp(config))), |it| Arc::clone(&it.amqp)),
-        streams: Arc::new(StreamSettings { nodes: cluster.map(|_| Arc::default()), ..settings::streams(config) }),
-        credit_worth: settings::credit_worth(config),
-        alarms: Alarms::default(),
-        publish_credit: config.memory.connection_publish_credit,
-        delivery_credit: config.memory.connection_delivery_credit,
-        stopping: AtomicBool::new(false),
-        written: AtomicBool::new(false),
-        stalled_readers: AtomicUsize::new(0),
-        listening: observer.map(|observer| Arc::clone(&observer.sockets)).unwrap_or_default(),
-        scrubber: Arc::clone(&premises.scrubber),
-        authentication: premises.authentication.clone(),
-        imported: imports::Imported::default(),
-        care: log_threads::Care::default(),
-        lease: cluster.map_or_else(|| Arc::new(AtomicU64::new(u64::MAX)), |(cluster, _)| Arc::clone(&cluster.lease)),
-        is_deposed: AtomicBool::new(false),
-        tasks: Tasks::default(),
-    }))
+    let node = cluster.map(|(cluster, _)| (cluster.observer(), &cluster.lease));
+    Ok(Shared::new(broker, config, (clock, &premises.scrubber, &premises.authentication), node))
 }
 
 /// Waits for space where there is none for as much as a directory.
@@ -391,6 +417,8 @@ async fn serve(
     let (disk, clock) = (Arc::new(open_disk(&config.node.data_dir)?), Clock::start());
     let observer = Observer::new(clock, loaded, logging, &certificates, adjustments)?;
     let (scrubber, authentication) = (Arc::clone(&observer.scrubber), observer.authentication.clone());
+    let charts = Arc::clone(&observer.charts);
+    http.spawn(Arc::clone(&charts).keep());
     let cluster = tokio::select! {
         biased;
         joined = Cluster::join(config, &disk, settings::log(config), observer, between) => joined?,
@@ -398,7 +426,7 @@ async fn serve(
     };
     tls::watch(&certificates);
     let stop = watch::Sender::default();
-    let premises = Premises { logging, certificates, disk, clock, scrubber, authentication, http, stop };
+    let premises = Premises { logging, certificates, disk, clock, scrubber, authentication, charts, http, stop };
     let Some(cluster) = cluster else {
         let Led::Ends(ended) = lead(&premises, loaded, None).await? else {
             unreachable!("nobody deposes a node that is alone")
@@ -463,7 +491,7 @@ async fn lead(
         () = signals::overdue(config.shutdown.timeout) => return Ok(Led::Ends(Ended::Stopped)),
     };
     definitions::look_after(&shared.broker, loaded);
-    management::start(&shared, &management, config, &premises.stop.subscribe(), premises.http);
+    management::start(&shared, (&management, cluster), config, &premises.stop.subscribe(), premises.http);
     match cluster {
         Some(cluster) => {
             name_cluster(&shared.broker, config);
@@ -475,7 +503,7 @@ async fn lead(
     let stopped = async {
         signals::stopping().await;
         let patience = process.loaded.lock().config.shutdown.timeout;
-        stop(premises, (&shared, &management, &shard_tasks), cluster, patience).await;
+        stop(premises, (&shared, &shard_tasks), cluster, patience).await;
     };
     // Also while it stops: without a lease no connection would come to its end.
     let interruption = tokio::select! {
@@ -496,13 +524,13 @@ async fn lead(
 /// Closes all connections, within that time.
 async fn stop(
     premises: &Premises<'_>,
-    (shared, management, shard_tasks): (&Shared, &Management, &[AbortHandle]),
+    (shared, shard_tasks): (&Shared, &[AbortHandle]),
     cluster: Option<&Arc<Cluster>>,
     patience: Duration,
 ) {
     notify::Supervisor::from_environment().stopping(patience);
     premises.stop.send_replace(true);
-    management::stop(management);
+    premises.charts.persist();
     let since = tokio::time::Instant::now();
     if let Some(cluster) = cluster {
         cluster.end_clients().await;
@@ -566,7 +594,7 @@ async fn begin(
     }
     let process = Process::new(shared, loaded, premises.logging, premises.certificates.clone(), cluster);
     reload::watch(shared, &process);
-    let management = management::open(shared, config, &process).await;
+    let management = management::open(shared, config, &process, &premises.charts).await;
     let has_imported = process.adjustments.lock().has_imported;
     if !has_imported || shared.broker.is_new() {
         imports::import(shared, &management, config).await?;
@@ -605,6 +633,8 @@ async fn follow(
         premises.stop.send_replace(true);
         // It follows meanwhile: what they have sent may not be committed without it.
         cluster.end_clients().await;
+        let charts = Arc::clone(&premises.charts);
+        let _ = tokio::time::timeout(LAST_MOMENT, tokio::task::spawn_blocking(move || charts.persist())).await;
     };
     // It ends with this function: a node that leads imports for itself.
     let mut importing = tokio::task::JoinSet::new();
@@ -621,6 +651,7 @@ async fn follow(
 
 /// Has a node that was deposed step down once its `former` broker is gone. Returns only if that takes too long.
 async fn step_down(premises: &Premises<'_>, cluster: &Cluster, former: Option<Retirement>) -> Result<Ended, LogError> {
+    let has_led = former.is_some();
     if let Some(former) = former {
         let overdue = async {
             cluster.reelected().await;
@@ -629,18 +660,26 @@ async fn step_down(premises: &Premises<'_>, cluster: &Cluster, former: Option<Re
         tokio::select! {
             biased;
             // Not in this task, which waits for the disk.
-            ended = tokio::spawn(former.end(premises.http.clone())) => ended.expect("a panic ends the process")?,
+            ended = tokio::spawn(former.end()) => ended.expect("a panic ends the process")?,
             () = overdue => {
                 tracing::error!("this node is to lead again, and what it did when it led last does not come to an end");
                 return Ok(Ended::Anew);
             }
         }
     }
-    // It may also be deposed before it has a broker.
-    loop {
-        cluster.deposed().await;
-        cluster.step_down();
-    }
+    let stepping_down = async {
+        // It may also be deposed before it has a broker.
+        loop {
+            cluster.deposed().await;
+            cluster.step_down();
+        }
+    };
+    let releasing = async {
+        if has_led {
+            retirement::release_memory(premises.http).await;
+        }
+    };
+    tokio::join!(stepping_down, releasing).0
 }
 
 fn failed_log(config: &Config, error: LogError) -> ServerError {

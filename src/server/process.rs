@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use hyper::Uri;
 use parking_lot::Mutex;
@@ -11,11 +12,14 @@ use tokio::task::spawn_blocking;
 use crate::broker::Eventually;
 use crate::config::{Config, Loaded, machine_memory};
 use crate::disk::free_space;
+use crate::log::Log;
 use crate::logging::Logging;
 use crate::management::{
-    Certificate, ClusterNode, Form, Listener, Management, Node, NodeFacts, Order, ServiceState, Target, TargetNode,
+    Certificate, ClientFacts, ClusterNode, Form, Listener, LogFacts, Management, Node, NodeFacts, Order, ServiceState,
+    Target, TargetNode,
 };
 use crate::model::ids::Timestamp;
+use crate::model::statistics::WalNumber;
 
 use super::cluster::{self, Cluster};
 use super::http_client::{self, HttpClient};
@@ -71,10 +75,14 @@ impl TargetNode for Process {
         let (memory_alarm, disk_alarm) = self.shared.alarms.are_set();
         let (memory_used, memory_limit) = self.shared.alarms.memory();
         let (disk_free, disk_limit) = self.shared.alarms.disk();
+        let broker = &self.shared.broker;
         let seen = seen(
             &self.loaded.lock(),
             &self.logging,
-            &self.shared.scrubber,
+            (broker.log(), &self.shared.scrubber),
+            self.cluster
+                .as_ref()
+                .map_or_else(|| ClientFacts::of(&broker.registry.churn), |cluster| cluster.client_facts()),
             self.now().0.saturating_sub(self.started.0),
         );
         NodeFacts {
@@ -88,6 +96,7 @@ impl TargetNode for Process {
             waits_for_other_disks: self.shared.alarms.waits_for_other_disks(),
             alarm_causes: self.shared.alarms.causes().map(|(name, holds)| (Cow::Borrowed(name), holds)).to_vec(),
             turned_away: self.shared.listening.turned_away(),
+            links: self.cluster.as_deref().map(Cluster::link_facts).unwrap_or_default(),
             ..seen
         }
     }
@@ -233,7 +242,7 @@ pub(super) fn salt() -> [u8; 4] {
 
 /// As [`Node::pause`].
 pub(super) fn pause(ms: u64) -> Eventually<()> {
-    Box::pin(tokio::time::sleep(std::time::Duration::from_millis(ms)))
+    Box::pin(tokio::time::sleep(Duration::from_millis(ms)))
 }
 
 /// As [`Node::fetch`].
@@ -288,12 +297,43 @@ pub(super) fn shown(tls: &Certificates, cluster: Option<&Cluster>) -> Vec<Certif
         .collect()
 }
 
+/// What this process may use. That is in a dozen files and seldom changes, and a node of a cluster tells of itself every second.
+#[derive(Clone, Copy)]
+struct Machine {
+    /// Bytes; 0 where the system does not tell.
+    memory_total: u64,
+    processors: u64,
+    read_at: Instant,
+}
+
+impl Machine {
+    /// How long what was read holds.
+    const LASTING: Duration = Duration::from_secs(10);
+
+    fn lately() -> Self {
+        static LAST: Mutex<Option<Machine>> = Mutex::new(None);
+        let mut last = LAST.lock();
+        last.take_if(|last| last.read_at.elapsed() >= Self::LASTING);
+        *last.get_or_insert_with(|| Self {
+            memory_total: machine_memory().unwrap_or_default(),
+            processors: std::thread::available_parallelism().map_or(1, |count| count.get() as u64),
+            read_at: Instant::now(),
+        })
+    }
+}
+
 /// What can be seen of this process from outside: it counts all its memory as used, and knows of no alarms but those that
 /// follow from numbers.
-pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, uptime_ms: u64) -> NodeFacts {
+pub(super) fn seen(
+    loaded: &Loaded,
+    logging: &Logging,
+    (log, scrubber): (&Log, &Scrubber),
+    clients: ClientFacts,
+    uptime_ms: u64,
+) -> NodeFacts {
     let config = &loaded.config;
     let (resident, memory_code) = alarms::resident().unwrap_or_default();
-    let memory_total = machine_memory().unwrap_or_default();
+    let Machine { memory_total, processors, .. } = Machine::lately();
     let memory_limit = config.memory.high_watermark.bytes(memory_total);
     let disk_limit = config.storage.disk_free_limit.bytes(memory_total);
     let disk_free = free_space(&config.node.data_dir).unwrap_or(u64::MAX);
@@ -314,12 +354,29 @@ pub(super) fn seen(loaded: &Loaded, logging: &Logging, scrubber: &Scrubber, upti
         open_files: open_files(),
         open_files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or_default(),
         threads: entries("/proc/self/task"),
-        processors: std::thread::available_parallelism().map_or(1, |count| count.get() as u64),
+        processors,
         process_id: std::process::id(),
         data_directory: config.node.data_dir.display().to_string(),
         config_files: loaded.files.iter().map(|file| file.display().to_string()).collect(),
         log_files: logging.places(),
         scrub: scrubber.facts(),
+        log: log_facts(log),
+        clients,
+        links: Vec::new(),
+    }
+}
+
+fn log_facts(log: &Log) -> LogFacts {
+    let (usage, numbers) = (log.usage(), log.statistics().snapshot());
+    LogFacts {
+        wal_bytes: usage.wal,
+        segment_bytes: usage.segments,
+        live_bytes: usage.live,
+        written_bytes: numbers[WalNumber::WrittenBytes as usize],
+        commits: numbers[WalNumber::Commits as usize],
+        commit_micros: numbers[WalNumber::CommitMicros as usize],
+        latest_commit_micros: numbers[WalNumber::LatestCommitMicros as usize],
+        commits_within: numbers[WalNumber::Within64 as usize..=WalNumber::Beyond as usize].to_vec(),
     }
 }
 

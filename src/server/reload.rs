@@ -26,6 +26,7 @@ macro_rules! keys {
 
 /// The keys that can change, which then hold for connections, virtual hosts and so on that are new.
 static KEYS: &[(&str, Take)] = keys![
+    cluster.read_in_minority,
     amqp.heartbeat,
     amqp.frame_max,
     amqp.channel_max,

@@ -3,7 +3,6 @@
 //! still submit something in its name.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -13,10 +12,13 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use crate::log::LogError;
 use crate::management::Management;
 
-use super::{Shared, alarms, management};
+use super::{Shared, alarms};
 
 /// Between two looks at whether its threads have come to the end of the step that they are in.
 const LOOK: Duration = Duration::from_millis(2);
+/// For longer than the ten seconds after which an idle thread ends, and leaves what it had to the others.
+const RELEASES: usize = 15;
+const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 
 /// See the module's documentation.
 pub(super) struct Retirement {
@@ -40,13 +42,8 @@ impl Retirement {
 
     /// Has it say nothing more, and tells all its tasks and threads to end.
     pub(super) fn begin(&self) {
-        let Shared { broker, is_deposed, written, care, tasks, .. } = &*self.shared;
-        is_deposed.store(true, Ordering::Release);
-        written.store(true, Ordering::Release);
-        tasks.end();
+        self.shared.end();
         self.writer.abort();
-        broker.stop_loads();
-        care.want();
     }
 
     /// Returns when somebody else may write the log.
@@ -60,18 +57,18 @@ impl Retirement {
         self.failure.try_recv().map_or(Ok(()), Err)
     }
 
-    /// Waits until nobody has the broker, and gives its memory back, also that of the threads for `http`.
+    /// Waits until nobody has the broker, and has it dropped.
     ///
     /// # Errors
     ///
     /// What has made one of its threads fail.
-    pub(super) async fn end(self, http: Handle) -> Result<(), LogError> {
+    pub(super) async fn end(self) -> Result<(), LogError> {
         let Self { shared, management, mut failure, .. } = self;
         let alone = async {
             if let Some(management) = management {
+                // It has an entry for each queue.
                 let management = sole(management).await;
-                // The next one opens the same file.
-                let _ = spawn_blocking(move || management::stop(&management)).await;
+                let _ = spawn_blocking(move || drop(management)).await;
             }
             let broker = sole(shared).await.broker;
             sole(broker).await
@@ -80,13 +77,21 @@ impl Retirement {
             Some(error) = failure.recv() => return Err(error),
             broker = alone => broker,
         };
-        let runtimes = [Handle::current(), http];
         spawn_blocking(move || {
             drop(broker);
             warren_allocator::release();
-            runtimes.iter().for_each(alarms::release_memory);
         });
         failure.try_recv().map_or(Ok(()), Err)
+    }
+}
+
+/// Has the memory of a broker that has ended go back to the system: also that of the threads for `http`, and of the thread that calls this. Only
+/// the thread that has allocated something can do so, and none can be picked, so they are asked again and again.
+pub(super) async fn release_memory(http: &Handle) {
+    for _ in 0..RELEASES {
+        tokio::time::sleep(RELEASE_PAUSE).await;
+        warren_allocator::release();
+        [&Handle::current(), http].into_iter().for_each(alarms::release_memory);
     }
 }
 

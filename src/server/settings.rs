@@ -159,6 +159,7 @@ pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
         consumers_per_channel_max: config.amqp.consumers_per_channel_max.map_or(0, |max| max as usize),
         default_prefetch: config.amqp.default_consumer_prefetch,
         global_qos: config.compatibility.global_qos,
+        read_ahead: amqp091::ReadAhead::below(watermark(config)),
     }
 }
 

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use rustls::{Connection, ServerConfig, ServerConnection};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
@@ -139,6 +140,20 @@ impl Stream {
             Self::Pipe(pipe) => pipe.give(output),
             Self::Plain(_) | Self::Tls(_) => output.drain(|slices| self.try_write_vectored(slices)),
         }
+    }
+
+    /// The same without waiting for the system to ask for more. It does so only when a third of its buffer is free, and that may take
+    /// minutes with a peer that reads slowly.
+    pub(super) fn send_unasked(&mut self, output: &mut Output) -> io::Result<()> {
+        match self {
+            Self::Plain(socket) => return output.drain(|slices| SockRef::from(&*socket).send_vectored(slices)),
+            Self::Tls(tls) => {
+                // An error is met again in a moment.
+                while tls.session.wants_write() && tls.session.write_tls(&mut &*SockRef::from(&tls.socket)).is_ok() {}
+            }
+            Self::Pipe(_) => {}
+        }
+        self.send(output)
     }
 
     /// Writes the ciphertext that waits, as far as the socket takes it.
@@ -326,8 +341,8 @@ impl TlsStream {
             };
             let mut rest = &ciphertext[..length];
             let known = if is_first { known_mistake(rest) } else { None };
-            while !rest.is_empty() {
-                self.session.read_tls(&mut rest).map_err(HandshakeError::Socket)?;
+            // A session takes nothing behind the peer's farewell.
+            while !rest.is_empty() && self.session.read_tls(&mut rest).map_err(HandshakeError::Socket)? > 0 {
                 if let Err(error) = self.session.process_new_packets() {
                     return Err(known.unwrap_or(HandshakeError::Refused(error)));
                 }
@@ -352,8 +367,8 @@ impl TlsStream {
                 return Ok(0);
             }
             let mut rest = &ciphertext[..length];
-            while !rest.is_empty() && !self.is_closed {
-                self.session.read_tls(&mut rest)?;
+            // It takes nothing behind a farewell, which is not seen here while there is more before it than fits.
+            while !rest.is_empty() && !self.is_closed && self.session.read_tls(&mut rest)? > 0 {
                 if let Err(error) = self.session.process_new_packets() {
                     let _ = self.flush();
                     return Err(io::Error::new(io::ErrorKind::InvalidData, error));

@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::log::storage::wants_descriptors;
-use crate::log::{CommitError, LogError, SyncMode};
+use crate::log::{CommitError, Log, LogError, SyncMode};
+use crate::model::statistics::WalNumber;
 
 use super::Shared;
 use super::alarms::Cause;
@@ -36,6 +37,17 @@ pub(super) fn shortage(error: &std::io::Error) -> &'static str {
     }
 }
 
+/// Has the log written, and counts how long that takes if the disk gets something.
+pub(super) fn timed<T>(log: &Log, write: impl FnOnce() -> T) -> T {
+    let (statistics, begun) = (log.statistics(), Instant::now());
+    let before = statistics.get(WalNumber::WrittenBytes);
+    let outcome = write();
+    if statistics.get(WalNumber::WrittenBytes) != before {
+        statistics.count_commit(u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX));
+    }
+    outcome
+}
+
 /// Runs until the broker stops, or something fails that must stop it.
 pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogError> {
     let mut synced = Instant::now();
@@ -56,15 +68,11 @@ pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogE
                 return shared.broker.end_log();
             }
         }
-        let written = shared.broker.write_log();
+        let written = timed(shared.broker.log(), || shared.broker.write_log());
         let awaits_others = stopping.is_some() && shared.broker.log_awaits_others();
         is_missing = written.is_err() || awaits_others;
         match written {
             Ok(wrote) => {
-                if wrote {
-                    let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-                    shared.broker.log_statistics.count_commit(micros);
-                }
                 if full {
                     full = false;
                     shared.alarms.set(Cause::WalFull, false, &shared.broker);

@@ -203,6 +203,38 @@ fn a_client_that_ignores_an_alarm_does_not_fill_the_broker() {
 }
 
 #[test]
+fn what_many_blocked_clients_go_on_sending_stays_in_their_sockets() {
+    let configuration = "[storage]\ndisk_free_limit = \"1000000GiB\"\n[memory]\nhigh_watermark = \"100MiB\"\n";
+    let Some(broker) = own_broker(configuration) else { return };
+    let mut clients: Vec<Client> = (0..100).map(|_| broker.connect()).collect();
+    for client in &mut clients {
+        client.publish(1, "", "nowhere", "first");
+        client.expect(0, BLOCKED);
+    }
+    let before = broker.resident_bytes().unwrap();
+    let one = clients[0].message_bytes(1, &basic::publish("", "nowhere", 0), &Properties::default(), &[7; 1000]);
+    for client in &mut clients {
+        client.try_send_bytes(&one.repeat(1100), Duration::from_millis(10));
+    }
+    std::thread::sleep(Duration::from_millis(500));
+    let after = broker.resident_bytes().unwrap();
+    assert!(after < before + (32 << 20), "{before} bytes became {after}");
+}
+
+#[test]
+fn other_channels_go_on_behind_publishes_that_had_waited_for_an_answer_before() {
+    let Some(broker) = own_broker("[storage]\ndisk_free_limit = \"1000000GiB\"\n") else { return };
+    let mut client = broker.connect();
+    client.open_channel(2);
+    let one = client.message_bytes(1, &basic::publish("", "q", 0), &Properties::default(), &[7; 1000]);
+    // Its answer waits for the disk.
+    let declare = queue::declare("q", queue::DURABLE, &Table::new()).frame(1);
+    client.send_bytes(&[declare, one.repeat(40)].concat());
+    client.expect(0, BLOCKED);
+    client.call(2, &basic::qos(0, 1, 0));
+}
+
+#[test]
 fn a_purge_ends_the_alarm() {
     let Some(broker) = tight_broker(48 << 20) else { return };
     let mut operator = broker.connect();

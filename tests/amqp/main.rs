@@ -21,6 +21,7 @@ mod content;
 mod dead_letters;
 mod deep_queues;
 mod exchanges;
+mod fairness;
 mod frame_errors;
 mod handshake;
 mod harness;

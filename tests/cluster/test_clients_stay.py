@@ -62,7 +62,7 @@ def test_everything_arrives_once(queue_type, number):
         connection = connect(node.amqp)
         channel = connection.channel()
         channel.basic_qos(prefetch_count=50)
-        ended = 0
+        ended, end = 0, 0.0
         for method, _, body in channel.consume("work", inactivity_timeout=0.2):
             if method:
                 got.append(int(body))
@@ -79,7 +79,8 @@ def test_everything_arrives_once(queue_type, number):
             if ended == 2 and len(got) > 1200 and not publisher.is_over:
                 publisher.is_over = True
                 publisher.join()
-            if publisher.is_over and not method:
+                end = time.monotonic() + 20
+            if publisher.is_over and not method and (len(got) >= publisher.count or time.monotonic() > end):
                 break
         publisher.is_over = True
         publisher.join()
@@ -850,7 +851,7 @@ def test_what_is_held_counts_against_no_limit_when_another_node_leads():
 
 def test_what_was_on_its_way_to_a_channel_that_closes_comes_next():
     with Cluster() as cluster:
-        connection, got = connect(followers(cluster)[0].amqp), []
+        connection, got, closed = connect(followers(cluster)[0].amqp), [], []
         channel = connection.channel()
         arguments = {"x-queue-type": "quorum", "x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000}
         channel.queue_declare("q", durable=True, arguments=arguments)
@@ -862,8 +863,11 @@ def test_what_was_on_its_way_to_a_channel_that_closes_comes_next():
             # Below what cancels consumers before it closes.
             short = connection.channel()._impl
             short.basic_consume("q", lambda *delivery: got.append(int(delivery[-1])), auto_ack=True)
+            short.add_callback(closed.append, [pika.spec.Channel.CloseOk])
             short._send_method(pika.spec.Channel.Close(200, "", 0, 0))
-            connection.sleep(0.05)
+            # Two consumers at once would each get their share.
+            eventually(lambda: connection.sleep(0.01) or len(closed), 1)
+            closed.clear()
         channel.basic_consume("q", lambda *delivery: got.append(int(delivery[-1])), auto_ack=True)
         eventually(lambda: connection.sleep(0.2) or len(got), 6000)
         assert got == list(range(6000))

@@ -126,6 +126,17 @@ def test_a_node_that_stops_hands_over_and_follows_when_it_is_back():
         check(publisher, cluster.leader().amqp)
 
 
+def test_a_node_that_stops_without_a_majority_does_not_say_that_another_one_leads():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        for node in cluster.running():
+            if node is not leader:
+                node.freeze()
+        leader.end(signal.SIGTERM)
+        assert "another node leads from now on" not in cluster.says(leader.name)
+
+
 def test_a_node_with_an_empty_disk_gets_everything_again():
     with Cluster() as cluster:
         publisher = begin(cluster)
@@ -391,14 +402,11 @@ def test_the_last_node_goes_on_alone_when_told_to():
         force = [BINARY, "ctl", "--data-dir", last.data, "force_boot"]
         refused = subprocess.run(force, capture_output=True, text=True, timeout=30)
         assert refused.returncode != 0 and "nothing to force" in refused.stderr, refused
-        # All have it: the one that is left may have been the one that was not needed.
-        end = time.monotonic() + 20
-        while any(node["entries_behind"] for node in get(leader, "nodes")):
-            assert time.monotonic() < end
-            time.sleep(0.1)
+        # Without the third node it is needed for a write, and then has all before that, too.
         others = [node for node in cluster.running() if node is not last]
-        for node in others:
-            node.end()
+        next(node for node in others if node is not leader).end()
+        subprocess.run([BINARY, "ctl", "--data-dir", leader.data, "add_vhost", "mark"], check=True, capture_output=True, timeout=30)
+        leader.end()
         last.end()
         subprocess.run(force, check=True, capture_output=True, timeout=30)
         cluster.start(last.name)

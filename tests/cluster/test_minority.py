@@ -33,6 +33,10 @@ def done(node: Node, *words: str) -> None:
 
 def leave_alone(cluster: Cluster, last: Node) -> list[Node]:
     """Ends the others when this one has everything."""
+    # What it has said of itself may be a second old.
+    uptime = lambda: get(last, f"nodes/rabbit@{last.name}").get("uptime")  # noqa: E731
+    before = uptime()
+    eventually(lambda: uptime() != before, True)
     eventually(lambda: {node["entries_behind"] for node in get(last, "nodes")}, {0})
     others = [node for node in cluster.running() if node is not last]
     for node in others:

@@ -306,10 +306,11 @@ def test_the_next_node_that_leads_heeds_alarms_from_its_first_moment():
         channel.queue_declare("q", passive=True)
         for _ in range(100):
             channel.basic_publish("", "q", b"", pika.BasicProperties(delivery_mode=2))
+        count = lambda: connect(heir.amqp).channel().queue_declare("q", passive=True).method.message_count  # noqa: E731
+        eventually(count, 1)
         moved = ctl(leader, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues")
         assert moved.returncode == 0, moved.stderr
         eventually(lambda: "an alarm of the cluster has changed" in cluster.says(heir.name), True)
-        count = lambda: connect(heir.amqp).channel().queue_declare("q", passive=True).method.message_count  # noqa: E731
         assert count() == 1
         assert ctl(alarmed, "set_vm_memory_high_watermark", "0.6").returncode == 0
         eventually(count, 100)
@@ -361,8 +362,8 @@ def test_all_connections_of_a_node_are_not_those_of_others(cluster, client):
     leader = cluster.leader()
     own = connect(leader.amqp)
     assert ctl(leader, "close_all_connections", "--global", "why").returncode == 0
-    with pytest.raises(AMQPError):
-        own.channel()
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+        own.sleep(SECONDS)
     client.channel().close()
 
 

@@ -1,14 +1,19 @@
 """In a cluster each client is relayed, also by the node that leads. It is to be served and shown as one of a lone broker is."""
 
+import contextlib
+import json
+import pathlib
+import re
 import signal
+import socket
 import time
 
 import pika
 import pytest
 
 from nodes import Cluster, get
-from test_operation import eventually, one_that
-from test_streams import resident_mib
+from test_operation import check, ctl, eventually, one_that
+from test_uncommitted import ask_api
 from traffic import PERSISTENT, connect
 
 PARTS = pytest.mark.parametrize("part", ["leads", "follows"])
@@ -65,16 +70,20 @@ def test_a_node_that_stops_takes_what_its_clients_have_sent(part):
         publish = pika.frame.Method(1, pika.spec.Basic.Publish(routing_key="q")).marshal()
         publish += pika.frame.Header(1, 0, PERSISTENT).marshal()
         # Without a pause, and longer than the node takes to hear the signal.
+        times = [time.monotonic()]
         for number in range(200):
             if number == 20:
                 node.signal(signal.SIGTERM)
             channel.connection._impl._transport._sock.sendall(publish * 5)
+            times.append(time.monotonic())
             time.sleep(0.0005)
+        # A busy machine may make a pause all the same, and after 20 ms of silence the node rightly listens no more.
+        in_time = next((number for number in range(20, 200) if times[number + 1] - times[number] > 0.015), 200)
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*shutdown"):
             channel.connection.sleep(10)
         node.end(signal.SIGTERM)
         other = connect(cluster.leader().amqp).channel()
-        eventually(lambda: other.queue_declare("q", passive=True).method.message_count, 1000)
+        eventually(lambda: 5 * in_time <= other.queue_declare("q", passive=True).method.message_count <= 1000, True)
 
 
 @PARTS
@@ -99,16 +108,135 @@ def test_a_node_that_stops_takes_a_backlog_of_many_clients(monkeypatch, part):
         assert connect(cluster.leader().amqp).channel().queue_declare("q", passive=True).method.message_count == sent
 
 
-def test_a_large_message_is_in_the_memory_of_the_node_that_leads_once_however_many_do_not_read_it(cluster):
-    node = cluster.leader()
-    publishing, deaf = connect(node.amqp).channel(), [connect(node.amqp).channel() for _ in range(60)]
-    for channel in deaf:
-        queue = channel.queue_declare("", exclusive=True).method.queue
-        channel.queue_bind(queue, "amq.fanout")
-        channel.basic_consume(queue, print, auto_ack=True)
-    before = resident_mib(node)
-    publishing.confirm_delivery()
-    for _ in range(12):
-        publishing.basic_publish("amq.fanout", "", bytes(900_000))
-    time.sleep(1)
-    assert resident_mib(node) < before + 50
+@PARTS
+def test_a_message_is_in_the_memory_of_a_node_once_however_many_do_not_read_it(monkeypatch, part):
+    monkeypatch.setenv("WARREN_MEMORY__HIGH_WATERMARK", "150MiB")
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, part)
+        reading, *deaf = [connect(node.amqp).channel() for _ in range(150)]
+        for channel in deaf:
+            # The system is to take little of it in their place.
+            channel.connection._impl._transport._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        for channel in (*deaf, reading):
+            queue = channel.queue_declare("", exclusive=True).method.queue
+            channel.queue_bind(queue, "amq.fanout")
+            if channel is not reading:
+                channel.basic_consume(queue, print, auto_ack=True)
+        before, bodies = peak_mib(node), [bytes([number]) * 900_000 for number in range(8)]
+        reading.confirm_delivery()
+        deliveries = reading.consume(queue, auto_ack=True, inactivity_timeout=20)
+        for body in bodies:
+            reading.basic_publish("amq.fanout", "", body)
+            assert next(deliveries)[2] == body
+        time.sleep(1)
+        assert peak_mib(node) < before + 100
+
+
+@pytest.mark.parametrize("part", ["leads", "follows", "follows one that is short", "is alone"])
+def test_clients_that_do_not_read_are_closed_when_they_keep_a_memory_alarm_going(monkeypatch, part):
+    monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "3s")
+    with Cluster(begins=part != "is alone") as cluster:
+        if part == "is alone":
+            (node := cluster.nodes["a"]).start(None)
+            eventually(lambda: check(node, "alarms"), 200)
+        else:
+            cluster.wait_for_voters(3)
+            node = one_that(cluster, part.split()[0])
+        good, slow, *deaf = [connect(node.amqp).channel() for _ in range(10)]
+        for channel in (slow, *deaf):
+            channel.connection._impl._transport._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+            channel.basic_publish("", "nowhere", bytes(15_000_000), mandatory=True)
+
+        def closed() -> int:
+            """Meanwhile one reads, more slowly than makes the system ask for more."""
+            with contextlib.suppress(BlockingIOError):
+                assert slow.connection._impl._transport._sock.recv(16_000)
+            return cluster.says(node.name).count("the client has read nothing in 3s of a memory alarm")
+
+        # With this one operators block publishers.
+        short = cluster.leader() if part == "follows one that is short" else node
+        assert ctl(short, "set_vm_memory_high_watermark", "0").returncode == 0
+        eventually(lambda: check(node, "alarms"), 503)
+        time.sleep(6 if part == "is alone" else 0)
+        assert closed() == 0
+        assert ctl(short, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0
+        eventually(closed, len(deaf), 40)
+        for _ in range(20):
+            time.sleep(0.1)
+            assert closed() == len(deaf)
+        # Less than they had.
+        assert ctl(short, "set_vm_memory_high_watermark", "absolute", "110MiB").returncode == 0
+        good.confirm_delivery()
+        good.basic_publish("", "nowhere", b"")
+        eventually(lambda: check(node, "alarms"), 200)
+
+
+def peak_mib(node) -> int:
+    return int(re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
+
+
+def test_local_random_picks_no_exclusive_queue_of_another_node():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        channels = [connect(node.amqp).channel() for node in cluster.running() if node is not leader]
+        for number, channel in enumerate(channels):
+            channel.confirm_delivery()
+            channel.exchange_declare("near", "x-local-random")
+            channel.queue_declare(f"q{number}", exclusive=True)
+            channel.queue_bind(f"q{number}", "near")
+        (elsewhere := connect(leader.amqp).channel()).confirm_delivery()
+        with pytest.raises(pika.exceptions.UnroutableError):
+            elsewhere.basic_publish("near", "", b"", mandatory=True)
+        for is_first in (True, False):
+            for number, channel in enumerate(channels):
+                for _ in range(20):
+                    channel.basic_publish("near", "", b"")
+                assert channel.queue_purge(f"q{number}").method.message_count == 20
+            if is_first:
+                leader.end()
+
+
+def test_tracing_goes_on_with_another_leader_and_who_stays_is_not_new_to_it():
+    def watched() -> list[tuple[str, str | None]]:
+        """Up to a mark: routing keys, with the nodes that traces name."""
+        channel.basic_publish("amq.fanout", "", b"")
+        found = []
+        while not found or found[-1][0] != "publish.amq.fanout":
+            method, properties, _ = next(watching)
+            found.append((method.routing_key, properties.headers.get("node")))
+        return found
+
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        channel, *_others = [connect(node.amqp).channel() for _ in range(8)]
+        channel.confirm_delivery()
+        channel.queue_declare("watch", durable=True)
+        watching = channel.consume("watch", auto_ack=True, inactivity_timeout=20)
+        channel.queue_bind("watch", "amq.rabbitmq.trace", "publish.amq.fanout")
+        assert ctl(node, "trace_on").returncode == 0
+        assert watched() == [("publish.amq.fanout", f"rabbit@{node.name}")]
+        channel.queue_bind("watch", "amq.rabbitmq.event", "*.created")
+        watched()
+        cluster.leader().end()
+        assert watched() == [("publish.amq.fanout", f"rabbit@{node.name}")]
+        connect(node.amqp).channel().basic_consume("watch", print, arguments={"x-priority": -1})
+        assert [next(watching)[0].routing_key for _ in range(3)] == [f"{it}.created" for it in ("connection", "channel", "consumer")]
+        # As on a lone node, a restart ends it.
+        for other in cluster.running():
+            other.freeze()
+        for other in cluster.running():
+            other.end()
+        for name in cluster.nodes:
+            cluster.start(name)
+        assert get(cluster.leader(), "vhosts/%2F")["tracing"] is False
+
+
+def test_queues_are_local_to_one_node(cluster):
+    node = one_that(cluster, "follows")
+    declared = json.dumps({"durable": True, "node": f"rabbit@{node.name}"})
+    ask_api(node, "PUT", "queues/%2F/somewhere", declared)
+    listing = [node for node in cluster.running() if "somewhere" in ctl(node, "list_queues", "--local", "name").stdout]
+    assert listing == [cluster.leader()]

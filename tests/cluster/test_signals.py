@@ -112,6 +112,11 @@ def test_a_leader_stops_whose_followers_are_there_and_cannot_write(monkeypatch):
     fetch("network")
     monkeypatch.setenv("WARREN_STORAGE__WAL_FILE_SIZE", "1MiB")
     monkeypatch.setenv("WARREN_SHUTDOWN__TIMEOUT", "1s")
+    assert any(stops_with_full_followers() for _ in range(4))
+
+
+def stops_with_full_followers() -> bool:
+    """False if the leader has heard of their disks before the message came: then it sends them nothing."""
     with network.remote_cluster("abc") as cluster:
         cluster.wait_for_voters(3)
         leader = cluster.leader()
@@ -121,10 +126,15 @@ def test_a_leader_stops_whose_followers_are_there_and_cannot_write(monkeypatch):
         with network.full(followers[0]), network.full(followers[1]):
             # Sooner than the alarm of the disks, and more than the files take that are there already.
             channel.basic_publish("", "q", bytes(12 << 20), PERSISTENT)
-            eventually(lambda: all("no space" in cluster.says(node.name) for node in followers), True)
+            are_full = lambda: all("no space" in cluster.says(node.name) for node in followers)  # noqa: E731
+            is_held_back = lambda: "more is published than the disks can take" in cluster.says(leader.name)  # noqa: E731
+            eventually(lambda: are_full() or is_held_back(), True)
+            if not are_full():
+                return False
             declare = [leader.binary, "ctl", "--data-dir", leader.data, "--timeout", "1", "add_vhost", "late"]
             assert subprocess.run(declare, capture_output=True, timeout=30).returncode != 0
             leader.signal(signal.SIGTERM)
             assert leader.process.wait(40) == 0
         assert "have not written the last of this one's work" in cluster.says(leader.name)
         assert [cluster.says(node.name).count("no room for what other nodes send") for node in followers] == [1, 1]
+        return True

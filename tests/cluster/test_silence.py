@@ -17,6 +17,7 @@ import pytest
 import network
 from nodes import Cluster, Node, free_ports, get
 from test_operation import ctl, eventually
+from test_standing_in import Reader, wait_until_none_is_behind, write
 from traffic import PERSISTENT
 
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "streams/python"))
@@ -52,6 +53,52 @@ def a_node_that_follows_is_cut_off(_cluster: Cluster, _leader: Node, node: Node)
     channel = channel_at(node)
     with network.partitioned(node), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
         channel.basic_publish("", "work", b"", PERSISTENT)
+
+
+def readers_are_cut_off_and_come_back_to_the_same_leader(cluster: Cluster, leader: Node, node: Node, fault=network.partitioned) -> None:
+    other, idle = channel_at(leader), channel_at(node)
+    for stream in ("s", "anew"):
+        write(other, range(30), stream)
+    reader, misled = Reader(channel_at(node)), Reader(channel_at(node), 30, stream="anew")
+    eventually(reader.heard, list(range(10)))
+    wait_until_none_is_behind(leader)
+    with fault(node):
+        write(other, range(30, 40))
+        assert reader.read_until(30) == list(range(30))
+        assert idle.queue_declare("s", passive=True).method.message_count == 30
+        other.queue_delete("anew")
+        write(other, range(40), "anew")
+        recent = Reader(channel_at(node), "1s")
+        write(other, range(40, 45))
+        time.sleep(2)
+    assert reader.read_until(45) == list(range(45)) and cluster.leader() is leader
+    assert recent.read_until(45)[-5:] == list(range(40, 45))
+    idle.basic_publish("", "work", b"", PERSISTENT)
+    eventually(lambda: (misled.heard(), misled.is_cancelled), ([], True))
+    assert idle.queue_declare("s", passive=True).method.consumer_count == 2
+
+
+def readers_are_behind_resets_and_come_back_to_the_same_leader(cluster: Cluster, leader: Node, node: Node) -> None:
+    readers_are_cut_off_and_come_back_to_the_same_leader(cluster, leader, node, network.resetting)
+
+
+def a_publisher_prefers_a_node_that_is_cut_off(cluster: Cluster, leader: Node, node: Node) -> None:
+    """It gets to the others all the same, and so does whoever asks there where streams are; readers stay."""
+    other = channel_at(node)
+    write(other, range(20))
+    reader, locator = Reader(channel_at(node)), wire.Client(5552, host=node.host)
+    wait_until_none_is_behind(leader)
+    with network.partitioned(node):
+        eventually(lambda: "this node reaches no majority" in cluster.says(node.name), True)
+        for is_last in (False, False, True):
+            channel = pika.BlockingConnection([pika.ConnectionParameters(it.host, it.amqp) for it in (node, leader)]).channel()
+            channel.confirm_delivery()
+            with contextlib.nullcontext() if is_last else pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+                channel.basic_publish("", "work", b"", PERSISTENT)
+        with pytest.raises(ConnectionError):
+            locator.read()
+        assert reader.read_until(20) == list(range(20))
+    assert channel.queue_declare("work", passive=True).method.message_count == 1
 
 
 @contextlib.contextmanager
@@ -109,6 +156,7 @@ def the_leader_ends_while_a_firewall_resets_connections(_cluster: Cluster, leade
 def a_client_that_says_nothing_is_behind_resets(_cluster: Cluster, _leader: Node, node: Node) -> None:
     """The system finds its link reset after ten idle seconds, which is no reason to wait as long again."""
     channel = channel_at(node)
+    channel.basic_consume("work", print)
     time.sleep(2)
     with network.resetting(node), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
         channel.connection.sleep(17)
@@ -259,6 +307,58 @@ def only_the_leader_sees_a_link_fail(_cluster: Cluster, leader: Node, node: Node
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
             holding.connection.sleep(15)
         assert next(channel_at(leader).consume("work", inactivity_timeout=8))[2] == b"held"
+
+
+def the_link_of_a_reader_fails(_cluster: Cluster, leader: Node, node: Node) -> None:
+    other = channel_at(node)
+    write(other, range(20))
+    before = network.ports_towards(node, leader)
+    reader = Reader(channel_at(node))
+    eventually(reader.heard, list(range(10)))
+    (port,) = network.ports_towards(node, leader) - before
+    with network.torn(leader, port):
+        write(other, range(20, 30))
+        assert reader.read_until(30) == list(range(30))
+
+
+def idle_with_port(leader: Node, node: Node):
+    """A channel at `node` that has nothing, and the port of its link."""
+    _first, before = channel_at(node), network.ports_towards(node, leader)
+    idle = channel_at(node)
+    (port,) = network.ports_towards(node, leader) - before
+    return idle, port
+
+
+def a_queue_waits_for_a_client_that_is_back(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (idle, port), other = idle_with_port(leader, node), channel_at(leader)
+    idle.queue_declare("patient", durable=True, arguments={"x-queue-type": "quorum", "x-consumer-disconnected-timeout": 3000})
+    idle.basic_publish("", "patient", b"")
+    idle.basic_ack(idle.basic_get("patient")[0].delivery_tag)
+    time.sleep(2.5)
+    # Its node has asked by now whether the log has that, and this is confirmed behind the answer.
+    idle.basic_publish("", "work", b"", PERSISTENT)
+    with network.torn(leader, port):
+        eventually(lambda: port in network.ports_towards(node, leader), False)
+        deliveries = idle.consume("patient", inactivity_timeout=5)
+        assert next(deliveries)[2] is None
+        other.basic_publish("", "patient", b"later")
+        assert next(deliveries)[2] == b"later"
+
+
+def a_client_does_not_hear_that_it_is_closed(_cluster: Cluster, leader: Node, node: Node) -> None:
+    idle, port = idle_with_port(leader, node)
+    with network.swallowing(leader, port), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*go away"):
+        assert ctl(leader, "close_all_connections", "go away").returncode == 0
+        idle.connection.sleep(40)
+
+
+def a_get_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
+    (idle, port), other = idle_with_port(leader, node), channel_at(leader)
+    for _ in range(2):
+        other.basic_publish("", "work", b"")
+    with network.unanswered(node, port), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
+        idle.basic_get("work", auto_ack=True)
+    assert other.queue_declare("work", passive=True).method.message_count == 1
 
 
 def one_link_falls_silent_with_bytes_under_way(_cluster: Cluster, leader: Node, node: Node) -> None:
@@ -484,6 +584,10 @@ FAULTS = [
     one_link_falls_silent_with_bytes_under_way,
     a_publisher_is_gone_long_before_the_leader_has_all,
     only_the_leader_sees_a_link_fail,
+    the_link_of_a_reader_fails,
+    a_queue_waits_for_a_client_that_is_back,
+    a_client_does_not_hear_that_it_is_closed,
+    a_get_is_done_and_its_answer_is_lost,
     a_purge_is_done_and_its_answer_is_lost,
     an_exclusive_consumer_does_not_hear_that_it_has_ended,
     a_reader_does_not_hear_that_its_stream_is_deleted,
@@ -496,6 +600,9 @@ FAULTS = [
     only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,
+    a_publisher_prefers_a_node_that_is_cut_off,
+    readers_are_cut_off_and_come_back_to_the_same_leader,
+    readers_are_behind_resets_and_come_back_to_the_same_leader,
     a_firewall_resets_connections_for_a_moment,
     a_firewall_resets_connections_for_long,
     a_consumer_behind_resets_is_sent_nothing_more,
@@ -534,6 +641,6 @@ def outcomes(request):
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_others_go_on(outcomes, fault):
-    if fault is only_the_leader_sees_a_link_fail and not network.can_tear():
+    if fault in (only_the_leader_sees_a_link_fail, the_link_of_a_reader_fails, a_queue_waits_for_a_client_that_is_back) and not network.can_tear():
         pytest.skip("this kernel ends no connections on request")
     outcomes[fault].get(timeout=90)

@@ -241,6 +241,8 @@ def test_clients_of_a_leader_that_is_cut_off_stay_unless_what_they_hold_was_give
             assert next(elsewhere.consume("q", auto_ack=True, inactivity_timeout=8))[2] == b"held"
         publishing.basic_publish("", "q", b"after", PERSISTENT)
         got = elsewhere.consume("q", auto_ack=True, inactivity_timeout=1)
-        assert sorted(next(got)[2] for _ in range(2)) == [b"after", b"meanwhile"] and next(got)[2] is None
+        bodies = []
+        eventually(lambda: bodies.extend(filter(None, [next(got)[2]])) or len(bodies), 2)
+        assert sorted(bodies) == [b"after", b"meanwhile"] and next(got)[2] is None
         with pytest.raises(ConnectionClosedByBroker, match="320.*before it knew what this connection has"):
             holding.connection.sleep(10)

@@ -5,6 +5,7 @@ import os
 import pathlib
 import random
 import re
+import select
 import shutil
 import signal
 import struct
@@ -403,7 +404,7 @@ def test_a_consumer_that_does_not_read_a_large_message_makes_room_for_one_that_d
         deaf.basic_publish("", "q", bytes(14_000_000))
     deaf.basic_qos(prefetch_count=1)
     deaf.basic_consume("q", lambda *_: None)
-    time.sleep(1)
+    assert select.select([deaf.connection._impl._transport._sock], [], [], 20)[0]
     with connect(node.amqp) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=1)

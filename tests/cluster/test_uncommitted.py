@@ -15,10 +15,12 @@ from wire import texts
 PUBLISH, CREATE, DELETE = 0x02, 0x0D, 0x0E
 
 
-def ask_api(node, method: str, path: str, body: str | None = None) -> None:
+def ask_api(node, method: str, path: str, body: str | None = None) -> bytes:
     connection = http.client.HTTPConnection(node.host, node.http, timeout=10)
     connection.request(method, f"/api/{path}", body, {"Authorization": b"Basic " + base64.b64encode(b"guest:guest")})
-    assert connection.getresponse().status < 500
+    answer = connection.getresponse()
+    assert answer.status < 500
+    return answer.read()
 
 
 def test_nothing_is_promised_that_rests_on_them(served):  # noqa: F811
@@ -75,5 +77,13 @@ def test_nothing_is_promised_that_rests_on_them(served):  # noqa: F811
         answers = {name: beside.submit(promise) for name, promise in promises.items()}
         time.sleep(0.5)
         leader.end()
-    early = [name for name, answer in answers.items() if not isinstance(answer.exception(), (OSError, AMQPConnectionError))]
+
+    def is_early(name: str, answer) -> bool:
+        """One that has overtaken its change is told what is committed."""
+        if (error := answer.exception()) is None:
+            return (name, answer.result()) != ("listing", b"[]")
+        is_committed = name in ("exchange exists", "consume") and getattr(error, "reply_code", None) == 404
+        return not is_committed and not isinstance(error, (OSError, AMQPConnectionError))
+
+    early = [name for name, answer in answers.items() if is_early(name, answer)]
     assert not early, ", ".join(early)

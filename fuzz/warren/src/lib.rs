@@ -16,5 +16,7 @@ pub mod protocol;
 pub mod queue;
 #[path = "../../../src/raft/mod.rs"]
 pub mod raft;
+#[path = "../../../src/relay/mod.rs"]
+pub mod relay;
 #[path = "../../../src/routing/mod.rs"]
 pub mod routing;

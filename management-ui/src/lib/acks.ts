@@ -17,6 +17,8 @@ export function unansweredFor(unacked: number, stats: MessageStats | undefined):
   let time = 0;
   for (const [at, ack] of acks.entries()) {
     const gotSince = (stats?.deliver_get ?? 0) - (gets[at]?.sample ?? 0);
+    // Counts begin anew with a restart, and with another node that leads.
+    if (gotSince < 0) break;
     // Some of those that are held now were held then already, unless as many have been delivered since.
     if (ack.sample !== (stats?.ack ?? 0) || gotSince >= unacked) break;
     time = (acks[0]?.timestamp ?? 0) - ack.timestamp;

@@ -161,7 +161,14 @@ export interface NodeState {
   entries_behind?: number;
 }
 
+/** Another node that one reaches and hears. */
+export interface ClusterLink {
+  name: string;
+  stats: { send_bytes_details: Rate; recv_bytes_details: Rate };
+}
+
 export interface Node extends NodeState {
+  cluster_links?: ClusterLink[];
   uptime: number;
   processors: number;
   mem_used?: number;

@@ -1,5 +1,5 @@
 // A node: how far it is from its limits, what takes its memory, what it listens to, and when certificates end. Of a
-// cluster all nodes, and one of them as closely as it is known.
+// cluster all nodes, and one of them closely.
 
 import { useEffect, useState } from 'preact/hooks';
 import { type ApiError, at, get } from '../lib/api';
@@ -10,7 +10,7 @@ import { useLive } from '../lib/live';
 import { range } from '../lib/prefs';
 import { place } from '../lib/router';
 import { may } from '../lib/session';
-import type { Node, NodeState, Overview } from '../lib/types';
+import type { ClusterLink, Node, NodeState, Overview, Rate } from '../lib/types';
 import { NotAllowed } from '../ui/actions';
 import { Chart } from '../ui/chart';
 import { Box, Facts, Name, Part, RangeChoice, State } from '../ui/parts';
@@ -77,25 +77,11 @@ function Cluster({ nodes }: { nodes: NodeState[] }) {
         </p>
       </div>
       {!node.running ? (
-        <AwayNode node={node} nodes={nodes} />
+        <AwayWithPast key={node.name} node={node} nodes={nodes} />
       ) : !isKnown(node) ? (
         <p class="loading">It has only just come: it tells of itself in a moment.</p>
-      ) : isLeading(node) ? (
-        <OneNode key={node.name} node={node} />
       ) : (
-        <>
-          <Service node={node} />
-          <div class="columns">
-            <Box title="Limits">
-              <NodeMeters node={node} />
-            </Box>
-            <div>
-              <Listeners node={node} />
-              <Certificates node={node} />
-              <Process node={node} />
-            </div>
-          </div>
-        </>
+        <OneNode key={node.name} node={node} />
       )}
     </>
   );
@@ -105,11 +91,28 @@ type Memories = Record<string, number | string | { rss: number }>;
 
 const PAST = 'mem_used,mem_used_details,disk_free,disk_free_details,memory';
 
-/** The node that has the queues, and with them its past. */
-function OneNode({ node }: { node: Node }) {
-  const past = useLive<Node & { memory?: Memories }>(
-    `${at`nodes/${node.name}`}?${historyQuery().replaceAll('msg_rates', 'node_stats')}&memory=true&columns=${PAST}`,
+const usePast = ({ name }: NodeState) =>
+  useLive<Node & { memory?: Memories }>(
+    `${at`nodes/${name}`}?${historyQuery().replaceAll('msg_rates', 'node_stats')}&memory=true&columns=${PAST}`,
   );
+
+/** Its memory may say why it is away. */
+function AwayWithPast({ node, nodes }: { node: NodeState; nodes: NodeState[] }) {
+  const line = megabytes(usePast(node).data);
+  if (line.points.size === 0) return <AwayNode node={node} nodes={nodes} />;
+  return (
+    <div class="charts">
+      <AwayNode node={node} nodes={nodes} />
+      <Box>
+        <Chart title="Memory in MiB, until it went away" lines={[line]} />
+      </Box>
+    </div>
+  );
+}
+
+/** A node that runs. What takes memory is known of the one that has the queues. */
+function OneNode({ node }: { node: Node }) {
+  const past = usePast(node);
   return (
     <>
       <Service node={node} />
@@ -124,12 +127,17 @@ function OneNode({ node }: { node: Node }) {
       </div>
       <div class="columns">
         <div>
-          <Box title="What takes memory">
-            <Part live={past}>{({ memory = {} }) => <Memory memory={memory} />}</Part>
-          </Box>
+          {isLeading(node) ? (
+            <Box title="What takes memory">
+              <Part live={past}>{({ memory = {} }) => <Memory memory={memory} />}</Part>
+            </Box>
+          ) : (
+            <Listeners node={node} />
+          )}
+          {node.cluster_part && <Links links={node.cluster_links ?? []} />}
         </div>
         <div>
-          <Listeners node={node} />
+          {isLeading(node) && <Listeners node={node} />}
           <Certificates node={node} />
           <Process node={node} />
         </div>
@@ -137,6 +145,24 @@ function OneNode({ node }: { node: Node }) {
     </>
   );
 }
+
+const perSecond = ({ rate }: Rate) => `${bytes(rate)}/s`;
+
+/** A node that is there for others and missing here has a broken network between the two. */
+const Links = ({ links }: { links: ClusterLink[] }) => (
+  <Box title="Nodes that it hears">
+    {links.length === 0 ? (
+      <p class="muted">None.</p>
+    ) : (
+      <Facts
+        rows={links.map(({ name, stats }) => [
+          visible(name),
+          `${perSecond(stats.send_bytes_details)} sent, ${perSecond(stats.recv_bytes_details)} received`,
+        ])}
+      />
+    )}
+  </Box>
+);
 
 const Process = ({ node }: { node: Node }) => (
   <Box title="Process">

@@ -293,14 +293,12 @@ export function NodeMeters({ node }: { node: Node }) {
         limit={node.fd_total}
         text={`${count(node.fd_used)} of ${count(node.fd_total)}`}
       />
-      {isLeading(node) && (
-        <Meter
-          label="Sockets"
-          value={node.sockets_used ?? 0}
-          limit={node.sockets_total}
-          text={`${count(node.sockets_used)} of ${count(node.sockets_total)}`}
-        />
-      )}
+      <Meter
+        label="Sockets"
+        value={node.sockets_used ?? 0}
+        limit={node.sockets_total}
+        text={`${count(node.sockets_used)} of ${count(node.sockets_total)}`}
+      />
     </div>
   );
 }

@@ -93,6 +93,7 @@ const CHANNELS_MAX: Field = Field(27, "limit of channels");
 /// Of a queue or an exchange that does not outlive the broker: where several nodes are one, it outlives the one that leads.
 const TRANSIENT: Field = Field(28, "transient flag");
 const OWNER: Field = Field(29, "owner");
+const TRACING: Field = Field(30, "tracing flag");
 
 const SET_VHOST: u8 = 1;
 const SET_USER: u8 = 2;
@@ -113,7 +114,10 @@ impl Change {
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&[VERSION, self.kind()]);
         match self {
-            Self::SetVhost { vhost, metadata } => put_vhost(out, vhost, metadata),
+            Self::SetVhost { vhost, metadata, tracing } => {
+                put_vhost(out, vhost, metadata);
+                put_flag(out, &TRACING, *tracing);
+            }
             Self::RemoveVhost { vhost } => put(out, &VHOST, vhost.as_str().as_bytes()),
             Self::SetUser { user } => put_user(out, user),
             Self::RemoveUser { user } => put(out, &NAME, user.as_str().as_bytes()),
@@ -171,7 +175,11 @@ impl Change {
         let fields = Fields::check(fields)?;
         let vhost = || fields.text(&VHOST).map(VhostName::new);
         Ok(match *kind {
-            SET_VHOST => Self::SetVhost { vhost: vhost()?, metadata: Arc::new(fields.vhost_metadata()?) },
+            SET_VHOST => Self::SetVhost {
+                vhost: vhost()?,
+                metadata: Arc::new(fields.vhost_metadata()?),
+                tracing: fields.flag(&TRACING)?,
+            },
             REMOVE_VHOST => Self::RemoveVhost { vhost: vhost()? },
             SET_USER => Self::SetUser { user: Arc::new(fields.user()?) },
             REMOVE_USER => Self::RemoveUser { user: fields.text(&NAME)?.into() },

@@ -46,6 +46,8 @@ pub enum Change {
     SetVhost {
         vhost: VhostName,
         metadata: Arc<VhostMetadata>,
+        /// Said only where several nodes are one broker: it does not outlive that, and does outlive its leader.
+        tracing: bool,
     },
     /// A vhost is gone with all that was in it, and all permissions in it.
     RemoveVhost {

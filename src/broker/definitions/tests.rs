@@ -138,8 +138,8 @@ fn one_of_each() -> Vec<Change> {
     let patterns = [("/", [".*", "^$", ""]), ("other", ["^a.*", "b|c", "(?!x)"])];
     vec![
         Change::ReserveQueueIds { below: 2000 },
-        Change::SetVhost { vhost: vhost(), metadata: Arc::default() },
-        Change::SetVhost { vhost: "other".into(), metadata: Arc::new(metadata) },
+        Change::SetVhost { vhost: vhost(), metadata: Arc::default(), tracing: false },
+        Change::SetVhost { vhost: "other".into(), metadata: Arc::new(metadata), tracing: true },
         Change::SetUser { user: Arc::new(limited_user()) },
         parameter(Some("/"), "policy", "p", json!({"pattern": "^w", "definition": {"max-length": 9}})),
         parameter(Some("/"), "vhost-limits", "limits", json!({"max-queues": 100})),

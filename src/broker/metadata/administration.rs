@@ -35,8 +35,9 @@ impl Metadata {
             Some(_) | None => {}
         }
         let metadata = Arc::new(metadata);
-        self.changes.push(Change::SetVhost { vhost: name.clone(), metadata: Arc::clone(&metadata) });
-        if !self.insert_vhost(name, Arc::clone(&metadata)) {
+        let is_new = self.insert_vhost(name, Arc::clone(&metadata));
+        self.changes.extend(self.vhost_change(name));
+        if !is_new {
             return Ok(Existed::Yes);
         }
         self.note(|| described::vhost_created(name, &metadata));
@@ -79,10 +80,33 @@ impl Metadata {
 
     pub(super) fn set_tracing(&mut self, name: &VhostName, tracing: bool) -> Outcome {
         if self.vhost(name).ok_or(Refusal::NoVhost)?.tracing != tracing {
+            self.insert_tracing(name, tracing);
+            self.changes.extend(self.vhost_change(name).filter(|_| self.keeps_all));
+        }
+        Ok(Existed::Yes)
+    }
+
+    pub(super) fn insert_tracing(&mut self, name: &VhostName, tracing: bool) {
+        // Each look goes through all vhosts, and each of them is replayed.
+        if self.vhost(name).is_some_and(|vhost| vhost.tracing != tracing) {
             self.change(name, |vhost| vhost.tracing = tracing);
             self.look_for_tracing();
         }
-        Ok(Existed::Yes)
+    }
+
+    /// Turns it off everywhere.
+    pub(in crate::broker) fn end_tracing(&mut self) {
+        let traced = self.topology.vhosts().into_iter().filter(|(_, vhost)| vhost.tracing);
+        for name in traced.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.set_tracing(&name, false).expect("it is there");
+        }
+    }
+
+    /// What makes a vhost as it is, if there is one.
+    fn vhost_change(&self, name: &VhostName) -> Option<Change> {
+        let vhost = self.vhost(name)?;
+        let (metadata, tracing) = (Arc::clone(&vhost.metadata), vhost.tracing && self.keeps_all);
+        Some(Change::SetVhost { vhost: name.clone(), metadata, tracing })
     }
 
     pub(super) fn set_user(&mut self, mut user: User, kept: Kept) -> Existed {
@@ -251,7 +275,7 @@ impl Metadata {
     pub(super) fn administration(&self) -> Vec<Change> {
         let mut changes = Vec::new();
         for (name, vhost) in self.topology.vhosts() {
-            changes.push(Change::SetVhost { vhost: name.clone(), metadata: Arc::clone(&vhost.metadata) });
+            changes.extend(self.vhost_change(name));
             changes.extend(vhost.parameters.iter().map(|((component, parameter), value)| Change::SetParameter {
                 vhost: Some(name.clone()),
                 component: Arc::clone(component),

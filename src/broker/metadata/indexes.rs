@@ -76,6 +76,12 @@ impl Metadata {
         indexes.and_then(|indexes| indexes.by_source.get(exchange)).is_some_and(|bindings| !bindings.is_empty())
     }
 
+    /// Whether there is that very one.
+    pub(in crate::broker) fn has_binding(&self, vhost: &VhostName, binding: &Binding) -> bool {
+        let of_source = self.indexes.get(vhost).and_then(|indexes| indexes.by_source.get(&binding.source));
+        of_source.is_some_and(|bindings| bindings.contains_key(&BindingKey::of(binding)))
+    }
+
     /// Whether it was not there.
     pub(super) fn insert_binding(&mut self, vhost: &VhostName, binding: &Arc<Binding>) -> bool {
         let key = BindingKey::of(binding);

@@ -22,7 +22,10 @@ impl Metadata {
     /// hash exchange's destinations may then be another one.
     pub(in crate::broker) fn replay(&mut self, change: Change) -> Result<(), ReplayError> {
         match change {
-            Change::SetVhost { vhost, metadata } => _ = self.insert_vhost(&vhost, metadata),
+            Change::SetVhost { vhost, metadata, tracing } => {
+                self.insert_vhost(&vhost, metadata);
+                self.insert_tracing(&vhost, tracing);
+            }
             Change::RemoveVhost { vhost } => self.take_vhost(&vhost),
             Change::SetUser { user } => self.topology.users.insert_mut(user.name.clone(), user),
             Change::RemoveUser { user } => _ = self.topology.users.remove_mut(&user),
@@ -142,6 +145,9 @@ impl Metadata {
     /// Removes what ends with its clients, unless they are still there; and all that does not outlive the broker, unless it goes
     /// on with another node.
     pub(in crate::broker) fn end_transient(&mut self, claims: &Claims) {
+        if !claims.continues {
+            self.end_tracing();
+        }
         let is_there = |owner| claims.connections.iter().any(|claim| claim.connection == owner);
         let ends = |queue: &&Arc<Queue>| match queue.exclusive {
             Some(owner) => !claims.continues || !is_there(owner),

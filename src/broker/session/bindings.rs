@@ -33,6 +33,10 @@ impl Session {
         if let Destination::Queue(name) = &binding.destination {
             self.usable_queue(name)?;
         }
+        if self.broker.is_stand_in() {
+            // It has turned away those that are not there.
+            return Ok(Some(Answer::Done));
+        }
         let replay = (source.kind == ExchangeKind::RecentHistory).then(|| binding.clone());
         // An end that is gone by now would have taken the binding with it.
         let added = self.broker.apply(Operation::Bind { vhost: vhost.clone(), binding }) == Ok(Existed::No);
@@ -61,7 +65,7 @@ impl Session {
     }
 
     /// Neither end is the default exchange; write on the destination, read on the source.
-    fn check_binding_access(&self, request: &BindingRequest) -> Result<(), Exception> {
+    pub(super) fn check_binding_access(&self, request: &BindingRequest) -> Result<(), Exception> {
         match &request.destination {
             Destination::Queue(name) => {
                 self.check(Access::Write, ResourceKind::Queue, name.as_str())?;
@@ -80,7 +84,7 @@ impl Session {
     }
 }
 
-fn binding_of(request: BindingRequest) -> Binding {
+pub(super) fn binding_of(request: BindingRequest) -> Binding {
     let BindingRequest { source, destination, key, arguments } = request;
     Binding { source, destination, key, arguments: sorted(arguments) }
 }

@@ -4,18 +4,17 @@ use std::sync::Arc;
 
 use crate::model::entity::{ArgumentError, Queue, QueueType, check_integer};
 use crate::model::exception::{Exception, ReplyCode};
-use crate::model::ids::{ChannelRef, ConsumerId};
+use crate::model::ids::{ChannelRef, ConsumerId, QueueId, Timestamp};
 use crate::model::names::{ConsumerTag, QueueName, REPLY_TO};
 use crate::model::random::Random;
 use crate::model::request::{Answer, Ask, ConsumeRequest, Event};
-use crate::model::stream::OffsetSpec;
+use crate::model::stream::{OffsetSpec, StreamOrder};
 use crate::model::table::{FieldTable, FieldValue};
 use crate::queue::stream::OFFSET;
 use crate::queue::{Command, Subscription};
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
-use super::super::link::ChannelLimit;
 use super::Session;
 use super::queues::not_of_streams;
 
@@ -40,9 +39,14 @@ impl Session {
         if let Some(state) = self.channels.get_mut(&channel.serial)
             && let Some(limit) = &state.limit
         {
-            let limit = Some(Arc::clone(limit));
+            let limit = Arc::clone(limit);
             let shard = self.shard_of(queue.id);
             self.send(shard, Envelope::Limit { connection: self.connection, channel: channel.number, limit });
+        }
+        if self.broker.is_stand_in() {
+            let ago = if let Ok(OffsetSpec::Ago(ms)) = OffsetSpec::of(&request.arguments) { Some(ms) } else { None };
+            let since = ago.map(|ms| Timestamp(self.now.0.saturating_sub(ms)));
+            self.outbox.push_one(Event::Reads { consumer: request.consumer, stream: queue.id, since });
         }
         let subscription = Subscription {
             consumer: request.consumer,
@@ -83,6 +87,23 @@ impl Session {
             events.push(Event::ConsumerCancelled { consumer, tag });
             Ok(Some(Answer::Done))
         })
+    }
+
+    /// The same for one that holds so many deliveries of this stream, unless its name is that of another one by now.
+    pub(super) fn read_on(
+        &mut self,
+        channel: ChannelRef,
+        request: ConsumeRequest,
+        (stream, count): (QueueId, u64),
+        events: &mut Vec<Event>,
+    ) -> Result<Option<Answer>, Exception> {
+        let consumer = request.consumer;
+        if self.vhost()?.names.get(&stream) != Some(&request.queue) {
+            events.push(Event::ConsumerCancelled { consumer, tag: request.tag });
+            return Ok(Some(Answer::Done));
+        }
+        self.order_of_stream(stream, Box::new(StreamOrder::Holds { consumer, count }));
+        self.resume_consumer(channel, request, events)
     }
 
     /// Who reads a stream says how much at once, and acknowledges.
@@ -175,10 +196,10 @@ impl Session {
 
     pub(super) fn channel_prefetch(&mut self, channel: ChannelRef, limit: u16) -> Result<Option<Answer>, Exception> {
         let Some(state) = self.channels.get_mut(&channel.serial) else { return Ok(None) };
-        let shared = Arc::clone(state.limit.get_or_insert_with(|| Arc::new(ChannelLimit::new(limit))));
+        let shared = Arc::clone(state.limit.get_or_insert_default());
         shared.set(limit);
         for shard in self.attached_shards() {
-            let limit = Some(Arc::clone(&shared));
+            let limit = Arc::clone(&shared);
             self.send(shard, Envelope::Limit { connection: self.connection, channel: channel.number, limit });
         }
         Ok(Some(Answer::Done))

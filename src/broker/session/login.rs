@@ -44,7 +44,8 @@ impl Session {
                 self.count_login(&name, Outcome::Succeeded);
                 self.user = user;
                 events.push(Event::LoggedIn);
-                if self.connection.is_relayed() {
+                // A stand-in may go by a password that has been changed since: whoever leads next looks at it again.
+                if self.connection.is_relayed() && !self.broker.is_stand_in() {
                     events.push(Event::KnownByName);
                 }
             }
@@ -95,7 +96,9 @@ impl Session {
         let mut facts = self.record.facts.lock();
         facts.user = Some(user.name.clone());
         facts.vhost = Some(name.clone());
-        self.broker.announce_with(|| described::connection_created(&facts));
+        if !self.was_announced {
+            self.broker.announce_with(|| described::connection_created(&facts));
+        }
         drop(facts);
         self.login = Some(Login { user, vhost: name, permission, is_internal: false });
         Ok(())

@@ -14,6 +14,7 @@ mod publishing;
 mod queues;
 mod refusals;
 mod routes;
+mod standing_in;
 mod streams;
 mod transaction;
 mod waiting;
@@ -32,15 +33,15 @@ use crate::model::statistics::{ConnectionRecord, PublishRun};
 use crate::queue::Command;
 use crate::routing::Targets;
 
-use super::Broker;
 use super::auth::{Access, Permission, ResourceKind, User, refusal, topic_refusal};
 use super::authority::{Authority, Identity};
 use super::described;
 use super::envelope::{Asker, Envelope};
 use super::events;
-use super::link::ChannelLimit;
 use super::outbox::Outbox;
+use super::prefetch::ChannelLimit;
 use super::topology::{Topology, VhostTopology};
+use super::{Broker, NO_LEADER};
 
 use batch::ShardBatch;
 use copies::{Copies, Pacing};
@@ -141,6 +142,8 @@ pub struct Session {
     resumes: bool,
     /// It says again what it had there. Limits refuse what is new, and none of that is.
     is_returning: bool,
+    /// What it brings back was told of as new by the broker before, and not as ended.
+    was_announced: bool,
     /// Shards that have not ended this connection yet.
     closing: Option<usize>,
     /// The vhost in which the connection is counted.
@@ -188,6 +191,7 @@ impl Session {
             syncing: None,
             resumes: false,
             is_returning: false,
+            was_announced: false,
             closing: None,
             counted: None,
             record: Arc::default(),
@@ -219,12 +223,13 @@ impl Session {
         Self { record: Arc::clone(record), ..self }
     }
 
-    /// Goes on with a connection that another node had: what its client holds is known in all shards.
-    pub fn resume_connection(&mut self, now: Timestamp) {
-        (self.resumes, self.is_returning) = (true, true);
+    /// Goes on with a connection that another node had: what its client holds is known in all shards. Its node knows whether it
+    /// `may_hold` messages of queues.
+    pub fn resume_connection(&mut self, may_hold: bool, now: Timestamp) {
+        (self.resumes, self.is_returning, self.was_announced) = (true, true, may_hold);
         // With the seed that it had before, its next queue would get the name of its first.
         self.random = Random::new(self.random.next_bits() ^ now.0);
-        if !self.broker.returned(self.connection) {
+        if !self.broker.returned(self.connection) && may_hold {
             let text = "another node leads, which has given to others what this connection had".to_owned();
             self.outbox.push_one(Event::ForceClose { text });
         }
@@ -314,6 +319,11 @@ impl Session {
 
     /// Handles a request for whose checks nobody has to be asked.
     fn handle_known(&mut self, request: Request, events: &mut Vec<Event>) {
+        if self.broker.is_stand_in()
+            && let Some(what) = self.needs_leader(&request)
+        {
+            return events.push(Event::ForceClose { text: format!("{NO_LEADER}, and it takes one to {what}") });
+        }
         match request {
             Request::Publish(publish) => self.publish(publish, events),
             Request::Settle(settlement) => self.settle(settlement),
@@ -330,7 +340,7 @@ impl Session {
                 self.close_connection(events);
             }
             Request::Sync { number: RESUMED } => {
-                self.is_returning = false;
+                (self.is_returning, self.was_announced) = (false, false);
                 // Shards have what it has said before anything that others say next.
                 self.flush(self.now);
                 self.broker.resumed(self.connection);
@@ -429,7 +439,9 @@ impl Session {
             // A hard error: the connection closes, and with it everything is uncounted.
             events.push(Event::Exception { channel: Some(channel), exception });
         }
-        self.announce_channel("channel.created", channel.number);
+        if !self.was_announced {
+            self.announce_channel("channel.created", channel.number);
+        }
     }
 
     /// Tells of the beginning or the end of a channel.
@@ -449,6 +461,11 @@ impl Session {
         if self.channels.get(&channel.serial).is_none_or(|state| state.failed) {
             return;
         }
+        if self.broker.is_stand_in()
+            && let Err(exception) = self.check_without_leader(&ask)
+        {
+            return self.refuse(channel, exception, events);
+        }
         let outcome = match ask {
             Ask::DeclareExchange(declare) => self.declare_exchange(channel, declare),
             Ask::DeleteExchange { exchange, if_unused } => self.delete_exchange(channel, &exchange, if_unused),
@@ -460,6 +477,7 @@ impl Session {
             Ask::Unbind(request) => self.unbind(channel, request),
             Ask::Consume(request) if request.resumes => self.resume_consumer(channel, request, events),
             Ask::Consume(request) => self.consume(channel, request),
+            Ask::ReadOn { request, stream, unsettled } => self.read_on(channel, request, (stream, unsettled), events),
             Ask::Cancel { consumer, .. } => self.cancel(channel, consumer),
             Ask::Get { queue, no_ack, holder } => self.get(channel, &queue, no_ack, holder),
             Ask::ChannelPrefetch { limit } => self.channel_prefetch(channel, limit),

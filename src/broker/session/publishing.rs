@@ -312,7 +312,7 @@ impl Session {
         let mut keys: SmallVec<[&[u8]; 4]> = smallvec![message.routing_key()];
         keys.extend(more_keys.iter().map(Vec::as_slice));
         let properties = message.properties();
-        let facts = Facts::new(&properties, lot);
+        let facts = Facts { node: self.connection.node(), ..Facts::new(&properties, lot) };
         let routed = self.vhost()?.routing.route(message.exchange(), &keys, &facts, &mut targets);
         if routed.is_err() {
             let name = String::from_utf8_lossy(message.exchange());

@@ -60,7 +60,7 @@ impl Session {
         if let Some(existing) = self.vhost()?.queues.get(&declare.queue).cloned() {
             self.check_equivalence(&existing, &declare, queue_type)?;
             self.broker.registry.churn.add_shared(ChurnNumber::QueuesDeclared, 1);
-            return self.command(channel, existing.id, Command::Touch, Ask::DeclareQueue(asked));
+            return self.touch(channel, &existing, asked);
         }
         self.check_dead_letter_access(&declare, &vhost)?;
         self.check_new(&declare, queue_type, &vhost)?;
@@ -84,7 +84,15 @@ impl Session {
     fn inspect_queue(&mut self, channel: ChannelRef, declare: DeclareQueue) -> Result<Option<Answer>, Exception> {
         self.check_any(ResourceKind::Queue, declare.queue.as_str())?;
         let queue = self.usable_queue(&declare.queue)?;
-        self.command(channel, queue.id, Command::Touch, Ask::DeclareQueue(declare))
+        self.touch(channel, &queue, declare)
+    }
+
+    /// Answers the declaration of a queue that is there. A stand-in knows of most no more than how many messages its disk has.
+    fn touch(&mut self, channel: ChannelRef, queue: &Queue, asked: DeclareQueue) -> Result<Option<Answer>, Exception> {
+        match self.broker.recalled.as_ref().and_then(|recalled| recalled.messages(queue)) {
+            Some(ready) => Ok(Some(Answer::QueueDeclared { queue: queue.name.clone(), ready, consumers: 0 })),
+            None => self.command(channel, queue.id, Command::Touch, Ask::DeclareQueue(asked)),
+        }
     }
 
     /// The queue type the arguments ask for, or the default one where the flags allow it.

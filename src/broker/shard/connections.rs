@@ -1,7 +1,6 @@
 //! What a shard does for connections: their ends and those of channels and consumers, and queues that they held up.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem;
 use std::sync::Arc;
 
 use crate::model::consumer::ConsumerView;
@@ -12,6 +11,7 @@ use crate::queue::Command;
 
 use super::super::envelope::Envelope;
 use super::super::holdings::Holdings;
+use super::super::line::Place;
 use super::super::link::{Link, LinkGate};
 use super::super::origins;
 use super::super::outbox::Outbox;
@@ -40,7 +40,7 @@ impl Shard {
             }
             let Some(link) = self.links.get_mut(&channel.connection) else { break };
             let Some((queue, holders)) = link.holdings.take_of_channel(channel.number) else {
-                link.set_limit(channel.number, None);
+                link.remove_limit(channel.number);
                 break;
             };
             holders.iter().for_each(|holder| _ = link.consumers.remove(holder));
@@ -119,6 +119,7 @@ impl Shard {
             && let Some(rules) = owned.machine.options().quorum.filter(|rules| rules.disconnected_timeout_ms > 0)
         {
             owned.disconnected.push((now.plus(rules.disconnected_timeout_ms), connection));
+            self.disconnected.insert((connection, queue));
             return self.dirty.push(queue);
         }
         self.command(queue, Command::NodeLost(connection), None, now, topology);
@@ -129,6 +130,19 @@ impl Shard {
         let Some(owned) = self.queues.get_mut(&queue) else { return };
         let due: Vec<_> = owned.disconnected.extract_if(.., |(until, _)| *until <= now).collect();
         for (_, connection) in due {
+            self.disconnected.remove(&(connection, queue));
+            self.command(queue, Command::NodeLost(connection), None, now, topology);
+        }
+    }
+
+    /// A connection is there again. Queues hear of its end now: later that would be the end of what it has by then.
+    pub(super) fn reconnected(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        let all = (connection, QueueId(0))..=(connection, QueueId(u64::MAX));
+        while let Some(&(_, queue)) = self.disconnected.range(all.clone()).next() {
+            self.disconnected.remove(&(connection, queue));
+            let Some(owned) = self.queues.get_mut(&queue) else { continue };
+            owned.disconnected.retain(|(_, other)| *other != connection);
+            self.work += 1;
             self.command(queue, Command::NodeLost(connection), None, now, topology);
         }
     }
@@ -225,8 +239,12 @@ impl Shard {
     /// Lets queues try again that this connection's consumers were refused by the gate.
     pub(super) fn resume(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
         let Some(link) = self.links.get_mut(&connection) else { return };
-        for queue in mem::take(&mut link.refused) {
-            self.resume_in(queue, connection, now, topology);
+        let (queues, channels) = link.begin_round(|queue| self.streams.contains_key(&queue));
+        for (place, queue) in queues {
+            self.resume_in((Some(place), queue), connection, now, topology);
+        }
+        if self.links.get_mut(&connection).is_some_and(|link| link.end_round(channels)) {
+            self.resumed.push(connection);
         }
     }
 
@@ -242,16 +260,28 @@ impl Shard {
         let connections: BTreeSet<ConnectionId> = blocked.filter(|one| self.postponed.contains(one)).collect();
         for connection in connections {
             self.work += 1;
-            self.resume_in(queue, connection, now, topology);
+            self.resume_in((None, queue), connection, now, topology);
+            // So it is when the message comes. The round that was postponed ends that.
+            self.links.get_mut(&connection).into_iter().for_each(|link| link.begin_asking(queue, None));
         }
     }
 
-    fn resume_in(&mut self, queue: QueueId, connection: ConnectionId, now: Timestamp, topology: &Topology) {
-        let Some(owned) = self.queues.get_mut(&queue) else {
-            return self.command_stream(queue, Command::Resume(connection), None, now, topology);
-        };
-        let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
-        owned.machine.apply(now, Command::Resume(connection), &mut gate, &mut self.effects);
-        self.after(queue, now, topology);
+    /// Asks a queue, which may have had a place in a line, whether it has something for the connection.
+    pub(super) fn resume_in(
+        &mut self,
+        (place, queue): (Option<Place>, QueueId),
+        connection: ConnectionId,
+        now: Timestamp,
+        topology: &Topology,
+    ) {
+        self.links.get_mut(&connection).into_iter().for_each(|link| link.begin_asking(queue, place));
+        if let Some(owned) = self.queues.get_mut(&queue) {
+            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
+            owned.machine.apply(now, Command::Resume(connection), &mut gate, &mut self.effects);
+            self.after(queue, now, topology);
+        } else {
+            self.command_stream(queue, Command::Resume(connection), None, now, topology);
+        }
+        self.links.get_mut(&connection).into_iter().for_each(Link::end_asking);
     }
 }

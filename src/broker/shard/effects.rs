@@ -58,10 +58,14 @@ impl Shard {
                         topology,
                     );
                 }
-                Effect::Load { indexes, .. } => {
+                Effect::Load { indexes, bytes } => {
                     let request = LoadRequest::Messages { queue, indexes };
                     loads_wait |=
                         self.queues.get_mut(&queue).is_some_and(|owned| mem::take(&mut owned.has_new_letters));
+                    // One that waits for many letters to be routed is to hold up no other queue.
+                    if !self.unrouted.has_line(queue) {
+                        self.begin_load(queue, bytes);
+                    }
                     if loads_wait || self.unrouted.has_line(queue) {
                         self.load_behind_letters(queue, request)
                     } else {

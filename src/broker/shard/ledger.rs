@@ -189,6 +189,7 @@ impl Shard {
             note_held(&mut self.held, owned.held, held);
             owned.held = held;
             self.shedding.note(owned);
+            self.heads.note(owned);
             if owned.machine.has_parked() {
                 self.pageable.insert(queue);
             }

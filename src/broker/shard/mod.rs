@@ -56,7 +56,7 @@ pub(super) use marks::{TurnMark, Turns};
 pub(super) use moving::Lifting;
 use moving::Moving;
 pub(super) use output::{Removed, TurnOutput};
-use paging::{Shedding, note_held};
+use paging::{Heads, Shedding, note_held};
 use publishers::{Publishers, Publishing};
 use queues::Leaving;
 use rationing::UnackedShare;
@@ -131,6 +131,8 @@ pub(super) struct Shard {
     publishing: Publishing,
     /// Queues with messages that connections hold which have not come back yet.
     claimed: IdMap<ConnectionId, Holdings>,
+    /// Connections whose nodes were lost, each with a queue that waits before it hears of that.
+    disconnected: BTreeSet<(ConnectionId, QueueId)>,
     turns: Turns,
     /// The last turn of which all is on the disk, and nothing waits for it any more.
     durable: Arc<AtomicU64>,
@@ -156,6 +158,9 @@ pub(super) struct Shard {
     pageable: BTreeSet<QueueId>,
     /// Queues that keep the messages their consumers get next, and have nothing else to page out.
     ahead: BTreeSet<QueueId>,
+    heads: Heads,
+    /// Queues whose head is being read for a connection, and how many bytes that is.
+    loading: IdMap<QueueId, (ConnectionId, usize)>,
     /// Queues whose last consumers have left messages behind.
     abandoned: BTreeSet<QueueId>,
     shedding: Shedding,
@@ -205,6 +210,7 @@ impl Shard {
             links: IdMap::default(),
             publishing: Publishing::default(),
             claimed: IdMap::default(),
+            disconnected: BTreeSet::new(),
             turns: Turns::default(),
             durable: Arc::default(),
             work: 0,
@@ -221,6 +227,8 @@ impl Shard {
             ahead: BTreeSet::new(),
             abandoned: BTreeSet::new(),
             shedding: Shedding::default(),
+            heads: Heads::default(),
+            loading: IdMap::default(),
             is_narrow: false,
             batch: Batch::default(),
             last_logged: None,
@@ -255,6 +263,7 @@ impl Shard {
             || self.unrouted.has_work()
             || !self.inbox.is_empty()
             || !self.touched_streams.is_empty()
+            || !self.resumed.is_empty()
     }
 
     /// Bytes of memory that the messages in queues and histories take; one in several queues counts in each.

@@ -56,6 +56,7 @@ impl Shard {
                 self.work += append.ids.len() / ENTRIES_AS_ONE;
             }
             StreamOrder::Subscribe { request, .. } => note_consumer(&mut self.links, request.consumer, queue),
+            StreamOrder::Holds { consumer, .. } => note_consumer(&mut self.links, *consumer, queue),
             StreamOrder::Resume(Attachment { readers, .. }) => {
                 readers.values().for_each(|reader| note_consumer(&mut self.links, reader.request.consumer, queue));
                 self.work += readers.len();
@@ -101,6 +102,7 @@ impl Shard {
             | StreamOrder::Acknowledged { .. }
             | StreamOrder::Progress { .. }
             | StreamOrder::Regroup { .. }
+            | StreamOrder::Holds { .. }
             | StreamOrder::StoreOffset { .. } => return,
         };
         self.holds_verdicts = true;

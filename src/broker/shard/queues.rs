@@ -152,7 +152,7 @@ impl Shard {
 
     /// Gives a queue what was read for it, and goes on with what has waited for that.
     pub(super) fn loaded(&mut self, queue: QueueId, loaded: Command, now: Timestamp, topology: &Topology) {
-        self.command(queue, loaded, None, now, topology);
+        self.take_loaded(queue, loaded, now, topology);
         self.ask_again(queue, now, topology);
         self.move_again(queue, now, topology);
         self.pageable.insert(queue);
@@ -256,12 +256,12 @@ impl Shard {
         self.common.unacked.count(&mut owned.unacked, 0);
         self.shedding.forget(&owned);
         self.publishing.forget_queue(&owned);
+        owned.disconnected.iter().for_each(|(_, connection)| _ = self.disconnected.remove(&(*connection, queue)));
         for (_, ask) in owned.waiting {
             self.missing(ask);
         }
         self.forget_refused(queue);
-        self.pageable.remove(&queue);
-        self.ahead.remove(&queue);
+        self.forget_paging(queue);
         self.abandoned.remove(&queue);
         if let Some(at) = owned.alarm {
             self.alarms.remove(&(at, queue));

@@ -95,7 +95,10 @@ impl Shard {
 
     /// Gives a message to a stream, if there is one with this id.
     pub(super) fn put_into_stream(&mut self, queue: QueueId, publish: Publish) -> Put {
-        let Some(owned) = self.streams.get_mut(&queue) else { return Put::Nowhere };
+        // A stand-in takes no publishes, but has events and traces of its own: those would get offsets that are other messages'.
+        let Some(owned) = self.streams.get_mut(&queue).filter(|it| !it.machine.is_replica()) else {
+            return Put::Nowhere;
+        };
         if let PublishOrigin::Channel { channel, sequence } = publish.origin {
             if self.common.known.as_ref().is_some_and(|known| known.has(channel, queue, sequence)) {
                 return Put::Known;

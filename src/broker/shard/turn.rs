@@ -137,6 +137,7 @@ impl Shard {
             }
             Envelope::Create { queue, ask } => self.create(queue, ask, now),
             Envelope::Attach { connection, outbox, record } => {
+                self.reconnected(connection, now, topology);
                 let mut link = Link::new(outbox, record);
                 link.holdings = self.claimed.remove(&connection).unwrap_or_default();
                 self.links.insert(connection, link);

@@ -101,7 +101,10 @@ impl Shard {
             }
         }
         for view in after.iter().filter(|view| !were.contains(&view.consumer)) {
-            if let Some(link) = self.links.get(&view.consumer.connection) {
+            // One that comes back from another leader was told of by that one.
+            if let Some(link) =
+                self.links.get(&view.consumer.connection).filter(|it| !it.record.facts.lock().is_returning)
+            {
                 self.output.notices.push(described::consumer_created(&definition, view, &link.record));
             }
         }

@@ -22,6 +22,7 @@ pub(super) enum Meaning {
 use Meaning::{Is, Key, Must, Nothing, Refused, Together};
 
 const CLUSTER: &str = "nodes are joined with cluster.peers";
+const PARTITIONS: &str = "the side with most nodes goes on; for the other one see cluster.read_in_minority";
 const CREDIT: &str = "publishers wait for memory.connection_publish_credit";
 const MEMBERS: &str = "every node has every queue";
 const STREAMS: &str = "streams are kept as queues are, and what clients have packed stays as it is";
@@ -101,6 +102,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("tcp_listen_options.backlog", Key("amqp.backlog", Unit::Count)),
     ("tcp_listen_options.nodelay", Is(&["true"], "small writes are never held back")),
     ("tcp_listen_options.keepalive", Is(&["false"], "heartbeats notice a peer that is gone")),
+    ("tcp_listen_options.send_timeout", Key("memory.send_timeout", Unit::MillisecondsWithin(1000, 3_600_000))),
     ("tcp_listen_options.exit_on_close", Nothing(SOCKETS)),
     ("tcp_listen_options.**", Nothing(SOCKETS)),
     ("socket_writer.gc_threshold", Nothing(ERLANG)),
@@ -475,8 +477,8 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("cluster_formation.dns.hostname", Together(&["cluster.dns", "cluster.listen", "cluster.secret"])),
     ("cluster_formation.target_cluster_size_hint", Key("cluster.size", Unit::Count)),
     ("cluster_formation.**", Nothing(CLUSTER)),
-    ("cluster_partition_handling", Nothing(CLUSTER)),
-    ("cluster_partition_handling.**", Nothing(CLUSTER)),
+    ("cluster_partition_handling", Nothing(PARTITIONS)),
+    ("cluster_partition_handling.**", Nothing(PARTITIONS)),
     ("cluster_keepalive_interval", Nothing(CLUSTER)),
     ("mirroring_**", Nothing(CLUSTER)),
     ("metadata_store.**", Nothing(CLUSTER)),

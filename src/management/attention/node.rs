@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use crate::model::names::UserName;
 
 use super::super::Management;
+use super::super::node::Listener;
 use super::super::node::{ClusterNode, NodeFacts, Part};
 use super::watch::{Growth, Held};
 use super::{Finding, NodeTrouble, Place};
@@ -146,7 +147,8 @@ impl NodeWatch {
 fn is_open_to_guests(management: &Management) -> bool {
     let topology = management.broker.topology();
     let Some(guest) = topology.user(&UserName::new("guest")).filter(|guest| !guest.loopback_only) else { return false };
-    let is_open = management.node.listeners().iter().any(|listener| !listener.address.is_loopback());
+    let takes_strangers = |it: &Listener| !it.address.is_loopback() && it.protocol != Listener::CLUSTERING;
+    let is_open = management.node.listeners().iter().any(takes_strangers);
     is_open && guest.password.matches(b"guest")
 }
 

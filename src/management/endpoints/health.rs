@@ -79,18 +79,22 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     let is_full = |node: &ClusterNode| {
         node.name != *call.target.name && node.report.as_ref().is_some_and(|report| report.facts.disk_alarm)
     };
-    let has_all = |node: &&ClusterNode| node.is_running && node.behind < BEHIND_MAX && !is_full(node);
-    let (all, running) = (voters.clone().count(), voters.filter(has_all).count());
+    let want = |node: &ClusterNode| {
+        let wants = [("away", !node.is_running), ("low on disk", is_full(node)), ("behind", node.behind >= BEHIND_MAX)];
+        wants.into_iter().find_map(|(what, holds)| holds.then(|| format!("{} is {what}", node.name)))
+    };
+    let wants: Vec<String> = voters.clone().filter_map(want).collect();
+    let (all, running) = (voters.clone().count(), voters.clone().filter(|node| node.is_running).count());
     if nodes.len() < 2 {
         return Ok(Answer::json(json!({"status": "ok", "reason": "single node cluster"})));
     }
     let counts =
         nodes.iter().any(|node| node.name == *call.target.name && matches!(node.part, Part::Leads | Part::Votes));
-    if running.saturating_sub(counts.into()) > all / 2 {
+    if (all - wants.len()).saturating_sub(counts.into()) > all / 2 {
         return ok();
     }
     let text = "There are queues that would lose their quorum if the target node is shut down";
-    Ok(Answer::unhealthy(json!({"nodes": all, "running": running}), text))
+    Ok(Answer::unhealthy(json!({"nodes": all, "running": running, "not_counted": wants}), text))
 }
 
 /// All nodes that are known belong to the cluster, whether they run or not.

@@ -4,29 +4,20 @@ use serde_json::{Map, Value, json};
 
 use crate::broker::Broker;
 use crate::model::plugin;
-use crate::model::statistics::{ChurnNumber, LogNumber};
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::history::Subject;
 use super::super::listing;
 use super::super::memory::Memory;
-use super::super::node::{ClusterNode, Listener, NodeFacts, NodeReport, Part, ServiceState};
-use super::super::rates::{NODE, Rates, node_row};
+use super::super::node::{ClusterNode, LinkFacts, Listener, NodeFacts, NodeReport, ServiceState};
+use super::super::rates::{NODE, Rates, node_row, other_node_row};
 use super::overview;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    let mut nodes = vec![render(&call)?];
-    nodes.extend(others(&call).iter().map(|node| render_other(&call, node)));
-    listing::answer(nodes.into_iter().map(Value::Object).collect(), &call.query)
-}
-
-/// All nodes of the cluster but this one.
-fn others(call: &Call) -> Vec<ClusterNode> {
-    let own = &call.management.settings.node_name;
-    let mut nodes = call.management.node.cluster();
-    nodes.retain(|node| node.name != *own && (node.part != Part::Outside || node.is_running));
-    nodes
+    let others = call.management.other_nodes();
+    let nodes = std::iter::once(render(&call)).chain(others.iter().map(|node| render_other(&call, node)));
+    listing::answer(nodes.map(|node| node.map(Value::Object)).collect::<Result<_, _>>()?, &call.query)
 }
 
 /// Takes a node out of the cluster that is not there any more.
@@ -40,7 +31,7 @@ pub(crate) async fn forget(call: Call) -> Result<Answer, Failure> {
 
 /// Has a node lead. The answer comes first: the connections of the API end with the broker that leads now.
 pub(crate) async fn lead(call: Call) -> Result<Answer, Failure> {
-    if !others(&call).iter().any(|node| node.name == call.name(0)) {
+    if !call.management.other_nodes().iter().any(|node| node.name == call.name(0)) {
         return check_name(&call).map(|()| Answer::done());
     }
     call.management.node.transfer(call.name(0)).await.map_err(Failure::bad_request)?;
@@ -48,15 +39,15 @@ pub(crate) async fn lead(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
-    if let Some(node) = others(&call).iter().find(|node| node.name == call.name(0)) {
-        return Ok(listing::one(Value::Object(render_other(&call, node)), &call.query));
-    }
-    check_name(&call)?;
-    let mut map = render(&call)?;
-    if call.query.is_true("memory") {
+    let other = call.management.other_nodes().into_iter().find(|node| node.name == call.name(0));
+    let mut map = match &other {
+        Some(node) => render_other(&call, node)?,
+        None => check_name(&call).and_then(|()| render(&call))?,
+    };
+    if call.query.is_true("memory") && other.as_ref().is_none_or(|node| node.is_running) {
         map.insert("memory".into(), memory_of(&call)?.json());
     }
-    if call.query.is_true("binary") {
+    if call.query.is_true("binary") && other.is_none() {
         map.insert("binary".into(), binary(&call.management.broker));
     }
     Ok(listing::one(Value::Object(map), &call.query))
@@ -80,36 +71,40 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
         put_part(&mut map, own, management.node.service());
     }
-    if management.leaderless.is_none() {
-        put_counters(call, &mut map);
-    }
-    let rates = Rates::new(&management.history, &call.query, management.now())?;
-    let names: Vec<&str> = NODE.iter().map(|(name, _)| *name).collect();
-    rates.put(&mut map, Subject::Node, NODE, &node_row(&facts, &management.broker.registry), &names);
+    let broker = management.leaderless.is_none().then_some(&*management.broker);
+    put_figures(&mut map, call, &management.settings.node_name, &node_row(&facts, broker))?;
     Ok(map)
 }
 
-/// A node as it told of itself last; of one that is away there is little to say.
-fn render_other(call: &Call, node: &ClusterNode) -> Map<String, Value> {
+/// What is sampled of the node with that name.
+fn put_figures(map: &mut Map<String, Value>, call: &Call, node: &str, row: &[u64]) -> Result<(), Failure> {
+    let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
+    let names: Vec<&str> = NODE.iter().map(|(name, _)| *name).collect();
+    rates.put(map, Subject::Node(node), NODE, row, &names);
+    Ok(())
+}
+
+/// A node as it told of itself last. Of one that is away there is little to say, but for its past.
+fn render_other(call: &Call, node: &ClusterNode) -> Result<Map<String, Value>, Failure> {
     let mut map = Map::new();
     let report = node.report.as_ref().filter(|_| node.is_running);
+    if report.is_some() || call.query.number("node_stats_age").is_some() {
+        put_figures(&mut map, call, &node.name, &other_node_row(node, &call.management.history))?;
+    }
     if let Some(NodeReport { facts, listeners, service, .. }) = report {
         put_facts(&mut map, call, facts);
         map.insert("contexts".into(), contexts_of(listeners, None));
         map.insert("being_drained".into(), service.drained.into());
-        // Its clients are connected to the node that leads.
-        let row = [facts.memory_used, facts.open_files, 0, facts.threads, facts.disk_free];
-        for ((name, _), number) in NODE.iter().zip(row) {
-            map.insert((*name).to_owned(), number.into());
-            map.insert(format!("{name}_details"), json!({"rate": 0.0}));
-        }
+    } else {
+        // How it is now, nobody knows.
+        NODE.iter().for_each(|(name, _)| _ = map.shift_remove(*name));
     }
     map.insert("partitions".into(), json!([]));
     map.insert("name".into(), node.name.as_str().into());
     map.insert("running".into(), node.is_running.into());
     map.insert("type".into(), "disc".into());
     put_part(&mut map, node, report.map(|report| report.service).unwrap_or_default());
-    map
+    Ok(map)
 }
 
 /// What a node is in its cluster; RabbitMQ has nothing of the kind.
@@ -155,8 +150,36 @@ fn put_facts(map: &mut Map<String, Value>, call: &Call, facts: &NodeFacts) {
     put("erlang_full_version", "none".into());
     put("crypto_lib_version", "rustls with aws-lc-rs".into());
     put("type", "disc".into());
-    put("cluster_links", json!([]));
+    put("cluster_links", facts.links.iter().map(link).collect());
     put("metrics_gc_queue_length", metrics_to_remove());
+    let sync_ms = facts.log.commit_micros as f64 / facts.log.commits.max(1) as f64 / 1000.0;
+    let counters = WITHOUT_MEANING.map(|name| (name, Value::from(0)));
+    let times = [
+        ("io_sync_avg_time", sync_ms),
+        ("io_read_avg_time", 0.0),
+        ("io_write_avg_time", 0.0),
+        ("io_seek_avg_time", 0.0),
+    ];
+    for (name, value) in counters.into_iter().chain(times.map(|(name, ms)| (name, ms.into()))) {
+        put(name, value);
+        put(&format!("{name}_details"), json!({"rate": 0.0}));
+    }
+}
+
+fn link(LinkFacts { name, local, peer, sent, received }: &LinkFacts) -> Value {
+    json!({
+        "name": name,
+        "peer_addr": peer.ip().to_canonical(),
+        "peer_port": peer.port(),
+        "sock_addr": local.ip().to_canonical(),
+        "sock_port": local.port(),
+        "stats": {
+            "send_bytes": sent.bytes,
+            "send_bytes_details": {"rate": sent.bytes_per_second as f64},
+            "recv_bytes": received.bytes,
+            "recv_bytes_details": {"rate": received.bytes_per_second as f64},
+        },
+    })
 }
 
 /// Statistics that wait to be removed: none ever do.
@@ -209,7 +232,7 @@ fn auth_mechanisms() -> Value {
 }
 
 /// Counters that RabbitMQ's nodes have; those of things that this broker does not have stay at 0.
-const WITHOUT_MEANING: [&str; 11] = [
+const WITHOUT_MEANING: [&str; 10] = [
     "gc_num",
     "gc_bytes_reclaimed",
     "context_switches",
@@ -217,47 +240,10 @@ const WITHOUT_MEANING: [&str; 11] = [
     "io_reopen_count",
     "mnesia_ram_tx_count",
     "mnesia_disk_tx_count",
-    "msg_store_read_count",
-    "msg_store_write_count",
+    "io_read_bytes",
     "queue_index_write_count",
     "queue_index_read_count",
 ];
-
-fn put_counters(call: &Call, map: &mut Map<String, Value>) {
-    let broker = &call.management.broker;
-    let log = &broker.log_statistics;
-    let churn = &broker.registry.churn;
-    let commits = log.get(LogNumber::Commits);
-    let commit_ms = if commits == 0 { 0.0 } else { log.get(LogNumber::CommitMicros) as f64 / commits as f64 / 1000.0 };
-    let usage = broker.log_usage();
-    let mut put = |key: &str, value: Value| {
-        map.insert(key.to_owned(), value);
-        map.insert(format!("{key}_details"), json!({"rate": 0.0}));
-    };
-    for name in WITHOUT_MEANING {
-        put(name, 0.into());
-    }
-    put("io_read_count", log.get(LogNumber::Reads).into());
-    put("io_read_bytes", 0.into());
-    put("io_read_avg_time", 0.0.into());
-    put("io_write_count", log.get(LogNumber::Writes).into());
-    put("io_write_bytes", (usage.wal + usage.segments).into());
-    put("io_write_avg_time", 0.0.into());
-    put("io_sync_count", commits.into());
-    put("io_sync_avg_time", commit_ms.into());
-    put("io_seek_avg_time", 0.0.into());
-    for (name, number) in [
-        ("connection_created", ChurnNumber::ConnectionsCreated),
-        ("connection_closed", ChurnNumber::ConnectionsClosed),
-        ("channel_created", ChurnNumber::ChannelsCreated),
-        ("channel_closed", ChurnNumber::ChannelsClosed),
-        ("queue_declared", ChurnNumber::QueuesDeclared),
-        ("queue_created", ChurnNumber::QueuesCreated),
-        ("queue_deleted", ChurnNumber::QueuesDeleted),
-    ] {
-        put(name, churn.get(number).into());
-    }
-}
 
 pub(crate) async fn memory(call: Call) -> Result<Answer, Failure> {
     Ok(Answer::json(json!({"memory": memory_of(&call)?.json()})))
@@ -269,7 +255,7 @@ pub(crate) async fn memory_relative(call: Call) -> Result<Answer, Failure> {
 
 /// What the node that the path names uses memory for.
 fn memory_of(call: &Call) -> Result<Memory, Failure> {
-    let others = others(call);
+    let others = call.management.other_nodes();
     let other = others.iter().find(|node| node.name == call.name(0) && node.is_running);
     if let Some(report) = other.and_then(|node| node.report.as_ref()) {
         return Ok(Memory::of_another(&report.facts));
@@ -283,7 +269,7 @@ fn memory_of(call: &Call) -> Result<Memory, Failure> {
 /// The sockets that are listened on.
 pub(crate) fn listeners(call: &Call) -> Value {
     let own = (call.management.settings.node_name.clone(), call.management.node.listeners());
-    let others = others(call).into_iter().filter(|node| node.is_running);
+    let others = call.management.other_nodes().into_iter().filter(|node| node.is_running);
     let others = others.filter_map(|node| Some((node.name, node.report?.listeners)));
     let all = std::iter::once(own).chain(others);
     let all = all.flat_map(|(node, listeners)| listeners.into_iter().map(move |listener| (node.clone(), listener)));

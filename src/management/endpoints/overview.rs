@@ -261,7 +261,12 @@ pub(crate) async fn deprecated_features_used(call: Call) -> Result<Answer, Failu
 
 /// Removes the past of the statistics; counters stay.
 pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
-    if call.names.first().is_some_and(|node| *node != call.management.settings.node_name) {
+    let mut nodes = call.management.other_nodes().into_iter().map(|node| node.name);
+    if call
+        .names
+        .first()
+        .is_some_and(|node| *node != call.management.settings.node_name && !nodes.any(|it| *node == it))
+    {
         return Err(Failure::not_found());
     }
     call.management.history.clear();

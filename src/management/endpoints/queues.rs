@@ -100,7 +100,7 @@ fn field(rates: &Rates<'_>, queue: &Queue, path: &str) -> Option<Value> {
                 return Some(queue_row(&queue.statistics.numbers)[at].into());
             }
             let subject = Subject::Queue { vhost: queue.vhost.as_str(), name: queue.name.as_str() };
-            rates.rate(subject, at).into()
+            rates.rate(subject, at, kind).into()
         }
     })
 }
@@ -304,7 +304,11 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     let existed = found.queues.contains_key(&queue);
     let object = call.object()?;
     let node = object.get("node").and_then(Value::as_str);
-    if let Some(node) = node.filter(|node| *node != call.management.settings.node_name) {
+    // All members have it, whichever is named.
+    let is_member = |name: &str| {
+        name == call.management.settings.node_name || call.management.other_nodes().iter().any(|node| node.name == name)
+    };
+    if let Some(node) = node.filter(|node| !is_member(node)) {
         return Err(Failure::bad_request(format!("Node {node} is not a cluster member")));
     }
     let declare = read_declaration(&object, queue)?;

@@ -76,8 +76,8 @@ pub(crate) async fn set_memory_watermark(call: Call) -> Result<Answer, Failure> 
     let absolute = object.get("absolute").and_then(Value::as_u64);
     let bytes = match (relative, absolute) {
         (_, Some(bytes)) => bytes,
-        (Some(share), None) if share > 0.0 && share <= 1.0 => (total as f64 * share) as u64,
-        _ => return Err(Failure::bad_request("a watermark is relative (above 0, up to 1) or absolute (bytes)")),
+        (Some(share), None) if (0.0..=1.0).contains(&share) => (total as f64 * share) as u64,
+        _ => return Err(Failure::bad_request("a watermark is relative (from 0 to 1) or absolute (bytes)")),
     };
     order(&call, Order::SetMemoryLimit(bytes)).await
 }

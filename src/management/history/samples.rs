@@ -1,7 +1,7 @@
 //! Samples at regular steps, as the charts ask for them.
 
 use super::entry::{Active, HistoryEntry, Timelines};
-use super::timeline::{STALE_MS, TIERS};
+use super::timeline::{STALE_MS, TIERS, Timeline};
 
 /// Most samples of one request.
 const SAMPLES_MAX: u64 = 500;
@@ -71,11 +71,27 @@ pub struct FieldSamples {
     pub average_rate: Option<f64>,
 }
 
+/// What a subject was before it was first found, at moments of which there is no round.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Before {
+    /// The broker did not run.
+    #[default]
+    Zero,
+    /// Other nodes may have had it.
+    Unknown,
+}
+
+/// Whether anything was sampled at a moment.
+fn has_round(timelines: &Timelines, own_ms: u64) -> bool {
+    let age_ms = |timeline: &Timeline| Some(own_ms - timeline.get(timeline.at_or_before(own_ms)?)?.at_ms);
+    timelines.iter().zip(STALE_MS).find_map(|(timeline, stale_ms)| Some(age_ms(timeline)? <= stale_ms)) == Some(true)
+}
+
 /// Samples a subject whose coarser tiers are settled.
 pub(super) fn sample(
     entry: &HistoryEntry,
     timelines: &Timelines,
-    ahead_ms: u64,
+    (ahead_ms, before): (u64, Before),
     fields: &[usize],
     range: &Range,
 ) -> Samples {
@@ -84,6 +100,10 @@ pub(super) fn sample(
     for at_ms in range.moments_ms() {
         let own_ms = at_ms.min(range.now_ms).saturating_add(ahead_ms);
         let values = if own_ms < entry.born_ms {
+            // Tools count on one sample.
+            if before == Before::Unknown && !samples.at_ms.is_empty() && !has_round(timelines, own_ms) {
+                continue;
+            }
             None
         } else {
             let Some((tier, round)) = round_at(entry, timelines, own_ms) else { continue };

@@ -7,8 +7,8 @@ use super::rows::FIELDS_MAX;
 pub enum Subject<'a> {
     /// All of the broker.
     Global,
-    /// This node: memory, disk, sockets.
-    Node,
+    /// The node with this name: memory, disk, sockets.
+    Node(&'a str),
     Vhost(&'a str),
     Queue {
         vhost: &'a str,
@@ -37,7 +37,7 @@ impl Subject<'_> {
     pub(super) fn write_key(&self, key: &mut Vec<u8>) {
         let (kind, vhost, name) = match *self {
             Self::Global => (GLOBAL, None, ""),
-            Self::Node => (NODE, None, ""),
+            Self::Node(name) => (NODE, None, name),
             Self::Vhost(name) => (VHOST, None, name),
             Self::Queue { vhost, name } => (QUEUE, Some(vhost), name),
             Self::Exchange { vhost, name } => (EXCHANGE, Some(vhost), name),
@@ -66,7 +66,7 @@ pub(super) fn is_stored(key: &[u8]) -> bool {
 }
 
 /// The samples of one round, gathered without a lock. To be used again after [`Round::clear`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Round {
     keys: Vec<u8>,
     values: Vec<u64>,
@@ -101,6 +101,15 @@ impl Round {
     /// Adds a subject with its values, in the order of its fields; those past [`FIELDS_MAX`] are left out.
     pub fn add(&mut self, subject: Subject<'_>, values: &[u64]) {
         subject.write_key(&mut self.keys);
+        self.end_with(values);
+    }
+
+    pub(super) fn add_by_key(&mut self, key: &[u8], values: &[u64]) {
+        self.keys.extend_from_slice(key);
+        self.end_with(values);
+    }
+
+    fn end_with(&mut self, values: &[u64]) {
         self.values.extend(values.iter().take(FIELDS_MAX));
         self.ends.push((self.keys.len() as u32, self.values.len() as u32));
     }

@@ -48,7 +48,7 @@ impl Lines {
             self.done = true;
             let scrape = &self.writer.scrape;
             let management = &scrape.management;
-            let took_ms = management.now().0.saturating_sub(scrape.now_ms);
+            let took_ms = management.now().0.saturating_sub(scrape.own.now_ms);
             management.scrapes.count(scrape.endpoint, took_ms, self.size);
         }
         match (piece, self.encoder.take()) {

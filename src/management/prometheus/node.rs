@@ -3,12 +3,13 @@
 use crate::model::durations::{DURATION_BOUNDS_MS, Durations};
 use crate::model::entity::QueueType;
 use crate::model::statistics::{
-    COMMIT_BOUNDS_MICROS, ChannelNumber, ChurnNumber, ExchangeNumber, LogNumber, QueueNumber, StreamNumber, StreamTotal,
+    COMMIT_BOUNDS_MICROS, ChannelNumber, ChurnNumber, ExchangeNumber, QueueNumber, StreamNumber, StreamTotal,
 };
 
 use super::super::memory::Memory;
-use super::super::node::{ClusterNode, NodeFacts, Part};
-use super::scrape::Scrape;
+use super::super::node::{NodeFacts, Part};
+use super::Own;
+use super::scrape::{Endpoint, Scrape};
 use super::text::FamilyKind::{Counter, Gauge, Histogram, Untyped};
 use super::text::Text;
 
@@ -41,14 +42,8 @@ const MEMORY: [(&str, &str, &str); 12] = [
 ];
 
 /// Who this is: every query of a dashboard joins with these.
-pub(super) fn info(scrape: &Scrape, text: &mut Text) {
-    let settings = &scrape.management.settings;
-    let (cluster, permanent) = scrape.management.cluster_names();
-    info_of(&settings.version, [&settings.node_name, &cluster, &permanent, scrape.endpoint.name()], text);
-}
-
-/// `names` are those of the node, the cluster, the cluster for good, and the endpoint.
-pub(super) fn info_of(version: &str, names: [&str; 4], text: &mut Text) {
+pub(super) fn identity(own: &Own, endpoint: Endpoint, text: &mut Text) {
+    let version = own.version.as_str();
     let own_version = env!("CARGO_PKG_VERSION");
     text.family("build_info", Untyped, "RabbitMQ & Erlang/OTP version info");
     let labels = [
@@ -60,24 +55,30 @@ pub(super) fn info_of(version: &str, names: [&str; 4], text: &mut Text) {
         ("product_version", own_version),
     ];
     text.sample(&labels, 1);
-    let [node, cluster, permanent, endpoint] = names;
     text.family("identity_info", Untyped, "RabbitMQ node & cluster identity info");
     let labels = [
-        ("rabbitmq_node", node),
-        ("rabbitmq_cluster", cluster),
-        ("rabbitmq_cluster_permanent_id", permanent),
-        ("rabbitmq_endpoint", endpoint),
+        ("rabbitmq_node", own.node_name.as_str()),
+        ("rabbitmq_cluster", &own.cluster_names.0),
+        ("rabbitmq_cluster_permanent_id", &own.cluster_names.1),
+        ("rabbitmq_endpoint", endpoint.name()),
     ];
     text.sample(&labels, 1);
 }
 
-pub(super) fn churn(scrape: &Scrape, text: &mut Text) {
+pub(super) fn client_churn(Own { facts: NodeFacts { clients, .. }, .. }: &Own, text: &mut Text) {
+    for (name, what, count) in [
+        ("connections_opened_total", "connections opened", clients.connections_opened),
+        ("connections_closed_total", "connections closed or terminated", clients.connections_closed),
+        ("channels_opened_total", "channels opened", clients.channels_opened),
+        ("channels_closed_total", "channels closed", clients.channels_closed),
+    ] {
+        text.single(name, Counter, &format!("Total number of {what}"), count);
+    }
+}
+
+pub(super) fn queue_churn(scrape: &Scrape, text: &mut Text) {
     let churn = &scrape.management.broker.registry.churn;
     for (name, what, number) in [
-        ("connections_opened_total", "connections opened", ChurnNumber::ConnectionsCreated),
-        ("connections_closed_total", "connections closed or terminated", ChurnNumber::ConnectionsClosed),
-        ("channels_opened_total", "channels opened", ChurnNumber::ChannelsCreated),
-        ("channels_closed_total", "channels closed", ChurnNumber::ChannelsClosed),
         ("queues_declared_total", "queues declared", ChurnNumber::QueuesDeclared),
         ("queues_created_total", "queues created", ChurnNumber::QueuesCreated),
         ("queues_deleted_total", "queues deleted", ChurnNumber::QueuesDeleted),
@@ -86,21 +87,13 @@ pub(super) fn churn(scrape: &Scrape, text: &mut Text) {
     }
 }
 
-pub(super) fn coarse(scrape: &Scrape, text: &mut Text) {
-    coarse_of(&scrape.facts, text);
-}
-
-pub(super) fn coarse_of(facts: &NodeFacts, text: &mut Text) {
+pub(super) fn coarse(Own { facts, .. }: &Own, text: &mut Text) {
     text.single("process_open_fds", Gauge, "Open file descriptors", facts.open_files);
     text.single("process_resident_memory_bytes", Gauge, "Memory used in bytes", facts.memory_used);
     text.single("disk_space_available_bytes", Gauge, "Disk space available in bytes", facts.disk_free);
 }
 
-pub(super) fn limits(scrape: &Scrape, text: &mut Text) {
-    limits_of(&scrape.facts, text);
-}
-
-pub(super) fn limits_of(facts: &NodeFacts, text: &mut Text) {
+pub(super) fn limits(Own { facts, .. }: &Own, text: &mut Text) {
     text.single("process_max_fds", Gauge, "Open file descriptors limit", facts.open_files_max);
     text.single("resident_memory_limit_bytes", Gauge, "Memory high watermark in bytes", facts.memory_limit);
     let help = "Free disk space low watermark in bytes";
@@ -108,15 +101,17 @@ pub(super) fn limits_of(facts: &NodeFacts, text: &mut Text) {
     text.single("erlang_uptime_seconds", Gauge, "Node uptime", facts.uptime_ms as f64 / 1000.0);
 }
 
-pub(super) fn persister(scrape: &Scrape, text: &mut Text) {
-    let log = &scrape.management.broker.log_statistics;
-    let (commits, micros) = (log.get(LogNumber::Commits), log.get(LogNumber::CommitMicros));
-    text.single("io_write_ops_total", Counter, "Total number of I/O write operations", commits);
-    text.single("io_sync_ops_total", Counter, "Total number of I/O sync operations", commits);
-    let (reads, writes) = (log.get(LogNumber::Reads), log.get(LogNumber::Writes));
+pub(super) fn persister(Own { facts: NodeFacts { log, .. }, .. }: &Own, text: &mut Text) {
+    text.single("io_write_ops_total", Counter, "Total number of I/O write operations", log.commits);
+    text.single("io_write_bytes_total", Counter, "Total number of I/O bytes written", log.written_bytes);
+    text.single("io_sync_ops_total", Counter, "Total number of I/O sync operations", log.commits);
+    text.single("io_sync_time_seconds_total", Counter, "Total I/O sync time", log.commit_micros as f64 / 1e6);
+}
+
+pub(super) fn message_store(scrape: &Scrape, text: &mut Text) {
+    let (reads, writes) = scrape.management.broker.log_operations();
     text.single("msg_store_read_total", Counter, "Total number of Message Store read operations", reads);
     text.single("msg_store_write_total", Counter, "Total number of Message Store write operations", writes);
-    text.single("io_sync_time_seconds_total", Counter, "Total I/O sync time", micros as f64 / 1e6);
 }
 
 /// Records that queues read from and wrote to the log are counted together.
@@ -155,10 +150,13 @@ pub(super) fn logins(scrape: &Scrape, text: &mut Text) {
     put("auth_attempts_failed_total", "failed authentication attempts", |(_, failed)| failed);
 }
 
+pub(super) fn clients(own: &Own, text: &mut Text) {
+    text.single("connections", Gauge, "Connections currently open", own.facts.clients.connections());
+    text.single("channels", Gauge, "Channels currently open", own.facts.clients.channels());
+}
+
 pub(super) fn totals(scrape: &Scrape, text: &mut Text) {
     let sums = &scrape.sums;
-    text.single("connections", Gauge, "Connections currently open", sums.connection_count);
-    text.single("channels", Gauge, "Channels currently open", sums.channel_count);
     let consumers = sums.queues.get(QueueNumber::Consumers);
     text.single("consumers", Gauge, "Consumers currently connected", consumers);
     text.single("queues", Gauge, "Queues available", sums.queue_count);
@@ -320,11 +318,7 @@ pub(super) fn message_sizes(scrape: &Scrape, text: &mut Text) {
     text.histogram(&[PROTOCOL], SIZE_BOUNDS, counts, numbers[ChannelNumber::SizeSum as usize]);
 }
 
-pub(super) fn alarms(scrape: &Scrape, text: &mut Text) {
-    alarms_of(&scrape.facts, &scrape.nodes, text);
-}
-
-pub(super) fn alarms_of(facts: &NodeFacts, nodes: &[ClusterNode], text: &mut Text) {
+pub(super) fn alarms(Own { facts, nodes, .. }: &Own, text: &mut Text) {
     let help = "is 1 if free disk space watermark alarm is in effect";
     text.single("alarms_free_disk_space_watermark", Untyped, help, facts.disk_alarm);
     let help = "is 1 if VM memory watermark alarm is in effect";
@@ -335,11 +329,7 @@ pub(super) fn alarms_of(facts: &NodeFacts, nodes: &[ClusterNode], text: &mut Tex
 }
 
 /// The nodes of the cluster as this one sees them; nothing of a node that is alone.
-pub(super) fn cluster(scrape: &Scrape, text: &mut Text) {
-    cluster_of(&scrape.nodes, text);
-}
-
-pub(super) fn cluster_of(nodes: &[ClusterNode], text: &mut Text) {
+pub(super) fn cluster(Own { nodes, .. }: &Own, text: &mut Text) {
     if nodes.is_empty() {
         return;
     }
@@ -359,13 +349,8 @@ pub(super) fn cluster_of(nodes: &[ClusterNode], text: &mut Text) {
 /// What keeps publishers from publishing.
 pub(super) fn flow(scrape: &Scrape, text: &mut Text) {
     text.family("alarm_in_effect", Gauge, "Whether this keeps publishers blocked");
-    for (cause, holds) in &scrape.facts.alarm_causes {
+    for (cause, holds) in &scrape.own.facts.alarm_causes {
         text.sample(&[("cause", cause)], *holds);
-    }
-    let help = "Connections that found no place at a listener, or one for a short while only";
-    text.family("connections_turned_away_total", Counter, help);
-    for (listener, count) in &scrape.facts.turned_away {
-        text.sample(&[("listener", listener)], *count);
     }
     text.family("connections_by_state", Gauge, "Open connections by what they do; blocked ones wait for alarms to end");
     for (state, count) in &scrape.sums.states {
@@ -375,25 +360,28 @@ pub(super) fn flow(scrape: &Scrape, text: &mut Text) {
     text.single("connections_without_credit", Gauge, help, scrape.sums.without_credit);
 }
 
-/// The log and what it takes.
-pub(super) fn log(scrape: &Scrape, text: &mut Text) {
-    let broker = &scrape.management.broker;
-    let numbers = broker.log_statistics.snapshot();
-    let help = "Time that it took to write what was submitted to the log, and to sync it if it is to be";
-    text.family("log_commit_seconds", Histogram, help);
-    let bounds = COMMIT_BOUNDS_MICROS.map(|micros| micros as f64 / 1e6);
-    let counts = &numbers[LogNumber::Within64 as usize..=LogNumber::Beyond as usize];
-    text.histogram(&[], bounds, counts, numbers[LogNumber::CommitMicros as usize] as f64 / 1e6);
-    let usage = broker.log_usage();
-    text.single("log_wal_bytes", Gauge, "Bytes of the log's WAL files", usage.wal);
-    text.single("log_segment_bytes", Gauge, "Bytes of the log's segment files", usage.segments);
-    text.single("log_live_bytes", Gauge, "Bytes of entries in segment files that are in use", usage.live);
-    let help = "Bytes of memory that the messages in all queues take, roughly";
-    text.single("message_memory_bytes", Gauge, help, broker.held());
-    scrub_of(&scrape.facts, text);
+pub(super) fn turned_away(own: &Own, text: &mut Text) {
+    let help = "Connections that found no place at a listener, or one for a short while only";
+    text.family("connections_turned_away_total", Counter, help);
+    for (listener, count) in &own.facts.turned_away {
+        text.sample(&[("listener", listener)], *count);
+    }
 }
 
-pub(super) fn scrub_of(facts: &NodeFacts, text: &mut Text) {
+pub(super) fn message_memory(scrape: &Scrape, text: &mut Text) {
+    let help = "Bytes of memory that the messages in all queues take, roughly";
+    text.single("message_memory_bytes", Gauge, help, scrape.management.broker.held());
+}
+
+/// The log and what it takes.
+pub(super) fn log(Own { facts, .. }: &Own, text: &mut Text) {
+    let help = "Time that it took to write what was submitted to the log, and to sync it if it is to be";
+    text.family("log_commit_seconds", Histogram, help);
+    let (log, bounds) = (&facts.log, COMMIT_BOUNDS_MICROS.map(|micros| micros as f64 / 1e6));
+    text.histogram(&[], bounds, &log.commits_within, log.commit_micros as f64 / 1e6);
+    text.single("log_wal_bytes", Gauge, "Bytes of the log's WAL files", log.wal_bytes);
+    text.single("log_segment_bytes", Gauge, "Bytes of the log's segment files", log.segment_bytes);
+    text.single("log_live_bytes", Gauge, "Bytes of entries in segment files that are in use", log.live_bytes);
     text.single("log_scrubs_total", Counter, "Times that all segments were read and checked", facts.scrub.rounds);
     text.single("log_scrub_damage_total", Counter, "Places of damage that were found by that", facts.scrub.damaged);
     let help = "Times that the node has given up its data, to get those of the others";
@@ -424,8 +412,7 @@ pub(super) fn duration(text: &mut Text, labels: &[(&str, &str)], durations: &Dur
 }
 
 /// Memory by what it is for, as far as that is known.
-pub(super) fn memory(scrape: &Scrape, text: &mut Text) {
-    let memory = Memory::of(&scrape.management);
+pub(super) fn memory(memory: &Memory, text: &mut Text) {
     for (name, kind, what) in MEMORY {
         let help = format!("{what} in bytes");
         text.single(&format!("memory_{name}_bytes"), Gauge, &help, memory.bytes(kind));
@@ -433,8 +420,8 @@ pub(super) fn memory(scrape: &Scrape, text: &mut Text) {
 }
 
 /// Under names of their own, without a prefix.
-pub(super) fn process(scrape: &Scrape, text: &mut Text) {
-    let started = scrape.now_ms.saturating_sub(scrape.facts.uptime_ms);
+pub(super) fn process(own: &Own, text: &mut Text) {
+    let started = own.now_ms.saturating_sub(own.facts.uptime_ms);
     let help = "Start time of the process since unix epoch in seconds.";
     text.single("process_start_time_seconds", Gauge, help, started as f64 / 1000.0);
 }

@@ -7,7 +7,7 @@ use crate::model::statistics::{QueueRecord, StreamNumber};
 use super::super::Management;
 use super::super::answer::Failure;
 use super::super::call::Query;
-use super::node;
+use super::super::memory::Memory;
 use super::raft::{self, RAFT, RaftFamily};
 use super::rows::{
     CHANNEL_EXCHANGE, CHANNEL_QUEUE, CHANNEL_QUEUE_EXCHANGE, CHANNELS, CONNECTION_COARSE, CONNECTIONS, ChannelRow,
@@ -17,6 +17,7 @@ use super::rows::{
 use super::scrape::{Chosen, Endpoint, ExchangeItem, Scrape};
 use super::text::FamilyKind::{Counter, Gauge, Histogram};
 use super::text::{Number, Text};
+use super::{Own, node};
 
 /// Bytes of text after which a piece ends.
 pub(super) const PIECE: usize = 64 * 1024;
@@ -30,6 +31,10 @@ const CLUSTER: &str = "rabbitmq_cluster_";
 enum Part {
     Prefix(&'static str),
     Node(fn(&Scrape, &mut Text)),
+    /// A node that follows has these as well, and the next two.
+    Own(fn(&Own, &mut Text)),
+    Identity,
+    Memory,
     Queues(&'static Family<QueueRow>, &'static [&'static str; 2]),
     QueueInfo,
     /// Of streams alone.
@@ -63,10 +68,10 @@ const QUEUE_OF_CHANNEL_LABELS: &[&str; 2] = &["queue_vhost", "queue"];
 /// Families of `/metrics/detailed`, by name. Two kinds of them may have a family in common, which is shown once.
 fn detailed(name: &str) -> Vec<Part> {
     match name {
-        "connection_churn_metrics" => vec![Part::Node(node::churn)],
-        "node_coarse_metrics" => vec![Part::Node(node::coarse)],
-        "node_metrics" => vec![Part::Node(node::limits)],
-        "node_persister_metrics" => vec![Part::Node(node::persister)],
+        "connection_churn_metrics" => vec![Part::Own(node::client_churn), Part::Node(node::queue_churn)],
+        "node_coarse_metrics" => vec![Part::Own(node::coarse)],
+        "node_metrics" => vec![Part::Own(node::limits)],
+        "node_persister_metrics" => vec![Part::Own(node::persister), Part::Node(node::message_store)],
         "auth_attempt_metrics" => vec![Part::Node(node::logins)],
         "queue_coarse_metrics" => queues(QUEUE_COARSE),
         "queue_consumer_count" => queues(QUEUE_CONSUMERS),
@@ -84,14 +89,21 @@ fn detailed(name: &str) -> Vec<Part> {
         "connection_coarse_metrics" => CONNECTION_COARSE.iter().map(Part::Connections).collect(),
         "connection_metrics" => CONNECTIONS.iter().map(Part::Connections).collect(),
         "stream_consumer_metrics" => LAGS.iter().map(|(head, number)| Part::Streams(*head, *number)).collect(),
-        "log_metrics" => vec![Part::Node(node::log)],
-        "flow_metrics" => vec![Part::Node(node::flow)],
+        "log_metrics" => vec![Part::Own(node::log), Part::Node(node::message_memory)],
+        "flow_metrics" => vec![Part::Node(node::flow), Part::Own(node::turned_away)],
         _ => Vec::new(),
     }
 }
 
 const SEGMENTS: &[((&str, &str), StreamNumber)] = &[(("stream_segments", node::SEGMENTS), StreamNumber::Segments)];
 const LAGS: &[((&str, &str), StreamNumber)] = &[(("stream_consumer_max_offset_lag", node::LAG), StreamNumber::Lag)];
+
+const EXCHANGE_NAME: (&str, &str) = (
+    "exchange_name",
+    "Enumerates exchanges without any additional info. This value is cluster-wide. A cheaper alternative to `exchange_bindings`",
+);
+const EXCHANGE_BINDINGS: (&str, &str) =
+    ("exchange_bindings", "Number of bindings for an exchange. This value is cluster-wide.");
 
 /// Families whose queues `queue_info` describes.
 const WITH_QUEUE_INFO: [&str; 3] = ["queue_coarse_metrics", "queue_consumer_count", "queue_metrics"];
@@ -125,10 +137,12 @@ fn durations() -> Vec<Part> {
 fn everything(endpoint: Endpoint) -> Vec<Part> {
     let mut parts = vec![
         Part::Prefix(PREFIX),
-        Part::Node(node::churn),
-        Part::Node(node::coarse),
-        Part::Node(node::limits),
-        Part::Node(node::persister),
+        Part::Own(node::client_churn),
+        Part::Node(node::queue_churn),
+        Part::Own(node::coarse),
+        Part::Own(node::limits),
+        Part::Own(node::persister),
+        Part::Node(node::message_store),
         Part::Node(node::logins),
     ];
     for families in [QUEUE_COARSE, QUEUE_CONSUMERS, QUEUE_METRICS, QUEUE_DELIVERY, QUEUE_EXCHANGE] {
@@ -153,22 +167,14 @@ fn everything(endpoint: Endpoint) -> Vec<Part> {
     parts.extend(CHANNELS.iter().map(Part::Channels));
     parts.extend(CHANNEL_EXCHANGE.iter().chain(CHANNEL_QUEUE).map(Part::ChannelsInVhosts));
     parts.extend(CONNECTION_COARSE.iter().chain(CONNECTIONS).map(Part::Connections));
+    parts.extend([Part::Own(node::clients), Part::Node(node::totals), Part::Identity]);
     parts.extend(
-        [
-            node::totals,
-            node::info,
-            node::global_publishing,
-            node::global_consuming,
-            node::dead_letters,
-            node::message_sizes,
-            node::alarms,
-            node::cluster,
-            node::flow,
-            node::log,
-        ]
-        .map(Part::Node),
+        [node::global_publishing, node::global_consuming, node::dead_letters, node::message_sizes, node::flow]
+            .map(Part::Node),
     );
-    parts.extend([Part::Prefix(""), Part::Node(node::process), Part::Node(super::telemetry)]);
+    parts.extend([node::turned_away, node::alarms, node::cluster, node::log].map(Part::Own));
+    parts.push(Part::Node(node::message_memory));
+    parts.extend([Part::Prefix(""), Part::Own(node::process), Part::Node(super::telemetry)]);
     parts
 }
 
@@ -187,23 +193,57 @@ fn families_of(query: &Query) -> Vec<Part> {
     }
     parts.push(Part::Prefix(CLUSTER));
     parts.extend(names.iter().filter_map(|name| of_cluster(name)));
-    parts.extend([Part::Prefix(PREFIX), Part::Node(node::info)]);
+    parts.extend([Part::Prefix(PREFIX), Part::Identity]);
     parts.extend([Part::Prefix(""), Part::Node(super::telemetry)]);
     parts
+}
+
+fn parts_of(endpoint: Endpoint, query: &Query) -> Vec<Part> {
+    match endpoint {
+        Endpoint::Aggregated | Endpoint::PerObject => everything(endpoint),
+        Endpoint::Detailed => families_of(query),
+        Endpoint::MemoryBreakdown => {
+            vec![Part::Prefix(PREFIX), Part::Memory, Part::Identity, Part::Prefix(""), Part::Node(super::telemetry)]
+        }
+    }
+}
+
+/// All that a node shows which follows.
+pub(super) fn without_broker(own: &Own, endpoint: Endpoint, query: &Query) -> String {
+    let mut text = Text::default();
+    for part in parts_of(endpoint, query) {
+        write_own(part, (own, endpoint), || Memory::of_another(&own.facts), &mut text);
+    }
+    String::from_utf8_lossy(&text.bytes).into_owned()
+}
+
+/// Writes a part if it takes no broker.
+fn write_own(part: Part, (own, endpoint): (&Own, Endpoint), memory: impl FnOnce() -> Memory, text: &mut Text) {
+    match part {
+        Part::Prefix(prefix) => text.set_prefix(prefix),
+        Part::Own(write) => write(own, text),
+        Part::Identity => node::identity(own, endpoint, text),
+        Part::Memory => node::memory(&memory(), text),
+        Part::Node(_)
+        | Part::Queues(..)
+        | Part::QueueInfo
+        | Part::Streams(..)
+        | Part::Raft(_)
+        | Part::QueueDurations(..)
+        | Part::Exchanges(_)
+        | Part::ExchangeNames
+        | Part::ExchangeBindings
+        | Part::Connections(_)
+        | Part::Channels(_)
+        | Part::ChannelsInVhosts(_) => {}
+    }
 }
 
 impl Writer {
     /// Notes what there is to be told.
     pub(super) fn new(management: &Arc<Management>, endpoint: Endpoint, query: &Query) -> Result<Self, Failure> {
-        let (parts, chosen) = match endpoint {
-            Endpoint::Aggregated | Endpoint::PerObject => (everything(endpoint), Chosen::all()),
-            Endpoint::Detailed => (families_of(query), Chosen::read(query)?),
-            Endpoint::MemoryBreakdown => {
-                let telemetry = [Part::Prefix(""), Part::Node(super::telemetry)];
-                let parts = [Part::Prefix(PREFIX), Part::Node(node::memory), Part::Node(node::info)];
-                (parts.into_iter().chain(telemetry).collect(), Chosen::all())
-            }
-        };
+        let parts = parts_of(endpoint, query);
+        let chosen = if endpoint == Endpoint::Detailed { Chosen::read(query)? } else { Chosen::all() };
         let mut scrape = Scrape::new(management, endpoint);
         if endpoint != Endpoint::Aggregated {
             let any = |wanted: fn(&Part) -> bool| parts.iter().any(wanted);
@@ -273,12 +313,14 @@ fn write_streams(
 /// Writes a part from the object at this place on. Where to go on, unless it is done.
 fn write(part: Part, scrape: &Scrape, from: usize, text: &mut Text) -> Option<usize> {
     match part {
-        Part::Prefix(prefix) => text.set_prefix(prefix),
+        Part::Prefix(_) | Part::Own(_) | Part::Identity | Part::Memory => {
+            write_own(part, (&scrape.own, scrape.endpoint), || Memory::of(&scrape.management), text);
+        }
         Part::Node(write) => write(scrape, text),
         Part::Queues(family, [vhost, name]) => {
             let family = Of { family, summed: scrape.sums.queues };
             return family.write(scrape, &scrape.queues, from, text, |text, queue, value| {
-                let row = QueueRow { numbers: queue.statistics.numbers.snapshot(), now_ms: scrape.now_ms };
+                let row = QueueRow { numbers: queue.statistics.numbers.snapshot(), now_ms: scrape.own.now_ms };
                 if let Some(number) = value(&row) {
                     text.sample(&[(vhost, queue.vhost.as_str()), (name, queue.name.as_str())], number);
                 }
@@ -309,17 +351,11 @@ fn write(part: Part, scrape: &Scrape, from: usize, text: &mut Text) -> Option<us
             });
         }
         Part::ExchangeNames => {
-            let help = "Enumerates exchanges without any additional info. This value is cluster-wide. A cheaper \
-                        alternative to `exchange_bindings`";
-            let head = (("exchange_name", help), Gauge);
-            return each(head, &scrape.exchanges, from, text, |text, exchange| describe(text, exchange, 1));
+            return each((EXCHANGE_NAME, Gauge), &scrape.exchanges, from, text, |text, it| describe(text, it, 1));
         }
         Part::ExchangeBindings => {
-            let help = "Number of bindings for an exchange. This value is cluster-wide.";
-            let head = (("exchange_bindings", help), Gauge);
-            return each(head, &scrape.exchanges, from, text, |text, exchange| {
-                describe(text, exchange, exchange.bindings);
-            });
+            let head = (EXCHANGE_BINDINGS, Gauge);
+            return each(head, &scrape.exchanges, from, text, |text, it| describe(text, it, it.bindings));
         }
         Part::Connections(family) => {
             let family = Of { family, summed: scrape.sums.connections };

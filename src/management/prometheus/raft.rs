@@ -5,7 +5,7 @@
 //! same for each, and nobody has segments of its own.
 
 use crate::model::entity::Queue;
-use crate::model::statistics::{LogNumber, QuorumNumber, QuorumStatistics};
+use crate::model::statistics::{QuorumNumber, QuorumStatistics};
 
 use super::scrape::Scrape;
 use super::text::FamilyKind::{self, Counter, Gauge};
@@ -76,5 +76,5 @@ pub(super) fn of_all(scrape: &Scrape, text: &mut Text) {
 }
 
 fn commit_latency(scrape: &Scrape) -> f64 {
-    scrape.management.broker.log_statistics.get(LogNumber::LatestCommitMicros) as f64 / 1e6
+    scrape.own.facts.log.latest_commit_micros as f64 / 1e6
 }

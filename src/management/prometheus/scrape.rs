@@ -17,7 +17,7 @@ use crate::model::statistics::{
 use super::super::Management;
 use super::super::answer::Failure;
 use super::super::call::Query;
-use super::super::node::{ClusterNode, NodeFacts};
+use super::Own;
 use super::rows::{ChannelRow, ConnectionRow, ExchangeRow, QueueRow};
 
 /// Steps that a pattern may take to find out whether it matches a name: anybody may send patterns.
@@ -39,9 +39,7 @@ pub(super) struct Scrape {
     pub(super) management: Arc<Management>,
     pub(super) topology: Arc<Topology>,
     pub(super) endpoint: Endpoint,
-    pub(super) facts: NodeFacts,
-    pub(super) nodes: Vec<ClusterNode>,
-    pub(super) now_ms: u64,
+    pub(super) own: Own,
     pub(super) sums: Sums,
     /// By vhost and name; none when only sums are asked for. Likewise the others.
     pub(super) queues: Vec<Arc<Queue>>,
@@ -78,14 +76,12 @@ pub(super) struct Sums {
     pub(super) queue_count: u64,
     pub(super) exchanges: ExchangeRow,
     pub(super) channels: ChannelRow,
-    pub(super) channel_count: u64,
     /// Open channels that have published.
     pub(super) publishers: u64,
     /// Of the stream protocol.
     pub(super) stream_publishers: u64,
     pub(super) stream_readers: u64,
     pub(super) connections: ConnectionRow,
-    pub(super) connection_count: u64,
     /// Connections by state.
     pub(super) states: BTreeMap<&'static str, u64>,
     pub(super) without_credit: u64,
@@ -100,6 +96,14 @@ pub(super) struct Chosen {
 }
 
 impl Endpoint {
+    /// By what follows `/metrics/`; `per_object` is what nothing means.
+    pub(super) fn named(name: &str, per_object: bool) -> Option<Self> {
+        match name {
+            "" => Some(if per_object { Self::PerObject } else { Self::Aggregated }),
+            _ => [Self::PerObject, Self::Detailed, Self::MemoryBreakdown].into_iter().find(|it| it.name() == name),
+        }
+    }
+
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Aggregated => "aggregated",
@@ -147,12 +151,17 @@ impl Scrape {
         let now_ms = management.now().0;
         Self {
             sums: Sums::of(management, &topology, now_ms),
-            facts: management.node.facts(),
-            nodes: management.node.cluster(),
+            own: Own {
+                node_name: management.settings.node_name.clone(),
+                cluster_names: management.cluster_names(),
+                version: management.settings.version.clone(),
+                facts: management.node.facts(),
+                nodes: management.node.cluster(),
+                now_ms,
+            },
             management: Arc::clone(management),
             topology,
             endpoint,
-            now_ms,
             queues: Vec::new(),
             exchanges: Vec::new(),
             connections: Vec::new(),
@@ -240,19 +249,17 @@ impl Sums {
         of_queues.numbers[QueueNumber::HeadArrived as usize] = if head_arrived == u64::MAX { 0 } else { head_arrived };
         let registry = &management.broker.registry;
         let (channels, channel_count) = registry.channel_totals();
-        let (traffic, connection_count) = registry.traffic_totals();
+        let (traffic, _) = registry.traffic_totals();
         let mut sums = Self {
             queues: QueueRow { numbers: of_queues.numbers, now_ms },
             of_queues,
             queue_count,
             exchanges: ExchangeRow(exchanges),
             channels: ChannelRow(channels),
-            channel_count: channel_count as u64,
             publishers: 0,
             stream_publishers: 0,
             stream_readers: 0,
             connections: ConnectionRow { traffic, channels: channel_count as u64 },
-            connection_count: connection_count as u64,
             states: ConnectionState::ALL.iter().map(|state| (state.name(), 0)).collect(),
             without_credit: 0,
         };

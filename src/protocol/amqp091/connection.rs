@@ -14,6 +14,7 @@ use super::channel::{Channel, Kept, Pending, Phase, Turn, channel_close, no_meth
 use super::codec::{BODY, Decoded, Decoder, FRAME_END, Frame, FrameError, HEADER, HEARTBEAT, METHOD, Octets};
 use super::consumers::{Consumer, Consumers};
 use super::content::{PayloadMax, WholePublish};
+use super::read_ahead::Permit;
 use super::start::{self, ClientProperties, INITIAL_FRAME_MAX, Opening, Tuned};
 use super::unacked::Unacked;
 use super::{AmqpSettings, Output, Status, method};
@@ -32,8 +33,6 @@ use kept::keeps;
 const SILENCE_MS: u64 = 3_000;
 /// The longest wait for the client's close-ok.
 const CLOSE_TIMEOUT_MS: u64 = 30_000;
-/// Bytes kept for channels that wait, above which the socket is not read.
-const KEPT_MAX: usize = 1024 * 1024;
 
 /// Bytes that wait for the socket, above which it is not read and direct replies are dropped: a client that sends without
 /// reading would otherwise fill the memory with answers. Far above the credit of deliveries.
@@ -107,6 +106,7 @@ pub struct Connection {
     alarm: Option<Cow<'static, str>>,
     /// Publishes wait for the alarm to end, and what follows them on their channels; acknowledgements do not.
     blocked: bool,
+    permit: Option<Permit>,
     /// Channels that keep frames although they wait for no answer, in the order they began to: until the alarm ends, or
     /// there is credit.
     held_back: Vec<u16>,
@@ -145,6 +145,7 @@ impl Connection {
             delivered: 0,
             alarm: None,
             blocked: false,
+            permit: None,
             held_back: Vec::new(),
             deadline,
             heartbeats: Heartbeats::default(),
@@ -184,7 +185,7 @@ impl Connection {
     /// the end of an alarm.
     #[must_use]
     pub fn wants_input(&self) -> bool {
-        self.kept < KEPT_MAX
+        self.kept < self.kept_max()
             && self.output.len() < OUTPUT_MAX
             && !matches!(self.state, State::LoggingIn | State::OpeningVhost | State::Silent | State::Closed)
     }
@@ -373,6 +374,7 @@ impl Connection {
                 channel.kept.push_back(kept);
                 if blocked {
                     self.hold_back(number);
+                    self.ask_for_permit();
                 }
             }
             Phase::Open => self.with_channel(number, now, requests, |channel, turn| channel.frame(turn, frame)),
@@ -715,7 +717,12 @@ impl Connection {
                     self.fail_channel(consumer.channel, Exception::precondition_failed(text), (0, 0), now, requests);
                 }
             }
-            Event::Internal(_) | Event::Synced { .. } | Event::KnownByName | Event::Referred(_) | Event::Stream(_) => {}
+            Event::Internal(_)
+            | Event::Synced { .. }
+            | Event::KnownByName
+            | Event::Reads { .. }
+            | Event::Referred(_)
+            | Event::Stream(_) => {}
             Event::Blocked { reason } => self.alarm = Some(reason),
             Event::Unblocked => self.unblock(now, requests),
             Event::LoggedIn | Event::LoginRefused | Event::VhostOpened | Event::SecretUpdated => {
@@ -895,6 +902,7 @@ impl Connection {
 
     fn block(&mut self) {
         self.blocked = true;
+        self.ask_for_permit();
         self.record.facts.lock().state = ConnectionState::Blocked;
         if self.client.connection_blocked
             && let Some(reason) = &self.alarm
@@ -905,7 +913,7 @@ impl Connection {
     }
 
     fn unblock(&mut self, now: Timestamp, requests: &mut Vec<Request>) {
-        self.alarm = None;
+        (self.alarm, self.permit) = (None, None);
         if mem::take(&mut self.blocked) {
             self.record.facts.lock().state = ConnectionState::Running;
             if self.client.connection_blocked {

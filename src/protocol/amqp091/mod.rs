@@ -14,12 +14,14 @@ mod content;
 mod dispatch;
 mod front_end;
 mod method;
+mod read_ahead;
 mod start;
 #[cfg(test)]
 mod tests;
 mod unacked;
 
 pub use connection::Connection;
+pub use read_ahead::ReadAhead;
 pub use start::ClientProperties;
 
 use crate::model::front_end::Status;
@@ -48,4 +50,6 @@ pub struct AmqpSettings {
     pub default_prefetch: u16,
     /// Whether `basic.qos global=true` limits the channel; otherwise it is taken as global=false.
     pub global_qos: bool,
+    /// How far blocked connections are read.
+    pub read_ahead: ReadAhead,
 }

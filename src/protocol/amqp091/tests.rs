@@ -6,7 +6,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use super::{AmqpSettings, Connection};
+use super::{AmqpSettings, Connection, ReadAhead};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Request};
 
@@ -24,6 +24,7 @@ fn settings() -> AmqpSettings {
         consumers_per_channel_max: 0,
         default_prefetch: 0,
         global_qos: true,
+        read_ahead: ReadAhead::default(),
     }
 }
 

@@ -869,6 +869,7 @@ impl Connection {
             }
             Event::LoggedIn
             | Event::KnownByName
+            | Event::Reads { .. }
             | Event::Deliver { .. }
             | Event::Confirm { .. }
             | Event::Routed { .. }

@@ -93,6 +93,11 @@ impl Backlog {
         freed
     }
 
+    /// Bytes of memory of each hot block that may be in the head window.
+    pub(in crate::queue) fn head_blocks(&self) -> impl Iterator<Item = u64> {
+        self.blocks.iter().take(WINDOW_BLOCKS).filter_map(Block::hot).map(HotBlock::memory)
+    }
+
     /// Has a block end at this index, so that what is before can turn cold without what is behind. Of a queue that fills slowly the
     /// last block would stay until it is full, and a thousand such queues have more than the watermark.
     pub(in crate::queue) fn split_behind(&mut self, index: u64) {
@@ -354,6 +359,11 @@ fn warm(
 }
 
 impl HotBlock {
+    /// Bytes that its messages take.
+    pub(in crate::queue) fn memory(&self) -> u64 {
+        self.weight.memory
+    }
+
     pub(in crate::queue) fn is_of_stubs(&self) -> bool {
         self.entries().next().is_some_and(|(_, entry)| entry.message.is_stub())
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::super::backlog::{Requested, Window};
+use super::super::ready::ForHead;
 use super::super::unacked::Hold;
 use super::super::{ColdChunk, Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
 use super::Fifo;
@@ -142,6 +143,19 @@ impl Fifo {
         freed
     }
 
+    /// Bytes of memory in blocks of at least `block_min` bytes that [`Self::page_out`] leaves for consumers.
+    #[must_use]
+    pub fn head_memory(&self, block_min: u64) -> u64 {
+        self.ready.head_memory(block_min)
+    }
+
+    /// Gives those back too, unless a consumer could take them, or more is being read: that may be of no use without them.
+    pub fn page_out_head(&mut self, block_min: u64) {
+        if !self.consumers.is_waiting() && !self.ready.is_loading() {
+            self.ready.page_out_blocks(block_min, self.flushed);
+        }
+    }
+
     /// Whether messages were given back, and nobody is left to take them or to give back more.
     #[inline]
     #[must_use]
@@ -220,7 +234,26 @@ impl Fifo {
         self.end_delays(now, effects);
         self.send_letters(now, effects);
         self.trim(now, effects);
+        self.consumers.reconsider();
         self.checkout(now, gate, effects);
+    }
+
+    /// Has the head read if a consumer may get it. One connection can consume from thousands of queues, and take one message at a time.
+    #[cold]
+    pub(super) fn load_head(&mut self, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
+        if !self.ready.is_head_loading() {
+            self.loads_for = self.consumers.pick_for_load(gate);
+        }
+        if self.consumers.is_waiting() {
+            self.head_needed = ForHead::Needed;
+            self.ready.request_head(effects);
+        }
+    }
+
+    /// The consumer that waits for the loads of the last command, if one does.
+    #[must_use]
+    pub fn loads_for(&self) -> Option<ConsumerId> {
+        self.loads_for
     }
 
     /// Asks for the messages that are needed and not in memory.

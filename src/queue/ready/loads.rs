@@ -5,6 +5,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use std::mem;
 
 use super::super::backlog::{Entry, HotBlock, NEVER, Requested, Totals, Window};
+use super::super::cold::ColdState;
 use super::super::limits::ExpiryRule;
 use super::super::record::{ColdChunk, IndexRange, Loaded, Reach, Records};
 use super::{Lane, Ready, recovered};
@@ -50,6 +51,20 @@ impl Ready {
             }
     }
 
+    /// Whether blocks are being read.
+    pub(in crate::queue) fn is_loading(&self) -> bool {
+        !self.loads.under_way.is_empty()
+    }
+
+    /// Whether a head that is not in memory is on its way.
+    pub(in crate::queue) fn is_head_loading(&self) -> bool {
+        if self.returned_head().is_some() {
+            return !self.loads.stubs.is_empty();
+        }
+        let front = self.highest().and_then(|number| self.lanes[usize::from(number)].backlog.cold_front());
+        front.is_some_and(|block| block.state == ColdState::Loading)
+    }
+
     /// Whether the message that is missed least is not in memory.
     pub(in crate::queue) fn is_least_cold(&self) -> bool {
         self.lowest().is_some_and(|number| self.lanes[usize::from(number)].backlog.cold_front().is_some())
@@ -80,11 +95,26 @@ impl Ready {
     /// Turns blocks cold, those farthest from being delivered first, until that many bytes are freed. Only blocks whose
     /// messages all have records up to `flushed`, and none in the head window. The bytes freed.
     pub(in crate::queue) fn page_out(&mut self, window: Window, bytes_max: u64, flushed: u64) -> u64 {
+        self.cool(window, bytes_max, self.is_in_log(flushed))
+    }
+
+    /// The same with all that take at least so many bytes, wherever they are.
+    pub(in crate::queue) fn page_out_blocks(&mut self, block_min: u64, flushed: u64) {
+        let is_in_log = self.is_in_log(flushed);
+        self.cool(Window::none(Reach::Head), u64::MAX, |block| block.memory() >= block_min && is_in_log(block));
+    }
+
+    /// Bytes of such blocks in the head window.
+    pub(in crate::queue) fn head_memory(&self, block_min: u64) -> u64 {
+        self.lanes.iter().flat_map(|lane| lane.backlog.head_blocks()).filter(|bytes| *bytes >= block_min).sum()
+    }
+
+    fn is_in_log(&self, flushed: u64) -> impl Fn(&HotBlock) -> bool + Copy + use<> {
         let durability = self.durability;
-        self.cool(window, bytes_max, |block| {
+        move |block| {
             block.last().is_some_and(|last| last <= flushed)
                 && (block.recorded || block.entries().all(|(_, entry)| durability.logs(&entry.message)))
-        })
+        }
     }
 
     fn cool(&mut self, window: Window, bytes_max: u64, may: impl Fn(&HotBlock) -> bool + Copy) -> u64 {

@@ -48,6 +48,7 @@ impl Stream {
             StreamOrder::Regroup { consumer } => {
                 self.readers.place_of(consumer).into_iter().for_each(|place| self.regroup(place, now));
             }
+            StreamOrder::Holds { consumer, count } => _ = self.held.insert(consumer, count),
             StreamOrder::Unsubscribe { consumer } => self.cancel(consumer, now),
             StreamOrder::Credit { consumer, credit } => {
                 let Some(place) = self.readers.place_of(consumer) else { return 0 };
@@ -226,7 +227,7 @@ impl Stream {
 
     /// Where a client of the stream protocol begins. Beyond the end is the end for these, which pass over messages themselves.
     fn place_of_client(&self, spec: OffsetSpec, now: Timestamp) -> Place {
-        let is_beyond = matches!(spec, OffsetSpec::At(offset) if offset > self.end);
+        let is_beyond = matches!(spec, OffsetSpec::At(offset) if offset > self.end && !self.is_replica);
         self.place_of(if is_beyond { OffsetSpec::Next } else { spec }, now)
     }
 

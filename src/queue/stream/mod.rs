@@ -136,6 +136,8 @@ pub struct RecoveredStream {
     pub tracked: Vec<Tracked>,
     /// The number of the next of those entries.
     pub next_tracked: u64,
+    /// It is a replica that is only read: the stream may have gone on elsewhere.
+    pub is_replica: bool,
 }
 
 /// See the module's documentation.
@@ -147,6 +149,8 @@ pub struct Stream {
     first: u64,
     /// The offset behind the last chunk.
     end: u64,
+    /// Readers that want what lies behind that wait there: see [`RecoveredStream::is_replica`].
+    is_replica: bool,
     /// What came since then, with the bytes that it counts for: each becomes a chunk.
     arrived: VecDeque<(Content, u64)>,
     /// Messages in there.
@@ -201,12 +205,13 @@ impl Stream {
     #[must_use]
     pub fn recovered(name: QueueName, options: Arc<QueueOptions>, found: RecoveredStream) -> Self {
         let segments = Segments::recovered(&found, &options);
-        let RecoveredStream { next, first, written, last_chunk, held, tracked, next_tracked, .. } = found;
+        let RecoveredStream { next, first, written, last_chunk, held, tracked, next_tracked, is_replica, .. } = found;
         Self {
             name,
             options,
             first,
             end: next,
+            is_replica,
             arrived: VecDeque::new(),
             arrived_count: 0,
             arrived_memory: 0,
@@ -275,7 +280,10 @@ impl Stream {
     /// Drops what is too old or too much. The first offset that is left, if it is another one than before: what the log has up to
     /// this end is not needed any more.
     pub fn drop_old(&mut self, now: Timestamp) -> Option<u64> {
-        if let Some(first) = self.segments.drop_old(now, &self.options) {
+        // A replica may have a policy that is not in force, and its readers would pass over what the stream still has.
+        if !self.is_replica
+            && let Some(first) = self.segments.drop_old(now, &self.options)
+        {
             self.first = first;
             self.has_dropped = true;
             while self.recent.front().is_some_and(|chunk| chunk.end() <= first) {
@@ -424,7 +432,7 @@ impl Stream {
             Sought::With(offset) if offset >= self.end => Some(self.end),
             Sought::With(offset) if offset <= self.first => Some(self.first),
             Sought::With(offset) => self.find(offset).map(|chunk| chunk.first()),
-            Sought::Since(time) if time > self.written => Some(self.end),
+            Sought::Since(time) if time > self.written => (!self.is_replica).then_some(self.end),
             Sought::Since(time) => {
                 let is_later = self.recent.front().is_some_and(|oldest| oldest.time() < time);
                 (is_later || self.recent_first() == self.first).then(|| self.since_in_recent(time))
@@ -646,7 +654,7 @@ impl Stream {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
         let answers = groups::next_deadline(&self.readers);
-        self.segments.next_deadline(&self.options).into_iter().chain(answers).min()
+        self.segments.next_deadline(&self.options).filter(|_| !self.is_replica).into_iter().chain(answers).min()
     }
 
     /// Messages that it has.
@@ -672,6 +680,12 @@ impl Stream {
     /// Such consumers, in order of registration.
     pub fn views(&self, is_such: impl Fn(ConsumerId) -> bool) -> Vec<ConsumerView> {
         self.consumers().filter(|reader| is_such(reader.id)).map(|reader| reader.view(self.offsets())).collect()
+    }
+
+    /// Whether it takes nothing: see [`RecoveredStream::is_replica`].
+    #[must_use]
+    pub fn is_replica(&self) -> bool {
+        self.is_replica
     }
 
     /// Consumers that are to come back.

@@ -20,6 +20,29 @@ fn counts(routing: &RoutingTable, exchange: &str) -> Vec<usize> {
 }
 
 #[test]
+fn local_random_picks_among_the_queues_of_the_publishers_node_and_those_of_all() {
+    let picked = |routing: &RoutingTable, node| {
+        let facts = |at: u64| Facts { random: at.wrapping_mul(0x9e37_79b9_7f4a_7c15), node, ..Facts::default() };
+        let mut ids: Vec<u64> = (0..200).flat_map(|at| routed(routing, "x-local-random", &[""], &facts(at))).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    };
+    let mut routing = all_kinds();
+    for (queue, home) in [("q0", 9), ("q1", 7), ("q2", 0), ("q3", 9)] {
+        routing.set_home(&queue.into(), home);
+        let binding = to_queue("x-local-random", queue, "");
+        assert!(routing.bind(&binding) && !routing.bind(&binding));
+    }
+    assert_eq!([0, 7, 8, 9].map(|node| picked(&routing, node)), [&[0, 1, 2, 3][..], &[1, 2], &[2], &[0, 2, 3]]);
+    for queue in ["q2", "q3"] {
+        let binding = to_queue("x-local-random", queue, "");
+        assert!(routing.unbind(&binding) && !routing.unbind(&binding));
+    }
+    assert_eq!([0, 7, 8, 9].map(|node| picked(&routing, node)), [&[0, 1][..], &[1], &[], &[0]]);
+}
+
+#[test]
 fn consistent_hash_follows_the_weights() {
     let mut routing = all_kinds();
     for (queue, weight) in [("q0", "10"), ("q1", "20"), ("q2", "70")] {

@@ -3,6 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,12 +11,14 @@ use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
+use crate::broker::NO_LEADER;
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, Timestamp};
+use crate::model::names::UserName;
 use crate::model::narrow::narrow;
 use crate::model::output::Output;
 use crate::model::request::{Event, Request};
-use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
+use crate::model::statistics::{ChurnNumber, ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
 use crate::queue::stream::{chunks_for, messages_for};
 use crate::relay::{Leading, PULSE_MS, RemoteSession};
 
@@ -24,16 +27,21 @@ use super::super::advertising;
 use super::super::clock::Clock;
 use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
+use super::super::send_timeout::SendTimeout;
 use super::super::stream::Stream;
 use super::Cluster;
 use super::clients::{Ending, Era, Outage, PATIENCE, REPORTING, find, report, within};
-use super::hello::{Guest, PULSES, RELAYED_STREAMS, STEPS_DOWN};
+use super::hello::{Guest, PULSES, RELAYED_STREAMS, STANDS_IN, STEPS_DOWN};
+use super::insistence::Source;
 use super::large::Room;
 use super::readers::Readers;
 use super::relayed::Relayed;
 
 /// How often a client waits so long again for a node that leads and has not let it in: that may have much to read first.
 const RENEWALS: u8 = 5;
+/// How often in a row one comes back to the same leader, on links of which none lasts so long: it may be its own request that breaks them.
+const RETURNS: u8 = 5;
+const LASTING_MS: u64 = 3 * SILENCE_MS;
 /// How long one waits for close-ok, once nothing more of it crosses; and how long its last words may take when it is gone.
 const CLOSING: Duration = Duration::from_secs(30);
 /// Listings show what a connection does after this time.
@@ -54,7 +62,7 @@ const LEAVING: Duration = Duration::from_secs(2);
 const BACKLOG_MAX: usize = 16 << 20;
 /// What the log says of connections has one name, on lone nodes and in clusters.
 const TARGET: &str = "warren::server::connection";
-const NOBODY: &str = "no node of the cluster leads";
+const EARLIER: &str = "another node leads, which is of an earlier release";
 const BROKEN: &str = "the connection between this node and the one that leads was broken";
 
 /// Looks for a way to the node that leads.
@@ -70,10 +78,13 @@ struct Client<P> {
     session: RemoteSession,
     readers: Readers,
     room: Room,
+    send_timeout: SendTimeout,
     record: Arc<ConnectionRecord>,
     place: Place,
     /// To the node that leads.
     link: Option<Stream>,
+    /// Or to the stand-in of this one.
+    is_with_stand_in: bool,
     /// That node sends pulses on it.
     has_pulses: bool,
     /// When the link counts as broken unless something comes; none while it is not read.
@@ -90,6 +101,10 @@ struct Client<P> {
     /// The client is not kept waiting longer.
     patience: Option<Instant>,
     renewals_left: u8,
+    returns_left: u8,
+    linked_at: Timestamp,
+    /// It was told that it is closed. No broker hears again what it had asked for: that may be long after its client has done without.
+    has_given_up: bool,
     news: Option<Instant>,
     /// None are told before.
     news_allowed: Instant,
@@ -145,11 +160,12 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         return;
     };
     let (clock, id) = (cluster.clock, cluster.clients.numbers().next());
-    let record = Arc::new(ConnectionRecord::default());
-    *record.facts.lock() = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&client.1.link, clock.now()) };
+    let facts = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&client.1.link, clock.now()) };
+    let record = Arc::new(ConnectionRecord::new(facts, &Arc::default(), &cluster.clients.churn, &Arc::default()));
     let protocol = P::begin(&cluster, &client, id, seed, &record);
     let Opened { stream, link, .. } = client.1;
     let guest = Guest {
+        connected_at: Some(clock.now()),
         seed: seed.rotate_left(32),
         sends_receipts: true,
         advertised: (P::PROTOCOL == Protocol::Stream).then(|| advertising::here(&cluster.observer.streams, &link)),
@@ -160,12 +176,16 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         guest,
         stream,
         protocol,
-        session: RemoteSession::new(id).sharing(&cluster.clients.kept).with_record(&record),
+        session: RemoteSession::new(id)
+            .sharing(&cluster.clients.kept, Arc::clone(&cluster.clients.bodies))
+            .with_record(&record),
         readers: Readers::new(&cluster),
         room: Room::new(&cluster.clients.large),
+        send_timeout: SendTimeout::new(cluster.clients.send_timeout),
         record,
         place,
         link: None,
+        is_with_stand_in: false,
         has_pulses: false,
         link_deadline: None,
         finding: None,
@@ -175,6 +195,9 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         term: 0,
         patience: Some(Instant::now() + PATIENCE),
         renewals_left: RENEWALS,
+        returns_left: RETURNS,
+        linked_at: clock.now(),
+        has_given_up: false,
         news: None,
         news_allowed: Instant::now(),
         timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
@@ -192,6 +215,7 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
 impl<P: Relayed> Client<P> {
     async fn live(mut self: Box<Self>, id: ConnectionId) {
         self.cluster.clients.enter(id);
+        self.cluster.clients.churn.add_shared(ChurnNumber::ConnectionsCreated, 1);
         let mut ending = self.cluster.clients.ending.subscribe();
         let outcome = self.run(&mut ending).await;
         self.session.tell_news();
@@ -200,6 +224,8 @@ impl<P: Relayed> Client<P> {
         // Before it is waited for: writing may find that the link has ended, which is counted once.
         let link = self.link.take();
         self.cluster.clients.leave(id, link.is_some());
+        self.record.close_all_channels();
+        self.cluster.clients.churn.add_shared(ChurnNumber::ConnectionsClosed, 1);
         let (peer, name) = (self.guest.peer, self.protocol.connection_name().unwrap_or_default());
         let user = self.session.user().map_or("", |user| user.as_str());
         match (self.protocol.take_reason(), &outcome) {
@@ -213,7 +239,10 @@ impl<P: Relayed> Client<P> {
                 tracing::debug!(target: TARGET, connection = id.0, %peer, user, name, "connection closed")
             }
         }
-        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
+        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, protocol, room, .. } =
+            *self;
+        // Others may wait for that, and the rest can take half a minute.
+        drop((protocol, room));
         let closed = async move {
             match (outcome, end_of_input) {
                 (Ok(()), false) => stream.close().await,
@@ -299,6 +328,7 @@ impl<P: Relayed> Client<P> {
             }
             if self.place.is_waiting() && self.session.is_logged_in() {
                 self.place.log_in();
+                self.leave_if_shunned();
             }
         }
     }
@@ -406,16 +436,20 @@ impl<P: Relayed> Client<P> {
     fn write(&mut self) -> io::Result<()> {
         let before = self.protocol.output().len();
         if before == 0 {
+            self.send_timeout.note_drained();
             return self.stream.flush();
         }
         self.note_news();
-        let outcome = self.stream.send(self.protocol.output());
+        let outcome = self.send_timeout.send(&mut self.stream, self.protocol.output(), self.clock);
         let left = self.protocol.output().len();
         self.protocol.note_written(before - left);
         self.record.traffic.add(TrafficNumber::Sent, (before - left) as u64);
         self.record.traffic.add(TrafficNumber::SentCount, 1);
         self.record.traffic.set(TrafficNumber::Pending, left as u64);
-        unless_blocked(outcome)
+        unless_blocked(outcome)?;
+        // Not by what the leader says of alarms: that waits behind what the client does not read.
+        let is_memory_short = || self.cluster.clients.is_memory_short.load(Ordering::Relaxed);
+        self.send_timeout.note_write((before, left), || self.clock.now(), is_memory_short)
     }
 
     fn write_to_link(&mut self) {
@@ -439,7 +473,7 @@ impl<P: Relayed> Client<P> {
     /// How many bytes had arrived.
     fn read(&mut self) -> io::Result<usize> {
         let now = self.clock.now();
-        with_read_buffer(|buffer| match self.stream.try_read(buffer) {
+        with_read_buffer(self.protocol.is_alarmed(), |buffer| match self.stream.try_read(buffer) {
             Ok(0) => {
                 self.end_of_input = true;
                 Ok(0)
@@ -460,7 +494,7 @@ impl<P: Relayed> Client<P> {
     fn read_from_link(&mut self) -> usize {
         let now = self.clock.now();
         let Some(link) = &mut self.link else { return 0 };
-        let mut is_open = with_read_buffer(|buffer| {
+        let mut is_open = with_read_buffer(false, |buffer| {
             // Bytes that have come, and those of them that are in the buffer.
             let read = match link {
                 Stream::Pipe(pipe) => pipe.take().map(|pieces| {
@@ -485,6 +519,7 @@ impl<P: Relayed> Client<P> {
         }
         match is_open {
             None => self.break_off(),
+            Some(_) if self.session.is_turned_away() => self.break_off(),
             Some(0) => {}
             Some(_) => self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS)),
         }
@@ -496,6 +531,10 @@ impl<P: Relayed> Client<P> {
         self.part();
         let Era::Of(leader) = self.era else { return };
         let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
+        if self.session.is_detached() {
+            self.finding = Some(Box::pin(find(cluster, leader, guest)));
+            return;
+        }
         self.is_broken_off = true;
         self.finding = Some(Box::pin(async move {
             tokio::time::sleep(REPORTING).await;
@@ -509,20 +548,25 @@ impl<P: Relayed> Client<P> {
             return;
         }
         let now = self.clock.now();
+        if now > self.linked_at.plus(LASTING_MS) {
+            self.returns_left = RETURNS;
+        }
         self.work(now);
         self.session.part(&mut self.events);
         self.work(now);
         let claim = self.session.claim(self.term, self.protocol.deliveries());
         self.cluster.clients.part(ConnectionId(self.guest.connection), claim);
-        self.guest.resumes = true;
+        (self.guest.resumes, self.guest.has_left, self.is_with_stand_in) = (true, self.session.is_detached(), false);
         self.patience = Some(Instant::now() + PATIENCE);
     }
 
     fn heed(&mut self, outage: &Outage) {
         match outage {
             Outage::CutOff => self.part_for_good(),
+            Outage::StandIn if self.is_with_stand_in => self.leave_if_shunned(),
+            Outage::StandIn => _ = self.turn_to_stand_in(),
             Outage::Lost(by, clients) => {
-                let is_linked = self.link.is_some() && matches!(self.era, Era::Of(leader) if leader.process == *by);
+                let is_linked = self.is_with_leader() && matches!(self.era, Era::Of(leader) if leader.process == *by);
                 if is_linked && clients.contains(&ConnectionId(self.guest.connection)) {
                     self.break_off();
                 }
@@ -530,9 +574,53 @@ impl<P: Relayed> Client<P> {
         }
     }
 
+    fn is_with_leader(&self) -> bool {
+        self.link.is_some() && !self.is_with_stand_in
+    }
+
+    /// Has a client that waits for a leader served by the stand-in, if there is one and that will do. Whether it is so.
+    fn turn_to_stand_in(&mut self) -> bool {
+        let is_waiting = self.link.is_none() && !self.has_given_up && self.cluster.leader().is_none();
+        if !is_waiting || !self.session.needs_no_leader(self.protocol.deliveries()) {
+            return false;
+        }
+        let Some(link) = self.cluster.stand_in.admit(&self.guest) else { return false };
+        (self.finding, self.patience, self.renewals_left) = (None, None, RENEWALS);
+        (self.is_with_stand_in, self.is_broken_off, self.has_pulses) = (true, false, false);
+        // Its claim stays that of the last leader's term.
+        self.cluster.clients.link(ConnectionId(self.guest.connection));
+        self.meet(link, Leading::Nobody);
+        true
+    }
+
+    fn source(&self) -> Source {
+        (self.guest.peer.ip(), self.session.user().cloned())
+    }
+
+    /// No node has come to lead in time for what a stand-in has turned away, if there is such a thing.
+    fn pass_refusal_on(&mut self) {
+        let Some((event, text)) = self.session.refusal() else { return };
+        self.events.push(event);
+        let (source, began) = (self.source(), self.record.facts.lock().connected_at);
+        if self.cluster.stand_in.insistence.lock().note(&source, text, began, self.clock.now()) {
+            let (peer, user) = (source.0, source.1.as_ref().map(UserName::as_str));
+            tracing::warn!(%peer, user, "a client comes back for what needs a leader: it is kept out for 30 s, so that it tries another node");
+            self.cluster.clients.outage.send_replace(Outage::StandIn);
+        }
+    }
+
+    /// Unless it reads: clients of the stream protocol ask on a connection that does nothing else where they are to go.
+    fn leave_if_shunned(&mut self) {
+        let is_idle = self.is_with_stand_in && !self.session.reads();
+        if is_idle && self.cluster.stand_in.insistence.lock().shuns(&self.source(), self.clock.now()) {
+            self.events
+                .push(Event::ForceClose { text: format!("{NO_LEADER} that this one reaches: try another node") });
+        }
+    }
+
     /// The client has waited long enough for the node that led. One that looks for a node has its own patience.
     fn part_for_good(&mut self) {
-        if self.link.is_some() || self.is_broken_off {
+        if self.is_with_leader() || self.is_broken_off {
             self.part();
             (self.patience, self.renewals_left) = (Some(Instant::now()), 0);
             self.tick();
@@ -543,8 +631,7 @@ impl<P: Relayed> Client<P> {
     fn begin(&mut self, era: Era) {
         match era {
             Era::Between => {
-                // What the old one said last is true.
-                while self.read_from_link() > 0 {}
+                self.hear_last_words();
                 self.part();
                 self.finding = None;
                 self.patience = Some(Instant::now() + PATIENCE);
@@ -560,9 +647,24 @@ impl<P: Relayed> Client<P> {
             }
         }
         (self.era, self.is_broken_off) = (era, false);
+        self.turn_to_stand_in();
+    }
+
+    /// What the node that led has said last is true. What finds no room is as if that had not said it any more.
+    fn hear_last_words(&mut self) {
+        loop {
+            let incoming = self.session.incoming().filter(|_| !matches!(self.link, Some(Stream::Pipe(_))));
+            if !self.room.admits_at_once(incoming, self.protocol.output().len()) || self.read_from_link() == 0 {
+                return;
+            }
+            self.work(self.clock.now());
+        }
     }
 
     fn go_on_with(&mut self, mut stream: Stream) {
+        if self.is_broken_off && self.return_to_leader() {
+            return;
+        }
         (self.finding, self.patience, self.renewals_left) = (None, None, RENEWALS);
         if std::mem::take(&mut self.is_broken_off) {
             // That node would not know which publishes it has had already.
@@ -572,18 +674,36 @@ impl<P: Relayed> Client<P> {
         if let Some(text) = self.why_not_there().map(str::to_owned) {
             self.give_up();
             // A connection counts there from its first byte, and so its end does. If that is lost, the client is waited for in vain.
-            let _ = stream.try_write_vectored(&[io::IoSlice::new(&[0])]);
+            let _ = stream.send(&mut RemoteSession::last_words());
             return self.events.push(Event::ForceClose { text });
         }
-        self.link = Some(stream);
         self.has_pulses =
             matches!(self.era, Era::Of(leader) if self.cluster.links.speaking(PULSES).contains(&leader.node));
         self.term = self.cluster.clients.link(ConnectionId(self.guest.connection));
-        self.session.set_leading(match self.era {
+        let leading = match self.era {
             Era::Of(leader) if leader.process == self.cluster.process => Leading::ThisNode,
             Era::Of(leader) if self.cluster.links.is_before(leader.node, STEPS_DOWN) => Leading::EarlierRelease,
             Era::Of(_) | Era::Between => Leading::Other,
-        });
+        };
+        self.meet(stream, leading);
+    }
+
+    /// The link has broken, and the same broker leads. A client that has nothing with that one looks for another link; whether it does.
+    fn return_to_leader(&mut self) -> bool {
+        let Era::Of(leader) = self.era else { return false };
+        let may = self.returns_left > 0 && !self.has_given_up && !self.cluster.links.is_before(leader.node, STANDS_IN);
+        if !may || !self.session.needs_no_leader(self.protocol.deliveries()) {
+            return false;
+        }
+        self.session.detach();
+        (self.is_broken_off, self.guest.has_left, self.returns_left) = (false, true, self.returns_left - 1);
+        self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.guest.clone())));
+        true
+    }
+
+    fn meet(&mut self, link: Stream, leading: Leading) {
+        (self.link, self.linked_at) = (Some(link), self.clock.now());
+        self.session.set_leading(leading, self.protocol.deliveries());
         self.session.meet(self.clock.now(), &mut self.events);
         self.session.tell_news();
         // Once its channels are there.
@@ -592,18 +712,24 @@ impl<P: Relayed> Client<P> {
 
     /// Why the client cannot go on with the node that leads now.
     fn why_not_there(&self) -> Option<&'static str> {
+        let is_before = |version| matches!(self.era, Era::Of(it) if self.cluster.links.is_before(it.node, version));
+        if self.has_given_up {
+            return Some(NO_LEADER);
+        }
+        if self.session.is_detached() {
+            return is_before(STANDS_IN).then_some(EARLIER);
+        }
         let has_something = self.protocol.deliveries().next().is_some() || self.session.has_settled();
         if self.guest.resumes && !self.is_known && (has_something || self.session.may_own_queues()) {
             // All of it is back in its queues, or deleted: what the client says of it would mean nothing.
             return Some("another node leads, which had begun before it knew what this connection has");
         }
-        let is_earlier =
-            matches!(self.era, Era::Of(leader) if self.cluster.links.is_before(leader.node, RELAYED_STREAMS));
-        (P::PROTOCOL == Protocol::Stream && is_earlier).then_some("another node leads, which is of an earlier release")
+        (P::PROTOCOL == Protocol::Stream && is_before(RELAYED_STREAMS)).then_some(EARLIER)
     }
 
     /// The client has to connect again: what it had is not its own any more.
     fn give_up(&mut self) {
+        self.has_given_up = true;
         if self.link.is_none() {
             self.cluster.clients.enter(ConnectionId(self.guest.connection));
         }
@@ -641,12 +767,13 @@ impl<P: Relayed> Client<P> {
         let is_over = self.patience.is_some_and(|patience| patience <= instant);
         if is_over && self.renewals_left > 0 && self.is_about_to_be_let_in() {
             (self.patience, self.renewals_left) = (Some(instant + PATIENCE), self.renewals_left - 1);
-        } else if is_over {
+        } else if is_over && !self.turn_to_stand_in() {
             self.patience = None;
             self.is_unheard |= self.protocol.is_ending();
             self.give_up();
             let is_led = self.cluster.leader().is_some();
-            let text = if self.is_broken_off && is_led { BROKEN } else { NOBODY };
+            let text = if self.is_broken_off && is_led { BROKEN } else { NO_LEADER };
+            self.pass_refusal_on();
             self.events.push(Event::ForceClose { text: text.to_owned() });
         }
         if self.protocol.deadline().is_some_and(|deadline| deadline <= now) {
@@ -671,9 +798,10 @@ impl<P: Relayed> Client<P> {
         if is_heard && self.stream.has_input() {
             return Ok(Wake::Client);
         }
-        // What comes through a pipe is in memory already.
-        let incoming = self.session.incoming().filter(|_| !matches!(self.link, Some(Stream::Pipe(_))));
         let waiting = self.protocol.output().len();
+        // What comes through a pipe is in memory already, and what is not read is to take no room from others.
+        let needs_room = !matches!(self.link, Some(Stream::Pipe(_))) && waiting < OUTPUT_MAX;
+        let incoming = self.session.incoming().filter(|_| needs_room);
         let has_room = self.room.admits(incoming, waiting) && waiting < OUTPUT_MAX;
         if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
@@ -681,8 +809,9 @@ impl<P: Relayed> Client<P> {
         self.link_deadline = (has_room && self.has_pulses && self.link.is_some())
             .then(|| self.link_deadline.unwrap_or_else(|| self.clock.now().plus(SILENCE_MS)));
         let deadline =
-            self.protocol.deadline().into_iter().chain(self.link_deadline).map(|deadline| self.clock.instant(deadline));
+            self.protocol.deadline().into_iter().chain(self.link_deadline).chain(self.send_timeout.deadline());
         let deadline = deadline
+            .map(|deadline| self.clock.instant(deadline))
             .chain(self.news)
             .chain(self.patience)
             .chain(self.farewell.as_ref().map(|it| it.silent_at))

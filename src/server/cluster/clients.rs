@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -16,11 +17,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 
+use crate::broker::SharedBodies;
 use crate::config::Config;
 use crate::model::claim::{Claim, Claims};
 use crate::model::ids::{ConnectionId, ConnectionNumbers};
+use crate::model::statistics::ChurnStatistics;
 use crate::raft::View;
-use crate::relay::KeptPool;
+use crate::relay::{Bodies, KeptPool};
 
 use super::super::pipe::Pipe;
 use super::super::settings;
@@ -80,6 +83,8 @@ pub(super) enum Outage {
     CutOff,
     /// Those of these clients to that process, by its word.
     Lost(u64, Arc<BTreeSet<ConnectionId>>),
+    /// No more than before. But a stand-in has begun for clients that have none, or shuns some.
+    StandIn,
 }
 
 /// See the module's documentation.
@@ -98,7 +103,13 @@ pub(super) struct Clients {
     opening: Semaphore,
     /// Bytes of deliveries that are reported as sent together.
     pub(super) credit_worth: usize,
+    pub(super) send_timeout: Option<Duration>,
+    /// Here or where the broker is, as of the last reports: what a client does not read waits in both places.
+    pub(super) is_memory_short: AtomicBool,
+    /// Of their connections and channels, whichever brokers they have had.
+    pub(super) churn: Arc<ChurnStatistics>,
     pub(super) large: Budget,
+    pub(super) bodies: Arc<dyn Bodies>,
 }
 
 #[derive(Default)]
@@ -125,7 +136,11 @@ impl Clients {
             kept: KeptPool::default(),
             opening: Semaphore::new(OPENING_MAX),
             credit_worth: settings::credit_worth(config),
+            send_timeout: config.memory.send_timeout,
+            is_memory_short: AtomicBool::new(false),
+            churn: Arc::default(),
             large: Budget::new(settings::watermark(config)),
+            bodies: Arc::new(SharedBodies::default()),
         }
     }
 

@@ -264,6 +264,10 @@ fn read_note(data_dir: &Path, name: &str) -> Result<BTreeMap<String, String>, Lo
 /// Removes what a node has whose last process was told to join others or to be reset. Whether it was the latter, which lasts until
 /// [`end_reset`]. The order goes last: a crash leaves it for the next start.
 pub(super) fn give_up_as_ordered(data_dir: &Path) -> Result<bool, LogError> {
+    if [JOIN, RESET].iter().any(|order| data_dir.join(order).exists()) {
+        // It is of other queues from now on. What is left of it is forgotten within a minute.
+        let _ = std::fs::remove_dir_all(data_dir.join(super::super::charts::FOLDER));
+    }
     if data_dir.join(JOIN).exists() {
         let renamed =
             remove_all(data_dir).and_then(|()| std::fs::rename(data_dir.join(JOIN), data_dir.join(REMEMBERED)));

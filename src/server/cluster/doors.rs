@@ -22,7 +22,7 @@ use super::super::http::{Caller, Socket, WRITE_TIMEOUT};
 use super::super::opening::{Link, Opened};
 use super::super::patience::Impatient;
 use super::hello::{Guest, Purpose, RELAYED_STREAMS};
-use super::{Cluster, House, client, leaderless, links, number_of, observer, passage};
+use super::{Cluster, House, client, leaderless, links, number_of, passage};
 
 /// How long a request waits until somebody leads.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -43,6 +43,9 @@ impl Cluster {
         client: (Timestamp, Opened),
         place: Place,
     ) {
+        if self.keeps_clients_out() {
+            return tracing::debug!(peer = %client.1.link.peer, "connection refused: this node reaches no majority");
+        }
         let is_led_by_earlier = || self.leader().is_some_and(|leader| self.links.is_before(leader.0, RELAYED_STREAMS));
         drop(match protocol {
             Protocol::Amqp091 => tokio::spawn(client::serve::<Amqp>(self, client, place)),
@@ -73,7 +76,7 @@ impl Cluster {
             return house.answer(caller, None, scope);
         }
         if matches!(scope, Scope::Metrics) {
-            return observer::serve_metrics(&self, caller).await;
+            return self.serve_metrics(caller).await;
         }
         let guest = |(peer, local)| Guest::new(&Link { peer, local, tls: None }, self.clients.numbers().next());
         let purpose = if caller.addresses.is_some() { Purpose::Http } else { Purpose::Local };

@@ -105,7 +105,7 @@ impl Cluster {
     /// Writes what has come, or waits a moment for room.
     async fn write(&self, upkeep: &Upkeep) -> Result<(), LogError> {
         let was_short = self.is_unwritable.load(Ordering::Relaxed);
-        let is_short = match self.journal.follow() {
+        let is_short = match wal_writer::timed(&self.log, || self.journal.follow()) {
             Ok(_) => false,
             Err(CommitError::Failed(error)) => return Err(error),
             // Mostly a flush is under way.

@@ -38,7 +38,7 @@ impl Cluster {
             self.is_forced.store(false, Ordering::Relaxed);
         }
         loop {
-            sleep(PAUSE).await;
+            self.clock.next_multiple(PAUSE).await;
             if self.leader().is_some() && data::is_force_boot_wanted(&self.data_dir) {
                 data::cancel_force_boot(&self.data_dir, MOST);
             }

@@ -5,7 +5,8 @@
 //! frame: length u32, kind u8, so many bytes
 //! ```
 //!
-//! Frames of the kind `PART` are the beginning of the next one of the kind `GROUPS`.
+//! Frames of the kind `PART` are the beginning of the next one of the kind `GROUPS`. Those of the kind `SAMPLES` cross only when nothing else
+//! waits, and belong together up to one that is shorter than a part.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -14,12 +15,15 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
+use super::meter::Counter;
+
 pub(super) const BEAT: u8 = 0;
 pub(super) const GROUPS: u8 = 1;
 pub(super) const REPORT: u8 = 2;
 /// Its first four bytes say how many follow it in later frames.
 const PART: u8 = 3;
 pub(super) const LOST: u8 = 4;
+pub(super) const SAMPLES: u8 = 5;
 /// Bytes of a part: a twentieth of a second at 10 Mbit/s.
 const PART_BYTES: usize = 64 * 1024;
 /// Frames of each sort that wait for a connection. What is more is lost, and sent again later.
@@ -36,17 +40,24 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Outgoing {
     frames: mpsc::Sender<Vec<Bytes>>,
     ahead: mpsc::Sender<(u8, Vec<u8>)>,
+    samples: mpsc::Sender<Bytes>,
 }
 
 /// The other end of that.
 pub(super) struct Waiting {
     frames: mpsc::Receiver<Vec<Bytes>>,
     ahead: mpsc::Receiver<(u8, Vec<u8>)>,
+    samples: mpsc::Receiver<Bytes>,
+    written: Counter,
 }
 
-pub(super) fn queue() -> (Outgoing, Waiting) {
-    let (frames, ahead) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
-    (Outgoing { frames: frames.0, ahead: ahead.0 }, Waiting { frames: frames.1, ahead: ahead.1 })
+/// `written` counts the bytes of frames, without their fronts.
+pub(super) fn queue(written: Counter) -> (Outgoing, Waiting) {
+    let (frames, ahead, samples) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    (
+        Outgoing { frames: frames.0, ahead: ahead.0, samples: samples.0 },
+        Waiting { frames: frames.1, ahead: ahead.1, samples: samples.1, written },
+    )
 }
 
 impl Outgoing {
@@ -58,6 +69,15 @@ impl Outgoing {
     /// Sends what is said again and again, or loses it.
     pub(super) fn send_ahead(&self, kind: u8, body: Vec<u8>) {
         let _ = self.ahead.try_send((kind, body));
+    }
+
+    /// Sends all of a round of samples, or loses it: if the one before still waits, or it has more parts than may wait.
+    pub(super) fn send_samples(&self, samples: &Bytes) {
+        if self.samples.capacity() == WAITING_MAX && samples.len() < WAITING_MAX * PART_BYTES {
+            for begin in (0..=samples.len()).step_by(PART_BYTES) {
+                let _ = self.samples.try_send(samples.slice(begin..samples.len().min(begin + PART_BYTES)));
+            }
+        }
     }
 }
 
@@ -73,7 +93,7 @@ impl Waiting {
     }
 
     pub(super) fn clear(&mut self) {
-        while self.frames.try_recv().is_ok() || self.ahead.try_recv().is_ok() {}
+        while self.frames.try_recv().is_ok() || self.ahead.try_recv().is_ok() || self.samples.try_recv().is_ok() {}
     }
 
     /// Writes all that comes, until the node is forgotten. Nodes of earlier releases take no parts.
@@ -81,11 +101,12 @@ impl Waiting {
         loop {
             tokio::select! {
                 biased;
-                Some((kind, body)) = self.ahead.recv() => write_whole(stream, kind, &body).await?,
+                Some((kind, body)) = self.ahead.recv() => self.write_whole(stream, kind, &body).await?,
                 pieces = self.frames.recv() => {
                     let Some(pieces) = pieces else { return Ok(()) };
                     self.write_parts(stream, &pieces, if in_parts { PART_BYTES } else { usize::MAX }).await?;
                 }
+                Some(part) = self.samples.recv() => self.write_whole(stream, SAMPLES, &part).await?,
             }
             stream.flush().await?;
         }
@@ -103,7 +124,7 @@ impl Waiting {
             while !piece.is_empty() {
                 if of_part == 0 {
                     while let Ok((kind, body)) = self.ahead.try_recv() {
-                        write_whole(stream, kind, &body).await?;
+                        self.write_whole(stream, kind, &body).await?;
                     }
                     of_part = left.min(part_bytes);
                     left -= of_part;
@@ -116,16 +137,17 @@ impl Waiting {
                 }
                 let (now, later) = piece.split_at(of_part.min(piece.len()));
                 stream.write_all(now).await?;
+                self.written.add(now.len());
                 (of_part, piece) = (of_part - now.len(), later);
             }
         }
         Ok(())
     }
-}
 
-async fn write_whole(stream: &mut (impl AsyncWrite + Unpin), kind: u8, body: &[u8]) -> io::Result<()> {
-    stream.write_all(&front(kind, body.len())).await?;
-    stream.write_all(body).await
+    async fn write_whole(&self, stream: &mut (impl AsyncWrite + Unpin), kind: u8, body: &[u8]) -> io::Result<()> {
+        stream.write_all(&front(kind, body.len())).await?;
+        stream.write_all(body).await.map(|()| self.written.add(body.len()))
+    }
 }
 
 /// One that does not fit is refused by whoever reads it.
@@ -143,11 +165,14 @@ pub(super) struct Incoming<S> {
     stream: S,
     /// Of the next frame of groups.
     parts: BytesMut,
+    samples: BytesMut,
+    read: Counter,
 }
 
 impl<S: AsyncRead + Unpin> Incoming<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, parts: BytesMut::new() }
+    /// `read` counts as the other node does.
+    pub(super) fn new(stream: S, read: Counter) -> Self {
+        Self { stream, parts: BytesMut::new(), samples: BytesMut::new(), read }
     }
 
     /// The kind of the next whole frame, and its bytes.
@@ -161,8 +186,17 @@ impl<S: AsyncRead + Unpin> Incoming<S> {
                 append(&mut self.stream, &mut self.parts, length, left).await?;
                 continue;
             }
-            let mut body = if kind == GROUPS { std::mem::take(&mut self.parts) } else { BytesMut::new() };
+            let mut body = match kind {
+                SAMPLES if length == PART_BYTES => {
+                    append(&mut self.stream, &mut self.samples, length, 0).await?;
+                    continue;
+                }
+                SAMPLES => std::mem::take(&mut self.samples),
+                GROUPS => std::mem::take(&mut self.parts),
+                _ => BytesMut::new(),
+            };
             append(&mut self.stream, &mut body, length, 0).await?;
+            self.read.add(body.len());
             return Ok((kind, body.freeze()));
         }
     }
@@ -203,19 +237,40 @@ mod tests {
 
     /// Kinds and bytes as they arrive, when a beat is sent once the first of two frames is under way.
     async fn arriving(pieces: &[Bytes], in_parts: bool) -> Vec<(u8, Bytes)> {
-        let ((outgoing, mut waiting), (mut near, far)) = (queue(), tokio::io::duplex(1000));
+        let ((outgoing, mut waiting), (mut near, far)) = (queue(Counter::default()), tokio::io::duplex(1000));
         outgoing.send(pieces.to_vec());
         outgoing.send(vec!["next".into()]);
         let reading = async move {
             tokio::task::yield_now().await;
             outgoing.send_ahead(BEAT, b"beat".to_vec());
-            let (mut incoming, mut frames) = (Incoming::new(far), Vec::new());
+            let (mut incoming, mut frames) = (Incoming::new(far, Counter::default()), Vec::new());
             while frames.len() < 3 {
                 frames.push(incoming.next().await.unwrap());
             }
             frames
         };
         tokio::join!(waiting.write_to(&mut near, in_parts), reading).1
+    }
+
+    #[tokio::test]
+    async fn samples_come_whole_or_not_at_all_and_behind_all_else() {
+        let most = WAITING_MAX * PART_BYTES - 1;
+        for length in [1, PART_BYTES, 2 * PART_BYTES + 1, most] {
+            let ((outgoing, mut waiting), (mut near, far)) = (queue(Counter::default()), tokio::io::duplex(PART_BYTES));
+            let samples = Bytes::from(vec![7; length]);
+            for samples in [&vec![0; most + 1].into(), &samples, &"too soon".into()] {
+                outgoing.send_samples(samples);
+            }
+            outgoing.send(vec!["first".into()]);
+            let reading = async move {
+                let mut incoming = Incoming::new(far, Counter::default());
+                assert_eq!(incoming.next().await.unwrap(), (GROUPS, "first".into()));
+                assert!(incoming.next().await.unwrap() == (SAMPLES, samples));
+                outgoing.send_samples(&"next".into());
+                assert_eq!(incoming.next().await.unwrap(), (SAMPLES, "next".into()));
+            };
+            tokio::join!(waiting.write_to(&mut near, true), reading).0.unwrap();
+        }
     }
 
     #[tokio::test]
@@ -232,7 +287,10 @@ mod tests {
     async fn parts_count_towards_the_longest_frame() {
         let part = [&front(PART, 5)[..], &length(FRAME_MAX), b"x"].concat();
         for bytes in [part.as_slice(), &front(PART, 3)] {
-            assert_eq!(Incoming::new(bytes).next().await.unwrap_err().kind(), ErrorKind::InvalidData);
+            assert_eq!(
+                Incoming::new(bytes, Counter::default()).next().await.unwrap_err().kind(),
+                ErrorKind::InvalidData
+            );
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Relay;
-use crate::model::ids::ConnectionId;
+use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::stream::Address;
 use crate::model::tls::TlsFacts;
 use crate::raft::History;
@@ -25,7 +25,7 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 pub(super) const OLDEST: u32 = 2;
-const NEWEST: u32 = 10;
+const NEWEST: u32 = 11;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -40,6 +40,8 @@ pub(super) const RELAYED_STREAMS: u32 = 8;
 pub(super) const OFFERS: u32 = 9;
 /// From this one on a node that is deposed goes on in its process, with its clients, and may lead again.
 pub(super) const STEPS_DOWN: u32 = 10;
+/// From this one on a node that leads takes clients that a stand-in has served, also those that it had itself before.
+pub(super) const STANDS_IN: u32 = 11;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -115,6 +117,9 @@ pub(in crate::server) struct Guest {
     pub(in crate::server) tls: Option<TlsFacts>,
     /// The number of the connection.
     pub(in crate::server) connection: u64,
+    /// When it came, by the clock of its node.
+    #[serde(default)]
+    pub(in crate::server) connected_at: Option<Timestamp>,
     /// What chance is to be for it, whoever leads.
     pub(in crate::server) seed: u64,
     /// It goes on after another node has led.
@@ -137,6 +142,9 @@ pub(in crate::server) struct Guest {
     /// It is not to be let in: its node only says that its link is lost. Nodes of earlier releases take that for an attempt in vain.
     #[serde(default)]
     pub(in crate::server) is_lost: bool,
+    /// It comes from a stand-in, or needed no leader when its link broke: what this broker may still have of it from the time before is over.
+    #[serde(default)]
+    pub(in crate::server) has_left: bool,
 }
 
 impl Guest {
@@ -147,6 +155,7 @@ impl Guest {
             local: link.local,
             tls: link.tls.as_deref().cloned(),
             connection: connection.0,
+            connected_at: None,
             seed: 0,
             resumes: false,
             has_replica: false,
@@ -155,6 +164,7 @@ impl Guest {
             leader: None,
             term: None,
             is_lost: false,
+            has_left: false,
         }
     }
 

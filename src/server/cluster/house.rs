@@ -44,7 +44,7 @@ impl House {
 
     /// Ends what a client has that its node does not speak for any more.
     pub(super) fn forget(&self, client: ConnectionId, why: &str) {
-        self.shared.broker.registry.get(client).iter().for_each(|connection| connection.close(why));
+        self.shared.broker.registry.get(client).iter().for_each(|connection| connection.give_up(why));
     }
 
     /// Has the requests of a connection answered; for the node that it has asked, if that is another one.
@@ -71,8 +71,14 @@ impl House {
             (Purpose::Relay, Some(guest)) => {
                 let (place, is_own) = (enter(&cluster.guest_places), process == cluster.process);
                 if place.is_some() || is_own {
-                    let guests = cluster.guests.clone();
-                    let guest = (guest, (!is_own).then_some(named), move |id| guests.enter(id, process));
+                    let (guests, has_left) = (cluster.guests.clone(), guest.has_left);
+                    let enter = move |id| {
+                        if has_left {
+                            guests.release(id, process);
+                        }
+                        Some(guests.enter(id, process))
+                    };
+                    let guest = (guest, (!is_own).then_some(named), enter);
                     self.shared.tasks.spawn(Box::pin(connection::converse(shared, guest, stream, place)));
                 }
             }

@@ -1,10 +1,14 @@
 //! Large messages on their way to clients of this node. The node that leads has each once for all who get it; here it is once for each
 //! connection, until that client has read it. So they share a budget, and what has no room stays with the other node.
+//!
+//! Those of a medium size are once for each connection only until all of them has come: see [`crate::broker::SharedBodies`]. They take turns for that, which no
+//! client can hold up.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::model::narrow::narrow;
@@ -12,6 +16,9 @@ use crate::relay::Incoming;
 
 /// Bytes of a frame that needs room, and what room is counted in.
 const LARGE: usize = 1 << 20;
+/// Bytes of a frame that needs a turn, and how many of those come at once at most.
+const MEDIUM: usize = 128 * 1024;
+const TURNS_MAX: u32 = 64;
 /// They have so small a part of the watermark: while one comes it takes a multiple of its size.
 const WATERMARK_SHARE: u64 = 8;
 /// How long a client may keep room that others wait for: as long as RabbitMQ waits for one that does not read, and more for each MiB.
@@ -23,6 +30,7 @@ const PATIENCE_EACH: Duration = Duration::from_secs(1);
 pub(super) struct Budget {
     left: Arc<Semaphore>,
     all: u32,
+    turns: Arc<Semaphore>,
     /// Has a receiver for each connection that waits for room.
     waiters: watch::Sender<()>,
 }
@@ -31,23 +39,39 @@ impl Budget {
     /// Of a node with this watermark, in bytes. One message alone may be larger.
     pub(super) fn new(watermark: u64) -> Self {
         let all = u32::try_from(watermark / WATERMARK_SHARE / LARGE as u64).unwrap_or(u32::MAX).clamp(1, 1 << 24);
-        Self { left: Arc::new(Semaphore::new(all as usize)), all, waiters: watch::Sender::default() }
+        let [left, turns] = [all, all.min(TURNS_MAX)].map(|count| Arc::new(Semaphore::new(count as usize)));
+        Self { left, all, turns, waiters: watch::Sender::default() }
+    }
+
+    /// What a frame of so many bytes takes of it.
+    fn count(&self, length: usize) -> u32 {
+        u32::try_from(length.div_ceil(LARGE)).unwrap_or(u32::MAX).min(self.all)
     }
 }
 
+/// Of a connection for which a frame of medium size comes.
+enum Turn {
+    /// It keeps its place in the line, whatever else the connection does meanwhile.
+    Awaited(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send + Sync>>),
+    Had {
+        _permit: OwnedSemaphorePermit,
+    },
+}
+
 /// The room of one connection: for one frame at a time.
-#[derive(Debug)]
 pub(super) struct Room {
     budget: Budget,
     /// With the number of its frame.
     taken: Option<(u64, OwnedSemaphorePermit)>,
+    /// Likewise.
+    turn: Option<(u64, Turn)>,
     /// When it is looked whether the client keeps others waiting.
     due: Option<Instant>,
 }
 
 impl Room {
     pub(super) fn new(budget: &Budget) -> Self {
-        Self { budget: budget.clone(), taken: None, due: None }
+        Self { budget: budget.clone(), taken: None, turn: None, due: None }
     }
 
     /// Whether more may be read of what comes, while so many bytes wait for the client. Gives back what is not needed any more.
@@ -60,8 +84,37 @@ impl Room {
             PATIENCE + PATIENCE_EACH * narrow(taken.num_permits(), "it was asked for so")
         };
         self.due = unread.map(|(_, taken)| self.due.unwrap_or_else(|| Instant::now() + patience(taken)));
-        incoming.is_none_or(|incoming| incoming.length < LARGE)
-            || self.taken.as_ref().is_some_and(|(number, _)| is_taken(*number))
+        self.turn.take_if(|(number, _)| !is_taken(*number));
+        match incoming {
+            Some(Incoming { length: LARGE.., .. }) => self.taken.as_ref().is_some_and(|(number, _)| is_taken(*number)),
+            Some(Incoming { length: MEDIUM.., number }) => self.has_turn(number),
+            Some(_) | None => true,
+        }
+    }
+
+    /// The same for a link that is about to be given up, and is read without a pause: there is no waiting for room, and no need for a turn.
+    pub(super) fn admits_at_once(&mut self, incoming: Option<Incoming>, waiting: usize) -> bool {
+        if self.admits(incoming, waiting) {
+            return true;
+        }
+        let Some(Incoming { number, length: length @ LARGE.. }) = incoming else { return true };
+        let Ok(mut room) = Arc::clone(&self.budget.left).try_acquire_many_owned(self.budget.count(length)) else {
+            return false;
+        };
+        // The client has no time to read what came before.
+        self.taken.take().into_iter().for_each(|(_, before)| room.merge(before));
+        self.taken = Some((number, room));
+        true
+    }
+
+    /// Or waits for one from now on.
+    fn has_turn(&mut self, number: u64) -> bool {
+        let turns = &self.budget.turns;
+        let (_, turn) = self.turn.get_or_insert_with(|| match Arc::clone(turns).try_acquire_owned() {
+            Ok(permit) => (number, Turn::Had { _permit: permit }),
+            Err(_) => (number, Turn::Awaited(Box::pin(Arc::clone(turns).acquire_owned()))),
+        });
+        matches!(turn, Turn::Had { .. })
     }
 
     /// When [`Self::is_overdue`] is to be asked.
@@ -78,11 +131,16 @@ impl Room {
 
     /// Returns when there is room for a frame that was not admitted; never while the one before it waits for the client.
     pub(super) async fn take(&mut self, incoming: Option<Incoming>) {
+        if let Some((_, turn)) = &mut self.turn
+            && let Turn::Awaited(awaited) = turn
+        {
+            *turn = Turn::Had { _permit: awaited.await.expect("it is never closed") };
+            return;
+        }
         let wanted = incoming.filter(|incoming| incoming.length >= LARGE && self.taken.is_none());
         let Some(Incoming { number, length }) = wanted else { return std::future::pending().await };
-        let count = u32::try_from(length.div_ceil(LARGE)).unwrap_or(u32::MAX).min(self.budget.all);
         let _waits = self.budget.waiters.subscribe();
-        let taken = Arc::clone(&self.budget.left).acquire_many_owned(count).await;
+        let taken = Arc::clone(&self.budget.left).acquire_many_owned(self.budget.count(length)).await;
         self.taken = Some((number, taken.expect("it is never closed")));
     }
 }
@@ -105,5 +163,36 @@ mod tests {
             is_overdue = async { is_overdue() } => assert!(is_overdue),
         }
         assert!(!is_overdue(), "the other one is gone");
+    }
+
+    #[test]
+    fn the_last_words_of_a_leader_are_read_as_far_as_there_is_room() {
+        let budget = Budget::new(2 * WATERMARK_SHARE * LARGE as u64);
+        let frame = |number, length| Some(Incoming { number, length });
+        let (mut first, mut second) = (Room::new(&budget), Room::new(&budget));
+        assert!(first.admits_at_once(frame(1, LARGE), 0) && first.admits_at_once(frame(2, LARGE), LARGE));
+        assert!(second.admits_at_once(frame(1, MEDIUM), 0) && !second.admits_at_once(frame(2, LARGE), 0));
+    }
+
+    async fn is_admitted(room: &mut Room, incoming: Option<Incoming>) -> bool {
+        if !room.admits(incoming, 0) {
+            tokio::select! {
+                biased;
+                () = room.take(incoming) => {}
+                () = async {} => {}
+            }
+        }
+        room.admits(incoming, 0)
+    }
+
+    #[tokio::test]
+    async fn medium_frames_come_in_turns_whether_or_not_their_clients_read() {
+        let (budget, frame) = (Budget::new(0), |number| Some(Incoming { number, length: MEDIUM }));
+        let [mut first, mut second, mut third] = [(); 3].map(|()| Room::new(&budget));
+        assert!(is_admitted(&mut first, frame(1)).await);
+        assert!(!is_admitted(&mut second, frame(1)).await && !is_admitted(&mut third, frame(1)).await);
+        assert!(!is_admitted(&mut second, frame(1)).await);
+        assert!(!first.admits(frame(2), MEDIUM), "its next one comes behind those of the others");
+        assert!(!is_admitted(&mut third, frame(1)).await && is_admitted(&mut second, frame(1)).await);
     }
 }

@@ -52,7 +52,7 @@ impl Api {
         }
     }
 
-    async fn management(&self, cluster: &Arc<Cluster>) -> Result<Arc<Management>, String> {
+    pub(super) async fn management(&self, cluster: &Arc<Cluster>) -> Result<Arc<Management>, String> {
         // One at a time: strangers can ask, and making it costs as much as the definitions are long.
         let mut made = self.0.lock().await;
         let (position, now_ms) = (cluster.log.group(ALL).as_ref().map(position), cluster.now_ms());
@@ -84,7 +84,10 @@ fn make(cluster: &Arc<Cluster>) -> Result<Arc<Management>, ServerError> {
     let node = Waiting { cluster: Arc::clone(cluster) };
     let asked = Arc::clone(cluster);
     let leaderless = Some(Leaderless { why: Box::new(move || asked.why_nobody_leads()), recalled });
-    Ok(Arc::new(Management { leaderless, ..management::make(broker, &config, Arc::new(node), History::new(0)) }))
+    Ok(Arc::new(Management {
+        leaderless,
+        ..management::make(broker, &config, Arc::new(node), Arc::new(History::new(0)))
+    }))
 }
 
 /// Answers one request.

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::net::sockopt;
 use socket2::SockRef;
@@ -25,7 +26,7 @@ use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
-use crate::management::NodeReport;
+use crate::management::{LinkFacts, NodeReport};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
 use crate::raft::{Frame, Past};
@@ -33,8 +34,9 @@ use crate::raft::{Frame, Past};
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
 use super::detector::LEADS;
-use super::frames::{self, BEAT, GROUPS, Incoming, LOST, Outgoing, REPORT, Waiting};
+use super::frames::{self, BEAT, GROUPS, Incoming, LOST, Outgoing, REPORT, SAMPLES, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
+use super::meter::{Counter, Meter};
 use super::strangers::Strangers;
 use super::{Cluster, excerpts, joining, number_of, orders};
 
@@ -84,8 +86,8 @@ struct Link {
     name: String,
     /// Where it was reached last, or says that it is reached, and where the configuration says it is: they are tried in turn.
     addresses: Vec<String>,
-    /// Where its connection goes to, while there is one.
-    reached: Option<SocketAddr>,
+    /// Where its connection comes from and goes to, while there is one.
+    reached: Option<(SocketAddr, SocketAddr)>,
     /// That the last connection went to.
     process: u64,
     /// That connection ends when this is dropped.
@@ -93,6 +95,8 @@ struct Link {
     /// The newest that both speak; 0 until it has said that.
     version: u32,
     outgoing: Outgoing,
+    sent: Meter,
+    received: Meter,
 }
 
 impl Links {
@@ -107,7 +111,8 @@ impl Links {
             }
             return None;
         }
-        let (outgoing, waiting) = frames::queue();
+        let sent = Meter::default();
+        let (outgoing, waiting) = frames::queue(sent.counter());
         let link = Link {
             name: name.to_owned(),
             addresses: vec![address.to_owned()],
@@ -116,6 +121,8 @@ impl Links {
             kept: None,
             version: 0,
             outgoing,
+            sent,
+            received: Meter::default(),
         };
         links.insert(number_of(name), link);
         Some(waiting)
@@ -160,7 +167,7 @@ impl Links {
     fn address_of(&self, node: u16, attempt: usize) -> Option<String> {
         let links = self.0.lock();
         let Link { reached, addresses, .. } = links.get(&node)?;
-        let all: Vec<String> = reached.iter().map(SocketAddr::to_string).chain(addresses.iter().cloned()).collect();
+        let all: Vec<String> = reached.iter().map(|(_, to)| to.to_string()).chain(addresses.iter().cloned()).collect();
         all.get(attempt % all.len().max(1)).cloned()
     }
 
@@ -169,10 +176,34 @@ impl Links {
         self.0.lock().get(&node).is_some_and(|link| link.reached.is_some() && link.process != process)
     }
 
-    fn note_reached(&self, node: u16, address: Option<SocketAddr>) {
+    fn note_reached(&self, node: u16, ends: Option<(SocketAddr, SocketAddr)>) {
         if let Some(link) = self.0.lock().get_mut(&node) {
-            link.reached = address;
+            link.reached = ends;
         }
+    }
+
+    /// What counts the bytes that come from a node.
+    fn counter_of(&self, node: u16) -> Counter {
+        self.0.lock().get(&node).map(|link| link.received.counter()).unwrap_or_default()
+    }
+
+    pub(super) fn read_meters(&self, now_ms: u64) {
+        for Link { sent, received, .. } in self.0.lock().values_mut() {
+            sent.read(now_ms);
+            received.read(now_ms);
+        }
+    }
+
+    /// Of those among `nodes` that are reached, by name.
+    pub(super) fn facts(&self, nodes: &[u16]) -> Vec<LinkFacts> {
+        let facts = |Link { name, reached, sent, received, .. }: &Link| {
+            let ((local, peer), name) = ((*reached)?, format!("rabbit@{name}"));
+            Some(LinkFacts { name, local, peer, sent: sent.flow(), received: received.flow() })
+        };
+        let links = self.0.lock();
+        let mut all: Vec<LinkFacts> = nodes.iter().filter_map(|node| facts(links.get(node)?)).collect();
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        all
     }
 
     /// A connection to a process of a node begins. What waits was for one that is not there any more. The receiver tells
@@ -219,6 +250,12 @@ impl Links {
         }
     }
 
+    pub(super) fn send_samples(&self, node: u16, samples: &Bytes) {
+        if let Some(link) = self.0.lock().get(&node) {
+            link.outgoing.send_samples(samples);
+        }
+    }
+
     fn put(&self, node: u16, kind: u8, body: Vec<u8>) {
         if let Some(link) = self.0.lock().get(&node) {
             link.outgoing.send_ahead(kind, body);
@@ -247,13 +284,11 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
             // The other one is most likely the last process of this very node.
             Err(_) if second_since.is_some_and(|since| since.elapsed() < A_MOMENT) => attempt += 1,
             Ok((stream, reply)) => {
-                cluster.links.note_reached(node, stream.get_ref().0.peer_addr().ok());
+                let socket = stream.get_ref().0;
+                cluster.links.note_reached(node, socket.local_addr().ok().zip(socket.peer_addr().ok()));
                 // Beats never fill the socket, and the system would try them for a quarter of an hour, ever more rarely.
-                let _ = sockopt::set_tcp_user_timeout(
-                    stream.get_ref().0,
-                    narrow(WRITE_TIMEOUT.as_millis(), "it is seconds"),
-                );
-                let _ = SockRef::from(stream.get_ref().0).set_tcp_notsent_lowat(UNSENT_MAX);
+                let _ = sockopt::set_tcp_user_timeout(socket, narrow(WRITE_TIMEOUT.as_millis(), "it is seconds"));
+                let _ = SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX);
                 let mut stream = BufWriter::with_capacity(BUFFER, Impatient::new(stream, WRITE_TIMEOUT));
                 told.clear();
                 reply.others.iter().for_each(|(name, address)| cluster.hear_of(name, address));
@@ -458,7 +493,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     let serial = cluster.guests.connected(node, other.process);
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
-    let mut incoming = Incoming::new(BufReader::with_capacity(BUFFER, stream));
+    let mut incoming = Incoming::new(BufReader::with_capacity(BUFFER, stream), cluster.links.counter_of(node));
     let (mut is_closed, mut astray) = (false, 0);
     let (mut by_now, mut heeded) = (other.clone(), None);
     while let Ok((kind, body)) =
@@ -493,6 +528,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                     break;
                 }
             }
+            SAMPLES => cluster.hear_samples(node, body),
             kind => tracing::debug!(kind, "a frame of a later version"),
         }
     }
@@ -573,7 +609,7 @@ mod tests {
         let (links, node) = (Links::default(), number_of("b"));
         links.add("b", "b:25672");
         let tried = || [0, 1, 2].map(|attempt| links.address_of(node, attempt).unwrap());
-        links.note_reached(node, "[::1]:7".parse().ok());
+        links.note_reached(node, "[::1]:9".parse().ok().zip("[::1]:7".parse().ok()));
         assert_eq!(tried(), ["[::1]:7", "b:25672", "[::1]:7"]);
         links.note_reached(node, None);
         assert_eq!(tried(), ["b:25672"; 3]);

@@ -25,12 +25,15 @@ mod frames;
 mod guests;
 mod hello;
 mod house;
+mod insistence;
 mod joining;
 mod keys;
 mod large;
 mod leaderless;
 mod links;
 mod membership;
+mod meter;
+mod metrics;
 mod observer;
 mod offers;
 mod orders;
@@ -38,13 +41,16 @@ mod passage;
 mod readers;
 mod relayed;
 mod relief;
+mod samples;
 mod space;
 mod stall;
+mod stand_in;
 mod strangers;
 mod upkeep;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -59,7 +65,7 @@ use crate::broker::{Journal, Letter};
 use crate::config::{Config, Listening};
 use crate::disk::Disk;
 use crate::log::{self, Copies, Log, LogError};
-use crate::management::{ClusterNode, NodeReport, Part};
+use crate::management::{ClusterNode, Listener, NodeReport, Part};
 use crate::model::claim::{Claims, Digest};
 use crate::model::ids::{ConnectionId, ConnectionNumbers};
 use crate::model::tls::ServerCertificate;
@@ -92,7 +98,7 @@ const REPORT_BEATS: u64 = 10;
 /// Beats between two attempts to write a damaged file anew.
 const REPAIR_BEATS: u64 = 300;
 /// How often the node that leads looks at how all are.
-const OVERSIGHT: Duration = Duration::from_millis(200);
+const OVERSIGHT: Duration = Duration::from_millis(250);
 /// Beats without a node that leads after which that is told.
 const LEADERLESS_BEATS: u64 = 50;
 /// Beats without a node that leads, and without most voters, after which requests wait for none.
@@ -143,6 +149,7 @@ pub(super) struct Cluster {
     guest_places: Arc<Admission>,
     caller_places: Arc<Admission>,
     reading: readers::Reading,
+    samples: samples::Samples,
     /// What clients of all nodes have, until this node leads.
     claims: Mutex<BTreeMap<u16, Arc<Claims>>>,
     /// What was left of that when this node began to lead.
@@ -154,10 +161,13 @@ pub(super) struct Cluster {
     has_led: AtomicBool,
     observer: Observer,
     api: leaderless::Api,
+    stand_in: stand_in::StandIn,
     /// For a while none has led, and too few voters are there for one to come: requests do not wait for it.
     is_minority: AtomicBool,
     /// What the others have said of themselves, and how many entries they lacked then.
     reports: Mutex<BTreeMap<u16, (NodeReport, u64)>>,
+    /// The name of the cluster and the one that stays, as this node has heard them last.
+    names: watch::Sender<Option<(String, String)>>,
     /// Held from a look at this node until the others are told, so that an older look does not undo a newer one.
     reporting: Mutex<()>,
     /// Likewise from a look at their alarms until those are in force here.
@@ -214,22 +224,21 @@ impl Cluster {
         runtime: &Handle,
     ) -> Result<Option<Arc<Self>>, ServerError> {
         let (name, data_dir) = (&config.node.name, &config.node.data_dir);
-        let is_reset = data::give_up_as_ordered(data_dir).map_err(|error| failed_log(config, error))?;
+        let failed = |error| failed_log(config, error);
+        let is_reset = data::give_up_as_ordered(data_dir).map_err(failed)?;
         let Some(address) = discovery::own_address(&observer.as_read()).await else {
-            let ended = if is_reset { data::end_reset(data_dir) } else { Ok(()) };
-            return ended.map(|()| None).map_err(|error| failed_log(config, error));
+            return if is_reset { data::end_reset(data_dir).map(|()| None).map_err(failed) } else { Ok(None) };
         };
         data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
-        let acquaintances = Acquaintances::of(config, &address).map_err(|error| failed_log(config, error))?;
-        let diverged = Mutex::new(data::diverged(data_dir).map_err(|error| failed_log(config, error))?);
-        let process = getrandom::u64().map_err(ServerError::Random)?;
-        let founder = Members::founding(process, &[(Node(number_of(name)), &label(name, &address))]);
-        let (log, writer, is_damaged) =
-            open_log(data_dir, disk, options, &founder, is_reset).map_err(|error| failed_log(config, error))?;
-        let replica = Replica::open(Node(number_of(name)), process, log.clone(), writer);
+        let acquaintances = Acquaintances::of(config, &address).map_err(failed)?;
+        let diverged = Mutex::new(data::diverged(data_dir).map_err(failed)?);
+        let (node, process) = (Node(number_of(name)), getrandom::u64().map_err(ServerError::Random)?);
+        let founder = Members::founding(process, &[(node, &label(name, &address))]);
+        let (log, writer, is_damaged) = open_log(data_dir, disk, options, &founder, is_reset).map_err(failed)?;
+        let replica = Replica::open(node, process, log.clone(), writer);
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
-        let links = Links::default();
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
+            let links = Links::default();
             let run = Self::errands(itself.clone(), links.clone(), Handle::current());
             Self {
                 itself: itself.clone(),
@@ -253,6 +262,7 @@ impl Cluster {
                 guest_places: observer.sockets.admission("amqp", settings::amqp_places(config)),
                 caller_places: Admission::new("http", settings::http_places(config)),
                 reading: readers::Reading::new(settings::watermark(config)),
+                samples: samples::Samples::default(),
                 claims: Mutex::default(),
                 taken: Mutex::default(),
                 claimed: Notify::new(),
@@ -260,8 +270,10 @@ impl Cluster {
                 has_led: AtomicBool::new(false),
                 observer,
                 api: leaderless::Api::default(),
+                stand_in: stand_in::StandIn::default(),
                 is_minority: AtomicBool::new(false),
                 reports: Mutex::default(),
+                names: watch::Sender::default(),
                 reporting: Mutex::default(),
                 heeding: Mutex::default(),
                 data_dir: config.node.data_dir.clone(),
@@ -278,8 +290,7 @@ impl Cluster {
                 begins_anew: watch::Sender::default(),
             }
         });
-        cluster.begin(config)?;
-        Ok(Some(cluster))
+        cluster.begin(config).map(|()| Some(cluster))
     }
 
     /// What runs the errands of the journal.
@@ -323,7 +334,8 @@ impl Cluster {
         for address in &config.cluster.listen {
             let _entered = self.runtime.enter();
             let listening = Listening { key: "cluster.listen", address: *address };
-            let (listener, _) = super::listener::open(listening, config.amqp.backlog)?;
+            let (listener, bound) = super::listener::open(listening, config.amqp.backlog)?;
+            self.observer.sockets.add(Listener::CLUSTERING, bound);
             self.runtime.spawn(links::accept(Arc::clone(self), listener));
         }
         for (name, address) in self.acquaintances.all() {
@@ -348,6 +360,8 @@ impl Cluster {
         }
         self.others.spawn(Arc::clone(self).force_boot());
         self.others.spawn(Arc::clone(self).note_name());
+        self.others.spawn(Arc::clone(self).recall_names());
+        self.others.spawn(Arc::clone(self).keep_stand_in());
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
         Ok(())
@@ -597,16 +611,16 @@ impl Cluster {
 
     /// Sends beats, looks who sends none, and sees to it that all who are to belong to the cluster do.
     async fn watch(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(BEAT);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut members, mut view) = (self.journal.members(), self.view());
         // Some may be known from the log already.
         members.mark_changed();
         let (mut leaderless, mut told) = (0, Members::default());
         let mut stall = stall::Stall::default();
         for count in 0_u64.. {
+            // Where clocks agree, the beats of the others come while this thread is awake.
+            let mut tick = pin!(self.clock.next_multiple(if count == 0 { Duration::ZERO } else { BEAT }));
             while tokio::select! {
-                _ = ticks.tick() => false,
+                () = &mut tick => false,
                 // Who leads has to know that it is followed.
                 changed = view.changed() => changed.is_ok(),
             } {
@@ -643,6 +657,7 @@ impl Cluster {
                 self.take_in(&members.borrow().clone());
             }
             if count.is_multiple_of(REPORT_BEATS) {
+                self.links.read_meters(now);
                 self.report();
                 if stall.is_stalled() {
                     // This node will not hear that another one leads, and their heartbeats are answered.
@@ -807,6 +822,7 @@ impl Cluster {
     fn report(&self) {
         let _alone = self.reporting.lock();
         let report = self.own_report();
+        self.note_memory(&report);
         if self.house().is_none() {
             self.observer.tell_alarms(&report);
             if report.facts.memory_alarm {
@@ -818,12 +834,6 @@ impl Cluster {
         }
     }
 
-    /// The names of the cluster, as the node says that leads.
-    fn leaders_names(&self) -> Option<(String, String)> {
-        let leader = self.leader()?;
-        self.reports.lock().get(&leader.0)?.0.cluster.clone()
-    }
-
     /// The last entry of the common log that this node has.
     fn position(&self) -> u64 {
         self.log.group(ALL).map_or(0, |group| group.last)
@@ -832,9 +842,12 @@ impl Cluster {
     fn own_report(&self) -> NodeReport {
         let position = self.position();
         let cluster = self.house().map(|house| house.management.cluster_names());
+        self.note_names(cluster.as_ref());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
-        let live = self.log.usage().live;
+        // A broker knows how much of what is resident is free.
+        report.facts.memory_alarm = self.house().map_or(report.facts.memory_alarm, |it| it.shared.alarms.are_set().0);
+        let live = report.facts.log.live_bytes;
         (report.live_bytes, report.filling_bytes) = (Some(live), cluster.is_some().then_some(live));
         NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
     }
@@ -845,6 +858,7 @@ impl Cluster {
     }
 
     fn note_report(&self, node: u16, report: NodeReport) {
+        self.note_names(report.cluster.as_ref());
         let behind = self.position().saturating_sub(report.position);
         let alarms = |report: &NodeReport| (report.facts.memory_alarm, report.facts.disk_alarm);
         let (memory, disk) = alarms(&report);
@@ -961,8 +975,7 @@ impl Cluster {
         let is_voter = |node: &u16| members.voters().any(|voter| voter.node.0 == *node);
         for node in others.into_iter().filter(is_voter) {
             if self.give_way(Node(node)).await {
-                tracing::info!(node = self.name_of(Node(node)), "another node leads from now on");
-                return;
+                return self.tell_successor().await;
             }
         }
     }

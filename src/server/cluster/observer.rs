@@ -1,38 +1,27 @@
-//! What can be seen of a node from outside while it follows: what it says of itself to the others, and its metrics.
+//! What can be seen of a node from outside while it follows: what it says of itself to the others.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::config::Loaded;
 use crate::logging::Logging;
-use crate::management::prometheus::of_follower;
-use crate::management::{NodeReport, Order, Reloaded, ServiceState};
+use crate::management::{NodeFacts, NodeReport, Order, Reloaded, ServiceState};
 use crate::protocol::amqp091::AmqpSettings;
 use crate::protocol::streams::StreamSettings;
 
 use super::super::authentication::Authentication;
+use super::super::charts::Charts;
 use super::super::clock::Clock;
-use super::super::http::Caller;
 use super::super::listening::Sockets;
-use super::super::patience::Impatient;
 use super::super::scrubber::Scrubber;
 use super::super::signals::{self, Reason};
 use super::super::tls::Certificates;
-use super::super::{Adjustments, ServerError, advertising, http, process, reload, settings};
+use super::super::{Adjustments, ServerError, advertising, process, reload, settings};
 use super::Cluster;
-
-/// How long a scraper may take to send its request's head.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// See the module's documentation. While the node leads, its broker shares the configuration, the adjustments and the sockets.
 pub(in crate::server) struct Observer {
@@ -48,6 +37,7 @@ pub(in crate::server) struct Observer {
     pub(in crate::server) amqp: Arc<ArcSwap<AmqpSettings>>,
     pub(super) streams: Arc<StreamSettings>,
     pub(in crate::server) scrubber: Arc<Scrubber>,
+    pub(in crate::server) charts: Arc<Charts>,
     /// Of memory and disk, as the log has them.
     alarms: Mutex<(bool, bool)>,
     /// Bytes, as of the last report.
@@ -76,6 +66,7 @@ impl Observer {
             amqp: Arc::new(ArcSwap::from_pointee(settings::amqp(&loaded.config))),
             streams: Arc::new(settings::streams(&loaded.config)),
             scrubber: Scrubber::open(&loaded.config.node.data_dir),
+            charts: Charts::new(&loaded.config),
             alarms: Mutex::default(),
             disk_limit: AtomicU64::new(0),
             sockets: Arc::new(Sockets::new(service)),
@@ -142,9 +133,11 @@ impl Observer {
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let uptime_ms = self.clock.now().0.saturating_sub(self.started_ms);
         let listeners = self.sockets.open();
+        let log = (&cluster.log, &*self.scrubber);
+        let seen = process::seen(&self.loaded(), &self.logging, log, cluster.client_facts(), uptime_ms);
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            facts: process::seen(&self.loaded(), &self.logging, &self.scrubber, uptime_ms),
+            facts: NodeFacts { turned_away: self.sockets.turned_away(), links: cluster.link_facts(), ..seen },
             advertised: advertising::own(&self.streams, &listeners),
             listeners,
             certificates: process::shown(&self.certificates, Some(cluster)),
@@ -155,6 +148,7 @@ impl Observer {
             since: None,
             live_bytes: None,
             filling_bytes: None,
+            has_samples: Some(cluster.samples.are_current()),
         }
     }
 
@@ -175,38 +169,5 @@ impl Observer {
         if std::mem::replace(&mut *self.alarms.lock(), (memory, disk)) != (memory, disk) {
             tracing::warn!(memory, disk, "the alarms of this node have changed");
         }
-    }
-
-    fn metrics(&self, cluster: &Cluster) -> String {
-        let config = self.loaded().config;
-        let (cluster_name, permanent) =
-            cluster.leaders_names().unwrap_or_else(|| (config.cluster_name(), config.node_name()));
-        of_follower(
-            [&config.node_name(), &cluster_name, &permanent],
-            &config.compatibility.version,
-            &cluster.own_report(),
-            &cluster.nodes(),
-        )
-    }
-}
-
-/// Answers a scraper with the metrics of this node, until it leads and has others.
-pub(super) async fn serve_metrics(cluster: &Cluster, Caller { socket, place, .. }: Caller) {
-    let mut house = cluster.house.subscribe();
-    let service = service_fn(|request: hyper::Request<hyper::body::Incoming>| {
-        let is_known = request.method() == Method::GET && request.uri().path().starts_with("/metrics");
-        let body = if is_known { cluster.observer.metrics(cluster) } else { String::new() };
-        let status = if is_known { StatusCode::OK } else { StatusCode::NOT_FOUND };
-        let answer = Response::builder().status(status).header("content-type", "text/plain; version=0.0.4");
-        async move { Ok::<_, Infallible>(answer.body(body).unwrap_or_default()) }
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .serve_connection(TokioIo::new(Impatient::new(socket, http::WRITE_TIMEOUT)), service);
-    tokio::select! {
-        _ = connection => {}
-        () = place.is_taken() => {}
-        _ = house.wait_for(Option::is_some) => {}
     }
 }

@@ -1,6 +1,7 @@
 //! What follows for the node that leads from how the others are: whose alarms block publishers, and who could lead instead.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::broker::Letter;
@@ -17,9 +18,9 @@ const RELIEF: Duration = Duration::from_secs(5);
 /// Bytes above its limit with which a node has more room for sure than one below: the files of two nodes are never the same.
 const AMPLE: u64 = 128 << 20;
 /// Looks for which only the node that leads is short of space before one leads that has little more: ten seconds.
-const ALONE_SHORT: u32 = 50;
+const ALONE_SHORT: u32 = 40;
 /// Looks for which a drained node waits for clients that do not answer its close: five seconds.
-const DRAINING: u32 = 25;
+const DRAINING: u32 = 20;
 /// How long a node that gives way waits for its log, at most.
 const LAST_WRITE: Duration = Duration::from_millis(500);
 /// How long the queues stand still for a transfer: as long as the group proposes nothing for it.
@@ -70,7 +71,17 @@ impl Cluster {
         alarms(&self.nodes())
     }
 
-    /// Puts them in force.
+    /// Tells the clients of this node whether memory is short, on it or on the one that leads; nothing of theirs is on others.
+    pub(super) fn note_memory(&self, own: &NodeReport) {
+        // A watermark of 0 is how operators block publishers for a while.
+        let is_short = |report: &NodeReport| report.facts.memory_alarm && report.facts.memory_limit > 0;
+        let leader = self.leader();
+        let is_short =
+            is_short(own) || leader.is_some_and(|it| self.reports.lock().get(&it.0).is_some_and(|it| is_short(&it.0)));
+        self.clients.is_memory_short.store(is_short, Ordering::Relaxed);
+    }
+
+    /// Puts the alarms of other nodes in force.
     pub(super) fn heed_alarms(&self) {
         let _alone = self.heeding.lock();
         self.house().into_iter().for_each(|house| heed(&house.shared, self.other_alarms()));
@@ -82,7 +93,7 @@ impl Cluster {
         // Looks since the disks of the others have blocked publishers.
         let mut relieved = ALONE_SHORT;
         loop {
-            tokio::time::sleep(OVERSIGHT).await;
+            self.clock.next_multiple(OVERSIGHT).await;
             let nodes = self.nodes();
             house.advertise(&nodes);
             self.heed_alarms();
@@ -148,6 +159,15 @@ impl Cluster {
             broker.resume();
         }
         self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)).await
+    }
+
+    /// Logs who leads after this node, which may also have been deposed for want of a majority.
+    pub(super) async fn tell_successor(&self) {
+        let _ = tokio::time::timeout(TRANSFER, self.view().wait_for(|view| view.leader.is_some())).await;
+        match self.leader() {
+            Some(leader) => tracing::info!(node = self.name_of(leader), "another node leads from now on"),
+            None => tracing::warn!("this node does not lead any more, and knows of no other that does"),
+        }
     }
 
     async fn is_deposed_within(&self, time: Duration) -> bool {

@@ -1,5 +1,6 @@
 """AMQP over TLS: certificates of both sides, logins by certificate, new certificates, peers that do not play along."""
 
+import contextlib
 import os
 import shutil
 import signal
@@ -433,3 +434,38 @@ def test_a_client_of_another_protocol_is_told(site):
     with site.handshake() as stream:
         stream.sendall(b"AMQP\0\x01\0\0")
         assert stream.recv(8) == b"AMQP\0\0\x09\x01"
+
+
+@pytest.mark.parametrize("when", ["in the handshake", "behind a long record"])
+def test_bytes_behind_a_farewell_occupy_no_thread(site, when):
+    def flush() -> bytes:
+        with contextlib.suppress(ssl.SSLWantReadError):
+            session.unwrap()
+        return outgoing.read()
+
+    # During an alarm little is read at once.
+    site.start('[storage]\ndisk_free_limit = "1000000GiB"')
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    context = site.context()
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    session = context.wrap_bio(incoming, outgoing, server_hostname="localhost")
+    with socket.create_connection(("127.0.0.1", site.port), timeout=20) as plain:
+        while True:
+            try:
+                session.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                plain.sendall(outgoing.read())
+                incoming.write(plain.recv(65536))
+        if when == "behind a long record":
+            session.write(HEADER)
+            plain.sendall(outgoing.read())
+            time.sleep(0.2)
+            session.write(bytes(16384))
+            plain.sendall(outgoing.read(16000))
+            time.sleep(0.2)
+        plain.sendall(flush() + bytes(8000))
+        # It is closed.
+        with contextlib.suppress(ConnectionResetError):
+            while plain.recv(65536):
+                pass

@@ -290,6 +290,7 @@ class Alarms(Case):
     def test_a_memory_watermark_is_in_force_at_once(self) -> None:
         path = "warren/memory_watermark"
         self.blocks(path, "low on memory", {"absolute": 1}, {"relative": 0.6})
+        self.blocks(path, "low on memory", {"relative": 0}, {"relative": 0.6})
 
 
 class Statistics(Case):

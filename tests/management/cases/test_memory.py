@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import struct
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -103,6 +104,61 @@ class Memory(Case):
 
     def has_alarm(self) -> bool:
         return self.call("GET", "health/checks/alarms").status == 503
+
+    def backlog_of_many(self, queues: int, bodies: list[bytes]) -> list[str]:
+        """So many queues that all have these messages, on the disk alone."""
+        channel, names = self.confirming(), [str(number) for number in range(queues)]
+        for name in names:
+            channel.queue_declare(name, durable=True)
+            channel.queue_bind(name, "amq.fanout")
+        for body in bodies:
+            channel.basic_publish("amq.fanout", "", body, pika.BasicProperties(delivery_mode=2))
+        self.broker.stop()
+        self.broker.start()
+        return names
+
+    def consume_late(self, names: list[str], count: int) -> list[tuple[str, int]]:
+        """The queues and the first bytes of so many messages, for one connection that reads nothing at first."""
+        raw, got = self.connect().channel().connection._impl._transport._sock, []
+        raw.settimeout(60)
+        asks = (pika.spec.Basic.Consume(queue=name, consumer_tag=name, no_ack=True, nowait=True) for name in names)
+        raw.sendall(b"".join(pika.frame.Method(1, ask).marshal() for ask in asks))
+        time.sleep(1)
+        with raw.makefile("rb") as frames:
+            while len(got) < count:
+                kind, _, length = struct.unpack(">BHI", frames.read(7))
+                frame = frames.read(length + 1)
+                if kind == 1:
+                    tag = frame[5 : 5 + frame[4]].decode()
+                elif kind == 3 and tag:
+                    got.append((tag, frame[0]))
+                    tag = None
+        raw.shutdown(socket.SHUT_RDWR)
+        return got
+
+    def test_a_connection_has_no_more_read_of_many_queues_than_it_can_take(self):
+        names = self.backlog_of_many(100, [bytes([number]) * 2 * MIB for number in range(3)])
+        got = self.within(150 * MIB, lambda: self.consume_late(names, 300))
+        self.assertEqual(sorted(got, key=lambda it: int(it[0])), [(name, number) for name in names for number in range(3)])
+        self.assertLess(self.get("overview")["message_stats"]["disk_reads"], 3 * 300)
+
+    def test_what_consumers_cannot_take_keeps_no_alarm_going(self):
+        for queues, bodies in ((80, [bytes(2 * MIB)] * 3), (400, [bytes(10_000)] * 80)):
+            names, channel = self.backlog_of_many(queues, bodies), self.connect().channel()
+            channel.basic_qos(prefetch_count=1)
+            for name in names:
+                channel.basic_consume(name, lambda *_: None)
+
+            def holds_one_of_each() -> bool:
+                channel.connection.sleep(0.1)
+                return self.get("overview")["queue_totals"]["messages_unacknowledged"] == queues
+
+            self.wait_until("the consumers are full", holds_one_of_each, 60)
+            # Memory is looked at four times a second. What is free and not given back yet does not count.
+            channel.connection.sleep(1)
+            self.wait_until(f"{queues} queues block no publisher", lambda: not self.has_alarm(), 20)
+            for name in names:
+                channel.queue_delete(name)
 
     def hold(self, name: str, mode: int, arguments: dict):
         """A channel that has got 300 messages of a MiB from a new queue, whose letters go to `dead`."""

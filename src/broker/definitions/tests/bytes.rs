@@ -185,7 +185,7 @@ proptest! {
         picks in vec((0usize..11, any::<prop::sample::Index>(), any::<u8>(), any::<bool>()), 0..40),
     ) {
         let mut metadata = Metadata::new(&settings());
-        let _ = metadata.replay(Change::SetVhost { vhost: "/".into(), metadata: Arc::default() });
+        let _ = metadata.replay(Change::SetVhost { vhost: "/".into(), metadata: Arc::default(), tracing: false });
         for (which, at, byte, damage) in picks {
             let mut bytes = encoded(&one_of_each()[which]);
             let at = at.index(bytes.len());
@@ -200,7 +200,7 @@ proptest! {
         let durable = metadata.durable();
         prop_assert_eq!(by_bytes(&rebuilt(&durable).durable()), by_bytes(&durable));
         // One of them may have removed it.
-        let _ = metadata.replay(Change::SetVhost { vhost: "/".into(), metadata: Arc::default() });
+        let _ = metadata.replay(Change::SetVhost { vhost: "/".into(), metadata: Arc::default(), tracing: false });
         prop_assert!(next_id(&mut metadata).0 >= 16);
     }
 }

@@ -8,7 +8,7 @@ use crate::log::{Severity, Storage};
 /// A snapshot that says which one it is.
 fn snapshot(through: u64) -> Vec<u8> {
     encode_snapshot(
-        &[Change::SetVhost { vhost: through.to_string().as_str().into(), metadata: Arc::default() }],
+        &[Change::SetVhost { vhost: through.to_string().as_str().into(), metadata: Arc::default(), tracing: false }],
         through,
     )
 }
@@ -28,7 +28,11 @@ fn disk_with(generations: &[u64]) -> MemoryDisk {
 /// What is loaded, which must be what the snapshot of that name has.
 fn loaded_through(disk: &dyn Storage) -> u64 {
     let loaded = load(disk).unwrap();
-    let expected = Change::SetVhost { vhost: loaded.through.to_string().as_str().into(), metadata: Arc::default() };
+    let expected = Change::SetVhost {
+        vhost: loaded.through.to_string().as_str().into(),
+        metadata: Arc::default(),
+        tracing: false,
+    };
     assert!(loaded.through == 0 && loaded.changes.is_empty() || loaded.changes == [expected]);
     loaded.through
 }

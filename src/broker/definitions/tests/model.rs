@@ -183,7 +183,7 @@ impl Model {
             self.users.values().map(|user| Change::SetUser { user: Arc::new(user.clone()) }).collect();
         for (vhost, model) in &self.vhosts {
             let vhost = || vhost.clone();
-            changes.push(Change::SetVhost { vhost: vhost(), metadata: Arc::default() });
+            changes.push(Change::SetVhost { vhost: vhost(), metadata: Arc::default(), tracing: false });
             let exchanges = model.exchanges.iter().filter(|exchange| exchange.durable);
             changes.extend(
                 exchanges.map(|exchange| Change::AddExchange { vhost: vhost(), exchange: Arc::new(exchange.clone()) }),

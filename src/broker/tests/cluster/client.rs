@@ -15,6 +15,8 @@ use crate::model::table::{FieldTable, FieldValue};
 
 /// Publishes without a confirm, at most.
 const OWED_MAX: usize = 24;
+/// The prefetch of consumers that take out all there is in the end, and of no others.
+const DRAINING: u16 = 100;
 
 /// How a client reaches the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -143,7 +145,12 @@ impl Client {
     pub(super) fn act(&mut self, mood: Mood, dice: &mut Dice, oracle: &mut Oracle) {
         match mood {
             Mood::Idle => {}
-            Mood::Busy if !dice.one_in(4) => {}
+            Mood::Busy | Mood::Reading if !dice.one_in(4) => {}
+            Mood::Reading => {
+                let action = Action::draw(dice);
+                let action = if action == Action::Publish && !dice.one_in(8) { Action::Acknowledge } else { action };
+                self.perform(action, Kind::Stream, dice, oracle);
+            }
             Mood::Busy => {
                 for _ in 0..dice.up_to(8) {
                     self.perform(Action::draw(dice), dice.pick(&Kind::ALL), dice, oracle);
@@ -249,6 +256,8 @@ impl Client {
     /// Whether it has all that it asked for, of a stream that ends there.
     pub(super) fn is_content(&self, stream_end: u64) -> bool {
         let has_read = match &self.consumers[Kind::Stream as usize] {
+            // The leader's own reads all once more: one from before may have begun behind what nobody has seen.
+            Some(reader) if self.seat == Seat::Leader && reader.prefetch < DRAINING => false,
             Some(reader) => reader.next.is_some_and(|next| next >= stream_end),
             None => self.seat == Seat::Relay,
         };
@@ -263,8 +272,8 @@ impl Client {
         match &self.consumers[kind as usize] {
             _ if self.seat == Seat::Relay => {}
             _ if !oracle.declared[kind as usize] => self.declare(kind),
-            None => self.consume(kind, 100, Start::At(0)),
-            Some(consumer) if consumer.prefetch < 100 => self.perform(Action::Cancel, kind, dice, oracle),
+            None => self.consume(kind, DRAINING, Start::At(0)),
+            Some(consumer) if consumer.prefetch < DRAINING => self.perform(Action::Cancel, kind, dice, oracle),
             Some(_) => {}
         }
     }

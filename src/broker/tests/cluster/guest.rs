@@ -2,21 +2,23 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::client::{Client, Seat};
+use super::house::Hosted;
 use super::oracle::{Kind, Oracle};
 use super::streamer::Streamer;
 use super::tally::Seen;
-use super::{World, place, watch};
-use crate::broker::read_chunks;
+use super::{Mood, World, place, watch};
+use crate::broker::{Relay, read_chunks};
 use crate::log::LogError;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::output::Output;
 use crate::model::request::{Event, Request};
-use crate::model::stream::StreamAnswer;
+use crate::model::stream::{StreamAnswer, StreamEvent};
 use crate::queue::stream::{chunks_for, messages_for};
 use crate::raft::{Standing, View};
-use crate::relay::RemoteSession;
+use crate::relay::{Leading, RemoteSession};
 
 /// Beats that a client waits until somebody leads.
 const PATIENCE: u64 = 25;
@@ -44,6 +46,8 @@ pub(super) struct Guest {
     line: Option<Rc<RefCell<Line>>>,
     /// The machine and the life of the process that it has spoken with last; its client has the term.
     host: (usize, u64),
+    /// That was the stand-in of its own node.
+    is_with_stand_in: bool,
     /// The beat until which it waits for a line.
     patience: Option<u64>,
 }
@@ -64,7 +68,7 @@ impl Guest {
         let (mut client, session) = (Client::new(id, Seat::Relay, 0), RemoteSession::new(id));
         let streamer = (door == Door::Streams).then(Streamer::default);
         client.requests.retain(|request| door == Door::Amqp || !matches!(request, Request::OpenChannel(_)));
-        Self { client, streamer, session, line: None, host: (0, 0), patience: None }
+        Self { client, streamer, session, line: None, host: (0, 0), is_with_stand_in: false, patience: None }
     }
 
     /// It is gone, with its node or alone: what it holds is for others.
@@ -81,6 +85,15 @@ impl Guest {
 
     pub(super) fn is_linked(&self) -> bool {
         self.line.is_some()
+    }
+
+    /// The broker that it has parted from last.
+    fn former(&self) -> Option<Leading> {
+        if self.session.is_detached() {
+            Some(Leading::Nobody)
+        } else {
+            (self.client.term > 0).then_some(Leading::Other)
+        }
     }
 
     fn send(&mut self, now: Timestamp) {
@@ -117,6 +130,10 @@ impl Guest {
 
     fn hear(&mut self, events: Vec<Event>, oracle: &mut Oracle) {
         for event in events {
+            let is_chunk = matches!(&event, Event::Stream(it) if matches!(**it, StreamEvent::Chunk { .. }));
+            if self.is_with_stand_in && (is_chunk || matches!(event, Event::Deliver { .. })) {
+                oracle.tally.note(Seen::ReadStandIn(if is_chunk { Door::Streams } else { Door::Amqp }));
+            }
             match (&mut self.streamer, event) {
                 (Some(streamer), Event::Stream(event)) => self.client.is_closed |= !streamer.hear(*event, oracle),
                 (Some(streamer), Event::VhostOpened) => streamer.is_open = true,
@@ -158,33 +175,65 @@ impl World {
         }
         let (now, is_open) = (self.machines[at].now, self.is_open(self.process(at).guest_at(door).host.0, at));
         let guest = self.machines[at].process.as_mut().unwrap().guest_mut(door);
-        if is_open {
+        if is_open || guest.is_with_stand_in {
             guest.listen(self.dice.below(8000), &mut self.oracle, now);
-            if guest.line.as_ref().is_some_and(|line| line.borrow().is_cut) {
+            if guest.session.is_turned_away() || guest.line.as_ref().is_some_and(|line| line.borrow().is_cut) {
                 guest.part(&mut self.oracle);
             }
         }
         if guest.session.takes_requests() {
+            let reads =
+                self.has_stand_ins && self.mood == Mood::Busy && !(guest.client.id.0 + at as u64).is_multiple_of(4);
+            let mood = if reads { Mood::Reading } else { self.mood };
             match &mut guest.streamer {
-                Some(streamer) => streamer.act(guest.client.id, self.mood, &mut self.dice, &mut self.oracle),
-                None => guest.client.act(self.mood, &mut self.dice, &mut self.oracle),
+                Some(streamer) => streamer.act(guest.client.id, mood, &mut self.dice, &mut self.oracle),
+                None => guest.client.act(mood, &mut self.dice, &mut self.oracle),
             }
         }
         guest.send(now);
         if guest.line.is_none() && guest.client.term > 0 {
             guest.client.is_closed |= *guest.patience.get_or_insert(self.beat + PATIENCE) <= self.beat;
         }
+        let is_cut_off = self.has_stand_ins && guest.line.is_none() && guest.client.term > 0 && !guest.client.is_closed;
+        // Also where another one leads by now: it has to be harmless whenever it is done.
+        if is_cut_off && guest.session.needs_no_leader(guest.client.deliveries()) && self.dice.one_in(4) {
+            guest.session.detach();
+        }
         let (View { leader, term, .. }, guest) = (self.process(at).view, self.process(at).guest_at(door));
         if let Some(leader) = leader.map(place)
             && self.are_linked(at, leader)
-            && (guest.host.1 != self.process(leader).life || guest.client.term < term)
+            && (guest.host.1 != self.process(leader).life || guest.client.term < term || guest.session.is_detached())
         {
             self.move_to(at, door, leader);
+        } else if leader.is_none() {
+            self.turn_to_stand_in(at, door);
         }
         if self.process(at).guest_at(door).client.is_closed {
             self.oracle.tally.note(Seen::ClientTurnedAway);
             self.change_guest(at, door);
         }
+    }
+
+    /// A client that needs no leader goes on with the stand-in of its node: at once, or when its line has been silent for long.
+    fn turn_to_stand_in(&mut self, at: usize, door: Door) {
+        let (now, process) = (self.machines[at].now, self.machines[at].process.as_mut().unwrap());
+        let Some(broker) = process.stand_in.as_ref().map(|it| Arc::clone(&it.broker)) else { return };
+        let guest = process.guest_mut(door);
+        let is_served = guest.line.is_some() && (guest.is_with_stand_in || !self.dice.one_in(4));
+        if is_served || !guest.session.needs_no_leader(guest.client.deliveries()) {
+            return;
+        }
+        guest.part(&mut self.oracle);
+        watch(0, &(self.beat, at, guest.client.id, "goes on with the stand-in"));
+        let (line, mut events) = (Rc::default(), Vec::new());
+        let client = (guest.client.id, guest.former(), Relay::default());
+        let hosted = Hosted::new(&broker, (at, door), client, Rc::clone(&line), now);
+        (guest.line, guest.patience, guest.is_with_stand_in, guest.client.has_lapsed) = (Some(line), None, true, false);
+        guest.session.set_leading(Leading::Nobody, guest.client.deliveries());
+        guest.session.meet(now, &mut events);
+        guest.hear(events, &mut self.oracle);
+        guest.send(now);
+        process.stand_in.as_mut().unwrap().hosted.push(hosted);
     }
 
     /// A node reads its own log for a reader of the stream. Whether its process goes on.
@@ -225,19 +274,20 @@ impl World {
         let guest = self.machines[at].process.as_mut().unwrap().guest_mut(door);
         guest.part(&mut self.oracle);
         let Guest { client, session, .. } = self.process(at).guest_at(door);
-        let (id, former_term) = (client.id, client.term);
+        let (id, former_term, is_detached) = (client.id, client.term, session.is_detached());
+        let former = self.process(at).guest_at(door).former();
         if self.process(leader).view.standing == Standing::Deposed {
             return;
         }
         let Some(house) = self.house(leader) else {
-            let claim = session.claim(former_term, client.deliveries()).filter(|_| former_term > 0);
+            let claim = session.claim(former_term, client.deliveries()).filter(|_| former.is_some());
             self.process_mut(leader).claims.insert((at, door), claim);
             return;
         };
         if house.age.is_none() {
             return;
         }
-        let has_something = client.deliveries().next().is_some() || session.has_settled();
+        let has_something = !is_detached && (client.deliveries().next().is_some() || session.has_settled());
         if has_something && !house.known.contains(&id) {
             self.process_mut(at).guest_mut(door).client.is_closed = true;
             return;
@@ -245,19 +295,25 @@ impl World {
         watch(0, &(self.beat, at, id, "goes on with", leader));
         let (term, host, line) = (house.term, (leader, self.process(leader).life), Rc::default());
         let (now, there) = (self.machines[at].now, self.machines[leader].now);
+        if is_detached {
+            let was_turned_away = self.process(at).guest_at(door).session.is_turned_away();
+            self.oracle.tally.note(Seen::LeftStandIn { was_turned_away, for_same_leader: term == former_term });
+        }
         if self.process(at).guest_at(door).host.1 == self.process(at).life {
             self.oracle.tally.note(Seen::OutlivedOwnBroker);
         }
         if self.process(at).guest_at(door).host == host {
             self.oracle.tally.note(Seen::MetProcessAgain);
         }
-        let client = (id, former_term, self.mutation.relay());
+        let client = (id, former, self.mutation.relay());
         self.process_mut(leader).house.as_mut().unwrap().host((at, door), client, Rc::clone(&line), there);
         let (guest, mut events) = (self.machines[at].process.as_mut().unwrap().guest_mut(door), Vec::new());
         (guest.line, guest.host, guest.patience, guest.client.term) = (Some(line), host, None, term);
         guest.streamer.iter_mut().for_each(|streamer| streamer.term = term);
         guest.client.has_lapsed =
             has_something && (guest.client.has_lapsed || self.oracle.has_missed(former_term, term));
+        guest.is_with_stand_in = false;
+        guest.session.set_leading(Leading::Other, guest.client.deliveries());
         guest.session.meet(now, &mut events);
         guest.hear(events, &mut self.oracle);
         guest.send(now);

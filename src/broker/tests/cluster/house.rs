@@ -19,7 +19,7 @@ use crate::model::claim::Claims;
 use crate::model::front_end::FrontEnd;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Internal, Request};
-use crate::relay::RemoteClient;
+use crate::relay::{Leading, RemoteClient};
 
 /// Beats until what a client holds is for others, when its node says nothing or it does not come back.
 pub(super) const FORGETTING: u64 = 15;
@@ -44,9 +44,9 @@ pub(super) struct Resident {
 }
 
 /// A client of any node, through the relay.
-struct Hosted {
+pub(super) struct Hosted {
     at: usize,
-    line: Rc<RefCell<Line>>,
+    pub(super) line: Rc<RefCell<Line>>,
     client: RemoteClient,
     connection: Connection,
 }
@@ -89,8 +89,27 @@ impl Resident {
 }
 
 impl Hosted {
+    /// Its number, the broker that it has spoken with before, and what its node does for it.
+    pub(super) fn new(
+        broker: &Arc<Broker>,
+        (at, door): (usize, Door),
+        (id, former, relay): (ConnectionId, Option<Leading>, Relay),
+        line: Rc<RefCell<Line>>,
+        now: Timestamp,
+    ) -> Self {
+        let mut connection = Connection::new(broker, id, relay);
+        if let Some(former) = former {
+            connection.session.resume_connection(former != Leading::Nobody, now);
+        }
+        let client = match door {
+            Door::Amqp => RemoteClient::new(&Arc::default()),
+            Door::Streams => RemoteClient::of_streams(&Arc::default(), Arc::default()),
+        };
+        Self { at, line, client, connection }
+    }
+
     /// Passes on what has come, `limit` bytes at most. False once the client is gone.
-    fn serve(&mut self, limit: usize, mutation: Mutation, now: Timestamp) -> bool {
+    pub(super) fn serve(&mut self, limit: usize, mutation: Mutation, now: Timestamp) -> bool {
         let (mut line, mut requests) = (self.line.borrow_mut(), Vec::new());
         let length = line.up.len().min(limit);
         self.client.receive(line.up.drain(..length).as_slice(), now, &mut requests);
@@ -107,24 +126,18 @@ impl Hosted {
 }
 
 impl House {
-    /// Lets a client of a node in.
+    /// Lets a client of a node in. It may still have that one, which comes from a stand-in then.
     pub(super) fn host(
         &mut self,
-        (at, door): (usize, Door),
-        client: (ConnectionId, u64, Relay),
+        place: (usize, Door),
+        client: (ConnectionId, Option<Leading>, Relay),
         line: Rc<RefCell<Line>>,
         now: Timestamp,
     ) {
-        let (id, former_term, relay) = client;
-        let mut connection = Connection::new(&self.broker, id, relay);
-        if former_term > 0 {
-            connection.session.resume_connection(now);
+        for mut former in self.hosted.extract_if(.., |it| it.connection.session.connection() == client.0) {
+            former.connection.session.lose_node(now);
         }
-        let client = match door {
-            Door::Amqp => RemoteClient::new(&Arc::default()),
-            Door::Streams => RemoteClient::of_streams(&Arc::default(), Arc::default()),
-        };
-        self.hosted.push(Hosted { at, line, client, connection });
+        self.hosted.push(Hosted::new(&self.broker, place, client, line, now));
     }
 
     /// It ends while its process goes on.

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::guest::{Door, Guest};
 use super::house::House;
 use super::network::{Neighbours, Peer};
+use super::stand_in::StandIn;
 use super::tally::Seen;
 use super::{BEAT_MS, World, node, place, watch};
 use crate::broker::{Journal, Letter};
@@ -65,7 +66,7 @@ pub(super) struct Process {
     pub(super) peers: Vec<Peer>,
     pub(super) numbers: ConnectionNumbers,
     /// It gives up its data as soon as another one leads.
-    is_damaged: bool,
+    pub(super) is_damaged: bool,
     /// The log may have something to maintain.
     wants_care: bool,
     /// The commit at which its log was compared last.
@@ -75,6 +76,7 @@ pub(super) struct Process {
     /// It is to lead, and waits for claims until this beat.
     pub(super) claiming: Option<u64>,
     pub(super) house: Option<House>,
+    pub(super) stand_in: Option<StandIn>,
     pub(super) has_led: bool,
     /// It was deposed, and its broker is not gone before this beat; so many bytes of that one were not committed.
     retiring: Option<(u64, u64)>,
@@ -183,6 +185,7 @@ impl World {
         process.journal.tell(Letter::Beat);
         self.check_bounds(at);
         self.forget_absent(at);
+        self.keep_stand_in(at);
     }
 
     pub(super) fn end(&mut self, at: usize, end: End) {
@@ -359,6 +362,7 @@ impl World {
             claims: BTreeMap::new(),
             claiming: None,
             house: None,
+            stand_in: None,
             has_led: false,
             retiring: None,
         });

@@ -2,7 +2,7 @@
 //! while clients work, then none: in a bounded time all nodes have to be alike and all queues empty. The oracle judges what clients
 //! hear and what logs have as it happens.
 //!
-//! What `src/server/cluster` does with tasks and sockets is done here in steps, by `machine`, `network`, `house` and `guest`.
+//! What `src/server/cluster` does with tasks and sockets is done here in steps, by `machine`, `network`, `house`, `stand_in` and `guest`.
 
 mod audit;
 mod chronicle;
@@ -15,6 +15,7 @@ mod mutations;
 mod network;
 mod oracle;
 mod scripts;
+mod stand_in;
 mod streamer;
 mod tally;
 
@@ -57,6 +58,8 @@ struct World {
     relapses: u8,
     /// The process of a node that is deposed ends, as it does beside nodes of earlier releases.
     begins_anew: bool,
+    /// Nodes that know of no leader have stand-ins, and some clients mostly read.
+    has_stand_ins: bool,
     machines: Vec<Machine>,
     /// So many of them begin the cluster.
     founders: usize,
@@ -76,6 +79,8 @@ enum Mood {
     /// What a script tells them.
     Idle,
     Busy,
+    /// The same, but they do little else than read streams.
+    Reading,
     /// They take out all there is.
     Draining,
 }
@@ -121,6 +126,7 @@ impl World {
             piece_bytes: 1 << 20,
             relapses: 0,
             begins_anew: false,
+            has_stand_ins: false,
             machines,
             founders,
             network: Network::default(),
@@ -150,6 +156,7 @@ impl World {
                 0..=2 => self.receive(at),
                 3 | 4 => self.write(at),
                 5 | 6 => self.maintain(at),
+                7 | 8 if self.process(at).stand_in.is_some() => self.serve_by_stand_in(at),
                 7 | 8 => self.serve(at),
                 _ => self.attend(at),
             }
@@ -226,9 +233,14 @@ fn place(node: Node) -> usize {
     usize::from(node.0) - 1
 }
 
-#[test]
-fn what_a_cluster_confirmed_survives_whatever_happens() {
-    let (first, count) = (variable("WARREN_SEED").unwrap_or(0), variable("WARREN_SEEDS").unwrap_or(SEEDS));
+/// How many seeds are asked for.
+fn seeds() -> u64 {
+    variable("WARREN_SEEDS").unwrap_or(SEEDS)
+}
+
+/// What has happened in so many histories, of which none may fail.
+fn run_all(count: u64, run: fn(u64) -> Tally) -> Tally {
+    let first = variable("WARREN_SEED").unwrap_or(0);
     let (mut tally, mut failed) = (Tally::default(), Vec::new());
     for seed in first..first + count {
         match panic::catch_unwind(|| run(seed)) {
@@ -244,8 +256,14 @@ fn what_a_cluster_confirmed_survives_whatever_happens() {
     }
     eprintln!("{tally:?}");
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
-    if count >= SEEDS_FOR_ALL {
-        tally.check(count);
+    tally
+}
+
+#[test]
+fn what_a_cluster_confirmed_survives_whatever_happens() {
+    let tally = run_all(seeds(), run);
+    if seeds() >= SEEDS_FOR_ALL {
+        tally.check(seeds());
     }
 }
 

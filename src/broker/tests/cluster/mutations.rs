@@ -3,10 +3,11 @@
 use std::panic;
 
 use super::guest::Door;
-use super::{AMQP, BOTH, SEEDS, run_with};
+use super::tally::Tally;
+use super::{AMQP, BOTH, SEEDS, run_with, stand_in};
 use crate::broker::{Broker, Journal, Relay};
 use crate::model::claim::Claims;
-use crate::model::request::{Event, Request};
+use crate::model::request::{Ask, Event, Request};
 use crate::model::stream::{OffsetSpec, ReaderState, StreamAsk, StreamEvent, StreamOrder, Turn};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +31,10 @@ pub(super) enum Mutation {
     NeverRegroups,
     /// Readers of the stream protocol come back as something that they were not.
     Resumes(Flaw),
+    /// A stand-in takes all definitions for committed that its node has written.
+    TrustsWhatIsWritten,
+    /// Nobody says how many deliveries a reader holds that comes to a stand-in, or from one.
+    ForgetsUnsettled,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +71,18 @@ impl Mutation {
         }
     }
 
+    pub(super) fn change_stand_in(self, broker: &Broker) {
+        if self == Self::TrustsWhatIsWritten {
+            broker.common.uncommitted.add(&[]).tell();
+        }
+    }
+
     /// Whether the node that leads hears it at all.
     pub(super) fn change_request(self, request: &mut Request) -> bool {
+        if let (Self::ForgetsUnsettled, Request::Ask { ask: Ask::ReadOn { unsettled, .. }, .. }) = (self, &mut *request)
+        {
+            *unsettled = 0;
+        }
         if let (Self::RepeatsOffsets, Request::AskOfStreams { number, ask }) = (self, &mut *request)
             && matches!(**ask, StreamAsk::StoreOffset { .. })
         {
@@ -84,6 +99,7 @@ impl Mutation {
         journal.tell_early(match self {
             Self::None | Self::ForgetsOrigins | Self::DropsClaims | Self::AwaitsNoReceipts => return,
             Self::RepeatsOffsets | Self::NeverRegroups | Self::Resumes(_) => return,
+            Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
             Self::ConfirmsAppendsEarly => {
                 |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
             }
@@ -102,7 +118,11 @@ fn is_found(mutation: Mutation, verdict: &str) {
 }
 
 fn is_found_with(doors: &'static [Door], mutation: Mutation, verdict: &str) {
-    let mut failures = (0..SEEDS).filter_map(|seed| panic::catch_unwind(|| run_with(seed, doors, mutation)).err());
+    is_found_in(|seed| run_with(seed, doors, mutation), mutation, verdict);
+}
+
+fn is_found_in(run: impl Fn(u64) -> Tally + panic::RefUnwindSafe, mutation: Mutation, verdict: &str) {
+    let mut failures = (0..SEEDS).filter_map(|seed| panic::catch_unwind(|| run(seed)).err());
     let is_found = failures.any(|failure| failure.downcast_ref::<String>().is_some_and(|text| text.contains(verdict)));
     assert!(is_found, "{mutation:?} is not found by {verdict:?}");
 }
@@ -165,4 +185,15 @@ fn a_reader_that_goes_on_with_other_credit_is_found() {
 fn a_group_with_the_wrong_member_active_or_none_is_found() {
     is_found_with(BOTH, Mutation::Resumes(Flaw::Active), "is not active gets a chunk");
     is_found_with(BOTH, Mutation::NeverRegroups, "one active member");
+}
+
+#[test]
+fn a_stand_in_that_promises_too_much_is_found() {
+    let all = [
+        (Mutation::TrustsWhatIsWritten, "was declared and is lost"),
+        (Mutation::ForgetsUnsettled, "more than the prefetch"),
+    ];
+    for (mutation, verdict) in all {
+        is_found_in(|seed| stand_in::run_with(seed, mutation), mutation, verdict);
+    }
 }

@@ -79,6 +79,7 @@ impl Streamer {
                 _ if self.stream.is_none() => self.begin(id, dice),
                 Mood::Idle => return,
                 Mood::Busy => self.work(id, dice, oracle),
+                Mood::Reading => self.browse(id, dice, oracle),
                 Mood::Draining => self.drain(id, dice, oracle),
             }
         }
@@ -117,6 +118,18 @@ impl Streamer {
                 self.ask(Some(Asked::Flush), StreamAsk::Flush);
             }
             _ => self.read_on(slot, dice.pick(&[1, 3, 8]), dice, oracle),
+        }
+    }
+
+    fn browse(&mut self, id: ConnectionId, dice: &mut Dice, oracle: &mut Oracle) {
+        match dice.below(200) {
+            0 => self.work(id, dice, oracle),
+            _ if !self.readers.contains_key(&PLAIN) => self.subscribe(id, PLAIN, start(dice, oracle)),
+            1..=6 => {
+                let consumer = self.readers.remove(&PLAIN).unwrap().consumer;
+                self.order(StreamOrder::Unsubscribe { consumer });
+            }
+            _ => self.read_on(PLAIN, 1, dice, oracle),
         }
     }
 

@@ -46,6 +46,13 @@ pub(super) enum Seen {
         is_active: bool,
     },
     Across(Across),
+    /// A reader got something from the stand-in of its node.
+    ReadStandIn(Door),
+    /// A client went on with a leader after that.
+    LeftStandIn {
+        was_turned_away: bool,
+        for_same_leader: bool,
+    },
 }
 
 /// What a client of the stream protocol began with one leader, and heard of from another.

@@ -157,3 +157,17 @@ fn nothing_is_told_of_times_without_rounds() {
     assert_eq!(samples.fields[0].values, [2, 1, 1, 1, 1]);
     assert_eq!(samples.at_ms[1], START_MS + 15_000);
 }
+
+#[test]
+fn a_node_of_a_cluster_shows_zero_only_for_what_it_knows_was_not_there() {
+    let mut history = History::new(BUDGET);
+    record(&history, START_MS, &[]);
+    record(&history, START_MS + 5_000, &[(queue("a"), &[7])]);
+    let values = |history: &History| {
+        history.samples(queue("a"), &[0], &down(15, 5, START_MS + 5_000)).unwrap().fields.remove(0).values
+    };
+    assert_eq!(values(&history), [7, 0, 0, 0]);
+    history.before = super::super::Before::Unknown;
+    assert_eq!(values(&history), [7, 0]);
+    assert_eq!(history.samples(queue("a"), &[0], &down(15, 5, START_MS - 1)).unwrap().at_ms.len(), 1);
+}

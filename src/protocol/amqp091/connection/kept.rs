@@ -6,6 +6,7 @@ use std::mem;
 use super::super::channel::{Channel, Kept, take_off};
 use super::super::codec::{BodyPiece, Frame};
 use super::super::method;
+use super::super::read_ahead::{KEPT_MAX, KEPT_MIN};
 use super::{Connection, OUTPUT_MAX, Phase, State};
 use crate::model::ids::Timestamp;
 use crate::model::request::Request;
@@ -28,6 +29,18 @@ impl Connection {
     pub fn go_on(&mut self, now: Timestamp, requests: &mut Vec<Request>) -> Vec<u8> {
         self.replay_held_back(now, requests);
         if self.has_frames() || !self.wants_input() { Vec::new() } else { mem::take(&mut self.held) }
+    }
+
+    /// Bytes of frames above which no more input is taken.
+    pub(super) fn kept_max(&self) -> usize {
+        if self.blocked && self.permit.is_none() { KEPT_MIN } else { KEPT_MAX }
+    }
+
+    /// To be called when it is blocked, and for each frame that it keeps from then on.
+    pub(super) fn ask_for_permit(&mut self) {
+        if self.kept >= KEPT_MIN && self.permit.is_none() {
+            self.permit = self.settings.read_ahead.permit();
+        }
     }
 
     /// Whether frames are held back by something else than an alarm.

@@ -1,0 +1,101 @@
+//! One channel of a client, as its node remembers it for the next node that leads.
+
+use std::sync::Arc;
+
+use super::publishes::Publishes;
+use super::receipts::Receipts;
+use super::{Leading, Telling, append};
+use crate::model::ids::{ChannelRef, Timestamp};
+use crate::model::names::REPLY_TO;
+use crate::model::output::Output;
+use crate::model::request::{Ask, ConsumeRequest};
+use crate::model::statistics::ChannelRecord;
+
+/// What the next node that leads has to know of a channel.
+#[derive(Debug)]
+pub(super) struct Channel {
+    pub(super) reference: ChannelRef,
+    /// What it counts. The front end has dropped it when it says that the connection ends.
+    pub(super) record: Option<Arc<ChannelRecord>>,
+    /// The channel-wide limit, once there was one.
+    pub(super) prefetch: Option<u16>,
+    pub(super) consumers: Vec<ConsumeRequest>,
+    pub(super) publishes: Publishes,
+    /// Those for which the client awaits no confirm. Here they have numbers as well, see `UNASKED`.
+    pub(super) unasked: Publishes,
+    pub(super) next_unasked: u64,
+    /// What waits for an answer.
+    pub(super) asked: Option<Ask>,
+    /// The numbers of the last publishes, with a confirm and without, that were under way when it last asked to take something away.
+    pub(super) before_removal: [Option<u64>; 2],
+    /// It was told of an error: what it has published since then is nowhere, and stays so.
+    pub(super) has_failed: bool,
+    pub(super) is_closing: bool,
+}
+
+impl Channel {
+    /// It is being closed; bytes of the publishes that end with it. The others are kept until its end is answered.
+    pub(super) fn close(&mut self, receipts: &mut Receipts) -> usize {
+        self.consumers.iter().for_each(|request| receipts.end(request.consumer));
+        (self.asked, self.is_closing) = (None, true);
+        let uncommitted = if self.publishes.are_transactional() { self.publishes.clear() } else { 0 };
+        uncommitted + if self.has_failed { self.publishes.clear() + self.unasked.clear() } else { 0 }
+    }
+
+    /// News come once a second, and many channels live shorter.
+    pub(super) fn tell_last_numbers(&mut self, leading: Leading, output: &mut Output) {
+        if let Some(record) = self.record.take().filter(|_| leading != Leading::EarlierRelease) {
+            append(output, &Telling::LastNumbers(record.number, &record.recent()), None);
+        }
+    }
+
+    /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
+    pub(super) fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
+        // It may have ended already, and would then take the place of its successor.
+        let gives_way = |request: &ConsumeRequest| {
+            request.exclusive
+                && matches!(self.asked, Some(Ask::Cancel { consumer, .. }) if consumer == request.consumer)
+        };
+        self.consumers
+            .iter()
+            .filter(move |request| !(self.is_closing || gives_way(request)) || request.queue.as_str() == REPLY_TO)
+    }
+
+    /// What the node that led may or may not have done, and the next one cannot do in its place.
+    pub(super) fn doubt(&self) -> Option<String> {
+        let mut all = [&self.publishes, &self.unasked].into_iter().zip(self.before_removal);
+        // Sent again, they would miss the binding or queue that they were meant for.
+        let are_overtaken = all.any(|(publishes, last)| last.is_some_and(|last| publishes.has_up_to(last)));
+        let overtaken = || are_overtaken.then(|| "kept what was published before the last removal".to_owned());
+        self.asked.as_ref().and_then(removal_of).or_else(overtaken)
+    }
+
+    /// When its oldest publish was sent of which it is not known whether its queues have it.
+    pub(super) fn oldest(&self) -> Option<Timestamp> {
+        let is_held = self.publishes.are_transactional() && !matches!(self.asked, Some(Ask::Commit { .. }));
+        self.publishes.oldest().filter(|_| !is_held).into_iter().chain(self.unasked.oldest()).min()
+    }
+}
+
+/// What a request takes away, if anything. Done twice, it would take what others have put there on seeing it done.
+pub(super) fn removal_of(ask: &Ask) -> Option<String> {
+    match ask {
+        Ask::PurgeQueue { queue } => Some(format!("purged queue '{queue}'")),
+        Ask::DeleteQueue { queue, .. } => Some(format!("deleted queue '{queue}'")),
+        Ask::DeleteExchange { exchange, .. } => Some(format!("deleted exchange '{exchange}'")),
+        Ask::Unbind(binding) => Some(format!("removed a binding of exchange '{}'", binding.source)),
+        Ask::DeclareExchange(_)
+        | Ask::DeclareQueue(_)
+        | Ask::CheckAccess { .. }
+        | Ask::Bind(_)
+        | Ask::Consume(_)
+        | Ask::Cancel { .. }
+        | Ask::Get { .. }
+        | Ask::ChannelPrefetch { .. }
+        | Ask::Recover { .. }
+        | Ask::Commit { .. }
+        | Ask::Rollback
+        | Ask::Proceed
+        | Ask::ReadOn { .. } => None,
+    }
+}

@@ -1,0 +1,132 @@
+"""What Prometheus and the API are told of each node is true of that one, whichever leads, and whether any does."""
+
+import re
+import time
+import urllib.error
+import urllib.request
+
+import pytest
+
+from nodes import Node, get
+from test_charts import cluster  # noqa: F401
+from test_minority import done, leave_alone
+from test_operation import ctl, eventually, one_that
+from traffic import PERSISTENT, connect
+
+
+def scrape(node: Node, path: str = "") -> dict[str, float]:
+    with urllib.request.urlopen(f"http://{node.host}:{node.metrics}/metrics{path}", timeout=10) as answer:
+        lines = [line.rpartition(" ") for line in answer.read().decode().splitlines() if line and line[0] != "#"]
+    return {series: float(value) for series, _, value in lines}
+
+
+def identity(node: Node, path: str = "") -> dict[str, str]:
+    (series,) = (series for series in scrape(node, path) if series.startswith("rabbitmq_identity_info"))
+    return dict(re.findall(r'rabbitmq_(\w+)="(.*?)"', series))
+
+
+def publisher(node: Node, count: int):
+    channel = connect(node.amqp).channel()
+    channel.confirm_delivery()
+    channel.queue_declare("q", durable=True)
+    for _ in range(count):
+        channel.basic_publish("", "q", bytes(1000), PERSISTENT)
+    return channel
+
+
+def test_each_node_tells_of_its_own_clients_and_its_own_disk(cluster):
+    leader, node = cluster.leader(), one_that(cluster, "follows")
+    publisher(node, 0).connection.close()
+    _channels = [publisher(node, 20), publisher(node, 0), publisher(leader, 0)]
+    names = [f"rabbitmq_{name}" for name in ("connections", "channels", "connections_opened_total", "channels_closed_total")]
+    eventually(lambda: [scrape(node)[name] for name in names], [2, 2, 3, 1])
+    assert [scrape(leader)[name] for name in names] == [1, 1, 1, 0]
+    eventually(lambda: scrape(node)["rabbitmq_io_write_bytes_total"] > 20_000, True)
+    own = scrape(node)
+    assert own["rabbitmq_log_commit_seconds_count"] > 0 and own["rabbitmq_io_sync_time_seconds_total"] > 0
+    assert "rabbitmq_queue_messages" not in own, "sums over all nodes have each queue once"
+
+    for endpoint in ("per-object", "detailed", "memory-breakdown"):
+        assert identity(node, f"/{endpoint}")["endpoint"] == endpoint
+    assert "rabbitmq_detailed_process_open_fds" in scrape(node, "/detailed?family=node_coarse_metrics")
+    assert not {"rabbitmq_process_open_fds", "rabbitmq_detailed_process_open_fds"} & set(scrape(node, "/detailed"))
+    with pytest.raises(urllib.error.HTTPError, match="404"):
+        scrape(node, "/none")
+
+    path = f"nodes/rabbit@{node.name}?memory=true&node_stats_age=60&node_stats_incr=1"
+    eventually(lambda: get(leader, path)["io_write_bytes_details"]["samples"][0]["sample"] > 20_000, True)
+    eventually(lambda: [get(leader, path)[name] for name in ("sockets_used", "connection_created")], [2, 3])
+    assert get(leader, path)["memory"]["connection_other"] > 0
+    status = ctl(node, "status").stdout
+    assert "Connection count: 2" in status and f"port: {node.port}, protocol: clustering" in status
+    assert str(node.port) in ctl(node, "check_port_connectivity").stdout.splitlines()[-1]
+
+    refused = ctl(node, "-n", leader.name, "set_vm_memory_high_watermark", "0")
+    assert f"of rabbit@{node.name}, not of rabbit@{leader.name}" in refused.stderr and refused.returncode != 0
+    assert ctl(node, "-n", node.name, "ping").returncode == 0
+
+
+def test_clients_that_stay_are_not_counted_again_by_the_next_node_that_leads(cluster):
+    leader, node = cluster.leader(), one_that(cluster, "follows")
+    channel = publisher(node, 50)
+    (before,) = get(node, "connections")
+    leader.end()
+    cluster.leader()
+    # Its answer comes from the next one, which hears of nothing that was counted before.
+    channel.queue_declare("q", durable=True)
+    channel.basic_publish("", "q", b"", PERSISTENT)
+    eventually(lambda: get(node, "overview")["message_stats"].get("confirm", 0) > 0, True)
+    overview, (after,) = get(node, "overview"), get(node, "connections")
+    assert [overview["message_stats"][name] for name in ("publish", "confirm")] == [1, 1]
+    assert [overview["churn_rates"][f"{name}_created"] for name in ("connection", "channel")] == [0, 0]
+    assert after["connected_at"] == before["connected_at"] and after["recv_oct"] < 1000
+    channel.connection.channel()
+    eventually(lambda: get(node, "overview")["churn_rates"]["channel_created"], 1)
+
+
+def test_a_node_belongs_to_the_same_cluster_while_none_leads(cluster):
+    node = one_that(cluster, "follows")
+    done(node, "set_cluster_name", "prod")
+    eventually(lambda: identity(node)["cluster"], "prod")
+    known = identity(node)
+    time.sleep(1.2)
+    leave_alone(cluster, node)
+    assert identity(node) == known and scrape(node)["rabbitmq_unreachable_cluster_peers_count"] == 2
+    node.end()
+    cluster.start(node.name)
+    eventually(lambda: cluster.says(node.name).count("\nready "), 2)
+    assert identity(node) == known
+
+
+def test_each_node_tells_whom_it_reaches_and_how_much_crosses(cluster):
+    def links() -> dict[tuple[str, str], dict]:
+        nodes = get(leader, "nodes?columns=name,cluster_links.name,cluster_links.peer_port,cluster_links.stats")
+        short = lambda it: it["name"].removeprefix("rabbit@")  # noqa: E731
+        return {(short(node), short(link)): link for node in nodes for link in node.get("cluster_links", [])}
+
+    def megabytes(link: tuple[str, str], way: str) -> int:
+        return links()[link]["stats"][f"{way}_bytes"] // 1_000_000
+
+    leader = cluster.leader()
+    near, far = (node for node in cluster.running() if node is not leader)
+    eventually(lambda: len(links()), 6)
+    assert all(link["peer_port"] == cluster.nodes[to].port for (_, to), link in links().items())
+    publisher(leader, 0).basic_publish("", "q", bytes(5_000_000), PERSISTENT)
+    eventually(lambda: [megabytes((leader.name, near.name), "send"), megabytes((near.name, leader.name), "recv")], [5, 5])
+    assert [megabytes((leader.name, near.name), "recv"), megabytes((near.name, far.name), "send")] == [0, 0]
+    # Beats and reports.
+    eventually(lambda: 0 < links()[near.name, far.name]["stats"]["send_bytes_details"]["rate"] < 10_000, True)
+    far.freeze()
+    eventually(lambda: set(links()), {(leader.name, near.name), (near.name, leader.name)})
+
+
+def test_a_check_says_which_node_does_not_count_and_names_its_own_without_a_leader(cluster):
+    leader = cluster.leader()
+    asked, full = (node for node in cluster.running() if node is not leader)
+    done(full, "set_disk_free_limit", "100TB")
+    said = f'running: 3, not_counted: ["rabbit@{full.name} is low on disk"]'
+    eventually(lambda: said in ctl(asked, "check_if_node_is_quorum_critical").stderr, True)
+    options = urllib.request.Request(f"http://{asked.host}:{asked.metrics}/metrics", method="OPTIONS")
+    assert urllib.request.urlopen(options, timeout=10).status == 200
+    leave_alone(cluster, asked)
+    assert f"rabbit@{asked.name}" in ctl(asked, "check_running").stdout
