@@ -234,6 +234,7 @@ fn a_cycle_without_a_rejection_drops_the_message() {
     let itself =
         client.exclusive_queue(1, &table([("x-dead-letter-exchange", "".into()), ("x-message-ttl", 20.into())]));
     client.publish(1, "", &itself, "m");
+    client.wait_for_count(1, &itself, 0);
     std::thread::sleep(std::time::Duration::from_millis(200));
     assert_eq!(client.message_count(1, &itself), 0);
 }

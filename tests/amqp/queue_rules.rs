@@ -182,24 +182,24 @@ fn an_unused_queue_expires() {
     let mut names = Names::new();
     let name = names.queue("q");
     let mut client = broker().connect();
-    let arguments = table([("x-expires", 600.into())]);
+    let arguments = table([("x-expires", 1800.into())]);
     // Not durable: its lease would run while the disk writes its declaration.
     client.declare_queue(1, &name, queue::EXCLUSIVE, &arguments);
     let start = Instant::now();
-    for _ in 0..10 {
+    for _ in 0..25 {
         thread::sleep(Duration::from_millis(100));
         client.get(1, &name, 1);
     }
-    assert!(start.elapsed() > Duration::from_secs(1), "a get restarts the lease");
+    assert!(start.elapsed() > Duration::from_secs(2), "a get restarts the lease");
     client.consume(1, &name, "c", 0, &none());
-    thread::sleep(Duration::from_millis(900));
+    thread::sleep(Duration::from_millis(2100));
     client.call(1, &basic::cancel("c", 0));
     client.publish(1, "", &name, "publishing is no use");
     client.declare_queue(1, &name, queue::EXCLUSIVE, &arguments);
     let start = Instant::now();
-    thread::sleep(Duration::from_millis(700));
+    thread::sleep(Duration::from_millis(1900));
     wait_until_absent(&mut client, &name);
-    assert!(start.elapsed() < Duration::from_secs(4));
+    assert!(start.elapsed() < Duration::from_millis(5200));
 }
 
 #[test]

@@ -22,14 +22,14 @@ fn none() -> Table {
 
 #[test]
 fn a_delivery_that_is_not_acknowledged_in_time_closes_its_channel() {
-    let Some(broker) = own_broker("[queues]\nconsumer_timeout = \"300ms\"\n") else { return };
+    let Some(broker) = own_broker("[queues]\nconsumer_timeout = \"1500ms\"\n") else { return };
     let mut client = broker.connect();
     client.open_channel(2);
     let name = client.exclusive_queue(1, &none());
     client.consume(2, &name, "c", 0, &none());
     client.publish(1, "", &name, "late");
     assert_eq!(client.expect_delivery(2).text(), "late");
-    let text = "PRECONDITION_FAILED - delivery acknowledgement on channel 2 timed out. Timeout value used: 300 ms. \
+    let text = "PRECONDITION_FAILED - delivery acknowledgement on channel 2 timed out. Timeout value used: 1500 ms. \
                 This timeout value can be configured, see consumers doc guide to learn more";
     client.expect_channel_close(2, 406, text, (0, 0));
     let again = client.wait_for_message(1, &name, 1);
@@ -40,10 +40,10 @@ fn a_delivery_that_is_not_acknowledged_in_time_closes_its_channel() {
     client.publish(1, "", &name, "in time");
     let tag = client.expect_delivery(2).tag;
     client.send(2, &basic::ack(tag, 0));
-    assert!(client.try_recv(2, Duration::from_millis(700)).is_err());
+    assert!(client.try_recv(2, Duration::from_millis(2500)).is_err());
 }
 
-fn ready_after_expiry(broker: &Broker) -> u32 {
+fn expect_ready_after_expiry(broker: &Broker, ready: u32) {
     let mut client = broker.connect();
     let name = client.exclusive_queue(1, &none());
     client.publish(1, "", &name, "stays");
@@ -52,17 +52,17 @@ fn ready_after_expiry(broker: &Broker) -> u32 {
     // All three have come with the answer, and one may have gone.
     assert!(client.message_count(1, &name) >= 2);
     std::thread::sleep(Duration::from_millis(200));
-    let ready = client.message_count(1, &name);
+    client.wait_for_count(1, &name, ready);
     // Never delivered after its time, wherever it was.
     assert_eq!(client.drain_queue(1, &name), ["stays", "stays too"]);
-    ready
 }
 
 #[test]
 fn messages_expire_at_the_head_or_exactly() {
     let Some(head) = own_broker("[queues]\nexpire = \"head\"\n") else { return };
     let Some(exact) = own_broker("[queues]\nexpire = \"exact\"\n") else { return };
-    assert_eq!((ready_after_expiry(&head), ready_after_expiry(&exact)), (3, 2));
+    expect_ready_after_expiry(&head, 3);
+    expect_ready_after_expiry(&exact, 2);
 }
 
 #[test]

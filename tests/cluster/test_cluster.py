@@ -481,7 +481,8 @@ def test_data_of_a_cluster_need_its_peers():
     with Cluster("a") as cluster:
         node = cluster.leader()
         node.end(signal.SIGTERM)
-        alone = subprocess.run([BINARY, "serve", "--data-dir", node.data], capture_output=True, text=True, timeout=30)
+        ports = ["--amqp-port", "0", "--management-port", "0", "--prometheus-port", "0"]
+        alone = subprocess.run([BINARY, "serve", "--data-dir", node.data, *ports], capture_output=True, text=True, timeout=30)
         assert alone.returncode == 1 and "cluster.peers has to say with whom" in alone.stderr, alone
 
 

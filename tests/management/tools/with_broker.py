@@ -20,7 +20,8 @@ from pathlib import Path
 
 START_SECONDS = 60
 STOP_SECONDS = 30
-LISTENERS = ("amqp", "management", "prometheus")
+# Each on a free port: without its usual one, which any other broker may have, the one for streams would be left out.
+LISTENERS = ("amqp", "management", "prometheus", "stream")
 
 
 def main() -> int:
