@@ -14,7 +14,7 @@
 //! long as a disk is slower than they are. When nothing can be written they do go on, since consumers and deletions need
 //! no more of the disk than there is; those who publish wait for their credit then.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -116,6 +116,8 @@ pub enum Letter {
     Gone(Node),
     /// A node is there, as this process.
     Back(Node, u64),
+    /// These nodes are short of disk space, and no others.
+    Short(BTreeSet<Node>),
     /// 100 ms have passed.
     Beat,
     /// The log was read for another node.
@@ -541,6 +543,7 @@ fn deliver(replica: &mut Replica, letter: Letter) {
         Letter::Frame(bytes) => _ = replica.receive(bytes),
         Letter::Gone(node) => replica.gone(node),
         Letter::Back(node, process) => replica.back(node, process),
+        Letter::Short(nodes) => replica.set_short(nodes),
         Letter::Beat => replica.beat(),
         Letter::Answer(answer) => replica.answered(answer),
         Letter::Found(members) => replica.found(&members),

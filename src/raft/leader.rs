@@ -445,8 +445,9 @@ impl Group {
     }
 
     /// Makes a learner that has caught up a voter, if that leaves an odd number of them, or if another one follows at once: two
-    /// voters cannot do without either, nor four without two, so one more than one or three would only make the group weaker.
-    fn promote(&mut self, work: &mut Work) {
+    /// voters cannot do without either, nor four without two, so one more than one or three would only make the group weaker. So
+    /// would two of which neither has space.
+    pub(super) fn promote(&mut self, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         // Each is to have answered the last change: on a quiet cluster nothing else shows that it still writes.
         let goal = self.commit.min(leading.round.2).max(self.members_since()).max(1);
@@ -456,8 +457,10 @@ impl Group {
         let ready =
             || leading.others.iter().filter(|other| is_learner(other) && is_there(other) && other.matched >= goal);
         let is_even = self.members().voters().count().is_multiple_of(2);
-        let learner = ready().min_by_key(|other| Reverse(other.matched)).map(|other| other.member);
-        if let Some(learner) = learner.filter(|_| is_even || ready().count() > 1) {
+        let is_short = |other: &Progress| work.short.contains(&other.member.node);
+        let learner = ready().min_by_key(|other| (is_short(other), Reverse(other.matched)));
+        let learner = learner.filter(|learner| is_even || ready().count() > 1 && !is_short(learner));
+        if let Some(learner) = learner.map(|learner| learner.member) {
             let members = self.members().with(learner, Some(Role::Voter));
             self.change(&members, work);
         }

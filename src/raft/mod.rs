@@ -193,6 +193,12 @@ impl Groups {
         }
     }
 
+    /// These nodes are short of disk space, and no others.
+    pub fn set_short(&mut self, nodes: BTreeSet<Node>) {
+        self.work.short = nodes;
+        self.groups.values_mut().for_each(|group| group.promote(&mut self.work));
+    }
+
     /// Time passes: 100 ms, say. Only groups that wait for something are looked at.
     pub fn beat(&mut self) {
         self.work.beat += 1;

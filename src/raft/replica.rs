@@ -7,6 +7,8 @@
 //! follower: receive ──► write, sync ──► answer ──► receive ───────────┴──► committed: what waits for it goes out
 //! ```
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::work::{Answer, Event, Frame, Question, Turn};
@@ -186,6 +188,11 @@ impl Replica {
     /// A node is there again, as this process.
     pub fn back(&mut self, node: Node, process: u64) {
         self.groups.back(node, process);
+    }
+
+    /// These nodes are short of disk space, and no others.
+    pub fn set_short(&mut self, nodes: BTreeSet<Node>) {
+        self.groups.set_short(nodes);
     }
 
     /// Time passes: 100 ms, say.

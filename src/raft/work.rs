@@ -171,6 +171,8 @@ pub(super) struct Work {
     pub(super) restless: BTreeSet<LogId>,
     /// Nodes that nobody hears of.
     pub(super) gone: BTreeSet<Node>,
+    /// Nodes that are short of disk space.
+    pub(super) short: BTreeSet<Node>,
     pub(super) own_process: u64,
     /// The last process of each node that was there.
     processes: BTreeMap<Node, u64>,

@@ -149,6 +149,24 @@ def test_no_node_leaves_unless_the_others_show_that_they_can_write(apart):
     assert names(a) == ["a", "b", "c"]
 
 
+def test_nodes_that_join_without_disk_space_block_no_publishers(apart):
+    a, b, c = apart.nodes.values()
+    for node in (b, c):
+        node.end()
+        node.environment["WARREN_STORAGE__DISK_FREE_LIMIT"] = "100000GiB"
+        start_by_itself(node)
+        wait_until_it_serves(node)
+        join(node, a)
+    eventually(lambda: [(it["running"], it["entries_behind"]) for it in get(a, "nodes")], [(True, 0)] * 3)
+    time.sleep(2)
+    assert apart.parts() == {"a": "leader", "b": "learner", "c": "learner"}
+    keep_a_message(b, "orders")
+    # With one that has space, most have.
+    does(c, "set_disk_free_limit", "1MB")
+    apart.wait_for_voters(3)
+    keep_a_message(b, "orders")
+
+
 def test_one_of_two_voters_is_not_forgotten_while_a_third_node_is_to_count():
     with Cluster("abcd") as cluster:
         eventually(lambda: sorted(cluster.parts().values()), ["leader", "learner", "voter", "voter"])

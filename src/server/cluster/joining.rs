@@ -1,6 +1,6 @@
 //! How a cluster begins, and how nodes come to it and leave it: by their configuration, or because an operator says so.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -187,6 +187,20 @@ impl Cluster {
                 self.journal.tell(Letter::Add(Node(node), label.into()));
                 return;
             }
+        }
+    }
+
+    /// Sees to it that learners without disk space do not become the voters that publishers wait for; unless the cluster could
+    /// not begin then. `told` is what the log was told last.
+    pub(super) fn tell_short(&self, told: &mut BTreeSet<Node>, members: &Members) {
+        let counts = !self.is_forming(members);
+        let reports = self.reports.lock();
+        let short = reports.iter().filter(|(_, (report, _))| counts && report.facts.disk_alarm);
+        let short: BTreeSet<Node> = short.map(|(node, _)| Node(*node)).collect();
+        drop(reports);
+        if short != *told {
+            told.clone_from(&short);
+            self.journal.tell(Letter::Short(short));
         }
     }
 

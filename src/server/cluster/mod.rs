@@ -48,7 +48,7 @@ mod stand_in;
 mod strangers;
 mod upkeep;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -614,7 +614,7 @@ impl Cluster {
         let (mut members, mut view) = (self.journal.members(), self.view());
         // Some may be known from the log already.
         members.mark_changed();
-        let (mut leaderless, mut told) = (0, Members::default());
+        let (mut leaderless, mut told, mut short) = (0, Members::default(), BTreeSet::new());
         let mut stall = stall::Stall::default();
         for count in 0_u64.. {
             // Where clocks agree, the beats of the others come while this thread is awake.
@@ -654,6 +654,7 @@ impl Cluster {
                 self.look_at(&told);
             }
             if is_leading {
+                self.tell_short(&mut short, &told);
                 self.take_in(&members.borrow().clone());
             }
             if count.is_multiple_of(REPORT_BEATS) {
