@@ -605,8 +605,8 @@ schema! {
         /// stop delivering to the connection until some have been written, and then take turns.
         connection_delivery_credit: u64 = "1MiB", CREDIT;
 
-        /// A connection is closed whose client reads nothing for so long during a memory alarm:
-        /// what waits for it cannot leave memory. Without an alarm none is. "0s": never.
+        /// A connection is closed whose client reads nothing for so long during a memory alarm, or gets no further
+        /// with a message that it has begun: neither can leave memory. Without an alarm none is. "0s": never.
         send_timeout: Option<Duration> = "30s", ZeroIsNone(Time::between(Duration::ZERO, HOUR));
     }
 

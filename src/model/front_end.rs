@@ -68,6 +68,11 @@ pub trait FrontEnd {
     /// Whether an alarm holds publishes back, so that the socket can be read although they have no credit.
     fn is_alarmed(&self) -> bool;
 
+    /// Bytes that it holds of messages of which a client has yet to send the rest.
+    fn unfinished(&self) -> usize {
+        0
+    }
+
     /// The socket is not read for now: what the client says is not heard.
     fn note_deaf(&mut self);
 

@@ -603,10 +603,13 @@ impl<P: FrontEnd> Driver<P> {
     }
 
     async fn wait(&mut self) -> io::Result<Wake> {
+        let reading = self.takes_input();
+        let Shared { clock, alarms, .. } = &*self.shared;
+        let awaited = if reading { self.protocol.unfinished() } else { 0 };
+        self.send_timeout.note_unfinished(awaited, || clock.now(), || alarms.is_memory_short())?;
         self.arm();
         self.take_pending();
         let waiting = self.protocol.output().len();
-        let reading = self.takes_input();
         if self.session.is_sending() && self.session.has_credit() {
             return Ok(Wake::Input);
         }

@@ -1,5 +1,6 @@
-//! Clients that do not read, while memory is short. What waits for their sockets cannot be paged out, so enough of them would keep the
-//! alarm going for ever. RabbitMQ closes them whatever memory there is, and with that every consumer that takes its time over a message.
+//! Clients that do not read, or stop in the middle of a message, while memory is short. Neither what waits for their sockets nor what
+//! they have begun can be paged out, so enough of them would keep the alarm going for ever. RabbitMQ closes the first kind whatever memory
+//! there is, and with that every consumer that takes its time over a message.
 
 use std::io;
 use std::time::Duration;
@@ -10,34 +11,57 @@ use crate::model::output::Output;
 use super::clock::Clock;
 use super::stream::Stream;
 
-/// How often it is asked whether memory is short, as long as a socket takes nothing.
+/// How often it is asked whether memory is short, as long as nothing moves.
 const LOOK_MS: u64 = 1000;
+/// Fewer bytes of unfinished messages are about what a connection takes anyway.
+const UNFINISHED_MIN: usize = 32 * 1024;
 
 /// Of one connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SendTimeout {
     limit: Option<Duration>,
+    output: Standstill,
+    input: Standstill,
+    /// Bytes of unfinished messages, as they were last told.
+    unfinished: usize,
+}
+
+/// How long something has not moved while memory was short.
+#[derive(Clone, Copy, Debug, Default)]
+struct Standstill {
     /// There while something waits.
     next_look: Option<Timestamp>,
     /// Every look from this one on has found memory short.
     short_since: Option<Timestamp>,
 }
 
+impl Standstill {
+    fn has_lasted(&mut self, limit: Duration, now: Timestamp, is_memory_short: impl FnOnce() -> bool) -> bool {
+        if now < *self.next_look.get_or_insert_with(|| now.plus(LOOK_MS)) {
+            return false;
+        }
+        self.next_look = Some(now.plus(LOOK_MS));
+        self.short_since = self.short_since.or(Some(now)).filter(|_| is_memory_short());
+        self.short_since.is_some_and(|since| Duration::from_millis(now.0 - since.0) >= limit)
+    }
+}
+
 impl SendTimeout {
     /// Without a limit nobody is closed.
     pub(super) fn new(limit: Option<Duration>) -> Self {
-        Self { limit, next_look: None, short_since: None }
+        Self { limit, output: Standstill::default(), input: Standstill::default(), unfinished: 0 }
     }
 
     /// Writes an output as far as it is taken, as [`Stream::send`] does; and finds out whether any is, when that matters.
     pub(super) fn send(&self, stream: &mut Stream, output: &mut Output, clock: Clock) -> io::Result<()> {
-        let matters = self.short_since.is_some() && self.next_look.is_some_and(|look| look <= clock.now());
+        let Standstill { next_look, short_since } = self.output;
+        let matters = short_since.is_some() && next_look.is_some_and(|look| look <= clock.now());
         if matters { stream.send_unasked(output) } else { stream.send(output) }
     }
 
     /// What waited is gone.
     pub(super) fn note_drained(&mut self) {
-        (self.next_look, self.short_since) = (None, None);
+        self.output = Standstill::default();
     }
 
     /// Of `before` bytes that waited for the socket, `left` still do.
@@ -55,13 +79,7 @@ impl SendTimeout {
             self.note_drained();
         }
         let Some(limit) = self.limit.filter(|_| left > 0) else { return Ok(()) };
-        let now = now();
-        if now < *self.next_look.get_or_insert_with(|| now.plus(LOOK_MS)) {
-            return Ok(());
-        }
-        self.next_look = Some(now.plus(LOOK_MS));
-        self.short_since = self.short_since.or(Some(now)).filter(|_| is_memory_short());
-        if self.short_since.is_some_and(|since| Duration::from_millis(now.0 - since.0) >= limit) {
+        if self.output.has_lasted(limit, now(), is_memory_short) {
             return Err(io::Error::other(format!(
                 "the client has read nothing in {limit:?} of a memory alarm, and {left} bytes wait for it (memory.send_timeout)"
             )));
@@ -69,9 +87,32 @@ impl SendTimeout {
         Ok(())
     }
 
-    /// When a write is to be tried again, although the socket has not asked for one.
+    /// The rest is awaited of messages of which so many bytes have come: none while the socket is not read, which is not the client's fault.
+    ///
+    /// # Errors
+    ///
+    /// They have got no further for too long a time of short memory.
+    pub(super) fn note_unfinished(
+        &mut self,
+        bytes: usize,
+        now: impl FnOnce() -> Timestamp,
+        is_memory_short: impl FnOnce() -> bool,
+    ) -> io::Result<()> {
+        if std::mem::replace(&mut self.unfinished, bytes) != bytes {
+            self.input = Standstill::default();
+        }
+        let Some(limit) = self.limit.filter(|_| bytes >= UNFINISHED_MIN) else { return Ok(()) };
+        if self.input.has_lasted(limit, now(), is_memory_short) {
+            return Err(io::Error::other(format!(
+                "the client has sent {bytes} bytes of a message, and no more of it in {limit:?} of a memory alarm (memory.send_timeout)"
+            )));
+        }
+        Ok(())
+    }
+
+    /// When it wants to be told again, although nothing has happened to the socket.
     pub(super) fn deadline(&self) -> Option<Timestamp> {
-        self.next_look
+        self.output.next_look.into_iter().chain(self.input.next_look).min()
     }
 }
 
@@ -103,5 +144,29 @@ mod tests {
             assert_eq!(closed_at(Some(Duration::from_secs(3)), seconds), closed, "{seconds}");
         }
         assert_eq!(closed_at(None, "!!!!!!!!"), None);
+    }
+
+    #[test]
+    fn a_message_may_take_as_long_as_it_gets_further_or_is_not_read() {
+        // In each second `m`ore comes, the socket is `u`nread, the message is `t`iny, or it stands while memory is short or ample.
+        for (seconds, closed) in [
+            ("!!!!!!", Some(4)),
+            ("..........", None),
+            ("!!!!.!!!.!!!", None),
+            ("!!!!m!!!m!!!!", Some(12)),
+            ("!!!uuuuuu!!!!u", None),
+            ("tttttttt", None),
+        ] {
+            let (mut timeout, mut come) = (SendTimeout::new(Some(Duration::from_secs(3))), UNFINISHED_MIN);
+            let found = seconds.chars().zip(0..).position(|(what, second)| {
+                come += usize::from(what == 'm');
+                let bytes = [('u', 0), ('t', UNFINISHED_MIN - 1)].into_iter().find(|it| it.0 == what);
+                let outcome =
+                    timeout.note_unfinished(bytes.map_or(come, |it| it.1), || Timestamp(second * 1000), || what != '.');
+                assert_eq!(timeout.deadline().is_some(), bytes.is_none());
+                outcome.is_err()
+            });
+            assert_eq!(found, closed, "{seconds}");
+        }
     }
 }

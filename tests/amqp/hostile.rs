@@ -349,6 +349,32 @@ fn a_publisher_that_never_reads_its_returns_is_held_back() {
 }
 
 #[test]
+fn properties_of_unfinished_messages_count_as_well() {
+    let Some(broker) = own_broker("[amqp]\nmax_message_size = \"1MiB\"\n") else { return };
+    let before = broker.resident_bytes().unwrap();
+    // Those of a message that is too large are not kept at all.
+    for (body_size, is_closed) in [(2 * MIB, false), (MIB, true)] {
+        let mut client = broker.connect();
+        (2..1000).for_each(|channel| client.open_channel(channel));
+        let mut header = Writer::new().short(60).short(0).long_long(body_size).0;
+        header.resize(120_000, 0);
+        for channel in 2..1000 {
+            let begun = [basic::publish("", "nowhere", 0).frame(channel), frame(HEADER, channel, &header)].concat();
+            if !client.try_send_bytes(&begun, PATIENCE) {
+                break;
+            }
+        }
+        if is_closed {
+            let close = client.recv(0).method;
+            assert_eq!((close.ids(), close_arguments(&close).0), (connection::CLOSE, 506));
+        } else {
+            client.call(1, &basic::qos(0, 1, 0));
+        }
+        assert!(growth(&broker, before) < 48 * MIB, "grew by {} bytes", growth(&broker, before));
+    }
+}
+
+#[test]
 fn unfinished_messages_on_many_channels_are_bounded() {
     let Some(broker) = own_broker("[amqp]\nmax_message_size = \"1MiB\"\n") else { return };
     let before = broker.resident_bytes().unwrap();

@@ -6,6 +6,7 @@ import pathlib
 import re
 import signal
 import socket
+import struct
 import time
 
 import pika
@@ -170,6 +171,47 @@ def test_clients_that_do_not_read_are_closed_when_they_keep_a_memory_alarm_going
         good.confirm_delivery()
         good.basic_publish("", "nowhere", b"")
         eventually(lambda: check(node, "alarms"), 200)
+
+
+@pytest.mark.parametrize("part", ["is alone", "follows"])
+def test_clients_that_stop_within_a_message_are_closed_when_they_keep_a_memory_alarm_going(monkeypatch, part):
+    def send(channel, kind: int, payload: bytes) -> None:
+        (wire := channel.connection._impl._transport._sock).setblocking(True)
+        wire.sendall(struct.pack(">BHI", kind, channel.channel_number if payload else 0, len(payload)) + payload + b"\xce")
+
+    def closed() -> int:
+        """Meanwhile one goes on with its message, and one of those that do not is alive."""
+        send(slow, 3, b".")
+        with contextlib.suppress(OSError):
+            send(stuck[0], 8, b"")
+        return cluster.says(node.name).count("and no more of it in 3s of a memory alarm")
+
+    monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "3s")
+    with Cluster(begins=part != "is alone") as cluster:
+        if part == "is alone":
+            (node := cluster.nodes["a"]).start(None)
+            eventually(lambda: check(node, "alarms"), 200)
+        else:
+            cluster.wait_for_voters(3)
+            node = one_that(cluster, part)
+        good, slow, *stuck = [connect(node.amqp).channel() for _ in range(10)]
+        for channel in (slow, *stuck):
+            send(channel, 1, struct.pack(">HHHBBB", 60, 40, 0, 0, 0, 0))
+            send(channel, 2, struct.pack(">HHQH", 60, 0, 16_000_000, 0))
+            for _ in range(150):
+                send(channel, 3, b"x" * 100_000)
+        time.sleep(5 if part == "is alone" else 0)
+        assert closed() == 0
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "110MiB").returncode == 0
+        eventually(lambda: closed() > 0, True, 40)
+        eventually(lambda: closed() > 0 and check(node, "alarms"), 200, 40)
+        good.confirm_delivery()
+        good.basic_publish("", "nowhere", b"")
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0
+        eventually(closed, len(stuck), 40)
+        for _ in range(40):
+            time.sleep(0.1)
+            assert closed() == len(stuck)
 
 
 def peak_mib(node) -> int:

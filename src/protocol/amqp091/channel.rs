@@ -231,11 +231,13 @@ impl Channel {
     }
 
     fn on_header(&mut self, turn: &mut Turn<'_>, payload: &[u8]) -> Result<(), Exception> {
-        self.take_header(payload, turn.settings.max_message_size)?;
-        self.finish_publish(turn)
+        *turn.assembling += self.take_header(payload, turn.settings.max_message_size)?;
+        self.finish_publish(turn)?;
+        check_assembling(turn)
     }
 
-    fn take_header(&mut self, payload: &[u8], size_max: u64) -> Result<(), Exception> {
+    /// How many bytes the message holds.
+    fn take_header(&mut self, payload: &[u8], size_max: u64) -> Result<usize, Exception> {
         let Some(assembly) = &mut self.assembly else {
             self.current = (0, 0);
             return Err(unexpected_frame(NO_METHOD));
@@ -256,7 +258,7 @@ impl Channel {
             return Err(Exception::new(ReplyCode::FrameError, text));
         }
         assembly.header(&header, size_max);
-        Ok(())
+        Ok(assembly.held())
     }
 
     fn on_body(&mut self, turn: &mut Turn<'_>, body: &BodyPiece<'_>) -> Result<(), Exception> {
@@ -297,7 +299,7 @@ impl Channel {
                 }
                 return Ok(Some(self.current));
             }
-            Frame::Header { payload, .. } => self.take_header(payload, 0)?,
+            Frame::Header { payload, .. } => _ = self.take_header(payload, 0)?,
             Frame::Body { body, .. } => _ = self.take_body(&body)?,
             Frame::Heartbeat { .. } | Frame::Unknown { .. } => {}
         }
@@ -307,7 +309,7 @@ impl Channel {
         Ok(None)
     }
 
-    /// Keeps only as much of a publish that has arrived in part as it takes to see where it ends; returns the body bytes
+    /// Keeps only as much of a publish that has arrived in part as it takes to see where it ends; returns the bytes
     /// it held.
     pub(super) fn refuse_publish(&mut self) -> usize {
         self.assembly.as_mut().map_or(0, Assembly::refuse)

@@ -172,6 +172,11 @@ impl Decoder {
         self.body.is_none() && (self.partial.is_empty() || self.spent)
     }
 
+    /// Bytes that it holds of a frame that is not whole.
+    pub(super) fn gathered(&self) -> usize {
+        if self.spent { 0 } else { self.partial.len() }
+    }
+
     /// The next frame at the front of `input`, which shrinks by what was consumed.
     pub(super) fn next<'x, 'a: 'x>(&'x mut self, input: &mut &'a [u8]) -> Result<Decoded<'x>, FrameError> {
         if self.spent {

@@ -99,7 +99,7 @@ pub struct Connection {
     misplaced_body: Octets,
     /// Bytes kept by channels that wait.
     kept: usize,
-    /// Bytes of bodies that have arrived in part, over all channels.
+    /// Bytes of messages that have arrived in part, over all channels.
     assembling: usize,
     /// Deliveries written to `output` whose credit has not been returned, in bytes.
     delivered: usize,

@@ -147,15 +147,18 @@ impl Assembly {
     }
 
     pub(super) fn header(&mut self, header: &ContentHeader<'_>, size_max: u64) {
-        self.properties = header.properties.into();
         self.remaining = Some(header.body_size);
         self.body_size = header.body_size;
         self.is_refused |= header.body_size > size_max;
+        if !self.is_refused {
+            self.properties = header.properties.into();
+        }
     }
 
-    /// Drops what has arrived of the body, and what will; returns the body bytes it held.
+    /// Drops what has arrived of it, and what will; returns the bytes it held.
     pub(super) fn refuse(&mut self) -> usize {
         let held = self.held();
+        self.properties = Box::default();
         self.slices = Vec::new();
         self.filling = Vec::new();
         self.is_refused = true;
@@ -172,9 +175,9 @@ impl Assembly {
         self.body_size
     }
 
-    /// Body bytes held.
+    /// Bytes held of properties and body.
     pub(super) fn held(&self) -> usize {
-        self.slices.iter().map(Bytes::len).sum::<usize>() + self.filling.len()
+        self.properties.len() + self.slices.iter().map(Bytes::len).sum::<usize>() + self.filling.len()
     }
 
     /// Whether all of the body has arrived.

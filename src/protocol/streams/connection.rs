@@ -227,6 +227,10 @@ impl Connection {
         self.is_alarmed
     }
 
+    pub(super) fn unfinished(&self) -> usize {
+        self.partial.len()
+    }
+
     pub(super) fn receive<'a>(&mut self, mut input: &'a [u8], now: Timestamp, requests: &mut Vec<Request>) -> &'a [u8] {
         self.heartbeats.note_heard();
         loop {

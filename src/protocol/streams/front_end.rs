@@ -63,6 +63,10 @@ impl FrontEnd for Connection {
         self.is_alarmed()
     }
 
+    fn unfinished(&self) -> usize {
+        self.unfinished()
+    }
+
     fn note_deaf(&mut self) {
         self.note_deaf();
     }

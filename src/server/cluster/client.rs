@@ -448,8 +448,7 @@ impl<P: Relayed> Client<P> {
         self.record.traffic.set(TrafficNumber::Pending, left as u64);
         unless_blocked(outcome)?;
         // Not by what the leader says of alarms: that waits behind what the client does not read.
-        let is_memory_short = || self.cluster.clients.is_memory_short.load(Ordering::Relaxed);
-        self.send_timeout.note_write((before, left), || self.clock.now(), is_memory_short)
+        self.send_timeout.note_write((before, left), || self.clock.now(), || is_memory_short(&self.cluster))
     }
 
     fn write_to_link(&mut self) {
@@ -781,6 +780,17 @@ impl<P: Relayed> Client<P> {
         }
     }
 
+    /// Whether the client's socket is to be read now. An error if that has been in vain for too long.
+    fn listen(&mut self) -> io::Result<bool> {
+        let is_heard = self.protocol.wants_input() && (self.takes_requests() || self.protocol.is_on_its_own());
+        if !is_heard {
+            self.protocol.note_deaf();
+        }
+        let awaited = if is_heard { self.protocol.unfinished() } else { 0 };
+        self.send_timeout.note_unfinished(awaited, || self.clock.now(), || is_memory_short(&self.cluster))?;
+        Ok(is_heard)
+    }
+
     async fn wait(
         &mut self,
         era: &mut watch::Receiver<Era>,
@@ -791,10 +801,7 @@ impl<P: Relayed> Client<P> {
             // Its end waits for the log, and it has no heartbeats any more.
             self.patience.get_or_insert_with(|| Instant::now() + CLOSING);
         }
-        let is_heard = self.protocol.wants_input() && (self.takes_requests() || self.protocol.is_on_its_own());
-        if !is_heard {
-            self.protocol.note_deaf();
-        }
+        let is_heard = self.listen()?;
         if is_heard && self.stream.has_input() {
             return Ok(Wake::Client);
         }
@@ -873,6 +880,10 @@ async fn ready(stream: Option<&Stream>, reading: bool, writing: bool) -> io::Res
     let Some(stream) = stream else { return std::future::pending().await };
     let ready = stream.ready(interest).await?;
     Ok(reading && (ready.is_readable() || ready.is_read_closed()))
+}
+
+fn is_memory_short(cluster: &Cluster) -> bool {
+    cluster.clients.is_memory_short.load(Ordering::Relaxed)
 }
 
 fn unless_blocked(outcome: io::Result<()>) -> io::Result<()> {

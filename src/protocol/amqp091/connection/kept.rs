@@ -31,6 +31,12 @@ impl Connection {
         if self.has_frames() || !self.wants_input() { Vec::new() } else { mem::take(&mut self.held) }
     }
 
+    /// Bytes of messages and of a frame that have come in part.
+    #[must_use]
+    pub fn unfinished(&self) -> usize {
+        self.assembling + self.decoder.gathered()
+    }
+
     /// Bytes of frames above which no more input is taken.
     pub(super) fn kept_max(&self) -> usize {
         if self.blocked && self.permit.is_none() { KEPT_MIN } else { KEPT_MAX }
