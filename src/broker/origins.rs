@@ -3,14 +3,16 @@
 //!
 //! ```text
 //! kind u8: 1 | runs, as postcard writes them
-//!          2 | term u64, little-endian: a node begins to lead
+//!          2 | term u64, little-endian | claims, as postcard writes them, or nothing: a node begins to lead, and keeps for
+//!              these clients what they hold
 //! ```
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
 use crate::log::{Batch, Head, Log, LogError, LogId, Range, RecoveredLog};
+use crate::model::claim::Claim;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::narrow::narrow;
 use crate::model::request::UNASKED;
@@ -84,6 +86,35 @@ fn no_channel(connection: ConnectionId) -> ChannelRef {
     ChannelRef { connection, serial: 0, number: 0 }
 }
 
+/// Connections whose claims a node has taken, with the terms of those. Their own nodes may never have heard of that.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Taken(BTreeSet<(ConnectionId, u64)>);
+
+impl Taken {
+    pub(super) fn of(claims: &[Claim]) -> Self {
+        Self(claims.iter().map(|claim| (claim.connection, claim.term)).collect())
+    }
+}
+
+/// What the log says of the last node that led.
+#[derive(Debug)]
+pub(super) struct Led {
+    term: u64,
+    taken: Taken,
+}
+
+impl Led {
+    /// Whether that node has kept for a client what it claims.
+    pub(super) fn honours(&self, claim: &Claim) -> bool {
+        claim.term == self.term || self.taken.0.contains(&(claim.connection, claim.term))
+    }
+
+    fn read(payload: &[u8]) -> Option<Self> {
+        let (term, taken) = payload.split_first_chunk()?;
+        Some(Self { term: u64::from_le_bytes(*term), taken: postcard::from_bytes(taken).unwrap_or_default() })
+    }
+}
+
 /// The log of origins while this node writes it.
 pub(super) struct Origins {
     next_index: u64,
@@ -110,9 +141,10 @@ impl Origins {
         self.put(batch, &payload, now);
     }
 
-    /// Notes that a node begins to lead. What clients have of others from before is void once this is committed.
-    pub(super) fn begin(&mut self, batch: &mut Batch, term: u64, now: Timestamp) {
-        self.put(batch, &[&[BEGINS][..], &term.to_le_bytes()].concat(), now);
+    /// Notes that a node leads. What clients have of others from before is void once this is committed, unless it is named here.
+    pub(super) fn begin(&mut self, batch: &mut Batch, term: u64, taken: &Taken, now: Timestamp) {
+        let payload = postcard::to_extend(taken, [&[BEGINS][..], &term.to_le_bytes()].concat());
+        self.put(batch, &payload.expect("numbers can always be written"), now);
     }
 
     fn put(&mut self, batch: &mut Batch, payload: &[u8], now: Timestamp) {
@@ -159,12 +191,12 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// Reads what the log has; none if that is nothing. Also the term of the last node that led, if that was lately.
+    /// Reads what the log has; none if that is nothing. Also the last node that led, if that was lately.
     pub(super) fn read(
         log: &Log,
         recovered: &RecoveredLog,
         now: Timestamp,
-    ) -> Result<(Option<Self>, Option<u64>), LogError> {
+    ) -> Result<(Option<Self>, Option<Led>), LogError> {
         let mut runs: BTreeMap<_, Vec<(u64, u64)>> = BTreeMap::new();
         let mut led = None;
         for chunk in &recovered.chunks {
@@ -174,8 +206,8 @@ impl Known {
                 // What a later version writes is not known here: then somebody gets a message twice.
                 let encoded = match entry.payload.split_first() {
                     Some((&RUNS, encoded)) => encoded,
-                    Some((&BEGINS, term)) => {
-                        led = term.first_chunk().map(|term| u64::from_le_bytes(*term));
+                    Some((&BEGINS, encoded)) => {
+                        led = Led::read(encoded);
                         continue;
                     }
                     _ => continue,

@@ -36,7 +36,7 @@ use super::loads::Loads;
 use super::mailbox::Mailbox;
 use super::memos;
 use super::metadata::{Metadata, shard_of};
-use super::origins::{Known, ORIGINS, Origins};
+use super::origins::{Known, ORIGINS, Origins, Taken};
 use super::orphans;
 use super::recall::Recalled;
 use super::registry::Registry;
@@ -193,19 +193,16 @@ impl Broker {
         let (known, led) = origins.map_or(Ok((None, None)), |origins| Known::read(&log, origins, now))?;
         // Whose claim is void may hold nothing, and then comes back with its consumers and its turns like any other.
         let returning = claims.claimants();
-        claims.connections.retain(|claim| led.is_none_or(|led| claim.term == led));
+        claims.connections.retain(|claim| led.as_ref().is_none_or(|led| led.honours(claim)));
         let streams =
             queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() == QueueType::Stream);
         claims.drop_contested(&streams.map(|stream| stream.id).collect());
         metadata.end_transient(&claims);
-        let was_alone = definitions.is_due;
+        let (was_alone, taken) = (definitions.is_due, Taken::of(&claims.connections));
         let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
         broker.resumption.lock().wait_for(returning);
-        let mut batch = Batch::default();
-        broker.origins.lock().begin(&mut batch, broker.term(), now);
-        batch.set_urgent();
-        broker.submit(Submission { batch, ..Submission::default() });
+        broker.note_leading(&taken, now);
         broker.log_definitions(&mut broker.metadata.lock());
         if was_alone {
             // Nobody else has the files.

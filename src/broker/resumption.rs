@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 
+use crate::log::Batch;
 use crate::model::claim::Claims;
 use crate::model::entity::Queue;
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
@@ -15,6 +16,8 @@ use crate::queue::Command;
 
 use super::Broker;
 use super::envelope::Envelope;
+use super::journal::Submission;
+use super::origins::Taken;
 use super::outbox::Outbox;
 
 /// See the module's documentation.
@@ -53,6 +56,16 @@ impl Resumption {
 }
 
 impl Broker {
+    /// Tells the next node that leads of this one, and for whom it keeps what they had held before.
+    pub(super) fn note_leading(&self, taken: &Taken, now: Timestamp) {
+        let (mut batch, term) = (Batch::default(), self.term());
+        let mut origins = self.origins.lock();
+        origins.begin(&mut batch, term, taken, now);
+        batch.set_urgent();
+        // Under the lock: the order of its entries is that of their numbers.
+        self.submit(Submission { batch, ..Submission::default() });
+    }
+
     /// Connections that go on here, whose clients hold what this broker thinks they do.
     #[must_use]
     pub fn awaited(&self) -> Vec<ConnectionId> {
@@ -132,6 +145,10 @@ impl Broker {
         let (gone, consumed) = (mem::take(&mut resumption.awaited), mem::take(&mut resumption.consumed));
         resumption.given_up.extend(&gone);
         drop(resumption);
+        if !gone.is_empty() {
+            // In the log before anything of theirs goes to others.
+            self.note_leading(&Taken::default(), now);
+        }
         for queue in consumed {
             let command = Command::Delete { if_unused: true, if_empty: false };
             self.post(self.shard_of(queue), Envelope::Command { queue, command, ask: None });

@@ -60,15 +60,21 @@ impl World {
     /// The broker that follows that of the first node, before it has let anybody in.
     fn fail_over_unserved(&mut self) -> Arc<Broker> {
         self.end(0, End::Kill);
-        for at in (0..3).cycle().take(600) {
+        self.go_on_unserved().1
+    }
+
+    /// Nodes elect, write and claim, and no broker lets anybody in. The node that has one then, and that broker.
+    fn go_on_unserved(&mut self) -> (usize, Arc<Broker>) {
+        let nodes = 0..self.machines.len();
+        for at in nodes.clone().cycle().take(200 * nodes.len()) {
             self.tick(at);
-            self.receive(at);
-            self.write(at);
-            if self.is_awake(at) {
-                self.attend(at);
+            for step in [Self::receive, Self::write, Self::attend] {
+                if self.is_awake(at) {
+                    step(self, at);
+                }
             }
         }
-        Arc::clone(&(0..3).find_map(|at| self.house(at)).unwrap().broker)
+        nodes.into_iter().find_map(|at| Some((at, Arc::clone(&self.house(at)?.broker)))).unwrap()
     }
 
     fn cut(&mut self, a: usize, b: usize) {
@@ -340,6 +346,29 @@ fn a_client_that_comes_back_after_it_was_waited_for_is_turned_away() {
         broker.await_no_more(world.machines[0].now);
         world.wait_until("it is turned away", |world| world.process(2).guest.client.id != id);
     });
+}
+
+#[test]
+fn a_claim_holds_beyond_a_leader_that_has_taken_it_and_never_answered() {
+    for (seed, is_given_up) in (0..12).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut world = World::new(Dice(Random::new(seed)), 5);
+        world.wait_until("the cluster begins", |world| (0..5).all(|at| world.is_served(at)));
+        for at in 1..5 {
+            [Action::Declare, Action::Publish, Action::Get].into_iter().for_each(|it| world.does(at, it, Kind::Quorum));
+        }
+        world.end(0, End::Kill);
+        let (second, broker) = world.go_on_unserved();
+        let holders: Vec<_> = (1..5).filter(|at| *at != second).map(|at| world.client(at).id).collect();
+        if is_given_up {
+            broker.await_no_more(world.machines[second].now);
+            world.go_on_unserved();
+        }
+        drop(broker);
+        world.end(second, End::Kill);
+        let awaited = world.go_on_unserved().1.awaited();
+        assert!(holders.iter().all(|id| awaited.contains(id) != is_given_up), "{holders:?}, {awaited:?}");
+        world.drain();
+    }
 }
 
 #[test]
