@@ -76,6 +76,9 @@ pub trait FrontEnd {
     /// The socket is not read for now: what the client says is not heard.
     fn note_deaf(&mut self);
 
+    /// Gives back memory that a busy time has left behind.
+    fn trim(&mut self) {}
+
     /// When `tick` must be called next.
     fn deadline(&self) -> Option<Timestamp>;
 

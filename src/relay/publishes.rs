@@ -47,6 +47,11 @@ impl Publishes {
         bytes
     }
 
+    /// Gives back the room that they have needed once.
+    pub(super) fn trim(&mut self) {
+        self.window.shrink_to(2 * self.window.len());
+    }
+
     /// Whether they are those of a transaction, and no node has said that it is committed.
     pub(super) fn are_transactional(&self) -> bool {
         self.iter().next().is_some_and(|publish| publish.transactional)

@@ -309,6 +309,13 @@ impl RemoteSession {
         self.streams.take_changed()
     }
 
+    /// Gives back memory that a busy time has left behind.
+    pub fn trim(&mut self) {
+        let lists = self.channels.values_mut().flat_map(|channel| [&mut channel.publishes, &mut channel.unasked]);
+        lists.for_each(|publishes| publishes.trim());
+        self.settled.shrink_to(2 * self.settled.len());
+    }
+
     /// Tells what listings show.
     pub fn tell_news(&mut self) {
         if self.is_linked {

@@ -47,7 +47,9 @@ pub(super) const LAST_SILENCE: Duration = Duration::from_millis(20);
 const RELEASING: Duration = Duration::from_secs(20);
 pub(super) const DISPLACED: &str = "connection closed before its login: others need its place";
 /// Lists that grew longer than this are given back after a while.
-const LIST_KEEP: usize = 256;
+pub(super) const LIST_KEEP: usize = 256;
+/// That while. A connection that has done nothing in the second half of it is idle.
+const TRIMMING_MS: u64 = 2000;
 
 thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_MAX]);
@@ -72,6 +74,10 @@ struct Driver<P> {
     timer: Pin<Box<Sleep>>,
     /// What the timer is set to.
     armed: Option<Timestamp>,
+    /// When it has last handled a request or an event.
+    worked_at: Timestamp,
+    /// When it gives back what that has left behind. None while it is idle.
+    trim_at: Option<Timestamp>,
     /// What the session waits for: somebody else's answer.
     pending: Option<Eventually<Verdict>>,
     end_of_input: bool,
@@ -292,6 +298,8 @@ async fn drive(
         immediate: Vec::new(),
         timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
         armed: None,
+        worked_at: Timestamp::default(),
+        trim_at: None,
         pending: None,
         end_of_input: false,
         send_timeout,
@@ -358,7 +366,7 @@ impl<P: FrontEnd> Driver<P> {
                 self.take_leave(until).await?;
                 continue;
             }
-            match self.wait().await? {
+            match self.wait_at_rest().await? {
                 Wake::Readable => {
                     let length = self.read()?;
                     self.work(self.shared.clock.now());
@@ -386,6 +394,7 @@ impl<P: FrontEnd> Driver<P> {
     /// Handles events and requests until there are none.
     fn work(&mut self, now: Timestamp) {
         self.outbox.take(&mut self.events);
+        self.note_work(now);
         if self.session.defers() && !self.is_for_next_leader() {
             self.session.go_on_with_deferred(&mut self.immediate, now);
         }
@@ -435,8 +444,18 @@ impl<P: FrontEnd> Driver<P> {
         self.session.resume(verdict, &mut self.immediate, self.shared.clock.now());
     }
 
-    /// Gives back what a busy time has left behind. Called when the timer fires, so at the pace of heartbeats.
-    fn trim(&mut self) {
+    /// Heartbeats are none.
+    fn note_work(&mut self, now: Timestamp) {
+        if !self.requests.is_empty() || !self.events.is_empty() || self.session.is_sending() {
+            self.worked_at = now;
+            self.trim_at.get_or_insert_with(|| now.plus(TRIMMING_MS));
+        }
+    }
+
+    /// Gives back what a busy time has left behind.
+    fn trim(&mut self, now: Timestamp) {
+        self.trim_at = (now < self.worked_at.plus(TRIMMING_MS / 2)).then(|| now.plus(TRIMMING_MS));
+        self.protocol.trim();
         self.events.shrink_to(LIST_KEEP);
         self.immediate.shrink_to(LIST_KEEP);
         self.requests.shrink_to(LIST_KEEP);
@@ -501,6 +520,7 @@ impl<P: FrontEnd> Driver<P> {
 
     /// Has the session handle what there is, without waking anybody yet.
     fn gather(&mut self, now: Timestamp) {
+        self.note_work(now);
         self.session.gather(&mut self.requests, &mut self.immediate, now);
         for event in self.immediate.drain(..) {
             self.protocol.handle(event, now, &mut self.requests);
@@ -602,6 +622,19 @@ impl<P: FrontEnd> Driver<P> {
         Ok(())
     }
 
+    /// Each idle connection would otherwise keep the definitions in memory as they were when it last did something.
+    async fn wait_at_rest(&mut self) -> io::Result<Wake> {
+        let is_idle = self.trim_at.is_none();
+        if is_idle {
+            self.session.rest();
+        }
+        let wake = self.wait().await;
+        if is_idle {
+            self.session.wake();
+        }
+        wake
+    }
+
     async fn wait(&mut self) -> io::Result<Wake> {
         let reading = self.takes_input();
         let Shared { clock, alarms, .. } = &*self.shared;
@@ -663,7 +696,7 @@ impl<P: FrontEnd> Driver<P> {
     fn arm(&mut self) {
         let retry = self.session.defers().then(|| self.shared.clock.now().plus(DEFERRED_MS));
         let deadline = self.protocol.deadline().into_iter().chain(self.session.expires()).chain(retry);
-        let deadline = deadline.chain(self.send_timeout.deadline()).min();
+        let deadline = deadline.chain(self.send_timeout.deadline()).chain(self.trim_at).min();
         match (self.armed, deadline) {
             (Some(armed), Some(deadline)) if armed <= deadline => {}
             (_, Some(deadline)) => {
@@ -678,7 +711,9 @@ impl<P: FrontEnd> Driver<P> {
         let now = self.shared.clock.now();
         if self.armed.is_some_and(|armed| armed <= now) {
             self.armed = None;
-            self.trim();
+        }
+        if self.trim_at.is_some_and(|trim_at| trim_at <= now) {
+            self.trim(now);
         }
         if self.session.expires().is_some_and(|expires| expires <= now) {
             self.session.expire();

@@ -9,10 +9,10 @@ use std::{
 };
 
 use crate::{
-    client::{Client, PATIENCE},
+    client::{Client, Handshake, PATIENCE},
     harness::{Broker, MIB, growth, own_broker, own_managed_broker, slowest_round_trip},
     methods::{Method, basic, channel, exchange, queue, tx},
-    wire::{Properties, Table, Value, table},
+    wire::{self, HEADER, Properties, Table, Value, Writer, frame, table},
 };
 
 /// How long a flood lasts.
@@ -83,6 +83,45 @@ fn expect_memory_back(broker: &Broker, before: u64) {
         // The allocator gives back when it is asked for something.
         slowest_round_trip(broker, 10);
     }
+}
+
+#[test]
+fn idle_connections_keep_no_definitions_that_were_deleted() {
+    let Some(broker) = own_broker("") else { return };
+    let (mut client, before) = (broker.connect(), broker.resident_bytes().unwrap());
+    let mut idle = Vec::new();
+    for _ in 0..4 {
+        let name = client.exclusive_queue(1, &none());
+        for number in 0..1500 {
+            client.send(1, &queue::bind(&name, "amq.topic", &format!("{number:.<255}"), 1, &none()));
+        }
+        client.call(1, &basic::qos(0, 1, 0));
+        idle.push(broker.connect_with(&Handshake { heartbeat: 0, ..Handshake::default() }));
+        client.call(1, &queue::delete(&name, 0));
+    }
+    expect_memory_back(&broker, before);
+    // They go on with what there is now.
+    let name = client.exclusive_queue(1, &none());
+    idle.iter_mut().for_each(|other| other.publish(1, "", &name, "m"));
+    client.wait_for_count(1, &name, 4);
+}
+
+#[test]
+fn channels_give_back_the_room_for_frames_that_have_waited() {
+    let Some(broker) = own_broker("") else { return };
+    let (mut client, before) = (broker.connect(), broker.resident_bytes().unwrap());
+    let name = client.exclusive_queue(1, &none());
+    for channel in 2..400 {
+        client.open_channel(channel);
+        let mut bytes = queue::declare(&name, queue::PASSIVE, &none()).frame(channel);
+        bytes.extend(basic::publish("", "nowhere", 0).frame(channel));
+        bytes.extend(frame(HEADER, channel, &Writer::new().short(60).short(0).long_long(14_000).short(0).0));
+        bytes.extend(frame(wire::BODY, channel, b"x").repeat(14_000));
+        client.send_bytes(&bytes);
+        client.expect(channel, (50, 11));
+        client.call(channel, &basic::qos(0, 1, 0));
+    }
+    expect_memory_back(&broker, before);
 }
 
 /// Declares queues that get what comes to an exchange, each under its name as the key too.

@@ -214,6 +214,23 @@ def test_clients_that_stop_within_a_message_are_closed_when_they_keep_a_memory_a
             assert closed() == len(stuck)
 
 
+def test_channels_give_back_the_room_for_publishes_that_are_confirmed():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        connection = connect(node.amqp)
+        before = get(node, f"nodes/rabbit@{node.name}")["mem_used"]
+        for _ in range(20):
+            (channel := connection.channel()).tx_select()
+            method, header = pika.spec.Basic.Publish(routing_key="nowhere"), pika.spec.BasicProperties()
+            frames = pika.frame.Method(channel.channel_number, method), pika.frame.Header(channel.channel_number, 0, header)
+            (wire := connection._impl._transport._sock).setblocking(True)
+            wire.sendall(b"".join(frame.marshal() for frame in frames) * 70_000)
+            wire.setblocking(False)
+            channel.tx_commit()
+        eventually(lambda: get(node, f"nodes/rabbit@{node.name}")["mem_used"] - before < 80 << 20, True, 30)
+
+
 def peak_mib(node) -> int:
     return int(re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
 

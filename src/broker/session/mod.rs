@@ -20,7 +20,7 @@ mod transaction;
 mod waiting;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use crate::model::entity::{Exchange, ExchangeKind};
 use crate::model::exception::Exception;
@@ -397,12 +397,24 @@ impl Session {
         self.flush(self.now);
     }
 
-    /// Gives back memory beyond `keep` entries a list.
+    /// Lets go of the definitions, which may be deleted while nothing happens here. Until [`Self::wake`] it is to be told nothing.
+    pub fn rest(&mut self) {
+        static NOTHING: LazyLock<Arc<Topology>> = LazyLock::new(Arc::default);
+        (self.topology, self.vhost) = (Arc::clone(&NOTHING), None);
+        self.cache = RouteCache::default();
+    }
+
+    /// Has the definitions of today.
+    pub fn wake(&mut self) {
+        self.refresh();
+    }
+
+    /// Gives back memory beyond `keep` entries a list, and definitions that are not those of today.
     pub fn trim(&mut self, keep: usize) {
+        self.refresh();
         for batch in &mut self.batches {
             batch.trim(keep);
         }
-        self.cache.trim(keep);
         self.scratch.shrink_to(keep);
     }
 

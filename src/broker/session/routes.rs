@@ -108,15 +108,6 @@ impl RouteCache {
         self.exchange = None;
     }
 
-    /// Gives back the memory of more than `keep` routes.
-    pub(super) fn trim(&mut self, keep: usize) {
-        if self.entries.len() > keep {
-            self.forget_routes();
-            self.entries = Vec::new();
-            self.places = HashTable::new();
-        }
-    }
-
     fn forget_routes(&mut self) {
         self.entries.clear();
         self.places.clear();

@@ -169,6 +169,22 @@ impl Channel {
         self.reference.number
     }
 
+    /// Gives back the room that it has needed once.
+    pub(super) fn trim(&mut self) {
+        self.kept.shrink_to(2 * self.kept.len());
+        self.unacked.trim();
+        match &mut self.mode {
+            Mode::Plain => {}
+            Mode::Confirm(confirms) => confirms.trim(),
+            Mode::Transaction(transaction) => {
+                let Transaction { publishes, settlements, taken } = &mut **transaction;
+                publishes.trim();
+                settlements.shrink_to(2 * settlements.len());
+                taken.shrink_to(2 * taken.len());
+            }
+        }
+    }
+
     /// Whether a whole publish may be taken right now.
     pub(super) fn takes_publishes(&self) -> bool {
         self.phase == Phase::Open && self.pending.is_none() && self.assembly.is_none() && self.kept.is_empty()

@@ -141,6 +141,12 @@ impl Confirms {
         }
     }
 
+    /// Gives back the room that it has needed once.
+    pub(super) fn trim(&mut self) {
+        self.window.shrink_to(2 * self.window.len());
+        self.settled.shrink_to(2 * self.settled.len());
+    }
+
     fn entry(&mut self, sequence: u64) -> Option<&mut PublishState> {
         self.window.get_mut(usize::try_from(sequence.checked_sub(self.base)?).ok()?)
     }

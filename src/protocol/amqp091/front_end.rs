@@ -71,6 +71,10 @@ impl FrontEnd for Connection {
         self.note_deaf();
     }
 
+    fn trim(&mut self) {
+        self.trim();
+    }
+
     fn deadline(&self) -> Option<Timestamp> {
         self.deadline()
     }

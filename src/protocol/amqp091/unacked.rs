@@ -102,6 +102,14 @@ impl UnackedWindow {
         all
     }
 
+    /// Gives back the room that it has needed once.
+    pub(super) fn trim(&mut self) {
+        if self.window.len() > 2 * self.outstanding {
+            self.window.retain(|(_, delivery)| delivery.is_some());
+        }
+        self.window.shrink_to(2 * self.window.len());
+    }
+
     /// The place of an outstanding tag. Without holes removed, the tag's distance from the front is its place.
     fn position(&self, tag: u64) -> Option<usize> {
         let (front, _) = self.window.front()?;
@@ -179,6 +187,16 @@ mod tests {
         assert_eq!(settled(&mut window, 0, false), Err("unknown delivery tag 0".into()));
         assert_eq!(settled(&mut window, 4, false), Err("unknown delivery tag 4".into()));
         assert_eq!(window.outstanding, 2);
+    }
+
+    #[test]
+    fn what_is_left_of_many_takes_little_room_and_is_still_found() {
+        let mut window = window(5000);
+        (2..5000).for_each(|tag| assert_eq!(settled(&mut window, tag, false), Ok(vec![tag])));
+        window.trim();
+        assert!(window.window.capacity() <= 4, "{}", window.window.capacity());
+        assert_eq!(settled(&mut window, 2, false), Err("unknown delivery tag 2".into()));
+        assert_eq!(settled(&mut window, 5000, true), Ok(vec![1, 5000]));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::relay::{Leading, PULSE_MS, RemoteSession};
 use super::super::admission::Place;
 use super::super::advertising;
 use super::super::clock::Clock;
-use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, facts, let_others_run, with_read_buffer};
+use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, LIST_KEEP, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::send_timeout::SendTimeout;
 use super::super::stream::Stream;
@@ -754,6 +754,14 @@ impl<P: Relayed> Client<P> {
         }
     }
 
+    /// Gives back what a busy time has left behind.
+    fn trim(&mut self) {
+        self.events.shrink_to(LIST_KEEP);
+        self.requests.shrink_to(LIST_KEEP);
+        self.protocol.trim();
+        self.session.trim();
+    }
+
     fn tick(&mut self) {
         let (now, instant) = (self.clock.now(), Instant::now());
         self.readers.tick(instant);
@@ -762,6 +770,7 @@ impl<P: Relayed> Client<P> {
         }
         if self.news.is_some_and(|news| news <= instant) {
             self.tell_news(now, instant);
+            self.trim();
         }
         let is_over = self.patience.is_some_and(|patience| patience <= instant);
         if is_over && self.renewals_left > 0 && self.is_about_to_be_let_in() {

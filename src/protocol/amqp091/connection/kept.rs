@@ -37,6 +37,11 @@ impl Connection {
         self.assembling + self.decoder.gathered()
     }
 
+    /// Gives back the room that channels have needed once.
+    pub fn trim(&mut self) {
+        self.channels.values_mut().for_each(|channel| channel.trim());
+    }
+
     /// Bytes of frames above which no more input is taken.
     pub(super) fn kept_max(&self) -> usize {
         if self.blocked && self.permit.is_none() { KEPT_MIN } else { KEPT_MAX }
