@@ -116,8 +116,8 @@ pub enum Letter {
     Gone(Node),
     /// A node is there, as this process.
     Back(Node, u64),
-    /// These nodes are short of disk space, and no others.
-    Short(BTreeSet<Node>),
+    /// These nodes are known to have disk space; none if that does not matter.
+    WithSpace(Option<BTreeSet<Node>>),
     /// 100 ms have passed.
     Beat,
     /// The log was read for another node.
@@ -543,7 +543,7 @@ fn deliver(replica: &mut Replica, letter: Letter) {
         Letter::Frame(bytes) => _ = replica.receive(bytes),
         Letter::Gone(node) => replica.gone(node),
         Letter::Back(node, process) => replica.back(node, process),
-        Letter::Short(nodes) => replica.set_short(nodes),
+        Letter::WithSpace(nodes) => replica.set_with_space(nodes),
         Letter::Beat => replica.beat(),
         Letter::Answer(answer) => replica.answered(answer),
         Letter::Found(members) => replica.found(&members),

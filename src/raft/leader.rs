@@ -457,7 +457,7 @@ impl Group {
         let ready =
             || leading.others.iter().filter(|other| is_learner(other) && is_there(other) && other.matched >= goal);
         let is_even = self.members().voters().count().is_multiple_of(2);
-        let is_short = |other: &Progress| work.short.contains(&other.member.node);
+        let is_short = |other: &Progress| work.with_space.as_ref().is_some_and(|it| !it.contains(&other.member.node));
         let learner = ready().min_by_key(|other| (is_short(other), Reverse(other.matched)));
         let learner = learner.filter(|learner| is_even || ready().count() > 1 && !is_short(learner));
         if let Some(learner) = learner.map(|learner| learner.member) {

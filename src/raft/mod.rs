@@ -193,9 +193,9 @@ impl Groups {
         }
     }
 
-    /// These nodes are short of disk space, and no others.
-    pub fn set_short(&mut self, nodes: BTreeSet<Node>) {
-        self.work.short = nodes;
+    /// These nodes are known to have disk space; none if that does not matter.
+    pub fn set_with_space(&mut self, nodes: Option<BTreeSet<Node>>) {
+        self.work.with_space = nodes;
         self.groups.values_mut().for_each(|group| group.promote(&mut self.work));
     }
 

@@ -190,9 +190,9 @@ impl Replica {
         self.groups.back(node, process);
     }
 
-    /// These nodes are short of disk space, and no others.
-    pub fn set_short(&mut self, nodes: BTreeSet<Node>) {
-        self.groups.set_short(nodes);
+    /// These nodes are known to have disk space; none if that does not matter.
+    pub fn set_with_space(&mut self, nodes: Option<BTreeSet<Node>>) {
+        self.groups.set_with_space(nodes);
     }
 
     /// Time passes: 100 ms, say.

@@ -171,8 +171,8 @@ pub(super) struct Work {
     pub(super) restless: BTreeSet<LogId>,
     /// Nodes that nobody hears of.
     pub(super) gone: BTreeSet<Node>,
-    /// Nodes that are short of disk space.
-    pub(super) short: BTreeSet<Node>,
+    /// Nodes that are known to have disk space; none if that does not matter.
+    pub(super) with_space: Option<BTreeSet<Node>>,
     pub(super) own_process: u64,
     /// The last process of each node that was there.
     processes: BTreeMap<Node, u64>,

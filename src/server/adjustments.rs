@@ -38,7 +38,15 @@ pub(super) enum Departure {
     /// To be a cluster of its own.
     Reset,
     /// For those of the cluster of these nodes, which are given by name and address.
-    Join(Vec<(String, String)>),
+    Join(Destination, Vec<(String, String)>),
+}
+
+/// The cluster that a node has given up its data for. Some of the nodes that it knows of may have left that since, and lead one of their own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Destination {
+    pub(super) cluster: u64,
+    /// The node that an operator has named, if any: should that join others, so does this one.
+    pub(super) named: String,
 }
 
 impl Adjustments {

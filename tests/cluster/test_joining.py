@@ -149,6 +149,39 @@ def test_no_node_leaves_unless_the_others_show_that_they_can_write(apart):
     assert names(a) == ["a", "b", "c"]
 
 
+def join_later(node: Node, other: Node) -> None:
+    """Leaves the node as it is for a moment of any join: it has given up its data, and has not spoken to anybody since."""
+    (obstacle := node.data / "nodes").mkdir()
+    assert ctl(node, "join_cluster", f"127.0.0.1:{other.port}", "--timeout", "3").returncode != 0
+    assert node.process.wait(30) != 0 and (node.data / "join").exists()
+    obstacle.rmdir()
+
+
+def test_a_node_is_not_taken_in_by_one_that_has_left_since_it_was_told_to_join(apart):
+    a, b, c = apart.nodes.values()
+    join(c, a)
+    keep_a_message(a, "orders")
+    join_later(b, a)
+    does(c, "force_reset")
+    eventually(lambda: ctl(c, "check_virtual_hosts").returncode == 0 and names(c), ["c"])
+    a.freeze()
+    start_by_itself(b)
+    eventually(lambda: "b waits to be taken into another cluster than that of c" in apart.says("c") or names(c), True)
+    a.signal(signal.SIGCONT)
+    wait_until_it_serves(b)
+    eventually(lambda: (names(b), queues(b), names(c)), (["a", "b"], ["orders"], ["c"]))
+
+
+def test_a_node_follows_the_one_that_it_was_told_to_join(apart):
+    a, b, c = apart.nodes.values()
+    keep_a_message(a, "orders")
+    join_later(c, b)
+    join(b, a)
+    start_by_itself(c)
+    apart.wait_for_voters(3)
+    assert queues(c) == ["orders"]
+
+
 def test_nodes_that_join_without_disk_space_block_no_publishers(apart):
     a, b, c = apart.nodes.values()
     for node in (b, c):
@@ -157,10 +190,15 @@ def test_nodes_that_join_without_disk_space_block_no_publishers(apart):
         start_by_itself(node)
         wait_until_it_serves(node)
         join(node, a)
-    eventually(lambda: [(it["running"], it["entries_behind"]) for it in get(a, "nodes")], [(True, 0)] * 3)
-    time.sleep(2)
-    assert apart.parts() == {"a": "leader", "b": "learner", "c": "learner"}
-    keep_a_message(b, "orders")
+    for is_restarted in (False, True):
+        if is_restarted:
+            a.end()
+            start_by_itself(a)
+            wait_until_it_serves(a)
+        eventually(lambda: [(it["running"], it["entries_behind"]) for it in get(a, "nodes")], [(True, 0)] * 3)
+        time.sleep(2)
+        assert apart.parts() == {"a": "leader", "b": "learner", "c": "learner"}
+        keep_a_message(b, "orders")
     # With one that has space, most have.
     does(c, "set_disk_free_limit", "1MB")
     apart.wait_for_voters(3)

@@ -333,10 +333,10 @@ fn a_learner_that_had_everything_and_is_gone_does_not_become_a_voter() {
 /// Publishers wait while most voters have no space.
 #[test]
 fn two_learners_become_voters_when_one_of_them_has_space() {
-    for (short, voters) in [(&[2, 3][..], &[1][..]), (&[2], &[1, 3]), (&[3], &[1, 2])] {
+    for (with_space, voters) in [(&[][..], &[1][..]), (&[3], &[1, 3]), (&[2], &[1, 2])] {
         let founded = GroupState::founded(founding(&[Node(1)]).bytes());
         let (mut group, mut work) = (Group::open(LogId(0), Node(1), &founded), Work::begin());
-        work.short = short.iter().copied().map(Node).collect();
+        work.with_space = Some(with_space.iter().copied().map(Node).collect());
         group.lead_alone(&mut work);
         group.on_written(work.turn, &mut work);
         let learners = [2, 3].map(|number| raft::Member { node: Node(number), since: number.into() });

@@ -14,7 +14,7 @@ use crate::log::{
 use crate::raft::{ALL, Members, Node, check_peers};
 
 use super::super::Waiting;
-use super::super::adjustments::Departure;
+use super::super::adjustments::{Departure, Destination};
 
 /// The file that says that something is lost here which other nodes have. Not the log's directory of damaged files: what a broker
 /// has lost while it was alone, nobody has.
@@ -29,7 +29,9 @@ const RESET: &str = "reset";
 const REMEMBERED: &str = "nodes";
 /// Its name until all is given up, for the cluster of those.
 const JOIN: &str = "join";
-/// The file of the nodes whose logs have diverged from this one, in the same form.
+/// The file that says which cluster those belonged to: a line `name=cluster`, see [`Destination`].
+const DESTINATION: &str = "destination";
+/// The file of the nodes whose logs have diverged from this one: a line `name=address` for each.
 const DIVERGED: &str = "diverged";
 
 /// Opens the log, whose only member this node is if it was alone before or has just been reset. Also whether something is lost that others have: then this
@@ -122,7 +124,11 @@ pub(super) fn note_name(data_dir: &Path, name: &str) -> io::Result<()> {
 }
 
 fn forget_name(data_dir: &Path) -> io::Result<()> {
-    match std::fs::remove_file(data_dir.join(NAME_FILE)) {
+    remove_note(data_dir, NAME_FILE)
+}
+
+fn remove_note(data_dir: &Path, name: &str) -> io::Result<()> {
+    match std::fs::remove_file(data_dir.join(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => std::fs::File::open(data_dir)?.sync_all(),
     }
@@ -211,13 +217,34 @@ pub(in crate::server) fn note_departure(data_dir: &Path, departure: &Departure) 
     match departure {
         // Now: the next start has its name before it gives up the rest.
         Departure::Reset => write_note(data_dir, RESET, &[]).and_then(|()| forget_name(data_dir)),
-        Departure::Join(nodes) => write_note(data_dir, JOIN, nodes),
+        Departure::Join(destination, nodes) => {
+            note_destination(data_dir, Some(destination)).and_then(|()| write_note(data_dir, JOIN, nodes))
+        }
     }
 }
 
 /// Notes whom to ask after everything was removed.
-pub(super) fn remember(data_dir: &Path, others: &[(String, String)]) -> io::Result<()> {
-    write_note(data_dir, REMEMBERED, others)
+pub(super) fn remember(
+    data_dir: &Path,
+    destination: Option<&Destination>,
+    others: &[(String, String)],
+) -> io::Result<()> {
+    note_destination(data_dir, destination).and_then(|()| write_note(data_dir, REMEMBERED, others))
+}
+
+fn note_destination(data_dir: &Path, destination: Option<&Destination>) -> io::Result<()> {
+    let Some(Destination { cluster, named }) = destination else { return forget_destination(data_dir) };
+    write_note(data_dir, DESTINATION, &[(named.clone(), cluster.to_string())])
+}
+
+pub(super) fn forget_destination(data_dir: &Path) -> io::Result<()> {
+    remove_note(data_dir, DESTINATION)
+}
+
+pub(super) fn destination(data_dir: &Path) -> Result<Option<Destination>, LogError> {
+    let Some((named, cluster)) = read_note(data_dir, DESTINATION)?.pop_first() else { return Ok(None) };
+    let unread = |error| LogError::Io { path: DESTINATION.to_owned(), action: "read", error: io::Error::other(error) };
+    Ok(Some(Destination { cluster: cluster.parse().map_err(unread)?, named }))
 }
 
 fn write_note(data_dir: &Path, name: &str, nodes: &[(String, String)]) -> io::Result<()> {
@@ -275,7 +302,7 @@ pub(super) fn give_up_as_ordered(data_dir: &Path) -> Result<bool, LogError> {
     }
     let is_reset = data_dir.join(RESET).exists();
     if is_reset {
-        remove_all(data_dir).and_then(|()| remember(data_dir, &[])).map_err(not_carried_out(RESET))?;
+        remove_all(data_dir).and_then(|()| remember(data_dir, None, &[])).map_err(not_carried_out(RESET))?;
     }
     Ok(is_reset)
 }

@@ -19,6 +19,7 @@ use crate::model::stream::Address;
 use crate::model::tls::TlsFacts;
 use crate::raft::History;
 
+use super::super::adjustments::Destination;
 use super::super::opening::Link;
 use super::super::stream::{HandshakeError, Stream, TlsStream as Accepted};
 use super::keys::Keys;
@@ -97,9 +98,17 @@ pub(super) struct Introduction {
     /// The proposal that took it in: what tells it from others that had its name.
     #[serde(default)]
     pub(super) since: Option<u64>,
+    /// If it has given up its data: for which cluster.
+    #[serde(default)]
+    pub(super) joins: Option<Destination>,
 }
 
 impl Introduction {
+    /// The cluster that it belongs to, or waits for; 0 if any will do.
+    pub(super) fn bound_for(&self) -> u64 {
+        self.joins.as_ref().map_or(self.cluster, |destination| destination.cluster)
+    }
+
     /// Seconds that its clock is ahead, or behind, if that is more than a greeting may take.
     pub(super) fn clock_ahead(&self, now_ms: u64) -> Option<i64> {
         let ahead_ms = self.time_ms?.wrapping_sub(now_ms).cast_signed();
@@ -345,6 +354,7 @@ mod tests {
             forced_at: None,
             whole_at: None,
             since: None,
+            joins: None,
         }
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::broker::Letter;
@@ -14,7 +15,7 @@ use crate::management::{ClusterNode, Part, ServiceState};
 use crate::raft::{ALL, Members, Node, Past, Role};
 
 use super::super::ANSWERING;
-use super::super::adjustments::Departure;
+use super::super::adjustments::{Departure, Destination};
 use super::hello::{Greeting, Introduction, Purpose};
 use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name};
 
@@ -39,6 +40,8 @@ pub(super) struct Acquaintances {
     pub(super) names_nobody: bool,
     /// Those that such a node knew of when it gave up its data. It waits for them, and begins no cluster of its own.
     remembered: BTreeMap<String, String>,
+    /// The cluster that they belonged to. No other one takes it in.
+    destination: Mutex<Option<Destination>>,
     /// Where it listens itself; others do likewise, unless it is said otherwise.
     port: u16,
 }
@@ -56,6 +59,7 @@ impl Acquaintances {
             seeds,
             names_nobody,
             remembered: if names_nobody { data::remembered(&config.node.data_dir)? } else { BTreeMap::new() },
+            destination: Mutex::new(if names_nobody { data::destination(&config.node.data_dir)? } else { None }),
             port: cluster.listen.first().expect("a node of a cluster listens").port(),
         })
     }
@@ -115,7 +119,38 @@ pub(super) fn check_successor(members: &Members, node: &Introduction) -> Result<
     }
 }
 
+/// Whether two nodes may speak with each other, if one of them has given up its data for a certain cluster.
+///
+/// # Errors
+///
+/// The other one is of another cluster.
+pub(super) fn check_destinations(one: &Introduction, another: &Introduction) -> Result<(), String> {
+    for (joining, other) in [(one, another), (another, one)] {
+        let is_astray = |it: &Destination| it.named != other.name && ![0, it.cluster].contains(&other.bound_for());
+        if joining.joins.as_ref().is_some_and(is_astray) {
+            let (joining, other) = (&joining.name, &other.name);
+            return Err(format!(
+                "{joining} waits to be taken into another cluster than that of {other}; if that one is no more, reset {joining} and have it join"
+            ));
+        }
+    }
+    Ok(())
+}
+
 impl Cluster {
+    /// What this node waits to be taken into, unless it has these members.
+    pub(super) fn destination(&self, members: &Members) -> Option<Destination> {
+        self.acquaintances.destination.lock().clone().filter(|_| members.id() == 0)
+    }
+
+    /// Goes wherever the node has gone that this one was told to join.
+    pub(super) fn follow_named(&self, other: &Introduction) {
+        let mut destination = self.acquaintances.destination.lock();
+        if let Some(destination) = destination.as_mut().filter(|it| it.named == other.name && other.bound_for() != 0) {
+            destination.cluster = other.bound_for();
+        }
+    }
+
     /// The proposal that took this node in. None if it does not know, or is about to give up what it has.
     pub(super) fn since(&self) -> Option<u64> {
         let group = self.log.group(ALL).filter(|_| !self.is_damaged())?;
@@ -140,15 +175,18 @@ impl Cluster {
             && (*founders > 1 || beats >= ALONE_BEATS)
     }
 
-    /// Notes its name in the data directory once this node belongs to a cluster: until then any other one would do as well.
+    /// Notes its name in the data directory once this node belongs to a cluster: until then any other one would do as well. It
+    /// waits for none any more then.
     pub(super) async fn note_name(self: Arc<Self>) {
         let own = Node(number_of(&self.own.0));
         let mut members = self.journal.members();
         if members.wait_for(|members| members.of(own).is_some()).await.is_err() {
             return;
         }
-        let noted = tokio::task::spawn_blocking(move || data::note_name(&self.data_dir, &self.own.0)).await;
-        if let Ok(Err(error)) = noted {
+        let noted = tokio::task::spawn_blocking(move || {
+            data::note_name(&self.data_dir, &self.own.0).and_then(|()| data::forget_destination(&self.data_dir))
+        });
+        if let Ok(Err(error)) = noted.await {
             tracing::warn!(%error, "the name of this node is not noted in node.data_dir: the next start tries again");
         }
     }
@@ -192,15 +230,14 @@ impl Cluster {
 
     /// Sees to it that learners without disk space do not become the voters that publishers wait for; unless the cluster could
     /// not begin then. `told` is what the log was told last.
-    pub(super) fn tell_short(&self, told: &mut BTreeSet<Node>, members: &Members) {
-        let counts = !self.is_forming(members);
-        let reports = self.reports.lock();
-        let short = reports.iter().filter(|(_, (report, _))| counts && report.facts.disk_alarm);
-        let short: BTreeSet<Node> = short.map(|(node, _)| Node(*node)).collect();
-        drop(reports);
-        if short != *told {
-            told.clone_from(&short);
-            self.journal.tell(Letter::Short(short));
+    pub(super) fn tell_space(&self, told: &mut Option<BTreeSet<Node>>, members: &Members) {
+        let with_space = (!self.is_forming(members)).then(|| {
+            let reports = self.reports.lock();
+            reports.iter().filter(|(_, (report, _))| !report.facts.disk_alarm).map(|(node, _)| Node(*node)).collect()
+        });
+        if with_space != *told {
+            told.clone_from(&with_space);
+            self.journal.tell(Letter::WithSpace(with_space));
         }
     }
 
@@ -364,8 +401,8 @@ impl Cluster {
         self.find_other(node).await.map(|found| found.is_some())
     }
 
-    /// Names and addresses of a node that would let this one in, and of those it knows; none for one of this cluster.
-    async fn find_other(&self, node: &str) -> Result<Option<Vec<(String, String)>>, String> {
+    /// The way to a node that would let this one in, and to those it knows; none for one of this cluster.
+    async fn find_other(&self, node: &str) -> Result<Option<Departure>, String> {
         let (members, address) = (self.members(), address_of(node, self.acquaintances.port));
         let mut places = members.labels().filter_map(|(.., label)| label.split_once('='));
         if places.any(|(name, place)| name == short_name(node) || place == address) {
@@ -383,7 +420,7 @@ impl Cluster {
         }
         let ask = async |address: &str| {
             // As what it is going to be.
-            let empty = || Introduction { cluster: 0, is_empty: true, ..self.introduction() };
+            let empty = || Introduction { cluster: 0, is_empty: true, joins: None, ..self.introduction() };
             let answer = links::greet_at(self, address, || Greeting::new(empty(), Purpose::Order, None)).await;
             answer.map(|(_, reply)| reply).map_err(|error| format!("{node} cannot be joined at {address}: {error}"))
         };
@@ -397,8 +434,9 @@ impl Cluster {
         if other.from.cluster == 0 {
             return Err(format!("{node} belongs to no cluster yet: it is starting, or waits for others itself"));
         }
+        let destination = Destination { cluster: other.from.cluster, named: other.from.name.clone() };
         let known = [(other.from.name, other.from.address)].into_iter().chain(other.others);
-        Ok(Some(known.filter(|(name, _)| *name != self.own.0).collect()))
+        Ok(Some(Departure::Join(destination, known.filter(|(name, _)| *name != self.own.0).collect())))
     }
 
     /// Gives up all that this node has, to be taken in by the cluster of another one; then it is in this `service`.
@@ -420,10 +458,10 @@ impl Cluster {
             Ok(_) => Err("another node is joining this one".to_owned()),
             Err(why) => Err(why),
         };
-        let others = found.inspect_err(|_| self.is_joining.store(false, Ordering::SeqCst))?;
+        let departure = found.inspect_err(|_| self.is_joining.store(false, Ordering::SeqCst))?;
         tracing::warn!(node, "this node gives up its data, and joins the cluster of another one");
         self.observer.adjustments.lock().service = service;
-        self.depart(Departure::Join(others));
+        self.depart(departure);
         Ok(())
     }
 
@@ -443,7 +481,12 @@ impl Cluster {
 
     /// Notes who the others are, if only the log says so: it is about to be removed.
     pub(super) fn remember_others(&self) -> std::io::Result<()> {
-        if self.acquaintances.names_nobody { data::remember(&self.data_dir, &self.links.places()) } else { Ok(()) }
+        if !self.acquaintances.names_nobody {
+            return Ok(());
+        }
+        let members = self.members();
+        let own = (members.id() != 0).then(|| Destination { cluster: members.id(), named: String::new() });
+        data::remember(&self.data_dir, own.or_else(|| self.destination(&members)).as_ref(), &self.links.places())
     }
 
     /// Whether there is no reason to know of a node.

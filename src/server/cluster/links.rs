@@ -291,6 +291,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
                 let _ = SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX);
                 let mut stream = BufWriter::with_capacity(BUFFER, Impatient::new(stream, WRITE_TIMEOUT));
                 told.clear();
+                cluster.follow_named(&reply.from);
                 reply.others.iter().for_each(|(name, address)| cluster.hear_of(name, address));
                 let ended = cluster.links.begin(node, reply.from.process, &mut waiting);
                 cluster.report();

@@ -48,7 +48,7 @@ mod stand_in;
 mod strangers;
 mod upkeep;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -423,6 +423,7 @@ impl Cluster {
             forced_at: self.forced_at(),
             whole_at: self.whole_at(),
             since: self.since(),
+            joins: self.destination(&members),
         }
     }
 
@@ -455,6 +456,8 @@ impl Cluster {
             return Err(format!("the name {name} comes to the number of another node: choose another node.name"));
         }
         self.check_data(greeting)?;
+        self.follow_named(&greeting.from);
+        joining::check_destinations(&self.introduction(), &greeting.from)?;
         if !is_empty && self.has_taken_out(node) {
             return Err(format!(
                 "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir; or, if it has no cluster.peers or cluster.dns, reset it and have it join. \
@@ -614,7 +617,7 @@ impl Cluster {
         let (mut members, mut view) = (self.journal.members(), self.view());
         // Some may be known from the log already.
         members.mark_changed();
-        let (mut leaderless, mut told, mut short) = (0, Members::default(), BTreeSet::new());
+        let (mut leaderless, mut told, mut with_space) = (0, Members::default(), None);
         let mut stall = stall::Stall::default();
         for count in 0_u64.. {
             // Where clocks agree, the beats of the others come while this thread is awake.
@@ -653,8 +656,9 @@ impl Cluster {
                 membership::tell_changes(&before, &told, self.acquaintances.names_nobody);
                 self.look_at(&told);
             }
+            // Also while it follows: learners answer a new leader before its next beat.
+            self.tell_space(&mut with_space, &told);
             if is_leading {
-                self.tell_short(&mut short, &told);
                 self.take_in(&members.borrow().clone());
             }
             if count.is_multiple_of(REPORT_BEATS) {

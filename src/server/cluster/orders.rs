@@ -103,6 +103,8 @@ pub(super) async fn obey(cluster: Arc<Cluster>, mut stream: Stream) {
             Order::Reset => cluster.reset(),
             order => cluster.observer.obey(order).await,
         };
+        // Any other node may lead a moment later, and goes by what it has heard.
+        cluster.report();
         let _ = hello::say(&mut stream, &(answer, cluster.own_report())).await;
     }
 }
