@@ -41,7 +41,7 @@ pub(super) enum Departure {
     Join(Destination, Vec<(String, String)>),
 }
 
-/// The cluster that a node has given up its data for. Some of the nodes that it knows of may have left that since, and lead one of their own.
+/// The cluster of a node that has given up its data, or lost them. Some of the nodes that it knows of may have left that since, and lead one of their own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Destination {
     pub(super) cluster: u64,

@@ -172,6 +172,34 @@ def test_a_node_is_not_taken_in_by_one_that_has_left_since_it_was_told_to_join(a
     eventually(lambda: (names(b), queues(b), names(c)), (["a", "b"], ["orders"], ["c"]))
 
 
+def test_a_damaged_node_is_not_filled_by_one_that_has_left_while_it_was_away():
+    with Cluster("abcd", begins=False) as cluster:
+        a, b, c, d = cluster.nodes.values()
+        for node in (a, b, c, d):
+            start_by_itself(node)
+        for node in (a, b, c, d):
+            wait_until_it_serves(node)
+        join(b, a)
+        join(c, a)
+        eventually(lambda: sorted(it["cluster_part"] for it in get(a, "nodes")), ["leader", "voter", "voter"])
+        join(d, a)
+        keep_a_message(d, "orders")
+        eventually(lambda: (d.data / "destination").read_text().startswith("="), True)
+        d.end()
+        does(c, "force_reset")
+        eventually(lambda: ctl(c, "check_virtual_hosts").returncode == 0 and names(c), ["c"])
+        for file in (d.data / "wal").iterdir():
+            file.unlink()
+        a.end()
+        b.end()
+        start_by_itself(d)
+        eventually(lambda: "d waits to be taken into another cluster than that of c" in cluster.says("c") or names(c), True)
+        for node in (a, b):
+            start_by_itself(node)
+        eventually(lambda: ctl(d, "check_virtual_hosts").returncode, 0, 40)
+        eventually(lambda: (names(d), queues(d), names(c)), (["a", "b", "d"], ["orders"], ["c"]))
+
+
 def test_a_node_follows_the_one_that_it_was_told_to_join(apart):
     a, b, c = apart.nodes.values()
     keep_a_message(a, "orders")

@@ -29,7 +29,7 @@ const RESET: &str = "reset";
 const REMEMBERED: &str = "nodes";
 /// Its name until all is given up, for the cluster of those.
 const JOIN: &str = "join";
-/// The file that says which cluster those belonged to: a line `name=cluster`, see [`Destination`].
+/// The file that says which cluster is to take this node in while the log knows of none: a line `name=cluster`, see [`Destination`].
 const DESTINATION: &str = "destination";
 /// The file of the nodes whose logs have diverged from this one: a line `name=address` for each.
 const DIVERGED: &str = "diverged";
@@ -124,11 +124,7 @@ pub(super) fn note_name(data_dir: &Path, name: &str) -> io::Result<()> {
 }
 
 fn forget_name(data_dir: &Path) -> io::Result<()> {
-    remove_note(data_dir, NAME_FILE)
-}
-
-fn remove_note(data_dir: &Path, name: &str) -> io::Result<()> {
-    match std::fs::remove_file(data_dir.join(name)) {
+    match std::fs::remove_file(data_dir.join(NAME_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => std::fs::File::open(data_dir)?.sync_all(),
     }
@@ -232,13 +228,12 @@ pub(super) fn remember(
     note_destination(data_dir, destination).and_then(|()| write_note(data_dir, REMEMBERED, others))
 }
 
-fn note_destination(data_dir: &Path, destination: Option<&Destination>) -> io::Result<()> {
-    let Some(Destination { cluster, named }) = destination else { return forget_destination(data_dir) };
-    write_note(data_dir, DESTINATION, &[(named.clone(), cluster.to_string())])
-}
-
-pub(super) fn forget_destination(data_dir: &Path) -> io::Result<()> {
-    remove_note(data_dir, DESTINATION)
+pub(super) fn note_destination(data_dir: &Path, wanted: Option<&Destination>) -> io::Result<()> {
+    if destination(data_dir).is_ok_and(|noted| noted.as_ref() == wanted) {
+        return Ok(());
+    }
+    let line = wanted.map(|it| (it.named.clone(), it.cluster.to_string()));
+    write_note(data_dir, DESTINATION, line.as_slice())
 }
 
 pub(super) fn destination(data_dir: &Path) -> Result<Option<Destination>, LogError> {

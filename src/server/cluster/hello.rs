@@ -98,7 +98,7 @@ pub(super) struct Introduction {
     /// The proposal that took it in: what tells it from others that had its name.
     #[serde(default)]
     pub(super) since: Option<u64>,
-    /// If it has given up its data: for which cluster.
+    /// If its log knows of no cluster: which one it waits for.
     #[serde(default)]
     pub(super) joins: Option<Destination>,
 }

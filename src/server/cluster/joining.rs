@@ -175,16 +175,18 @@ impl Cluster {
             && (*founders > 1 || beats >= ALONE_BEATS)
     }
 
-    /// Notes its name in the data directory once this node belongs to a cluster: until then any other one would do as well. It
-    /// waits for none any more then.
-    pub(super) async fn note_name(self: Arc<Self>) {
+    /// Notes its name in the data directory once this node belongs to a cluster: until then any other one would do as well. Likewise
+    /// which cluster that is, as a log that is damaged may not say.
+    pub(super) async fn note_belonging(self: Arc<Self>) {
         let own = Node(number_of(&self.own.0));
         let mut members = self.journal.members();
-        if members.wait_for(|members| members.of(own).is_some()).await.is_err() {
+        let Ok(cluster) = members.wait_for(|members| members.of(own).is_some()).await.map(|members| members.id())
+        else {
             return;
-        }
+        };
         let noted = tokio::task::spawn_blocking(move || {
-            data::note_name(&self.data_dir, &self.own.0).and_then(|()| data::forget_destination(&self.data_dir))
+            data::note_name(&self.data_dir, &self.own.0)?;
+            data::note_destination(&self.data_dir, Some(&Destination { cluster, named: String::new() }))
         });
         if let Ok(Err(error)) = noted.await {
             tracing::warn!(%error, "the name of this node is not noted in node.data_dir: the next start tries again");

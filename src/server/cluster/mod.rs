@@ -359,7 +359,7 @@ impl Cluster {
             self.others.spawn(keys::renew(Arc::clone(self), config.cluster.clone()));
         }
         self.others.spawn(Arc::clone(self).force_boot());
-        self.others.spawn(Arc::clone(self).note_name());
+        self.others.spawn(Arc::clone(self).note_belonging());
         self.others.spawn(Arc::clone(self).recall_names());
         self.others.spawn(Arc::clone(self).keep_stand_in());
         self.runtime.spawn(Arc::clone(self).watch());
