@@ -1,6 +1,7 @@
 """In a cluster each client is relayed, also by the node that leads. It is to be served and shown as one of a lone broker is."""
 
 import contextlib
+import itertools
 import json
 import pathlib
 import re
@@ -177,15 +178,16 @@ def test_clients_that_do_not_read_are_closed_when_they_keep_a_memory_alarm_going
 def test_clients_that_stop_within_a_message_are_closed_when_they_keep_a_memory_alarm_going(monkeypatch, part):
     def send(channel, kind: int, payload: bytes) -> None:
         (wire := channel.connection._impl._transport._sock).setblocking(True)
-        wire.sendall(struct.pack(">BHI", kind, channel.channel_number if payload else 0, len(payload)) + payload + b"\xce")
+        wire.sendall(struct.pack(">BHI", kind, channel.channel_number, len(payload)) + payload + b"\xce")
 
     def closed() -> int:
         """Meanwhile one goes on with its message, and one of those that do not is alive."""
         send(slow, 3, b".")
         with contextlib.suppress(OSError):
-            send(stuck[0], 8, b"")
+            stuck[0].connection._impl._transport._sock.send(bytes([next(heartbeats)]))
         return cluster.says(node.name).count("and no more of it in 3s of a memory alarm")
 
+    heartbeats = itertools.cycle(pika.frame.Heartbeat().marshal())
     monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "3s")
     with Cluster(begins=part != "is alone") as cluster:
         if part == "is alone":

@@ -172,9 +172,9 @@ impl Decoder {
         self.body.is_none() && (self.partial.is_empty() || self.spent)
     }
 
-    /// Bytes that it holds of a frame that is not whole.
+    /// Bytes that it holds of the payload of a frame that is not whole.
     pub(super) fn gathered(&self) -> usize {
-        if self.spent { 0 } else { self.partial.len() }
+        if self.spent { 0 } else { self.partial.len().saturating_sub(HEADER_SIZE) }
     }
 
     /// The next frame at the front of `input`, which shrinks by what was consumed.

@@ -31,10 +31,10 @@ impl Connection {
         if self.has_frames() || !self.wants_input() { Vec::new() } else { mem::take(&mut self.held) }
     }
 
-    /// Bytes of messages and of a frame that have come in part.
+    /// Bytes of messages and of a frame that have come in part, and of what has come between the parts of a message and waits.
     #[must_use]
     pub fn unfinished(&self) -> usize {
-        self.assembling + self.decoder.gathered()
+        self.decoder.gathered() + if self.assembling > 0 { self.assembling + self.kept } else { 0 }
     }
 
     /// Gives back the room that channels have needed once.
