@@ -192,6 +192,8 @@ def test_a_damaged_node_is_not_filled_by_one_that_has_left_while_it_was_away():
             file.unlink()
         a.end()
         b.end()
+        # Nobody needs it whose log is whole.
+        (a.data / "destination").write_bytes(b"\xff")
         start_by_itself(d)
         eventually(lambda: "d waits to be taken into another cluster than that of c" in cluster.says("c") or names(c), True)
         for node in (a, b):

@@ -229,17 +229,19 @@ pub(super) fn remember(
 }
 
 pub(super) fn note_destination(data_dir: &Path, wanted: Option<&Destination>) -> io::Result<()> {
-    if destination(data_dir).is_ok_and(|noted| noted.as_ref() == wanted) {
+    if destination(data_dir).as_ref() == wanted {
         return Ok(());
     }
     let line = wanted.map(|it| (it.named.clone(), it.cluster.to_string()));
     write_note(data_dir, DESTINATION, line.as_slice())
 }
 
-pub(super) fn destination(data_dir: &Path) -> Result<Option<Destination>, LogError> {
-    let Some((named, cluster)) = read_note(data_dir, DESTINATION)?.pop_first() else { return Ok(None) };
-    let unread = |error| LogError::Io { path: DESTINATION.to_owned(), action: "read", error: io::Error::other(error) };
-    Ok(Some(Destination { cluster: cluster.parse().map_err(unread)?, named }))
+/// None as well if the file is damaged: it is written anew once the node belongs to a cluster.
+pub(super) fn destination(data_dir: &Path) -> Option<Destination> {
+    let note = read_note(data_dir, DESTINATION).inspect_err(|error| tracing::warn!("{error}; it is not heeded"));
+    let (named, cluster) = note.ok()?.pop_first()?;
+    let cluster = cluster.parse().inspect_err(|error| tracing::warn!("{DESTINATION}: {error}; it is not heeded"));
+    Some(Destination { cluster: cluster.ok()?, named })
 }
 
 fn write_note(data_dir: &Path, name: &str, nodes: &[(String, String)]) -> io::Result<()> {
@@ -291,6 +293,9 @@ pub(super) fn give_up_as_ordered(data_dir: &Path) -> Result<bool, LogError> {
         let _ = std::fs::remove_dir_all(data_dir.join(super::super::charts::FOLDER));
     }
     if data_dir.join(JOIN).exists() {
+        // An earlier release leaves the note of the cluster that the node gives up.
+        let named = destination(data_dir).filter(|it| !it.named.is_empty());
+        note_destination(data_dir, named.as_ref()).map_err(not_carried_out(JOIN))?;
         let renamed =
             remove_all(data_dir).and_then(|()| std::fs::rename(data_dir.join(JOIN), data_dir.join(REMEMBERED)));
         renamed.and_then(|()| std::fs::File::open(data_dir)?.sync_all()).map_err(not_carried_out(JOIN))?;

@@ -59,7 +59,7 @@ impl Acquaintances {
             seeds,
             names_nobody,
             remembered: if names_nobody { data::remembered(&config.node.data_dir)? } else { BTreeMap::new() },
-            destination: Mutex::new(if names_nobody { data::destination(&config.node.data_dir)? } else { None }),
+            destination: Mutex::new(if names_nobody { data::destination(&config.node.data_dir) } else { None }),
             port: cluster.listen.first().expect("a node of a cluster listens").port(),
         })
     }
@@ -130,7 +130,7 @@ pub(super) fn check_destinations(one: &Introduction, another: &Introduction) -> 
         if joining.joins.as_ref().is_some_and(is_astray) {
             let (joining, other) = (&joining.name, &other.name);
             return Err(format!(
-                "{joining} waits to be taken into another cluster than that of {other}; if that one is no more, reset {joining} and have it join"
+                "{joining} waits to be taken into another cluster than that of {other}; if that one is no more, start {joining} with an empty node.data_dir"
             ));
         }
     }
