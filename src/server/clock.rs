@@ -21,7 +21,13 @@ pub(super) struct Clock {
 
 impl Clock {
     pub(super) fn start() -> Self {
-        let (now, booted) = (Instant::now(), uptime());
+        Self::start_by(uptime)
+    }
+
+    fn start_by(uptime: fn() -> Duration) -> Self {
+        // In this order: a pause between the two is like a suspension. The other way round all timers would be early by it for good,
+        // and whoever counts beats would count hundreds for each.
+        let (booted, now) = (uptime(), Instant::now());
         let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         // Its milliseconds begin with the system's: who notes the time and publishes finds the message under that time.
         let fraction = Duration::from_nanos((epoch.subsec_nanos() % 1_000_000).into());
@@ -81,6 +87,19 @@ mod tests {
         for at in [Timestamp(millis(ran) + 600_000), Timestamp(u64::MAX)] {
             assert!(clock.instant(at) > tokio::time::Instant::now());
         }
+    }
+
+    #[test]
+    fn no_timer_is_early_for_a_pause_at_the_start() {
+        let clock = Clock::start_by(|| {
+            std::thread::sleep(Duration::from_millis(20));
+            let read = uptime();
+            std::thread::sleep(Duration::from_millis(20));
+            read
+        });
+        let at = clock.now().plus(30);
+        std::thread::sleep(clock.instant(at).saturating_duration_since(tokio::time::Instant::now()));
+        assert!(clock.now() >= at);
     }
 
     #[test]
