@@ -47,6 +47,7 @@ mod stall;
 mod stand_in;
 mod strangers;
 mod upkeep;
+mod voters;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
