@@ -122,6 +122,18 @@ test('a node is made to lead', async () => {
   await visited.close();
 });
 
+test('a node that is not to vote is shown so, and let vote again', async () => {
+  const [, follower, other] = await parts();
+  await api(cluster.nodes[follower].http, 'DELETE', `queues/quorum/replicas/on/rabbit%40${other}/shrink`);
+  const visited = await visit(browser, cluster.url(follower));
+  const { page } = visited;
+  await page.goto(`${cluster.url(follower)}/#/nodes/rabbit%40${other}`);
+  await rowOf(page, other).getByText('Non-voter').waitFor();
+  await page.getByRole('button', { name: 'Let it vote' }).click();
+  await rowOf(page, other).getByText('Follows').waitFor();
+  await visited.close();
+});
+
 test('a node that is away is seen at once, and taken out after a word about what follows', async () => {
   const [, follower, lost] = await parts();
   const { http } = cluster.nodes[follower];

@@ -28,7 +28,7 @@ use crate::log::{Batch, CommitError, LogError, Writer};
 use crate::model::ids::QueueId;
 use crate::model::request::Event;
 
-use crate::raft::{Answer, Errand, Members, Node, Replica, Standing, View};
+use crate::raft::{Answer, Errand, Member, Members, Node, Replica, Role, Standing, View};
 
 use super::outbox::{Outbox, Spent};
 use super::shard::TurnMark;
@@ -128,6 +128,8 @@ pub enum Letter {
     Add(Node, Arc<str>),
     /// A node does not belong to the others any more.
     Remove(Node),
+    /// A member that has this role is to be a learner or a non-voter.
+    Reassign((Member, Role), Role),
     /// Another node is to lead.
     HandOver(Node),
 }
@@ -549,6 +551,7 @@ fn deliver(replica: &mut Replica, letter: Letter) {
         Letter::Found(members) => replica.found(&members),
         Letter::Add(node, label) => _ = replica.add(node, &label),
         Letter::Remove(node) => _ = replica.remove(node),
+        Letter::Reassign(member, to) => _ = replica.reassign(member, to),
         Letter::HandOver(node) => _ = replica.hand_over(node),
     }
 }

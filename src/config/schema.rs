@@ -207,6 +207,10 @@ schema! {
         /// own disk has it. With false it closes all clients after 10 seconds, and new ones at once.
         read_in_minority: bool = "true", Boolean;
 
+        /// When a voter has been away or under a disk alarm for so long, a learner that has everything votes in its place, if there is one: a fourth node or
+        /// a sixth. The voter is a learner when it comes back. The node that leads goes by its own value. "0s": never.
+        replace_voter_after: Option<Duration> = "1m", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
+
         /// What all nodes know and nobody else, long and random: who does not know it is refused. From it follows the key that
         /// encrypts what nodes tell each other.
         secret: Option<Secret> = "", OptionalPassword;
@@ -416,6 +420,10 @@ schema! {
 
         /// How long a browser remembers that a page may. "0s": as long as it likes.
         cors_max_age: Option<Duration> = "30m", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
+
+        /// Whether shrink, grow, add_member and delete_member are refused over the network. The tools on a node's machine still have
+        /// them. The node that leads goes by its own value.
+        disable_replica_operations: bool = "false", Boolean;
 
         /// What the header strict-transport-security says, for an API that is only used over HTTPS, such as
         /// "max-age=31536000; includeSubDomains". Empty: there is no such header.

@@ -11,7 +11,7 @@ use super::client::path;
 use super::error::{CtlError, code};
 use super::format::{Empty, Formatter, Rows};
 use super::health::stopped;
-use super::quorum::lead;
+use super::quorum::delete_as_follower;
 use super::target::TargetPlace;
 use super::upgrade::HAND_OVER;
 use super::verb::{ALL_TOOLS, BOTH, DIAGNOSTICS, Done, Group, Verb};
@@ -372,16 +372,8 @@ fn force_reset(call: &Call<'_>) -> Done {
 }
 
 fn remove_all(call: &Call<'_>, path: &str) -> Done {
-    let name = call.node();
-    let mut reply = call.client.delete(path)?;
+    let reply = delete_as_follower(call, call.node(), path)?;
     not_rabbitmq(call, reply.status)?;
-    if reply.status == 412 && reply.reason().starts_with(&format!("{name} leads")) {
-        let nodes = call.client.get("/api/nodes")?;
-        let can_lead = |node: &&Value| node["cluster_part"] == "voter" && node["running"] == true;
-        let voters = nodes.as_array().into_iter().flatten().filter(can_lead);
-        lead(call, &voters.filter_map(|node| node["name"].as_str()).collect::<Vec<_>>())?;
-        reply = call.client.delete(path)?;
-    }
     if reply.success()?.status != 202 {
         return Ok(());
     }

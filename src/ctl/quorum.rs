@@ -16,6 +16,8 @@ const fn verb(name: &'static str, usage: &'static str, about: &'static str, run:
     Verb::new(Group::QuorumQueues, name, usage, about, run).of(QUEUES)
 }
 
+/// Entries of the log that a learner gets in a moment.
+const NEAR: u64 = 100;
 const DIAGNOSTICS_TOO: &[Tool] = &[Tool::Queues, Tool::Diagnostics];
 
 pub(crate) const VERBS: &[Verb] = &[
@@ -29,10 +31,15 @@ pub(crate) const VERBS: &[Verb] = &[
     verb(
         "add_member",
         "[--vhost <vhost>] <queue> <node> [--membership <promotable|voter>]",
-        "Adds a replica",
+        "Makes a node a member of a queue, and with that of all others",
         add_member,
     ),
-    verb("delete_member", "[--vhost <vhost>] <queue> <node>", "Removes a replica", delete_member),
+    verb(
+        "delete_member",
+        "[--vhost <vhost>] <queue> <node>",
+        "Refused while the node is a member: all queues have the same ones, see shrink",
+        delete_member,
+    ),
     verb(
         "transfer_leadership",
         "[--vhost <vhost>] <queue> <node> [--all-queues]",
@@ -43,17 +50,22 @@ pub(crate) const VERBS: &[Verb] = &[
         "grow",
         "<node> <all|even> [--vhost-pattern <pattern>] [--queue-pattern <pattern>] [--membership <promotable|voter>] \
          [--errors-only]",
-        "Adds replicas on a node to all quorum queues, or to those with an even number of them",
+        "Has a node count again after a shrink, for all queues; with even, if the voters are an even number",
         grow,
     ),
     verb(
         "grow_to_count",
         "<count> <all|even> [--vhost-pattern <pattern>] [--queue-pattern <pattern>] [--membership <promotable|voter>] \
          [--errors-only]",
-        "Accepted; every quorum queue has a replica on each node",
+        "Grows on non-voters that run, until so many nodes can count",
         grow_to_count,
     ),
-    verb("shrink", "<node> [--errors-only]", "Removes the replicas of all quorum queues from a node", shrink),
+    verb(
+        "shrink",
+        "<node> [--errors-only]",
+        "Has a node count for no queue's majority; it keeps its copy and its clients",
+        shrink,
+    ),
     verb(
         "rebalance",
         "<all|classic|quorum|stream> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]",
@@ -123,12 +135,16 @@ fn matching(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     let is_match = |pattern: &fancy_regex::Regex, text: &Value| {
         pattern.is_match(text.as_str().unwrap_or_default()).unwrap_or(false)
     };
+    let mut queues = quorum_queues(call)?;
+    queues.retain(|queue| is_match(&vhosts, &queue["vhost"]) && is_match(&names, &queue["name"]));
+    Ok(queues)
+}
+
+fn quorum_queues(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     let Value::Array(mut queues) = call.client.get("/api/queues?columns=vhost,name,type,node,leader,members")? else {
         return Ok(Vec::new());
     };
-    queues.retain(|queue| {
-        queue["type"] == "quorum" && is_match(&vhosts, &queue["vhost"]) && is_match(&names, &queue["name"])
-    });
+    queues.retain(|queue| queue["type"] == "quorum");
     Ok(queues)
 }
 
@@ -184,7 +200,7 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     let is_member = found["members"].as_array().is_some_and(|members| members.iter().any(|member| member == node));
     let refusal = match found["leader"].as_str().unwrap_or_default() {
         leader if leader == node => "The target node is already the leader of this queue".to_owned(),
-        _ if is_member && call.arguments.has("all-queues") => return lead(call, &[node]),
+        _ if is_member && call.arguments.has("all-queues") => return lead(call, &[node.to_owned()]),
         leader if is_member => format!(
             "{leader} leads all queues: with --all-queues {node} takes over all of them, and durable classic queues \
              lose the messages that are not persistent"
@@ -194,8 +210,34 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     Err(CtlError::failed(code::UNAVAILABLE, refusal))
 }
 
+/// Asks with DELETE for what cannot be done to a node that leads; if that is why it is refused, once more when another one does.
+pub(super) fn delete_as_follower(call: &Call<'_>, node: &str, path: &str) -> Result<Reply, CtlError> {
+    let reply = call.client.delete(path)?;
+    if reply.status < 400 || !reply.reason().starts_with(&format!("{node} leads")) {
+        return Ok(reply);
+    }
+    lead(call, &running(call, "voter")?)?;
+    call.client.delete(path)
+}
+
+/// The nodes that run and have this part.
+fn running(call: &Call<'_>, part: &str) -> Result<Vec<String>, CtlError> {
+    let nodes = nodes(call)?;
+    let found = nodes.iter().filter(|node| node["cluster_part"] == part && node["running"] == true);
+    Ok(found.filter_map(|node| node["name"].as_str().map(str::to_owned)).collect())
+}
+
+fn nodes(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+    Ok(call
+        .client
+        .get("/api/nodes?columns=name,running,cluster_part,entries_behind,disk_free_alarm")?
+        .as_array()
+        .cloned()
+        .unwrap_or_default())
+}
+
 /// Has the first of these nodes lead that can, and waits until it does.
-pub(super) fn lead(call: &Call<'_>, nodes: &[&str]) -> Done {
+fn lead(call: &Call<'_>, nodes: &[String]) -> Done {
     let mut refusals = Vec::new();
     for node in nodes {
         let reply = call.client.post(&path(&["nodes", node, "lead"]), &json!({}))?;
@@ -227,6 +269,14 @@ fn await_lead(call: &Call<'_>, node: &str) -> Done {
 fn grow(call: &Call<'_>) -> Done {
     let (node, strategy) = (call.argument(0), strategy(call)?);
     call.banner(&format!("Growing {strategy} queues on {node}..."));
+    // Only so that a wrong pattern is told before anything is done.
+    matching(call)?;
+    let before = quorum_queues(call)?;
+    grow_on(call, node, strategy)?;
+    changed(call, &before, None)
+}
+
+pub(super) fn grow_on(call: &Call<'_>, node: &str, strategy: &str) -> Done {
     let pattern = |name: &str| call.arguments.option(name).unwrap_or(".*").to_owned();
     let body = json!({
         "strategy": strategy,
@@ -234,19 +284,23 @@ fn grow(call: &Call<'_>) -> Done {
         "queue_pattern": pattern("queue-pattern"),
         "membership": call.arguments.option("membership").unwrap_or("promotable"),
     });
-    done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)?;
-    // Every queue has a replica on each node.
-    changed(call, &[])
+    done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)
 }
 
 fn grow_to_count(call: &Call<'_>) -> Done {
     let (count, strategy) = (call.argument(0), strategy(call)?);
-    if count.parse::<u16>().unwrap_or(0) == 0 {
+    let count = count.parse::<u16>().unwrap_or(0);
+    if count == 0 {
         return Err(CtlError::BadArgument("count must be a positive number".to_owned()));
     }
     call.banner(&format!("Growing {strategy} quorum queues on {count} nodes..."));
     matching(call)?;
-    changed(call, &[])
+    let before = quorum_queues(call)?;
+    let members = counting(&nodes(call)?);
+    for node in running(call, "non_voter")?.iter().take(usize::from(count).saturating_sub(members)) {
+        grow_on(call, node, strategy)?;
+    }
+    changed(call, &before, None)
 }
 
 fn strategy<'a>(call: &'a Call<'_>) -> Result<&'a str, CtlError> {
@@ -259,9 +313,10 @@ fn strategy<'a>(call: &'a Call<'_>) -> Result<&'a str, CtlError> {
 fn shrink(call: &Call<'_>) -> Done {
     let node = call.argument(0);
     call.banner(&format!("Shrinking queues on {node}..."));
-    let queues = matching(call)?;
-    done_on(node, call.client.delete(&path(&["queues", "quorum", "replicas", "on", node, "shrink"]))?)?;
-    changed(call, &queues)
+    let before = quorum_queues(call)?;
+    let path = path(&["queues", "quorum", "replicas", "on", node, "shrink"]);
+    done_on(node, delete_as_follower(call, node, &path)?)?;
+    changed(call, &before, Some(node))
 }
 
 /// Of a node that it does not know the API says no more than "Not Found".
@@ -272,14 +327,42 @@ fn done_on(node: &str, reply: Reply) -> Done {
     reply.success().map(drop)
 }
 
-/// What became of the replicas of queues: each stays, as the last one.
-fn changed(call: &Call<'_>, queues: &[Value]) -> Done {
+/// Voters, and learners that could be in a moment.
+fn counting(nodes: &[Value]) -> usize {
+    let is_ready = |node: &Value| {
+        node["running"] == true && node["disk_free_alarm"] != true && node["entries_behind"].as_u64() < Some(NEAR)
+    };
+    let counts = |node: &&Value| match node["cluster_part"].as_str() {
+        Some("leader" | "voter") => true,
+        Some("learner") => is_ready(node),
+        _ => false,
+    };
+    nodes.iter().filter(counts).count()
+}
+
+/// The queues whose members are others than before, and those that a node was to leave and has not.
+fn changed(call: &Call<'_>, before: &[Value], leaving: Option<&str>) -> Done {
+    let key = |queue: &Value| (queue["vhost"].to_string(), queue["name"].to_string());
+    let before: BTreeMap<_, _> = before.iter().map(|queue| (key(queue), &queue["members"])).collect();
     let mut rows = Rows { empty: Empty::Line, ..Rows::new(&["vhost", "name", "size", "result"]) };
-    for queue in queues {
+    for queue in quorum_queues(call)? {
+        let members = queue["members"].as_array().map_or(&[][..], Vec::as_slice);
+        let has_changed = before.get(&key(&queue)).is_some_and(|had| **had != queue["members"]);
+        let result = match leaving.filter(|node| members.iter().any(|member| member == node)) {
+            Some(_) if members.len() == 1 => "error: last_node",
+            Some(_) => "error: still a member",
+            None if has_changed && !call.arguments.has("errors-only") => "ok",
+            None => continue,
+        };
         let (vhost, name) = (Cell::Value(queue["vhost"].clone()), Cell::Value(queue["name"].clone()));
-        rows.rows.push(vec![vhost, name, Cell::Value(json!(1)), Cell::text("error: last_node")]);
+        rows.rows.push(vec![vhost, name, Cell::Value(members.len().into()), Cell::text(result)]);
     }
-    call.rows(&rows)
+    call.rows(&rows)?;
+    let nodes = nodes(call)?;
+    if nodes.len() > 1 && counting(&nodes) < 3 {
+        eprintln!("Warning: fewer than three nodes count: the broker stops if one of those does");
+    }
+    Ok(())
 }
 
 fn rebalance(call: &Call<'_>) -> Done {

@@ -207,7 +207,7 @@ fn add_replica(call: &Call<'_>) -> Done {
     if members(&found).contains(&node) {
         return Ok(());
     }
-    Err(CtlError::failed(code::UNAVAILABLE, format!("node {node} is not a member of the cluster")))
+    super::quorum::grow_on(call, node, "all")
 }
 
 fn delete_replica(call: &Call<'_>) -> Done {
@@ -217,8 +217,9 @@ fn delete_replica(call: &Call<'_>) -> Done {
     let refusal = match *members(&found) {
         [only] if only == node => "it is the last one",
         ref others if others.contains(&node) => {
-            "each node of the cluster has a replica of every stream: forget_cluster_node takes a node out"
+            "all streams and queues have the same members: rabbitmq-queues shrink takes a node out of all of them"
         }
+        _ if call.client.find(&path(&["nodes", node]))?.is_some() => return Ok(()),
         _ => return Err(CtlError::failed(code::UNAVAILABLE, format!("node {node} is not a member of the cluster"))),
     };
     Err(CtlError::failed(code::UNAVAILABLE, refusal))

@@ -79,6 +79,8 @@ pub struct ManagementSettings {
     pub passwords: PasswordRules,
     /// Whether `/metrics` has a series for each queue, channel and so on.
     pub metrics_per_object: bool,
+    /// Members of queues are changed over the local socket only.
+    pub disable_replica_operations: bool,
     pub browsers: Browsers,
     pub logins: Logins,
 }

@@ -210,6 +210,8 @@ pub enum Part {
     Votes,
     /// It gets everything, and does not count: it is catching up, or one more than an odd number.
     Learns,
+    /// It gets everything, and is not to count: an operator has said so.
+    Abstains,
     /// It is known, and does not belong to the cluster, or not yet.
     Outside,
 }
@@ -221,8 +223,15 @@ impl Part {
             Self::Leads => "leader",
             Self::Votes => "voter",
             Self::Learns => "learner",
+            Self::Abstains => "non_voter",
             Self::Outside => "outside",
         }
+    }
+
+    /// Whether it counts for majorities.
+    #[must_use]
+    pub fn is_voter(self) -> bool {
+        matches!(self, Self::Leads | Self::Votes)
     }
 }
 
@@ -361,6 +370,12 @@ pub trait Node: TargetNode {
 
     /// Takes a node out that runs and follows, so that it can be reset. Why that cannot be done, else.
     fn release(&self, node: &str) -> Eventually<Result<(), String>>;
+
+    /// Has a node count for majorities no more, and answers when that is committed. Why that cannot be done, else.
+    fn shrink(&self, node: &str) -> Eventually<Result<(), String>>;
+
+    /// Undoes that: the node is a learner.
+    fn grow(&self, node: &str) -> Eventually<Result<(), String>>;
 
     /// Whether this node could join the cluster of that one: false if it belongs to that already. Why it could not, else.
     fn can_join(&self, node: &str) -> Eventually<Result<bool, String>>;

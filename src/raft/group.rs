@@ -118,7 +118,8 @@ impl Group {
     }
 
     pub(super) fn letter(&self, to: Member, message: Message) -> Letter {
-        let role = self.members().role(to).unwrap_or(Role::Voter);
+        // Earlier releases go by the role alone.
+        let role = self.members().role(to).filter(|role| !to.has_had_admission(*role)).unwrap_or(Role::Voter);
         Letter { log: self.log, from: self.me, to, term: self.promise.term, role, message }
     }
 

@@ -244,14 +244,14 @@ impl Group {
         other.state == State::Streaming
             && other.next <= other.member.since
             && other.admitted != Some(work.process(other.member.node))
-            && self.members().role(other.member) == Some(Role::Learner)
+            && self.members().role(other.member).is_some_and(|role| role != Role::Voter)
     }
 
     /// Takes a node in as another member, unless it is too early for that. Only who still leads can commit it.
     fn admit_anew(&mut self, member: Member, work: &mut Work) {
         let anew = Member { since: self.last + 1, ..member };
-        let members = self.members().with(anew, Some(Role::Learner));
-        self.change(&members, work);
+        let role = self.members().role(member).filter(|role| *role == Role::NonVoter).unwrap_or(Role::Learner);
+        self.change(&self.members().with(anew, Some(role)), work);
     }
 
     fn stream(&self, other: &mut Progress, work: &mut Work) {
@@ -446,7 +446,7 @@ impl Group {
 
     /// Makes a learner that has caught up a voter, if that leaves an odd number of them, or if another one follows at once: two
     /// voters cannot do without either, nor four without two, so one more than one or three would only make the group weaker. So
-    /// would two of which neither has space.
+    /// would two of which neither has space. One without space takes no place that another learner may get.
     pub(super) fn promote(&mut self, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         // Each is to have answered the last change: on a quiet cluster nothing else shows that it still writes.
@@ -459,16 +459,21 @@ impl Group {
         let is_even = self.members().voters().count().is_multiple_of(2);
         let is_short = |other: &Progress| work.with_space.as_ref().is_some_and(|it| !it.contains(&other.member.node));
         let learner = ready().min_by_key(|other| (is_short(other), Reverse(other.matched)));
-        let learner = learner.filter(|learner| is_even || ready().count() > 1 && !is_short(learner));
+        let is_coming = |other: &&Progress| is_learner(other) && !work.gone.contains(&other.member.node);
+        let is_only_one = || leading.others.iter().filter(is_coming).count() == 1;
+        let learner =
+            learner.filter(
+                |learner| if is_short(learner) { is_even && is_only_one() } else { is_even || ready().count() > 1 },
+            );
         if let Some(learner) = learner.map(|learner| learner.member) {
             let members = self.members().with(learner, Some(Role::Voter));
             self.change(&members, work);
         }
     }
 
-    /// A voter says that it knows nothing: its disk is another one. It is taken in anew.
+    /// A member that has had its admission says that it knows nothing: its disk is another one. It is taken in anew.
     pub(super) fn on_unknown(&mut self, from: Member, work: &mut Work) {
-        if self.members().role(from) == Some(Role::Voter) {
+        if self.members().role(from).is_some_and(|role| from.has_had_admission(role)) {
             self.admit_anew(from, work);
         }
     }

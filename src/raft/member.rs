@@ -24,9 +24,11 @@ pub struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Counts for majorities.
-    Voter,
+    Voter = 0,
     /// Gets everything, and becomes a voter once it has caught up.
-    Learner,
+    Learner = 1,
+    /// Gets everything, and stays what it is. Earlier releases take it for a learner.
+    NonVoter = 2,
 }
 
 /// All members, ascending by node. A node is there once.
@@ -55,6 +57,11 @@ const LENGTH: usize = 11;
 const LEADERS_MAX: usize = 64;
 
 impl Member {
+    /// Whether that is certain, so that a disk without it is another one. A founder needs none, and would pass for itself with any disk.
+    pub(super) fn has_had_admission(self, role: Role) -> bool {
+        role == Role::Voter || self.since == 0
+    }
+
     /// As one number; 0 is nobody.
     pub(super) fn number(self) -> u64 {
         (u64::from(self.node.0) << SINCE) | ((self.since + 1) & ((1 << SINCE) - 1))
@@ -168,7 +175,7 @@ impl Members {
         let places = self.list.iter().map(|place| (place.member.number(), place.role, place.label.as_bytes()));
         for (number, role, label) in places.chain((!leaders.is_empty()).then_some((0, Role::Learner, &*leaders))) {
             bytes.extend_from_slice(&number.to_le_bytes());
-            bytes.push(u8::from(role == Role::Learner));
+            bytes.push(role as u8);
             bytes.extend_from_slice(&narrow::<_, u16>(label.len(), "a label is below 64 KiB").to_le_bytes());
             bytes.extend_from_slice(label);
         }
@@ -187,7 +194,11 @@ impl Members {
                 members.leaders = label.chunks_exact(16).map(|mut it| (it.get_u64_le(), it.get_u64_le())).collect();
                 continue;
             }
-            let role = if role == 0 { Role::Voter } else { Role::Learner };
+            let role = match role {
+                0 => Role::Voter,
+                2 => Role::NonVoter,
+                _ => Role::Learner,
+            };
             let label = String::from_utf8_lossy(label).into();
             members.list.extend(Member::from_number(number).map(|member| Place { member, role, label }));
         }

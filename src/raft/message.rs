@@ -96,7 +96,7 @@ impl Letter {
     pub(super) fn put(&self, frame: &mut Pieces) {
         let out = &mut frame.tail;
         let (kind, numbers, bytes) = self.message.parts();
-        let is_learner = self.role == Role::Learner;
+        let is_learner = self.role != Role::Voter;
         for number in [self.log.0, self.from.number(), self.to.number(), self.term] {
             out.extend_from_slice(&number.to_le_bytes());
         }

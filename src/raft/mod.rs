@@ -152,8 +152,8 @@ impl Groups {
             return;
         }
         let (known, is_leader) = (self.groups.get(&log), matches!(letter.message, Message::Append { .. }));
-        // A voter has had its own admission. Who lacks that has lost its disk, with what it had promised.
-        if letter.role == Role::Voter && known.is_none_or(|group| group.last < letter.to.since) {
+        // Who has had its own admission and lacks it has lost its disk, with what it had promised.
+        if letter.to.has_had_admission(letter.role) && known.is_none_or(|group| group.last < letter.to.since) {
             if is_leader {
                 self.work.send_later(&Letter { from: letter.to, to: letter.from, message: Message::Unknown, ..letter });
             }
@@ -257,6 +257,15 @@ impl Groups {
         let Some((member, _)) = group.members().of(node) else { return false };
         let members = group.members().with(member, None);
         group.change(&members, &mut self.work)
+    }
+
+    /// Makes a member a learner or a non-voter, if it still has the role that it is named with; not the leader. It keeps what it has.
+    /// False also when it is too early, or this node does not lead.
+    pub fn reassign(&mut self, log: LogId, (member, from): (Member, Role), to: Role) -> bool {
+        assert_ne!(to, Role::Voter, "only catching up makes a voter");
+        let Some(group) = self.groups.get_mut(&log) else { return false };
+        let members = group.members().with(member, Some(to));
+        from != to && group.members().role(member) == Some(from) && group.change(&members, &mut self.work)
     }
 
     /// Lets another node lead. Whether it is a voter, and this node leads.

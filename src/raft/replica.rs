@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::work::{Answer, Event, Frame, Question, Turn};
-use super::{BadFrame, Groups, Members, Node, NotLeading};
+use super::{BadFrame, Groups, Member, Members, Node, NotLeading, Role};
 use crate::log::{Batch, CommitError, Log, LogError, LogId, Writer};
 
 /// The group of all logs that a broker has.
@@ -169,6 +169,11 @@ impl Replica {
     /// Takes a node out, if this node leads and it is time for that.
     pub fn remove(&mut self, node: Node) -> bool {
         self.groups.remove(ALL, node)
+    }
+
+    /// See [`Groups::reassign`].
+    pub fn reassign(&mut self, member: (Member, Role), to: Role) -> bool {
+        self.groups.reassign(ALL, member, to)
     }
 
     /// Reads what another node sent.

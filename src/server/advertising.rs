@@ -27,7 +27,8 @@ pub(super) fn own(settings: &StreamSettings, open: &[Listener]) -> Vec<Advertise
 
 /// The node that leads, and those that have replicas and take clients. None if the first has no address.
 pub(super) fn nodes(leader: &[AdvertisedAddress], all: &[ClusterNode]) -> Nodes {
-    let others = all.iter().filter(|node| node.is_running && matches!(node.part, Part::Votes | Part::Learns));
+    let others =
+        all.iter().filter(|node| node.is_running && matches!(node.part, Part::Votes | Part::Learns | Part::Abstains));
     let others = others.filter_map(|node| node.report.as_ref()).flat_map(|report| &report.advertised);
     let of_kind = |tls: bool| {
         let mut told: Vec<Address> = Vec::new();

@@ -51,6 +51,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
             body_max: usize::try_from(config.management.max_body_size).unwrap_or(usize::MAX),
             default_queue_type: config.queues.default_type.name(),
             consumer_timeout_ms: config.queues.consumer_timeout.map(millis),
+            disable_replica_operations: config.management.disable_replica_operations,
             metrics_per_object: config.prometheus.return_per_object_metrics,
             passwords: password_rules(config),
             browsers: Browsers {

@@ -186,6 +186,16 @@ impl Node for Process {
         Box::pin(async move { cluster.ok_or(ALONE)?.release(&node).await })
     }
 
+    fn shrink(&self, node: &str) -> Eventually<Result<(), String>> {
+        let (cluster, node) = (self.cluster.clone(), node.to_owned());
+        Box::pin(async move { cluster.ok_or(ALONE)?.shrink(&node).await })
+    }
+
+    fn grow(&self, node: &str) -> Eventually<Result<(), String>> {
+        let (cluster, node) = (self.cluster.clone(), node.to_owned());
+        Box::pin(async move { cluster.ok_or(ALONE)?.grow(&node).await })
+    }
+
     fn can_join(&self, node: &str) -> Eventually<Result<bool, String>> {
         let (cluster, node) = (self.cluster.clone(), node.to_owned());
         Box::pin(async move { cluster.ok_or(DEAF)?.can_join(&node).await })

@@ -33,20 +33,28 @@ def forgotten(cluster: Cluster, node: Node) -> Iterator[None]:
     name = f"rabbit@{node.name}"
 
     def forget() -> bool:
-        leader = cluster.leader(PATIENCE)
-        command = [*leader.within, leader.binary, "ctl", "--quiet", "--data-dir", leader.data, "forget_cluster_node", name]
-        subprocess.run(command, timeout=PATIENCE)
-        return name not in [member["name"] for member in get(leader, "nodes")]
+        _order(cluster, "forget_cluster_node", name)
+        return name not in [member["name"] for member in get(cluster.leader(PATIENCE), "nodes")]
 
     with emptied(cluster, node):
         _wait_until(forget, f"{node.name} is forgotten")
         yield
 
 
+@contextlib.contextmanager
+def shrunk(cluster: Cluster, node: Node) -> Iterator[None]:
+    """It runs, and does not count."""
+    wait_until_whole(cluster)
+    _wait_until(lambda: _order(cluster, "shrink", f"rabbit@{node.name}"), f"{node.name} is a non-voter")
+    yield
+    _wait_until(lambda: _order(cluster, "grow", f"rabbit@{node.name}", "all"), f"{node.name} may vote")
+    wait_until_whole(cluster)
+
+
 def wait_until_whole(cluster: Cluster) -> None:
     def is_whole() -> bool:
         members = get(cluster.leader(PATIENCE), "nodes")
-        return sum(member["running"] and member["cluster_part"] != "learner" for member in members) == len(cluster.nodes)
+        return sum(member["running"] and member["cluster_part"] in ("leader", "voter") for member in members) == len(cluster.nodes)
 
     _wait_until(is_whole, "all nodes are there, and count")
 
@@ -62,6 +70,12 @@ def _away(cluster: Cluster, node: Node, number: int) -> Iterator[None]:
     yield
     cluster.start(node.name)
     wait_until_whole(cluster)
+
+
+def _order(cluster: Cluster, *words: str) -> bool:
+    leader = cluster.leader(PATIENCE)
+    command = [*leader.within, leader.binary, "ctl", "--quiet", "--data-dir", leader.data, *words]
+    return subprocess.run(command, stdout=subprocess.DEVNULL, timeout=PATIENCE).returncode == 0
 
 
 def _wait_until(holds: Callable[[], bool], what: str) -> None:

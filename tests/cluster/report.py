@@ -24,6 +24,7 @@ FAULTS = {
     "restarted in turn": ("all nodes are restarted, one after the other", "with `SIGTERM`, as for an update"),
     "emptied": ("a node comes back with an empty disk", "it counts again once it has everything"),
     "forgotten": ("a node is taken out, and joins again", "`forget_cluster_node`, then an empty disk"),
+    "shrunk": ("a node stops counting, and counts again", "`shrink` and `grow`; any node loses its power in between"),
 }
 COLUMNS = ["connections", "confirmed", "deliveries", "redeliveries"]
 

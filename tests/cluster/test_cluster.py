@@ -228,7 +228,7 @@ def test_every_node_has_a_member_of_a_quorum_queue():
 
         assert queues("add_member", "q", others[0]).returncode == 0
         refused = queues("delete_member", "q", others[0])
-        assert refused.returncode != 0 and "forget_cluster_node" in refused.stderr, refused
+        assert refused.returncode != 0 and f"shrink takes {others[0]} out of all" in refused.stderr, refused
         refused = queues("transfer_leadership", "q", others[0])
         assert refused.returncode != 0 and f"rabbit@{leader.name} leads all queues" in refused.stderr, refused
         next(node for node in cluster.running() if node is not leader).end()

@@ -158,7 +158,6 @@ def test_what_is_said_of_one_node_is_true_of_that_one():
             [BINARY, "ctl", "--uri", f"http://127.0.0.1:{asked.http}", "-n", f"rabbit@{away.name}", "shutdown"], capture_output=True, text=True
         )
         assert f"is the address of rabbit@{asked.name}, not of rabbit@{away.name}" in told.stderr, told
-        assert "forget_cluster_node takes a node out" in (told := ctl(asked, "shrink", f"rabbit@{away.name}")).stderr, told
 
         away.end()
         with connect(leader.amqp) as connection:

@@ -127,6 +127,7 @@ class Nemesis:
             "restarted in turn": self._restart_in_turn,
             "emptied": self._empty,
             "forgotten": self._forget,
+            "shrunk": self._shrink,
             "frozen for long": self._freeze_for_long,
         }
         self.deck: list[str] = []
@@ -186,6 +187,11 @@ class Nemesis:
     def _forget(self, nodes: list[Node]) -> None:
         self._note("forgotten", nodes[0])
         with members.forgotten(self.cluster, nodes[0]):
+            self._linger()
+
+    def _shrink(self, nodes: list[Node]) -> None:
+        self._note("shrunk", nodes[0])
+        with members.shrunk(self.cluster, nodes[0]), network.without_power(self.cluster, self.dice.choice(nodes)):
             self._linger()
 
     def _freeze_for_long(self, nodes: list[Node]) -> None:

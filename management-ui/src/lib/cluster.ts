@@ -18,6 +18,7 @@ export const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, stri
     'Does not count',
     'It gets a copy of everything, and cannot lead yet: it is catching up, or the number of nodes is even.',
   ],
+  non_voter: ['Non-voter', 'It has a copy of everything and takes clients, and is not to count or to lead (shrink).'],
   outside: ['Not a member', 'It is there, and the cluster has not taken it in yet.'],
 };
 

@@ -154,7 +154,7 @@ export interface NodeState {
   name: string;
   running: boolean;
   /** These are missing where a broker is alone. */
-  cluster_part?: 'leader' | 'voter' | 'learner' | 'outside';
+  cluster_part?: 'leader' | 'voter' | 'learner' | 'non_voter' | 'outside';
   /** It answers, with data that do not go with those of the cluster. It does not count as running. */
   has_other_data?: boolean;
   cluster_address?: string;

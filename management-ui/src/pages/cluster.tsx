@@ -164,6 +164,26 @@ export function Service({ node }: { node: Node }) {
   );
 }
 
+/** The way back for a node that was told not to vote. */
+export function Grow({ node: { name } }: { node: Node }) {
+  return (
+    <ActionForm
+      action={{
+        what: `Letting ${name} vote`,
+        method: 'POST',
+        path: at`queues/quorum/replicas/on/${name}/grow`,
+        body: { strategy: 'all', vhost_pattern: '.*', queue_pattern: '.*' },
+        cli: [['grow', name, 'all']],
+      }}
+      verb="Let it vote"
+      done={`${name} may vote again`}
+      disabled={!may.administrate.value}
+    >
+      <p>It can count for majorities again, unless that would make the number of voters even.</p>
+    </ActionForm>
+  );
+}
+
 const maintenance = (node: Node) => at`warren/maintenance?node=${node.name}`;
 
 function drain(node: Node): void {

@@ -15,7 +15,7 @@ import { NotAllowed } from '../ui/actions';
 import { Chart } from '../ui/chart';
 import { Box, Facts, Name, Part, RangeChoice, State } from '../ui/parts';
 import { List } from '../ui/table';
-import { AwayNode, ClusterSentence, NodeList, NodeStatus, Service } from './cluster';
+import { AwayNode, ClusterSentence, Grow, NodeList, NodeStatus, Service } from './cluster';
 import { NodeMeters } from './now';
 
 export function NodePage() {
@@ -116,6 +116,7 @@ function OneNode({ node }: { node: Node }) {
   return (
     <>
       <Service node={node} />
+      {node.cluster_part === 'non_voter' && <Grow node={node} />}
       <div class="charts">
         <Box title="Limits">
           <NodeMeters node={node} />

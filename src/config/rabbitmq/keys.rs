@@ -387,7 +387,10 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
          administrator: take the key away, and give the tag to those who may",
         ),
     ),
-    ("management.restrictions.**", Nothing(MEMBERS)),
+    (
+        "management.restrictions.quorum_queue_replica_operations.disabled",
+        Key("management.disable_replica_operations", Unit::Boolean),
+    ),
     ("management.delegate_count", Nothing(ERLANG)),
     ("management.db_cache_multiplier", Nothing(STATISTICS)),
     ("management_agent.filter_aggregated_queue_metrics_pattern", Nothing(AGENT)),
@@ -510,7 +513,10 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
         "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
         Key("queues.relaxed_redeclaration", Unit::Boolean),
     ),
-    ("quorum_queue.continuous_membership_reconciliation.**", Nothing(MEMBERS)),
+    (
+        "quorum_queue.continuous_membership_reconciliation.**",
+        Nothing("new nodes get every queue; for lost ones see cluster.replace_voter_after"),
+    ),
     ("quorum_queue.initial_cluster_size", Nothing(MEMBERS)),
     ("quorum_queue.commands_soft_limit", Nothing(CREDIT)),
     ("quorum_queue.**", Nothing(STORE)),

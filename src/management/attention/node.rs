@@ -65,7 +65,7 @@ impl NodeWatch {
     }
 
     fn look_at_others(&mut self, nodes: &[ClusterNode], now_ms: u64, found: &mut Vec<Finding>) {
-        let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes));
+        let voters = nodes.iter().filter(|node| node.part.is_voter());
         let (all, running) = (voters.clone().count(), voters.filter(|node| node.is_running).count());
         let is_last = running <= all / 2 + 1;
         let members = nodes.iter().filter(|node| node.part != Part::Outside || node.has_other_data);

@@ -74,7 +74,7 @@ pub(crate) async fn in_service(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let nodes = call.management.node.cluster();
-    let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes));
+    let voters = nodes.iter().filter(|node| node.part.is_voter());
     // The one that is asked may go with its full disk.
     let is_full = |node: &ClusterNode| {
         node.name != *call.target.name && node.report.as_ref().is_some_and(|report| report.facts.disk_alarm)
@@ -88,8 +88,7 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     if nodes.len() < 2 {
         return Ok(Answer::json(json!({"status": "ok", "reason": "single node cluster"})));
     }
-    let counts =
-        nodes.iter().any(|node| node.name == *call.target.name && matches!(node.part, Part::Leads | Part::Votes));
+    let counts = nodes.iter().any(|node| node.name == *call.target.name && node.part.is_voter());
     if (all - wants.len()).saturating_sub(counts.into()) > all / 2 {
         return ok();
     }

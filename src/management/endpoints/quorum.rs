@@ -14,8 +14,10 @@ const MACHINE_VERSION: u64 = 8;
 
 /// Where a queue is that all nodes have, whether statistics are asked for or not.
 pub(super) fn put_members(map: &mut Map<String, Value>, node: &str, nodes: &[ClusterNode]) {
-    let members: Vec<&str> = nodes.iter().filter(|node| node.part != Part::Outside).map(|node| &*node.name).collect();
-    let online: Vec<&str> = nodes.iter().filter(|node| node.is_running).map(|node| &*node.name).collect();
+    // Scripts go on after a shrink when the node is not named here any more.
+    let nodes = nodes.iter().filter(|node| node.part.is_voter() || node.part == Part::Learns);
+    let members: Vec<&str> = nodes.clone().map(|node| &*node.name).collect();
+    let online: Vec<&str> = nodes.filter(|node| node.is_running).map(|node| &*node.name).collect();
     let or_own = |names: Vec<&str>| if names.is_empty() { json!([node]) } else { json!(names) };
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     put("leader", node.into());
@@ -110,7 +112,11 @@ pub(crate) async fn status(call: Call) -> Result<Answer, Failure> {
     let own = &call.management.settings.node_name;
     let mut members = vec![member(own, "leader", "voter", true, true)];
     members.extend(other_members(&call).iter().map(|node| {
-        let membership = if node.part == Part::Learns { "promotable" } else { "voter" };
+        let membership = match node.part {
+            Part::Leads | Part::Votes => "voter",
+            Part::Learns => "promotable",
+            Part::Abstains | Part::Outside => "non_voter",
+        };
         let state = if node.is_running { "follower" } else { "nodedown" };
         member(&node.name, state, membership, node.is_running && node.behind == 0, node.is_running)
     }));
@@ -128,15 +134,6 @@ fn is_member(call: &Call, node: &str) -> bool {
     node == &*call.management.settings.node_name || other_members(call).iter().any(|other| other.name == node)
 }
 
-/// Why no member of a queue can be removed.
-fn why_members_stay(call: &Call) -> &'static str {
-    if other_members(call).is_empty() {
-        "last_node"
-    } else {
-        "each node of the cluster has a member of every quorum queue: forget_cluster_node takes a node out"
-    }
-}
-
 fn unsupported(queue: &Queue) -> String {
     format!("{}_queue_not_supported", queue.queue_type().name())
 }
@@ -145,7 +142,8 @@ fn unsupported(queue: &Queue) -> String {
 ///
 /// # Errors
 /// There is no such quorum queue, or no such node.
-fn check_member(call: &Call) -> Result<(), Failure> {
+fn named_node(call: &Call) -> Result<String, Failure> {
+    check_allowed(call)?;
     let object = call.object_with(&["node"])?;
     let queue = call.topology.vhost(&call.vhost_name(0)).and_then(|vhost| vhost.queues.get(call.name(1)));
     let queue = queue.ok_or_else(|| Failure::unavailable("not_found"))?;
@@ -153,45 +151,74 @@ fn check_member(call: &Call) -> Result<(), Failure> {
         return Err(Failure::unavailable(unsupported(queue)));
     }
     let node = object.get("node").and_then(Value::as_str);
-    if !node.is_some_and(|node| is_member(call, node)) {
-        return Err(Failure::bad_request("Node is not a cluster member"));
-    }
-    Ok(())
+    let node = node.filter(|node| is_member(call, node)).map(str::to_owned);
+    node.ok_or_else(|| Failure::bad_request("Node is not a cluster member"))
 }
 
-/// Adds a member: each node has one already.
-pub(crate) async fn add_member(call: Call) -> Result<Answer, Failure> {
-    check_member(&call)?;
+fn abstains(call: &Call, node: &str) -> bool {
+    other_members(call).iter().any(|other| other.name == node && other.part == Part::Abstains)
+}
+
+/// Has a node be a member of all queues, unless it is one, or the request is for a non-voter.
+async fn add(call: &Call, node: &str) -> Result<Answer, Failure> {
+    let is_to_vote = call.object_with(&[])?.get("membership").is_none_or(|membership| membership != "non_voter");
+    if is_to_vote && abstains(call, node) {
+        call.management.node.grow(node).await.map_err(Failure::unavailable)?;
+    }
     Ok(Answer::done())
 }
 
-/// Removes a member, which is refused.
-pub(crate) async fn delete_member(call: Call) -> Result<Answer, Failure> {
-    check_member(&call)?;
-    Err(Failure::unavailable(why_members_stay(&call)))
+/// Adds a member to this queue, and with that to all others.
+pub(crate) async fn add_member(call: Call) -> Result<Answer, Failure> {
+    add(&call, &named_node(&call)?).await
 }
 
-/// Adds members on a node, which has a member of every queue.
+/// Removes a member, which is refused unless that is done: who asks for one queue does not expect all to be less safe.
+pub(crate) async fn delete_member(call: Call) -> Result<Answer, Failure> {
+    let node = named_node(&call)?;
+    if abstains(&call, &node) {
+        Ok(Answer::done())
+    } else if other_members(&call).is_empty() {
+        Err(Failure::unavailable("last_node"))
+    } else {
+        Err(Failure::unavailable(format!("all queues have the same members: shrink takes {node} out of all of them")))
+    }
+}
+
+/// Adds members on a node, to all queues whatever the patterns are.
 pub(crate) async fn grow(call: Call) -> Result<Answer, Failure> {
     let object = call.object_with(&["vhost_pattern", "queue_pattern", "strategy"])?;
     if !matches!(object.get("strategy").and_then(Value::as_str), Some("all" | "even")) {
         return Err(Failure::bad_request("Invalid strategy value"));
     }
     check_node(&call)?;
-    Ok(Answer::done())
+    let voters = call.management.node.cluster().iter().filter(|node| node.part.is_voter()).count();
+    if object["strategy"] == "even" && !voters.is_multiple_of(2) {
+        return Ok(Answer::done());
+    }
+    add(&call, call.name(0)).await
 }
 
-/// Removes the members on a node, apart from those that have to stay: the last ones. In a cluster it is refused, or whoever asks would take
-/// the node for one that is not needed any more.
+/// Removes the members on a node, and answers when that holds. Those of a node that is alone stay, as the last ones.
 pub(crate) async fn shrink(call: Call) -> Result<Answer, Failure> {
     check_node(&call)?;
     if !other_members(&call).is_empty() {
-        return Err(Failure::unavailable(why_members_stay(&call)));
+        call.management.node.shrink(call.name(0)).await.map_err(Failure::unavailable)?;
     }
     Ok(Answer::status(axum::http::StatusCode::ACCEPTED))
 }
 
+fn check_allowed(call: &Call) -> Result<(), Failure> {
+    if call.management.settings.disable_replica_operations && call.peer.is_some() {
+        return Err(Failure::forbidden(
+            "members are changed on a node's machine only: management.disable_replica_operations",
+        ));
+    }
+    Ok(())
+}
+
 fn check_node(call: &Call) -> Result<(), Failure> {
+    check_allowed(call)?;
     if is_member(call, call.name(0)) { Ok(()) } else { Err(Failure::not_found()) }
 }
 

@@ -27,8 +27,13 @@ fn groups_keep_what_is_committed() {
     }
     if seen.len() >= 500 {
         let sum = |what: fn(&Seen) -> u64| seen.iter().map(what).sum::<u64>();
-        let rare =
-            [sum(|seen| seen.cut), sum(|seen| seen.staged), sum(|seen| seen.installed), sum(|seen| seen.lost_disks)];
+        let rare = [
+            sum(|seen| seen.cut),
+            sum(|seen| seen.staged),
+            sum(|seen| seen.installed),
+            sum(|seen| seen.lost_disks),
+            sum(|seen| seen.reassigned),
+        ];
         assert!(rare.iter().all(|count| *count > 10), "too little happens: {rare:?}");
         assert!(sum(|seen| seen.committed) > 20 * seen.len() as u64 && sum(|seen| seen.members) > 50);
     }

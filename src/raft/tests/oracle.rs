@@ -45,6 +45,7 @@ pub(super) struct Seen {
     pub(super) installed: u64,
     pub(super) members: u64,
     pub(super) lost_disks: u64,
+    pub(super) reassigned: u64,
 }
 
 impl Oracle {

@@ -271,6 +271,29 @@ fn a_learner_that_has_its_admission_stays_who_it_is() {
     assert_eq!(cluster.0[3].groups.leader(log), Some(Node(2)));
 }
 
+/// With its disk it knows the members all the time, and can be forced to boot. An empty one must not pass for it: that could vote in its name.
+#[test]
+fn who_votes_no_more_stays_who_it_is_with_its_own_disk_only() {
+    // A founder, and one that was taken in.
+    for node in [2, 3] {
+        let (log, mut cluster, at) = (LogId::of_group(16), Cluster::new(3), usize::from(node) - 1);
+        cluster.0[..2].iter_mut().for_each(|member| member.groups.found(log, &founding(&[1, 2].map(Node))));
+        cluster.beats(10);
+        assert!(cluster.0[0].groups.add(log, Node(3), ""));
+        cluster.beats(10);
+        let own = |cluster: &Cluster| cluster.0[at].groups.members(log).unwrap().of(Node(node)).unwrap();
+        let (member, _) = own(&cluster);
+        assert!(!cluster.0[0].groups.reassign(log, (member, Role::Learner), Role::NonVoter));
+        assert!(cluster.0[0].groups.reassign(log, (member, Role::Voter), Role::NonVoter));
+        cluster.0[0].groups.back(Node(node), 8);
+        cluster.beats(10);
+        assert_eq!(own(&cluster), (member, Role::NonVoter));
+        cluster.wipe(node, 9);
+        cluster.beats(20);
+        assert!(matches!(own(&cluster), (anew, Role::NonVoter) if anew.since > member.since), "{:?}", own(&cluster));
+    }
+}
+
 /// They may be about what its disk had.
 #[test]
 fn letters_for_a_process_are_not_sent_to_the_next() {

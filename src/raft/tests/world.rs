@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::{Frame, Node};
+use super::super::{Frame, Node, Role};
 use super::mutations::Mutation;
 use super::node::{Failed, Process, founding};
 use super::oracle::{Oracle, Seen};
@@ -160,6 +160,7 @@ impl World {
             95 if self.below(4) == 0 => self.lose_disk(at),
             95 => self.members(),
             96 if self.below(4) == 0 => self.transfer(),
+            96 => self.reassign(at),
             97 => self.links(),
             98 => self.end(at),
             _ => self.write(at),
@@ -243,6 +244,20 @@ impl World {
             });
         }
         self.forget(at);
+    }
+
+    /// A member is to vote no more, or may again.
+    fn reassign(&mut self, at: usize) {
+        let (log, node) = (self.some_log(), self.node(at));
+        let to = if self.below(4) == 0 { Role::NonVoter } else { Role::Learner };
+        let mut is_done = false;
+        for leader in 0..self.machines.len() {
+            self.turn(leader, |process| {
+                let member = process.groups.members(log).and_then(|members| members.of(node));
+                is_done |= member.is_some_and(|member| process.groups.reassign(log, member, to));
+            });
+        }
+        self.oracle.seen.reassigned += u64::from(is_done);
     }
 
     /// Who does not belong to a group any more drops its log.
@@ -374,7 +389,8 @@ impl World {
             let has_all = |process: &Process| process.log.group(*log).is_some_and(|group| group.commit == committed);
             let mut nodes = processes().filter(|process| process.groups.members(*log).is_some());
             // One more than an odd number may stay a learner.
-            let (all, voters) = (members.iter().count(), members.voters().count());
+            let all = members.iter().filter(|(_, role)| *role != Role::NonVoter).count();
+            let voters = members.voters().count();
             processes().any(|process| process.queues.contains_key(log))
                 && (all == voters || all == voters + 1 && !voters.is_multiple_of(2))
                 && nodes.all(has_all)

@@ -26,7 +26,7 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 pub(super) const OLDEST: u32 = 2;
-const NEWEST: u32 = 11;
+const NEWEST: u32 = 12;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -43,6 +43,8 @@ pub(super) const OFFERS: u32 = 9;
 pub(super) const STEPS_DOWN: u32 = 10;
 /// From this one on a node that leads takes clients that a stand-in has served, also those that it had itself before.
 pub(super) const STANDS_IN: u32 = 11;
+/// From this one on voters can become learners and non-voters.
+pub(super) const DEMOTES: u32 = 12;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.

@@ -172,6 +172,14 @@ impl Node for Waiting {
         self.refuse()
     }
 
+    fn shrink(&self, _: &str) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+
+    fn grow(&self, _: &str) -> Eventually<Result<(), String>> {
+        self.refuse()
+    }
+
     fn can_join(&self, _: &str) -> Eventually<Result<bool, String>> {
         self.refuse()
     }

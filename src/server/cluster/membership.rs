@@ -29,6 +29,7 @@ pub(super) fn tell_changes(before: &Members, now: &Members, asks_nobody: bool) {
     for (node, (_, role)) in now.iter().filter(|(node, place)| before.get(*node) != Some(place)) {
         match role {
             Role::Learner => tracing::info!(node, "a node is a learner: it gets everything, and does not count yet"),
+            Role::NonVoter => tracing::info!(node, "a node is a non-voter: it gets everything, and is not to count"),
             Role::Voter => tracing::info!(node, "a node is a voter: it counts for majorities"),
         }
     }

@@ -192,7 +192,7 @@ pub(super) struct Cluster {
     is_joining: AtomicBool,
     /// It was ordered to leave this cluster, and begins anew in a moment.
     is_departing: AtomicBool,
-    /// Nodes are taken out for their resets one after the other.
+    /// Whether the others can do without a node depends on who has left before: so one after the other.
     releasing: Semaphore,
     /// The process is to begin anew.
     begins_anew: watch::Sender<bool>,
@@ -911,6 +911,7 @@ impl Cluster {
                 _ if is_own && is_taken_out => Part::Outside,
                 Some((_, Role::Voter)) => Part::Votes,
                 Some((_, Role::Learner)) => Part::Learns,
+                Some((_, Role::NonVoter)) => Part::Abstains,
                 None => Part::Outside,
             };
             // Whoever has not said yet what it has may have lost all it had; then it is no voter for much longer.
@@ -941,6 +942,7 @@ impl Cluster {
         self.has_led.store(true, Ordering::Relaxed);
         self.house.send_replace(Some(Arc::clone(&house)));
         house.shared.tasks.spawn(Arc::clone(self).oversee(Arc::clone(&house)));
+        house.shared.tasks.spawn(Arc::clone(self).reconcile());
     }
 
     /// Lets nobody in any more, and tells nobody to go on here.
@@ -980,7 +982,7 @@ impl Cluster {
         let members = self.members();
         let is_voter = |node: &u16| members.voters().any(|voter| voter.node.0 == *node);
         for node in others.into_iter().filter(is_voter) {
-            if self.give_way(Node(node)).await {
+            if self.give_way(Node(node), || true).await {
                 return self.tell_successor().await;
             }
         }

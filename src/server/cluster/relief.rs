@@ -38,7 +38,7 @@ pub(in crate::server) struct OtherAlarms {
 /// Any node's memory counts: it holds what its clients publish. Disks count when those with room are no majority; until then a
 /// full one is like a node that is away, and wakes nobody at night.
 pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
-    let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes)).count();
+    let voters = nodes.iter().filter(|node| node.part.is_voter()).count();
     let there = || heard(nodes).filter(|(node, _)| node.part == Part::Votes);
     let short = there().filter(|(_, report)| report.facts.disk_alarm).count();
     OtherAlarms {
@@ -61,7 +61,7 @@ fn has_ample_space(report: &NodeReport) -> bool {
 
 /// Whether most voters are there and can write, without the one that leads.
 fn others_can_elect(nodes: &[ClusterNode]) -> bool {
-    let voters = nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes)).count();
+    let voters = nodes.iter().filter(|node| node.part.is_voter()).count();
     heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm).count() > voters / 2
 }
 
@@ -120,7 +120,7 @@ impl Cluster {
             if is_short {
                 // Consumers are not to wait for a disk that may never answer.
                 self.journal.tell(Letter::HandOver(heir));
-            } else if self.give_way(heir).await {
+            } else if self.give_way(heir, || true).await {
                 return;
             }
             tokio::time::sleep(RELIEF).await;
@@ -133,8 +133,8 @@ impl Cluster {
     }
 
     /// Lets a node lead, with all that was done here: deliveries and acknowledgements are written lazily, and nothing is proposed
-    /// during a transfer. Whether this one leads no more; otherwise it goes on, unless it stops.
-    pub(super) async fn give_way(&self, heir: Node) -> bool {
+    /// during a transfer. Whether this one leads no more; otherwise it goes on, unless it stops. `is_wanted` is asked at the last moment.
+    pub(super) async fn give_way(&self, heir: Node, is_wanted: impl FnOnce() -> bool) -> bool {
         let Some(house) = self.house() else { return false };
         let Shared { broker, clock, .. } = &*house.shared;
         shards::wind_down(broker, *clock).await;
@@ -148,9 +148,12 @@ impl Cluster {
                 "most nodes have not written the last of this one's work in time: messages may come again, as after a crash"
             );
         }
-        self.journal.tell(Letter::HandOver(heir));
-        if self.is_deposed_within(TRANSFER).await {
-            return true;
+        let is_wanted = is_wanted();
+        if is_wanted {
+            self.journal.tell(Letter::HandOver(heir));
+            if self.is_deposed_within(TRANSFER).await {
+                return true;
+            }
         }
         if broker.is_stopping() {
             // Its consumers have gone to the next node: what became due now would be delivered to nobody.
@@ -158,7 +161,7 @@ impl Cluster {
         } else {
             broker.resume();
         }
-        self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)).await
+        is_wanted && self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)).await
     }
 
     /// Logs who leads after this node, which may also have been deposed for want of a majority.
@@ -195,9 +198,12 @@ impl Cluster {
             chosen => *chosen = Some(name.to_owned()),
         }
         tracing::warn!(node = name, "an operator wants another node to lead");
+        let name = name.to_owned();
         Arc::clone(&house.shared).tasks.spawn(async move {
             tokio::time::sleep(OVERSIGHT).await;
-            if !self.give_way(Node(heir)).await {
+            // Who has drained it meanwhile was told that it does not lead.
+            let is_wanted = || self.nodes().iter().any(|node| node.name == name && objection(node).is_none());
+            if !self.give_way(Node(heir), is_wanted).await {
                 tracing::warn!(node = house.chosen.lock().take(), "the node that was chosen has not taken over");
             }
         });
@@ -208,7 +214,9 @@ impl Cluster {
 /// Why a node that an operator has chosen is not to lead.
 fn objection(node: &ClusterNode) -> Option<&'static str> {
     let Some(report) = node.report.as_ref().filter(|_| node.is_running) else { return Some("is away") };
-    if node.part != Part::Votes {
+    if node.part == Part::Abstains {
+        Some("is a non-voter: grow has it vote again")
+    } else if node.part != Part::Votes {
         Some("does not vote: it is catching up, or one more than an odd number")
     } else if report.service.is_closed() {
         Some("takes no clients: it is drained, stopped or suspended")

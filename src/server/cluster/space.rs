@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use crate::log::Copies;
-use crate::management::{ClusterNode, NodeReport, Part};
+use crate::management::{ClusterNode, NodeReport};
 
 use super::super::alarms;
 use super::{Cluster, data};
@@ -86,12 +86,13 @@ fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
 }
 
 fn voters(nodes: &[ClusterNode]) -> impl Iterator<Item = &ClusterNode> {
-    nodes.iter().filter(|node| matches!(node.part, Part::Leads | Part::Votes))
+    nodes.iter().filter(|node| node.part.is_voter())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::management::Part;
 
     fn report(position: u64, live_mib: u64) -> NodeReport {
         NodeReport { position, live_bytes: Some(live_mib << 20), ..NodeReport::default() }

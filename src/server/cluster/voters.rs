@@ -1,21 +1,52 @@
 //! Nodes that are to count no more, and whether the others can do without them. All of it is done by the node that leads.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::broker::Letter;
 use crate::management::{ClusterNode, Part};
-use crate::raft::{ALL, Members, Node};
+use crate::raft::{ALL, Member, Members, Node, Role};
 
+use super::hello::DEMOTES;
 use super::{BEAT, Cluster, number_of, short_name};
 
 /// How long the others have to show that they can do without a node: each tells of itself once a second.
 const HEARING: Duration = Duration::from_millis(2500);
-/// How long it may take to take a node out.
-const REMOVAL: Duration = Duration::from_secs(5);
+/// How long a change of members may take.
+const CHANGE: Duration = Duration::from_secs(5);
+const UNANSWERED: &str = "most of the nodes have to agree, and they do not answer";
+/// How often it is looked whether a voter is to be replaced.
+const RECONCILIATION: Duration = Duration::from_secs(1);
+
+/// Voters that are of no help, and since when in milliseconds.
+#[derive(Default)]
+struct Absences(BTreeMap<String, u64>);
+
+impl Absences {
+    /// The voter that has been so for the longest time without a break, and that time.
+    fn look(&mut self, nodes: &[ClusterNode], now_ms: u64) -> Option<(&str, Duration)> {
+        let away = nodes.iter().filter(|node| is_missed(node));
+        self.0 = away.map(|node| (node.name.clone(), self.0.get(&node.name).copied().unwrap_or(now_ms))).collect();
+        let (name, since_ms) = self.0.iter().min_by_key(|(_, since_ms)| **since_ms)?;
+        Some((name, Duration::from_millis(now_ms - since_ms)))
+    }
+}
+
+/// Whether it is a voter that is away, or as good as that: one without disk space does not keep publishers going.
+fn is_missed(node: &ClusterNode) -> bool {
+    node.part == Part::Votes && (!node.is_running || node.report.as_ref().is_some_and(|report| report.facts.disk_alarm))
+}
+
+/// Whether a node could take the place of a voter, with the log up to `position`.
+fn is_spare(node: &ClusterNode, position: u64) -> bool {
+    let is_well = node.report.as_ref().is_some_and(|report| !report.facts.disk_alarm && report.position >= position);
+    node.part == Part::Learns && node.is_running && is_well
+}
 
 /// The voters without a node.
 fn remaining<'a>(nodes: &'a [ClusterNode], name: &'a str) -> impl Iterator<Item = &'a ClusterNode> {
-    nodes.iter().filter(move |node| node.name != name && matches!(node.part, Part::Leads | Part::Votes))
+    nodes.iter().filter(move |node| node.name != name && node.part.is_voter())
 }
 
 /// Whether the other voters could go on without a node.
@@ -28,7 +59,7 @@ fn check_others(nodes: &[ClusterNode], name: &str) -> Result<(), String> {
     let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
     if voters().next().is_none() {
         return Err(format!(
-            "{name} is the only node that counts: reset the others first, or forget_cluster_node those that are gone"
+            "{name} is the only node that counts: reset the others first, or forget_cluster_node those that are gone; or grow on non-voters"
         ));
     }
     if 2 * away.len() >= voters().count() {
@@ -44,11 +75,9 @@ impl Cluster {
     ///
     /// Why that cannot be done.
     pub(in crate::server) async fn forget(&self, name: &str) -> Result<(), String> {
+        let _turn = self.releasing.acquire().await;
         let name = short_name(name);
-        let node = Node(number_of(name));
-        if self.members().of(node).is_none() || self.clashes(name) {
-            return Err(format!("{name} does not belong to the cluster"));
-        }
+        let (Member { node, .. }, _) = self.member(name)?;
         // Of two voters none can be stopped first: the other one could not go on.
         let is_needed = self.members().voters().count() == 2 && self.members().voters().any(|voter| voter.node == node);
         if is_needed && name == self.own.0 {
@@ -73,7 +102,6 @@ impl Cluster {
     ///
     /// Why that cannot be done.
     pub(in crate::server) async fn release(&self, name: &str) -> Result<(), String> {
-        // Whether the others can do without it depends on who has left before.
         let _turn = self.releasing.acquire().await;
         let nodes = self.nodes();
         let Some(leaving) = nodes.iter().find(|node| node.name == name && node.part != Part::Outside) else {
@@ -92,6 +120,96 @@ impl Cluster {
             return Err(format!("{name} leads: another node has to, before this one can leave"));
         }
         self.take_out(short_name(name)).await
+    }
+
+    /// Has a node count for majorities no more, whether it is there or not. It keeps its data and its clients.
+    ///
+    /// # Errors
+    ///
+    /// Why that cannot be done.
+    pub(in crate::server) async fn shrink(&self, name: &str) -> Result<(), String> {
+        let _turn = self.releasing.acquire().await;
+        let member = self.member(short_name(name))?;
+        self.check_releases()?;
+        if member.1 == Role::Voter {
+            if self.members().voters().count() == 1 {
+                return Err(format!("last_node: {name} is the only one that counts"));
+            }
+            check_others(&self.nodes(), name)?;
+            self.hear_others(short_name(name)).await?;
+        }
+        if short_name(name) == self.own.0 {
+            return Err(format!("{name} leads: have another node do so first"));
+        }
+        self.reassign(name, member, Role::NonVoter).await
+    }
+
+    /// Makes a non-voter a learner.
+    ///
+    /// # Errors
+    ///
+    /// Why that cannot be done.
+    pub(in crate::server) async fn grow(&self, name: &str) -> Result<(), String> {
+        let _turn = self.releasing.acquire().await;
+        match self.member(short_name(name))? {
+            member @ (_, Role::NonVoter) => self.reassign(name, member, Role::Learner).await,
+            (_, Role::Voter | Role::Learner) => Ok(()),
+        }
+    }
+
+    /// While this node leads: a voter that stays away becomes a learner, if there is one that can vote in its place. In that order, so
+    /// that no majority ever needs the spare before it has written something.
+    pub(super) async fn reconcile(self: Arc<Self>) {
+        let (mut absences, mut told) = (Absences::default(), None);
+        // Under load no node has all, and what it has said is a second old.
+        let mut positions = [u64::MAX; 3];
+        loop {
+            self.clock.next_multiple(RECONCILIATION).await;
+            positions = [positions[1], positions[2], self.position()];
+            let (nodes, patience) = (self.nodes(), self.observer.loaded.lock().config.cluster.replace_voter_after);
+            let lost = absences.look(&nodes, self.now_ms()).filter(|(_, away)| patience.is_some_and(|it| *away >= it));
+            let Some((name, _)) = lost.filter(|_| nodes.iter().any(|node| is_spare(node, positions[0]))) else {
+                continue;
+            };
+            let failure = self.replace(name, positions[0]).await.err();
+            if let Some(why) = failure.as_ref().filter(|_| failure != told) {
+                tracing::warn!(node = name, why, "a voter that stays away or low on disk cannot be replaced now");
+            }
+            told = failure;
+        }
+    }
+
+    /// Unless it is back meanwhile, or there is no spare with the log up to `position` any more.
+    async fn replace(&self, name: &str, position: u64) -> Result<(), String> {
+        let _turn = self.releasing.acquire().await;
+        let member = self.member(short_name(name))?;
+        self.check_releases()?;
+        self.hear_others(short_name(name)).await?;
+        let nodes = self.nodes();
+        let is_away = nodes.iter().any(|node| node.name == name && is_missed(node));
+        // With an even number the spare is about to vote for somebody else.
+        let is_odd = !self.members().voters().count().is_multiple_of(2);
+        if is_away && is_odd && nodes.iter().any(|node| is_spare(node, position)) {
+            self.reassign(name, member, Role::Learner).await?;
+            tracing::warn!(
+                node = name,
+                "a voter has been away or low on disk for cluster.replace_voter_after: a learner gets its vote"
+            );
+        }
+        Ok(())
+    }
+
+    /// An earlier release that came to lead would have a non-voter vote again.
+    fn check_releases(&self) -> Result<(), String> {
+        let is_earlier =
+            |node: &ClusterNode| node.is_running && self.links.is_before(number_of(short_name(&node.name)), DEMOTES);
+        let earlier = self.nodes().into_iter().find(is_earlier);
+        earlier.map_or(Ok(()), |node| Err(format!("{} is of an earlier release: update it first", node.name)))
+    }
+
+    fn member(&self, name: &str) -> Result<(Member, Role), String> {
+        let member = self.members().of(Node(number_of(name))).filter(|_| !self.clashes(name));
+        member.ok_or_else(|| format!("{name} does not belong to the cluster"))
     }
 
     /// Waits until the voters without a node have shown that they can write. Its removal holds as soon as it is proposed, and only they can
@@ -127,29 +245,83 @@ impl Cluster {
     async fn take_out(&self, name: &str) -> Result<(), String> {
         let node = Node(number_of(name));
         self.hear_others(name).await?;
-        let committed = async {
-            let mut removed_by = None;
-            loop {
-                let group = self.log.group(ALL).filter(|group| Members::of_group(group).of(node).is_none());
-                let Some(group) = group else {
-                    // It comes to nothing while another change is under way.
-                    self.journal.tell(Letter::Remove(node));
-                    tokio::time::sleep(BEAT).await;
-                    continue;
-                };
-                if group.commit >= *removed_by.get_or_insert(group.last) {
-                    return;
-                }
-                tokio::time::sleep(BEAT / 10).await;
-            }
-        };
-        let unanswered = |_| {
-            format!(
-                "most of the nodes have to agree, and they do not answer: {name} may be out all the same, as cluster_status will show"
-            )
-        };
-        tokio::time::timeout(REMOVAL, committed).await.map_err(unanswered)?;
+        self.change(|| Letter::Remove(node), |members| members.of(node).is_none())
+            .await
+            .ok_or_else(|| format!("{UNANSWERED}: {name} may be out all the same, as cluster_status will show"))?;
         tracing::info!(node = name, "a node was taken out of the cluster");
         Ok(())
+    }
+
+    /// What was checked is of the member as it was then: if that has changed otherwise meanwhile, nothing is done.
+    async fn reassign(&self, name: &str, member: (Member, Role), to: Role) -> Result<(), String> {
+        let is_over = |members: &Members| member.1 == to || members.of(member.0.node) != Some(member);
+        let members = self.change(|| Letter::Reassign(member, to), is_over).await.ok_or_else(|| {
+            format!("{UNANSWERED}: the part of {name} may change all the same, as cluster_status will show")
+        })?;
+        // A learner may be a voter by now.
+        match members.of(member.0.node) {
+            Some((_, role)) if (role == Role::NonVoter) == (to == Role::NonVoter) => Ok(()),
+            Some(_) | None => Err(format!("the part of {name} has just changed in another way: ask again")),
+        }
+    }
+
+    /// Asks for a change until the members are so, and returns them once that is committed. None if that takes too long, or another node leads.
+    async fn change(&self, letter: impl Fn() -> Letter, is_so: impl Fn(&Members) -> bool) -> Option<Members> {
+        let standing = self.standing();
+        let committed = async {
+            let (members, index) = loop {
+                let group = self.log.group(ALL)?;
+                let members = Members::of_group(&group);
+                if is_so(&members) {
+                    break (members, group.last);
+                }
+                // It comes to nothing while another change is under way.
+                self.journal.tell(letter());
+                tokio::time::sleep(BEAT).await;
+            };
+            while self.log.group(ALL)?.commit < index {
+                tokio::time::sleep(BEAT / 10).await;
+            }
+            // Another leader has other proposals under these numbers.
+            (self.standing() == standing && is_so(&self.members())).then_some(members)
+        };
+        tokio::time::timeout(CHANGE, committed).await.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::management::NodeReport;
+
+    fn node(name: &str, part: Part) -> ClusterNode {
+        let (name, address, report) =
+            (name.to_owned(), String::new(), NodeReport { position: 7, ..NodeReport::default() });
+        ClusterNode { name, address, part, is_running: true, has_other_data: false, behind: 0, report: Some(report) }
+    }
+
+    #[test]
+    fn only_an_unbroken_absence_of_a_voter_counts() {
+        let mut absences = Absences::default();
+        for (now_ms, away, longest) in [
+            (0, "d", None),
+            (10, "cd", Some(("c", 0))),
+            (20, "bcd", Some(("c", 10))),
+            (30, "b", Some(("b", 10))),
+            (40, "c", Some(("c", 0))),
+        ] {
+            let nodes = [node("b", Part::Votes), node("c", Part::Votes), node("d", Part::Learns)];
+            let nodes = nodes.map(|node| ClusterNode { is_running: !away.contains(&node.name), ..node });
+            assert_eq!(absences.look(&nodes, now_ms).map(|(name, time)| (name, time.as_millis())), longest);
+        }
+    }
+
+    #[test]
+    fn a_spare_is_a_learner_that_is_there_with_everything_and_with_space() {
+        let mut learner = node("d", Part::Learns);
+        assert!(is_spare(&learner, 7) && !is_spare(&learner, 8) && !is_spare(&node("d", Part::Abstains), 7));
+        assert!(!is_spare(&ClusterNode { is_running: false, ..learner.clone() }, 7));
+        learner.report.as_mut().unwrap().facts.disk_alarm = true;
+        assert!(!is_spare(&learner, 7));
     }
 }

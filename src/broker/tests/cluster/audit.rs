@@ -116,6 +116,7 @@ impl World {
         let ends = Kind::ALL
             .map(|kind| live_of(&house.broker, kind.name()).map(|(_, live)| live.last().copied().unwrap_or(0)));
         let [Some(0), Some(0), Some(end)] = ends else { return false };
+        let count = members.iter().filter(|(_, role)| *role != crate::raft::Role::NonVoter).count();
         members.voters().count() >= count - usize::from(count.is_multiple_of(2))
             && house.resident.client.is_content(end)
             && processes()

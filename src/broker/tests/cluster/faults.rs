@@ -39,11 +39,13 @@ pub(super) enum Fault {
     HandOver,
     Join,
     Leave,
+    /// A voter becomes a learner or a non-voter, or a non-voter a learner.
+    Reassign,
     ClientGone,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 23] = [
+    pub(super) const ALL: [Self; 24] = [
         Self::LostFrame,
         Self::DelayedFrame,
         Self::DoubledFrame,
@@ -66,6 +68,7 @@ impl Fault {
         Self::HandOver,
         Self::Join,
         Self::Leave,
+        Self::Reassign,
         Self::ClientGone,
     ];
 }
@@ -96,6 +99,7 @@ impl World {
     /// All faults end.
     pub(super) fn heal(&mut self) {
         self.faults.clear();
+        self.reassigned = None;
         self.network.barriers.clear();
         for machine in &mut self.machines {
             (machine.down_until, machine.paused_until, machine.slow_until, machine.full_until) = (0, 0, 0, 0);
@@ -114,6 +118,7 @@ impl World {
             _ if machine.is_retired => false,
             Fault::BitFlip | Fault::EmptyDisk => self.can_spare(at),
             Fault::Leave => self.can_spare(at) && self.are_members_agreed(),
+            Fault::Reassign => self.can_reassign(at),
             Fault::Kill | Fault::Stop | Fault::Pause | Fault::ClientGone => self.is_awake(at),
             Fault::HandOver => self.house(at).is_some(),
             // No request is on its way for minutes.
@@ -173,11 +178,34 @@ impl World {
                 machine.is_retired = true;
                 self.wipe(at);
             }
+            Fault::Reassign => self.reassign(at),
             Fault::ClientGone => match machine.process.as_mut().and_then(|process| process.house.as_mut()) {
                 Some(house) => house.change_resident(&mut self.oracle, machine.now),
                 None => self.doors.iter().for_each(|door| self.change_guest(at, *door)),
             },
         }
+    }
+
+    /// Whether no disk is damaged or being replaced: fewer voters might not make up for it.
+    fn can_reassign(&self, at: usize) -> bool {
+        let Some(members) = self.committed_members() else { return false };
+        let mut others = members.iter().filter(|(member, _)| member.node != node(at));
+        self.leader().is_some_and(|leader| leader != at && self.is_awake(leader))
+            && members.of(node(at)).is_some()
+            && others.all(|(member, _)| self.has_disk(member))
+    }
+
+    fn reassign(&mut self, at: usize) {
+        let (leader, to) = (self.leader().unwrap(), self.dice.pick(&[Role::Learner, Role::Learner, Role::NonVoter]));
+        let member = self.machines[leader].drive.members.of(node(at)).unwrap();
+        self.process(leader).journal.tell(Letter::Reassign(member, to));
+        let since = self.process(leader).log.group(ALL).unwrap().members.last().map(|(since, _)| *since);
+        self.reassigned = since.filter(|_| member.1 != to);
+    }
+
+    fn has_disk(&self, member: Member) -> bool {
+        let drive = &self.machines[place(member.node)].drive;
+        !drive.is_rotten && drive.members.iter().any(|(own, _)| own == member)
     }
 
     /// Closes ways between a node, perhaps with a second one, and all others or some.
@@ -240,10 +268,7 @@ impl World {
     /// has noticed that their disks are lost. Nodes that are behind may think of the members what they like.
     fn can_spare(&self, at: usize) -> bool {
         let Some(members) = self.committed_members() else { return false };
-        let is_left = |member: Member| {
-            let drive = &self.machines[place(member.node)].drive;
-            member.node != node(at) && !drive.is_rotten && drive.members.iter().any(|(own, _)| own == member)
-        };
+        let is_left = |member: Member| member.node != node(at) && self.has_disk(member);
         let counted = members.iter().filter(|(member, role)| *role == Role::Voter || !is_left(*member));
         2 * members.voters().filter(|voter| is_left(*voter)).count() > counted.count()
     }
@@ -252,7 +277,7 @@ impl World {
     fn committed_members(&self) -> Option<&Members> {
         let leader = self.leader()?;
         let group = self.process(leader).log.group(ALL).unwrap();
-        let is_committed = group.members.last().is_some_and(|(since, _)| *since <= group.commit);
-        is_committed.then(|| &self.machines[leader].drive.members)
+        let is_settled = |since: u64| since <= group.commit && Some(since) != self.reassigned;
+        group.members.last().is_some_and(|(since, _)| is_settled(*since)).then(|| &self.machines[leader].drive.members)
     }
 }

@@ -66,6 +66,8 @@ struct World {
     network: Network,
     /// Those that can happen. Each seed has some kinds only: all at once would hide each other.
     faults: Vec<Fault>,
+    /// The proposal with the members of whom a leader was last told to change one.
+    reassigned: Option<u64>,
     doors: &'static [Door],
     mood: Mood,
     lives: u64,
@@ -131,6 +133,7 @@ impl World {
             founders,
             network: Network::default(),
             faults: Vec::new(),
+            reassigned: None,
             doors: AMQP,
             mood: Mood::Idle,
             lives: 0,
