@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use warren::protocol::amqp091::{AmqpSettings, ReadAhead};
+use warren::protocol::amqp091::{AmqpSettings, ConsumerBudget, ReadAhead};
 
 const METHOD: u8 = 1;
 const HEADER: u8 = 2;
@@ -46,6 +46,7 @@ pub fn settings() -> AmqpSettings {
         default_prefetch: 0,
         global_qos: true,
         read_ahead: ReadAhead::default(),
+        consumer_budget: ConsumerBudget::default(),
     }
 }
 

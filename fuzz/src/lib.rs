@@ -10,7 +10,7 @@ use warren::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, Que
 use warren::model::message::{Body, Envelope, Message, Properties};
 use warren::model::names::QueueName;
 use warren::model::request::{Answer, Ask, ConsumeRequest, Delivery, Event, PublishRequest, Request};
-use warren::protocol::amqp091::{AmqpSettings, Connection, ReadAhead};
+use warren::protocol::amqp091::{AmqpSettings, Connection, ConsumerBudget, ReadAhead};
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 /// What the handshake agrees on; small, so that inputs reach the limit.
@@ -60,6 +60,7 @@ impl Peer {
             default_prefetch: 0,
             global_qos: true,
             read_ahead: ReadAhead::default(),
+consumer_budget: ConsumerBudget::default(),
         };
         Self {
             connection: Connection::new(Arc::new(settings), ConnectionId(1), 1, NOW),

@@ -186,7 +186,9 @@ pub(super) enum Envelope {
         vhost: VhostName,
         exchange: ExchangeName,
         publish: Publish,
-        length: usize,
+        length: u32,
+        /// What all such exchanges may remember; 0 is no limit.
+        all_mib: u32,
     },
     /// A queue was bound to a recent-history exchange.
     Replay {

@@ -7,6 +7,7 @@
 //! It decides nothing about permissions or equivalence (the session does) and knows nothing of queues' contents.
 
 mod administration;
+pub mod cost;
 mod indexes;
 mod operation;
 mod replay;
@@ -139,7 +140,7 @@ impl Metadata {
                 self.add_super_stream(&vhost, exchange, partitions, bounds)
             }
             Operation::RemoveQueue { vhost, queue, id } => Ok(self.remove_queue(&vhost, &queue, id)),
-            Operation::Bind { vhost, binding } => self.bind(&vhost, binding),
+            Operation::Bind { vhost, binding, memory_max } => self.bind(&vhost, binding, memory_max),
             Operation::Unbind { vhost, binding } => Ok(self.unbind(&vhost, &binding)),
         }
     }
@@ -192,6 +193,7 @@ impl Metadata {
             return Ok(Existed::Yes);
         }
         bounds.check(|| self.topology.queue_count(), vhost.queues.size(), vhost.limits.max_queues)?;
+        self.check_room(&queue.vhost, cost::of_queue(&queue.name, &queue.arguments), bounds.memory)?;
         let id = self.new_queue_id();
         let queue = self.insert_queue(id, queue);
         if self.keeps_queue(&queue) {
@@ -219,10 +221,18 @@ impl Metadata {
         if let Some(others) = partitions.len().checked_sub(1) {
             of_queues.check(|| self.topology.queue_count() + others, queues.size() + others, limits.max_queues)?;
         }
+        let costs = partitions.iter().map(|(queue, binding)| {
+            cost::of_queue(&queue.name, &queue.arguments) + cost::of_binding(exchange.kind, binding)
+        });
+        self.check_room(
+            vhost,
+            cost::of_exchange(&exchange.name, &exchange.arguments) + costs.sum::<u64>(),
+            of_queues.memory,
+        )?;
         self.add_exchange(vhost, exchange, of_exchanges)?;
         for (queue, binding) in partitions {
             self.add_queue(queue, None, Bounds::default()).expect("there is room for all");
-            self.bind(vhost, binding).expect("both ends were just made");
+            self.bind(vhost, binding, 0).expect("both ends were just made");
         }
         Ok(Existed::No)
     }
@@ -244,6 +254,7 @@ impl Metadata {
             return Ok(Existed::Yes);
         }
         bounds.check_exchanges(&self.topology, snapshot)?;
+        self.check_room(vhost, cost::of_exchange(&exchange.name, &exchange.arguments), bounds.memory)?;
         let exchange = Arc::new(exchange);
         self.note(|| described::exchange_created(vhost, &exchange));
         if self.keeps_all || exchange.durable {
@@ -260,10 +271,15 @@ impl Metadata {
         Existed::Yes
     }
 
-    fn bind(&mut self, vhost: &VhostName, binding: Binding) -> Outcome {
+    fn bind(&mut self, vhost: &VhostName, binding: Binding, memory_max: u64) -> Outcome {
         let snapshot = self.vhost(vhost).ok_or(Refusal::NoVhost)?;
         if !has_both_ends(snapshot, &binding) {
             return Err(Refusal::NoEnd);
+        }
+        if let Err(refusal) = self.check_room(vhost, self.cost_of(vhost, &binding), memory_max)
+            && !self.has_binding(vhost, &binding)
+        {
+            return Err(refusal);
         }
         let binding = Arc::new(binding);
         if !self.insert_binding(vhost, &binding) {
@@ -305,8 +321,10 @@ impl Metadata {
                 arguments: FieldTable::default(),
                 alternate: None,
             };
+            vhost.memory += cost::of_exchange(&exchange.name, &exchange.arguments);
             vhost.insert_exchange(Arc::new(exchange));
         }
+        self.topology.memory += vhost.memory;
         self.topology.vhosts.insert_mut(name.clone(), Arc::new(vhost));
         self.indexes.insert(name.clone(), Indexes::default());
         true
@@ -327,6 +345,7 @@ impl Metadata {
             policy: None,
             statistics: Arc::default(),
         }));
+        self.charge(&queue.vhost, cost::of_queue(&queue.name, &queue.arguments));
         let target = QueueTarget { id, shard: self.shard_of(id) };
         if let Some(owner) = queue.exclusive {
             let indexes = self.indexes.entry(queue.vhost.clone()).or_default();
@@ -367,10 +386,12 @@ impl Metadata {
             snapshot.queues.remove_mut(name);
         });
         Arc::make_mut(&mut self.topology.removed).add_queue(queue.queue_type(), &queue.statistics);
+        self.refund(vhost, cost::of_queue(name, &queue.arguments));
         Some((queue, sources))
     }
 
     fn insert_exchange(&mut self, vhost: &VhostName, exchange: Arc<Exchange>) {
+        self.charge(vhost, cost::of_exchange(&exchange.name, &exchange.arguments));
         self.change(vhost, |snapshot| {
             let alternate = snapshot.alternate_of(&exchange);
             let exchange = if exchange.alternate == alternate {
@@ -405,6 +426,7 @@ impl Metadata {
             snapshot.exchanges.remove_mut(name);
             snapshot.exchange_statistics.remove_mut(name);
         });
+        self.refund(vhost, cost::of_exchange(&exchange.name, &exchange.arguments));
         Some((exchange, sources))
     }
 

@@ -73,7 +73,7 @@ pub use authority::{
     AuthError, Authenticate, Authority, Authorize, Credentials, Eventually, Identity, Occasion, Question,
 };
 pub use chunks::read_from as read_chunks;
-pub use metadata::{Existed, Kept, Outcome, Refusal, is_predeclared};
+pub use metadata::{Existed, Kept, Outcome, Refusal, cost, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox, Relay};
 pub use recall::Recalled;
 pub use registry::{Registered, Registry};
@@ -110,7 +110,7 @@ use loads::Loads;
 use login_attempts::LoginAttempts;
 pub use login_attempts::network_of;
 use mailbox::Mailbox;
-use metadata::{Metadata, Operation};
+use metadata::{Bounds, Metadata, Operation};
 use origins::Origins;
 use recovery::DefinitionsLog;
 use replies::ReplyRegistry;
@@ -161,6 +161,20 @@ pub struct Limits {
     pub exchanges: usize,
     pub exchanges_per_vhost: usize,
     pub vhosts: usize,
+    /// Bytes of memory for all queues, exchanges and bindings.
+    pub definition_bytes: u64,
+    /// MiB of memory for what all recent-history exchanges remember.
+    pub history_mib: u32,
+}
+
+impl Limits {
+    fn of_queues(&self) -> Bounds {
+        Bounds { all: self.queues, vhost: self.queues_per_vhost, memory: self.definition_bytes }
+    }
+
+    fn of_exchanges(&self) -> Bounds {
+        Bounds { all: self.exchanges, vhost: self.exchanges_per_vhost, memory: self.definition_bytes }
+    }
 }
 
 /// A definition that the broker starts with is not possible.
@@ -260,7 +274,8 @@ impl Broker {
     }
 
     /// The limits in force.
-    pub(in crate::broker) fn limits(&self) -> Limits {
+    #[must_use]
+    pub fn limits(&self) -> Limits {
         **self.limits.load()
     }
 

@@ -27,6 +27,8 @@ pub struct Topology {
     pub(super) globals: RedBlackTreeMapSync<Arc<str>, Arc<Value>>,
     /// What queues and exchanges counted that are not in this snapshot any more.
     pub removed: Arc<RemovedSum>,
+    /// About how many bytes all queues, exchanges and bindings take, without messages.
+    pub memory: u64,
     /// Some vhost's tracing is on.
     pub(super) has_tracing: bool,
     /// The same in all snapshots.
@@ -40,6 +42,8 @@ pub struct VhostTopology {
     pub exchanges: HashTrieMapSync<ExchangeName, Arc<Exchange>>,
     pub queues: HashTrieMapSync<QueueName, Arc<Queue>>,
     pub names: HashTrieMapSync<QueueId, QueueName>,
+    /// Its part of [`Topology::memory`].
+    pub memory: u64,
     /// How many of the queues are streams.
     pub(super) streams: u64,
     pub exchange_statistics: HashTrieMapSync<ExchangeName, Arc<ExchangeStatistics>>,
@@ -87,7 +91,7 @@ impl Topology {
 
     /// The queues of all vhosts.
     #[must_use]
-    pub(super) fn queue_count(&self) -> usize {
+    pub fn queue_count(&self) -> usize {
         self.vhosts.values().map(|vhost| vhost.queues.size()).sum()
     }
 

@@ -613,6 +613,14 @@ schema! {
         /// stop delivering to the connection until some have been written, and then take turns.
         connection_delivery_credit: u64 = "1MiB", CREDIT;
 
+        /// The memory that all queues, exchanges and bindings may take, without messages; those of one of several virtual hosts
+        /// three quarters of it. Beyond that new ones are refused. 0: half of memory.high_watermark, 32 MiB at least.
+        definitions_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
+
+        /// The memory that the AMQP consumers of a node may take. Beyond that a connection gets no more than some 25 plain
+        /// ones. 0: an eighth of memory.high_watermark, 32 MiB at least.
+        consumers_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
+
         /// A connection is closed whose client reads nothing for so long during a memory alarm, or gets no further
         /// with a message that it has begun: neither can leave memory. Without an alarm none is. "0s": never.
         send_timeout: Option<Duration> = "30s", ZeroIsNone(Time::between(Duration::ZERO, HOUR));

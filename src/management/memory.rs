@@ -1,14 +1,13 @@
-//! What the node's memory is used for, under the names that RabbitMQ's tools know. Messages, the log and the charts' past
-//! are counted where they are made; definitions, connections and channels by their number; what is left is said to be
+//! What the node's memory is used for, under the names that RabbitMQ's tools know. Messages, definitions, the log and the charts' past
+//! are counted where they are made; connections and channels by their number; what is left is said to be
 //! left. Nothing is added that the system does not count as resident.
 
 use serde_json::{Map, Value, json};
 
 use super::Management;
 use super::node::NodeFacts;
-use crate::model::entity::{Exchange, Queue};
 use crate::model::message::MESSAGE_OVERHEAD;
-use crate::model::statistics::{ExchangeStatistics, QueueNumber, TrafficNumber};
+use crate::model::statistics::{QueueNumber, TrafficNumber};
 
 /// Of an open connection without channels: its task, its protocol's state, its session, its lists.
 const CONNECTION_MEMORY: u64 = 9 * 1024;
@@ -16,8 +15,6 @@ const CONNECTION_MEMORY: u64 = 9 * 1024;
 const CHANNEL_MEMORY: u64 = 2 * 1024;
 /// Of the buffer into which all connections of a thread read.
 const READ_BUFFER_MEMORY: u64 = 128 * 1024;
-/// Of a definition's names and its places in maps, and of a binding with its places in indexes.
-const NAMES_MEMORY: u64 = 400;
 
 /// Bytes by what they are for. See the module's documentation.
 #[derive(Clone, Debug)]
@@ -145,18 +142,11 @@ impl Memory {
     }
 }
 
-/// How many queues there are, and bytes of all definitions.
+/// How many queues there are, and bytes of all definitions without the machines of those.
 fn definitions(management: &Management) -> (u64, u64) {
     let topology = management.broker.topology();
-    let (mut queues, mut bytes) = (0, 0);
-    let size = |bytes: usize| bytes as u64 + NAMES_MEMORY;
-    for (name, vhost) in topology.vhosts() {
-        queues += vhost.queues.size() as u64;
-        bytes += vhost.queues.size() as u64 * size(size_of::<Queue>());
-        bytes += vhost.exchanges.size() as u64 * size(size_of::<Exchange>() + size_of::<ExchangeStatistics>());
-        bytes += management.broker.bindings_from(name, None).len() as u64 * NAMES_MEMORY;
-    }
-    (queues, bytes)
+    let queues = topology.queue_count() as u64;
+    (queues, topology.memory.saturating_sub(queues * management.broker.queue_memory()))
 }
 
 /// What messages take in queues and histories.

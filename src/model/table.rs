@@ -73,6 +73,12 @@ impl FieldTable {
         self.0.is_empty()
     }
 
+    /// About how many bytes of memory it takes beside itself, which is more than it has encoded. The same for tables that are equal.
+    #[must_use]
+    pub fn memory(&self) -> u64 {
+        self.0.iter().map(|(key, value)| (2 * size_of_val(key) + key.len()) as u64 + value.memory()).sum()
+    }
+
     /// Decodes the pairs of a table, without its four length bytes.
     pub fn decode(content: &[u8]) -> Result<Self, TableError> {
         Self::decode_at(content, 0)
@@ -140,6 +146,18 @@ impl<'de> Deserialize<'de> for FieldTable {
 }
 
 impl FieldValue {
+    fn memory(&self) -> u64 {
+        // A list has room for four values at least.
+        let own = size_of::<Self>() as u64;
+        own + match self {
+            Self::LongString(bytes) | Self::Binary(bytes) => own + bytes.len() as u64,
+            Self::Array(values) => 3 * own + values.iter().map(Self::memory).sum::<u64>(),
+            Self::Table(table) => 4 * own + table.memory(),
+            Self::Bool(_) | Self::I8(_) | Self::U8(_) | Self::I16(_) | Self::U16(_) | Self::I32(_) | Self::U32(_) => 0,
+            Self::I64(_) | Self::F32(_) | Self::F64(_) | Self::Decimal { .. } | Self::Timestamp(_) | Self::Void => 0,
+        }
+    }
+
     /// A long string.
     #[must_use]
     pub fn string(text: &str) -> Self {

@@ -283,6 +283,8 @@ impl Consumers {
             State::Waiting => _ = self.waiting.remove(&(Reverse(holder.priority), holder.order, slot)),
             State::Full | State::Yielding => {}
         }
+        // Nobody counts their memory from here on.
+        holder.arguments = FieldTable::default();
         self.exclusive -= usize::from(holder.exclusive);
         self.rings.retain(|ring| !ring.ready.is_empty());
         self.consumers = self.consumers.checked_sub(1).expect("a consumer leaves once");

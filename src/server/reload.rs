@@ -45,6 +45,8 @@ static KEYS: &[(&str, Take)] = keys![
     limits.queues_per_vhost,
     limits.exchanges,
     limits.exchanges_per_vhost,
+    memory.definitions_limit,
+    memory.consumers_limit,
     limits.vhosts,
     defaults.operator_policies,
     defaults.vhost_limits,

@@ -45,6 +45,8 @@ pub(super) fn broker(config: &Config) -> Result<broker::BrokerSettings, getrando
             exchanges: limit(config.limits.exchanges),
             exchanges_per_vhost: limit(config.limits.exchanges_per_vhost),
             vhosts: limit(config.limits.vhosts),
+            definition_bytes: config.memory.definitions_limit.unwrap_or_else(|| share_of_watermark(config, 2)),
+            history_mib: u32::try_from(share_of_watermark(config, 8) >> 20).unwrap_or(u32::MAX),
         },
         vhost_defaults: vhost_defaults(config)?,
     })
@@ -125,12 +127,20 @@ pub(super) fn watermark(config: &Config) -> u64 {
     }
 }
 
+/// So small a part of the watermark, in bytes. One that is next to nothing is meant to block publishers, not everybody.
+fn share_of_watermark(config: &Config, parts: u64) -> u64 {
+    (watermark(config) / parts).max(32 << 20)
+}
+
 fn advertised(host: &str, port: Option<u32>) -> streams::Advertised {
     let port = port.and_then(|port| u16::try_from(port).ok());
     streams::Advertised { host: (!host.is_empty()).then(|| host.to_owned()), port }
 }
 
 pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
+    // Connections outlive the settings that they began with.
+    static CONSUMERS: std::sync::LazyLock<amqp091::ConsumerBudget> = std::sync::LazyLock::new(Default::default);
+    let consumers_limit = config.memory.consumers_limit.unwrap_or_else(|| share_of_watermark(config, 8));
     let mut server_properties = vec![
         ("cluster_name", config.cluster_name()),
         ("copyright", "Apache License 2.0".to_owned()),
@@ -160,6 +170,7 @@ pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
         default_prefetch: config.amqp.default_consumer_prefetch,
         global_qos: config.compatibility.global_qos,
         read_ahead: amqp091::ReadAhead::below(watermark(config)),
+        consumer_budget: CONSUMERS.limited_to(consumers_limit),
     }
 }
 

@@ -25,6 +25,7 @@ mod fairness;
 mod frame_errors;
 mod handshake;
 mod harness;
+mod hoarding;
 mod hostile;
 mod isolation;
 mod limits;

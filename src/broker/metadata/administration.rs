@@ -299,6 +299,7 @@ impl Metadata {
 
     pub(super) fn take_vhost(&mut self, name: &VhostName) {
         if let Some(vhost) = self.vhost(name).cloned() {
+            self.refund(name, vhost.memory);
             let removed = Arc::make_mut(&mut self.topology.removed);
             vhost.queues.values().for_each(|queue| removed.add_queue(queue.queue_type(), &queue.statistics));
             vhost.exchange_statistics.values().for_each(|statistics| removed.add_exchange(statistics));

@@ -96,6 +96,7 @@ impl Metadata {
         self.change(vhost, |snapshot| {
             snapshot.routing.bind(binding);
         });
+        self.charge(vhost, self.cost_of(vhost, binding));
         self.note(|| described::binding("binding.created", vhost, binding));
         true
     }
@@ -115,6 +116,7 @@ impl Metadata {
         let Some(indexes) = self.indexes.get_mut(vhost) else { return false };
         let Some(taken) = take(&mut indexes.by_source, &binding.source, &key) else { return false };
         take(&mut indexes.by_destination, &binding.destination, &key);
+        self.refund(vhost, self.cost_of(vhost, &taken.binding));
         self.hand_on(vhost, &taken);
         self.change(vhost, |snapshot| {
             snapshot.routing.unbind(binding);

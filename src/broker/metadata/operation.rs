@@ -110,6 +110,8 @@ pub(in crate::broker) enum Operation {
     Bind {
         vhost: VhostName,
         binding: Binding,
+        /// As [`Bounds::memory`].
+        memory_max: u64,
     },
     Unbind {
         vhost: VhostName,
@@ -154,6 +156,10 @@ pub enum Refusal {
     LimitOfAll(u64),
     #[error("there are {0} in the vhost already, as many as there may be")]
     LimitOfVhost(u64),
+    #[error("queues, exchanges and bindings may take {0} bytes (memory.definitions_limit)")]
+    MemoryOfAll(u64),
+    #[error("queues, exchanges and bindings of one vhost may take {0} bytes (3/4 of memory.definitions_limit)")]
+    MemoryOfVhost(u64),
 }
 
 /// What a user keeps who is set again.
@@ -178,6 +184,8 @@ pub(in crate::broker) struct Beginnings {
 pub(in crate::broker) struct Bounds {
     pub(in crate::broker) all: usize,
     pub(in crate::broker) vhost: usize,
+    /// Bytes that all queues, exchanges and bindings may take with it.
+    pub(in crate::broker) memory: u64,
 }
 
 /// A queue as somebody declares it. What it does follows from its arguments and the policies.

@@ -9,7 +9,7 @@ use crate::routing::check_binding;
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
-use super::super::metadata::{Existed, Operation};
+use super::super::metadata::{Existed, Operation, Refusal};
 use super::{Answers, Session, refuse_default};
 
 impl Session {
@@ -38,8 +38,16 @@ impl Session {
             return Ok(Some(Answer::Done));
         }
         let replay = (source.kind == ExchangeKind::RecentHistory).then(|| binding.clone());
+        let memory_max = self.broker.limits().definition_bytes;
+        let outcome = self.broker.apply(Operation::Bind { vhost: vhost.clone(), binding, memory_max });
+        if let Err(refusal @ (Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_))) = outcome {
+            return Err(Exception::precondition_failed(format!(
+                "{refusal}: cannot bind to exchange '{}'",
+                source.name
+            )));
+        }
         // An end that is gone by now would have taken the binding with it.
-        let added = self.broker.apply(Operation::Bind { vhost: vhost.clone(), binding }) == Ok(Existed::No);
+        let added = outcome == Ok(Existed::No);
         self.refresh();
         if let Some(binding) = replay.filter(|_| added)
             && let Destination::Queue(queue) = &binding.destination

@@ -9,7 +9,7 @@ use crate::routing::check_exchange_arguments;
 
 use super::super::arguments::{ALTERNATE, alternate_exchange};
 use super::super::auth::{Access, ResourceKind};
-use super::super::metadata::{Bounds, Existed, Operation};
+use super::super::metadata::{Existed, Operation};
 use super::refusals::refused;
 use super::{Answers, Session, refuse_default};
 
@@ -62,8 +62,7 @@ impl Session {
             self.check(Access::Read, ResourceKind::Exchange, name.as_str())?;
             self.check(Access::Write, ResourceKind::Exchange, alternate.as_str())?;
         }
-        let limits = self.broker.limits();
-        let bounds = Bounds { all: limits.exchanges, vhost: limits.exchanges_per_vhost };
+        let bounds = self.broker.limits().of_exchanges();
         let refused = |refusal| refused(refusal, ResourceKind::Exchange, name.as_str(), &vhost);
         bounds.check_exchanges(&self.topology, self.vhost()?).map_err(refused)?;
         check_exchange_arguments(kind, &arguments).map_err(Exception::precondition_failed)?;

@@ -354,13 +354,14 @@ impl Session {
             self.vhost()?.exchanges.get(&exchange).and_then(|exchange| {
                 exchange.arguments.find("x-recent-history-length").and_then(FieldValue::as_integer)
             });
-        let length = length.and_then(|length| usize::try_from(length).ok()).unwrap_or(20);
+        let length = length.and_then(|length| u32::try_from(length.min(u32::MAX.into())).ok()).unwrap_or(20);
         let publish =
             Publish { message: message.clone(), expiration_ms, origin: PublishOrigin::Untracked, deaths: None };
         let vhost = self.login()?.vhost.clone();
         let cost = publish.message.cost();
         self.gathered += cost;
-        self.batch(0).push_costly(Envelope::Remember { vhost, exchange, publish, length }, cost);
+        let all_mib = self.broker.limits().history_mib;
+        self.batch(0).push_costly(Envelope::Remember { vhost, exchange, publish, length, all_mib }, cost);
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use crate::queue::Command;
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
-use super::super::metadata::{Bounds, Existed, NewQueue, Operation};
+use super::super::metadata::{Existed, NewQueue, Operation};
 use super::super::replies::token_of;
 use super::Session;
 use super::bindings::sorted;
@@ -202,7 +202,7 @@ impl Session {
         // Driven as well, not only pushed: the batches are empty afterwards, and nobody else would wake those shards.
         self.flush(self.now);
         let queue = self.new_queue(&declare, &vhost);
-        let bounds = Bounds { all: limits.queues, vhost: limits.queues_per_vhost };
+        let bounds = limits.of_queues();
         let outcome = self.broker.apply(Operation::AddQueue { queue, asker: Some(channel), bounds });
         self.refresh();
         match outcome {

@@ -22,6 +22,8 @@ pub(super) fn refused(refusal: Refusal, kind: ResourceKind, name: &str, vhost: &
                 format!("cannot declare exchange '{name}' in vhost '{vhost}': exchange limit of {max} is reached")
             }
         },
+        // A long name would leave no room for the reason.
+        Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_) => format!("{refusal}: cannot declare {thing} '{name}'"),
         Refusal::InUse | Refusal::Protected => format!("{thing} '{name}' in vhost '{vhost}' in use"),
         // With the vhost, it is gone as well.
         Refusal::NoVhost | Refusal::NoUser | Refusal::NoExchange | Refusal::NoEnd | Refusal::NoLimit => {

@@ -16,7 +16,7 @@ use crate::model::table::{FieldTable, FieldValue};
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
-use super::super::metadata::{Bounds, Existed, NewQueue, Operation, Refusal};
+use super::super::metadata::{Existed, NewQueue, Operation, Refusal};
 use super::super::topology::VhostTopology;
 use super::{Session, SessionChannel};
 
@@ -331,10 +331,7 @@ impl Session {
             alternate: None,
         };
         let (limits, count) = (self.broker.limits(), partitions.len() as u64);
-        let bounds = [
-            Bounds { all: limits.exchanges, vhost: limits.exchanges_per_vhost },
-            Bounds { all: limits.queues, vhost: limits.queues_per_vhost },
-        ];
+        let bounds = [limits.of_exchanges(), limits.of_queues()];
         let outcome = self.broker.apply(Operation::AddSuperStream { vhost, exchange, partitions, bounds });
         self.refresh();
         match outcome {
@@ -348,6 +345,10 @@ impl Session {
                     name.as_str(),
                     &format!("with it there would be more than {max} queues or exchanges, which is the limit"),
                 );
+                Err(StreamRefusal::Precondition)
+            }
+            Err(refusal @ (Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_))) => {
+                self.explain(name.as_str(), &refusal.to_string());
                 Err(StreamRefusal::Precondition)
             }
             Err(_) => Err(StreamRefusal::NoStream),

@@ -31,7 +31,7 @@ mod turn;
 mod unrouted;
 mod watch;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -40,7 +40,6 @@ use crate::model::entity::Queue;
 use crate::model::hash::IdMap;
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::message::Message;
-use crate::model::names::{ExchangeName, VhostName};
 #[cfg(test)]
 use crate::queue::QueueCounts;
 use crate::queue::{Command, DeathHistory, Effect, Fifo, IndexRange, Memo};
@@ -50,7 +49,7 @@ use super::envelope::{Asker, Envelope};
 use super::holdings::Holdings;
 use super::link::Link;
 pub(super) use common::Common;
-use history::History;
+use history::Histories;
 use marks::Marks;
 pub(super) use marks::{TurnMark, Turns};
 pub(super) use moving::Lifting;
@@ -185,7 +184,7 @@ pub(super) struct Shard {
     resumed: Vec<ConnectionId>,
     /// Those of them that wait for the end of a turn.
     postponed: BTreeSet<ConnectionId>,
-    histories: HashMap<(VhostName, ExchangeName), History>,
+    histories: Histories,
     targets: Targets,
     scratch: Vec<u8>,
     letters: Letters,
@@ -242,7 +241,7 @@ impl Shard {
             effects: Vec::new(),
             resumed: Vec::new(),
             postponed: BTreeSet::new(),
-            histories: HashMap::new(),
+            histories: Histories::default(),
             targets: Targets::default(),
             scratch: Vec::new(),
             letters: Letters::default(),

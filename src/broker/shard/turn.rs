@@ -187,8 +187,8 @@ impl Shard {
             Envelope::Lift { queue, lifting } => self.lift(queue, lifting, now, topology),
             Envelope::PutBack { queue, holder, homes } => self.put_back(queue, (holder, homes), now, topology),
             Envelope::Land { landings, moved } => self.land(landings, &moved, now, topology),
-            Envelope::Remember { vhost, exchange, publish, length } => {
-                self.remember((vhost, exchange), publish, length)
+            Envelope::Remember { vhost, exchange, publish, length, all_mib } => {
+                self.remember((vhost, exchange), publish, length, all_mib)
             }
             Envelope::Replay { vhost, exchange, target } => self.begin_replay(&(vhost, exchange), target),
             Envelope::Replayed(replayed) => self.replay(replayed, now, topology),

@@ -33,6 +33,7 @@ pub(super) struct NodeWatch {
     filling: Held,
     files: Held,
     guest: Held,
+    definitions: Held,
     /// Time and bytes free, the oldest first.
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
@@ -47,6 +48,7 @@ impl NodeWatch {
         self.look_at_facts(&facts, now_ms, found);
         self.look_at_others(&management.node.cluster(), now_ms, found);
         self.look_at_logins(management, now_ms, found);
+        self.look_at_definitions(management, now_ms, found);
         let certificates = management.node.certificates();
         self.certificates.retain(|file, _| certificates.iter().any(|certificate| certificate.file == *file));
         for certificate in certificates {
@@ -61,6 +63,18 @@ impl NodeWatch {
         if let Some(since_ms) = self.guest.see(is_open_to_guests(management), now_ms, 0) {
             let place = Place::User("guest".to_owned());
             found.push(Finding { trouble: NodeTrouble::DefaultPassword.into(), place, since_ms });
+        }
+    }
+
+    fn look_at_definitions(&mut self, management: &Management, now_ms: u64, found: &mut Vec<Finding>) {
+        let (used, limit) = (management.broker.topology().memory, management.broker.limits().definition_bytes);
+        // Before one of several vhosts has its three quarters.
+        if let Some(since_ms) = self.definitions.see(limit > 0 && used > limit / 3 * 2, now_ms, 0) {
+            found.push(Finding {
+                trouble: NodeTrouble::Definitions { used, limit }.into(),
+                place: Place::Node,
+                since_ms,
+            });
         }
     }
 

@@ -100,6 +100,11 @@ pub(in crate::management) enum NodeTrouble {
     DiskForecast {
         minutes: u64,
     },
+    /// Bytes of memory.
+    Definitions {
+        used: u64,
+        limit: u64,
+    },
     OpenFiles {
         open: u64,
         max: u64,
@@ -310,6 +315,7 @@ impl NodeTrouble {
             Self::OtherData => "node_other_data",
             Self::OtherDisk { .. } => "node_disk",
             Self::DiskForecast { .. } => "disk_forecast",
+            Self::Definitions { .. } => "definitions_memory",
             Self::OpenFiles { .. } => "open_files",
             Self::FailedLogins { .. } => "failed_logins",
             Self::CertificateExpiring { .. } => "certificate_expiring",
@@ -363,6 +369,11 @@ impl NodeTrouble {
                 format!("Disk space is short in {minutes} min"),
                 "At the pace of the last minutes its limit is reached then, and publishers are blocked.".to_owned(),
                 "Make room on the disk, or drain the largest queues.",
+            ),
+            Self::Definitions { used, limit } => words(
+                "There is little room for more queues, exchanges and bindings".to_owned(),
+                format!("They take {} % of what they may; one of several vhosts gets 75 %.", used * 100 / limit),
+                "Delete those that nobody uses, or raise memory.definitions_limit and reload.",
             ),
             Self::OpenFiles { open, max } => words(
                 "Few more files can be opened".to_owned(),

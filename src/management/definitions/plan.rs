@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use crate::broker::policy::{Policy, PolicyKind, is_policy_key};
-use crate::broker::{HashAlgorithm, Topology, check_binding, check_exchange_arguments, is_predeclared};
+use crate::broker::{Broker, HashAlgorithm, Topology, check_binding, check_exchange_arguments, cost, is_predeclared};
 use crate::model::entity::{ArgumentError, Binding, Destination, ExchangeKind, QueueType, check_queue_arguments};
 use crate::model::names::{ExchangeName, QueueName, RoutingKey, UserName, VhostName};
 use crate::model::request::BindingRequest;
@@ -22,7 +22,7 @@ use super::super::passwords::PasswordRules;
 use super::document::{objects, text};
 use super::export::limits_of;
 use super::fault;
-use super::item::{self, Item, end_of, shown};
+use super::item::{self, Item, View, end_of, shown};
 use super::mismatch::{policy_remark, take_foreign_arguments};
 use super::report::{Outcome, Remark};
 
@@ -71,6 +71,8 @@ pub(super) struct Plan {
     seen: BTreeMap<(&'static str, String), Seen>,
     /// The exchanges that are to be there, and of which kind.
     exchanges: BTreeMap<(VhostName, ExchangeName), ExchangeKind>,
+    /// The kinds of those that bindings begin at.
+    sources: BTreeMap<(VhostName, ExchangeName), ExchangeKind>,
     queues: BTreeSet<(VhostName, QueueName)>,
     /// Names of exchanges and queues that were left out.
     left_out: BTreeSet<(VhostName, &'static str, String)>,
@@ -141,6 +143,32 @@ impl Plan {
         plan.faults.extend(limits.err());
         plan.read_bindings(document, &scope);
         plan.note_policies_without_queues(ground);
+    }
+
+    /// Whether there is memory for all that is new: half an import would leave queues without their bindings.
+    ///
+    /// # Errors
+    /// How much it needs, and the limit.
+    pub(super) fn check_room(&self, broker: &Broker, now: &View) -> Result<(), Failure> {
+        let (topology, mut costs) = (broker.topology(), BTreeMap::new());
+        for item in self.items.iter().filter(|item| item.current(now).is_none()) {
+            let (vhost, cost) = match item {
+                Item::Vhost(vhost, ..) => (vhost, cost::of_new_vhost()),
+                Item::Exchange(vhost, declare) => (vhost, cost::of_exchange(&declare.exchange, &declare.arguments)),
+                Item::Queue(vhost, declare) => (vhost, cost::of_queue(&declare.queue, &declare.arguments)),
+                Item::Binding(vhost, request) => {
+                    let kind = self.sources[&(vhost.clone(), request.source.clone())];
+                    (vhost, cost::of_binding(kind, &as_binding(request)))
+                }
+                Item::User(..) | Item::Permission(..) | Item::TopicPermission(..) => continue,
+                Item::Global(..) | Item::Policy(..) | Item::Parameter(..) => continue,
+            };
+            *costs.entry(vhost).or_default() += cost;
+        }
+        let (needed, taken) = (costs.values().sum::<u64>(), topology.memory);
+        cost::check(&topology, &Vec::from_iter(costs), broker.limits().definition_bytes).map_err(|refusal| {
+            Failure::bad_request(format!("{refusal}: all take {taken} now, and the import needs {needed} more"))
+        })
     }
 
     /// Reads the objects of a list one by one. What is wrong with one is noted, and the others are read.
@@ -493,7 +521,8 @@ impl Plan {
                 plan.skip("bindings", item.name(), reason);
                 return Ok(());
             }
-            if let (Ok(kind), Item::Binding(_, request)) = (source, &item) {
+            if let (Ok(kind), Item::Binding(vhost, request)) = (source, &item) {
+                plan.sources.insert((vhost.clone(), request.source.clone()), kind);
                 check_binding(kind, &as_binding(request))
                     .map_err(|reason| Failure::bad_request(format!("invalid {}: {reason}", item.name())))?;
             }

@@ -342,9 +342,9 @@ fn refused(refusal: StreamRefusal) -> Failure {
     match refusal {
         StreamRefusal::NoStream | StreamRefusal::NoOffset => Failure::not_found(),
         StreamRefusal::NotAllowed => Failure::not_authorised("no permission for the exchange and all its streams"),
-        StreamRefusal::Exists | StreamRefusal::Precondition => {
-            Failure::bad_request("names may not be empty or begin with amq., and arguments have to be those of streams")
-        }
+        StreamRefusal::Exists | StreamRefusal::Precondition => Failure::bad_request(
+            "names may not be empty or begin with amq., arguments have to be those of streams, and no limit may be exceeded: the log says which it was",
+        ),
     }
 }
 

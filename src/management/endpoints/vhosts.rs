@@ -160,6 +160,8 @@ pub(crate) fn refused(name: &VhostName, refusal: Refusal) -> String {
         | Refusal::NoEnd
         | Refusal::NoLimit
         | Refusal::InUse
+        | Refusal::MemoryOfAll(_)
+        | Refusal::MemoryOfVhost(_)
         | Refusal::LimitOfVhost(_) => refusal.to_string(),
     }
 }

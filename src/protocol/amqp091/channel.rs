@@ -21,6 +21,7 @@ use crate::model::names::{ConsumerTag, QueueName};
 use crate::model::random::Random;
 use crate::model::request::{Answer, Ask, Delivery, PublishRequest, Request, SettleOutcome, Settlement};
 use crate::model::statistics::{ChannelNumber, ChannelRecord};
+use crate::model::table::FieldTable;
 use crate::model::table::check_table;
 
 /// The largest body RabbitMQ's framing accepts.
@@ -542,11 +543,13 @@ impl Channel {
         tag: &ConsumerTag,
         queue: &QueueName,
         no_ack: bool,
-    ) -> ConsumerId {
-        let consumer = turn.consumers.add(self.reference, tag, queue, no_ack);
+        arguments: &FieldTable,
+    ) -> Result<ConsumerId, Exception> {
+        let charge = turn.consumers.charge(&turn.settings.consumer_budget, (tag, queue), arguments)?;
+        let consumer = turn.consumers.add(self.reference, tag, queue, no_ack, charge);
         self.tags.insert(tag.clone(), consumer);
         self.count_consumers();
-        consumer
+        Ok(consumer)
     }
 
     /// Lets listings see how many consumers there are.

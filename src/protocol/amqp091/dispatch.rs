@@ -244,7 +244,7 @@ impl Channel {
         if max != 0 && self.tags.len() >= max {
             return Err(Exception::not_allowed(format!("reached maximum ({max}) of consumers per channel")));
         }
-        let consumer = self.add_consumer(turn, &tag, &queue, consume.no_ack);
+        let consumer = self.add_consumer(turn, &tag, &queue, consume.no_ack, &arguments)?;
         let reply = basic::ConsumeOk { consumer_tag: tag.as_str().into() };
         let ask = Ask::Consume(ConsumeRequest {
             resumes: false,

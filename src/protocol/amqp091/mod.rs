@@ -21,6 +21,7 @@ mod tests;
 mod unacked;
 
 pub use connection::Connection;
+pub use consumers::ConsumerBudget;
 pub use read_ahead::ReadAhead;
 pub use start::ClientProperties;
 
@@ -52,4 +53,6 @@ pub struct AmqpSettings {
     pub global_qos: bool,
     /// How far blocked connections are read.
     pub read_ahead: ReadAhead,
+    /// What consumers may take.
+    pub consumer_budget: ConsumerBudget,
 }

@@ -6,7 +6,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use super::{AmqpSettings, Connection, ReadAhead};
+use super::{AmqpSettings, Connection, ConsumerBudget, ReadAhead};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Request};
 
@@ -25,6 +25,7 @@ fn settings() -> AmqpSettings {
         default_prefetch: 0,
         global_qos: true,
         read_ahead: ReadAhead::default(),
+        consumer_budget: ConsumerBudget::default(),
     }
 }
 

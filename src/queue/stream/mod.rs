@@ -385,7 +385,7 @@ impl Stream {
         let Some(place) = self.readers.place_of(consumer) else { return };
         let reader = &mut self.readers[place];
         let group = reader.group().map(|(group, _)| Arc::clone(&group.name));
-        reader.is_cancelled = true;
+        reader.cancel();
         if reader.unsettled() == 0 {
             self.readers.remove(place);
         }

@@ -71,6 +71,11 @@ impl Reader {
         }
     }
 
+    /// It reads no more, and drops what its client has given it: nobody counts that memory from here on.
+    pub(super) fn cancel(&mut self) {
+        (self.is_cancelled, self.filter, self.view.arguments.0) = (true, None, Vec::new());
+    }
+
     pub(super) fn of_protocol(ReaderState { request, credit, turn }: ReaderState, place: Place) -> Self {
         let ReadRequest { subscription, consumer, values, match_unfiltered, group, properties, .. } = request;
         Self {

@@ -175,3 +175,36 @@ class Transactions(Case):
             large.basic_publish("", "q", bytes(2 << 20))
             large.tx_commit()
         self.wait_until("the small one is there", lambda: self.depth("q") == 3)
+
+
+class Definitions(Case):
+    OPTIONS = ("--set", "memory.definitions_limit=1MiB")
+
+    def setUp(self):
+        super().setUp()
+        self.addCleanup(self.delete, f"vhosts/{self.vhost}")
+
+    def fill(self) -> int:
+        channel = self.connect().channel()
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "one vhost may take 786432 bytes"):
+            for count in range(1000):
+                channel.queue_declare(str(count), durable=True)
+        return count
+
+    def test_one_vhost_leaves_room_to_others_and_is_noticed(self):
+        self.assertGreater(self.fill(), 200)
+        self.put("queues/%2F/other")
+        self.wait_until("it needs attention", lambda: "definitions_memory" in json.dumps(self.get("warren/attention")))
+
+    def test_an_export_fits_where_it_came_from_and_more_is_refused_as_a_whole(self):
+        count, path = self.fill(), f"definitions/{self.vhost}"
+        exported = self.get(path)
+        self.post(path, exported)
+        self.delete(f"vhosts/{self.vhost}")
+        self.put(f"vhosts/{self.vhost}")
+        binding = {"source": "amq.topic", "destination": "0", "destination_type": "queue", "routing_key": "." * 99}
+        for query in ("", "?dry_run=true"):
+            self.assertEqual(self.call("POST", path + query, exported | {"bindings": [binding]}).status, 400)
+        self.assertEqual(self.get(f"queues/{self.vhost}"), [])
+        self.post(path, exported)
+        self.assertEqual(len(self.get(f"queues/{self.vhost}")), count)

@@ -101,9 +101,11 @@ fn administration() -> impl Strategy<Value = Operation> {
 /// All there are, with limits that may be reached.
 fn any_operation() -> impl Strategy<Value = Operation> {
     let of_sessions = (operation(&KINDS), 0usize..5, any::<bool>()).prop_map(|(mut operation, max, only_unused)| {
+        let memory = max as u64 * 15_000;
         match &mut operation {
-            Operation::AddQueue { bounds, .. } => *bounds = Bounds { all: max * 2, vhost: max },
-            Operation::AddExchange { bounds, .. } => *bounds = Bounds { all: max * 15, vhost: max * 10 },
+            Operation::AddQueue { bounds, .. } => *bounds = Bounds { all: max * 2, vhost: max, memory },
+            Operation::AddExchange { bounds, .. } => *bounds = Bounds { all: max * 15, vhost: max * 10, memory },
+            Operation::Bind { memory_max, .. } => *memory_max = memory,
             Operation::RemoveExchange { if_unused, .. } => *if_unused = only_unused,
             _ => {}
         }
@@ -153,10 +155,12 @@ proptest! {
             if outcome.is_err() {
                 prop_assert_eq!(before, (one.durable(), visible(&one)), "what is refused changes nothing");
             }
+            one.check_costs();
             let noted = one.take_changes();
             prop_assert_eq!(&noted, &other.take_changes());
             changes.extend(noted);
         }
+        rebuilt(&changes).check_costs();
         prop_assert_eq!(one.durable(), other.durable());
         prop_assert_eq!(visible(&one), visible(&other));
         prop_assert_eq!(by_bytes(&rebuilt(&changes).durable()), by_bytes(&one.durable()));

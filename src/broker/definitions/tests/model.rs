@@ -162,7 +162,7 @@ impl Model {
             Operation::RemoveQueue { vhost, queue, .. } => {
                 self.vhosts.get_mut(&vhost).is_some_and(|model| model.remove_queue(&queue))
             }
-            Operation::Bind { vhost, binding } => self.vhost(&vhost)?.bind(binding)?,
+            Operation::Bind { vhost, binding, .. } => self.vhost(&vhost)?.bind(binding)?,
             Operation::Unbind { vhost, binding } => self.vhosts.get_mut(&vhost).is_some_and(|model| {
                 let existed = model.bindings.contains(&binding);
                 model.unbind(|known| *known == binding);

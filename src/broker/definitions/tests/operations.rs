@@ -91,7 +91,7 @@ pub(super) fn aimed(metadata: &Metadata, mut operation: Operation) -> Operation 
 
 /// Whether a session would ask for it: it looks at what bindings must have.
 pub(super) fn is_asked_for(metadata: &Metadata, operation: &Operation) -> bool {
-    let Operation::Bind { vhost, binding } = operation else { return true };
+    let Operation::Bind { vhost, binding, .. } = operation else { return true };
     let source = metadata.vhost(vhost).and_then(|vhost| vhost.exchanges.get(&binding.source));
     source.is_none_or(|source| check_binding(source.kind, binding).is_ok())
 }
@@ -156,7 +156,7 @@ pub(super) fn operation(kinds: &[ExchangeKind]) -> impl Strategy<Value = Operati
             }
         ),
         2 => (vhost(), queue_name()).prop_map(|(vhost, name)| remove_queue(vhost, name)),
-        10 => (vhost(), binding()).prop_map(|(vhost, binding)| Operation::Bind { vhost, binding }),
+        10 => (vhost(), binding()).prop_map(|(vhost, binding)| Operation::Bind { vhost, binding, memory_max: 0 }),
         3 => (vhost(), binding()).prop_map(|(vhost, binding)| Operation::Unbind { vhost, binding }),
     ]
 }
@@ -184,7 +184,7 @@ pub(super) fn hashing() -> impl Strategy<Value = Operation> {
         2 => queue_name().prop_map(|name| add_queue(name, Lifetime::Durable)),
         1 => queue_name().prop_map(|name| add_queue(name, Lifetime::Transient)),
         1 => queue_name().prop_map(|name| remove_queue("/".into(), name)),
-        8 => binding().prop_map(|binding| Operation::Bind { vhost: "/".into(), binding }),
+        8 => binding().prop_map(|binding| Operation::Bind { vhost: "/".into(), binding, memory_max: 0 }),
         4 => binding().prop_map(|binding| Operation::Unbind { vhost: "/".into(), binding }),
     ]
 }

@@ -166,7 +166,7 @@ fn what_is_transient_leaves_no_changes() {
             key: RoutingKey::new(b""),
             arguments: FieldTable::default(),
         };
-        model.apply(&mut metadata, Operation::Bind { vhost: vhost.clone(), binding: binding.clone() });
+        model.apply(&mut metadata, Operation::Bind { vhost: vhost.clone(), binding: binding.clone(), memory_max: 0 });
         if to == 1 {
             model.apply(&mut metadata, Operation::Unbind { vhost: vhost.clone(), binding });
         }
@@ -210,7 +210,7 @@ fn a_long_chain_of_auto_delete_exchanges_goes_without_recursion() {
         if number > 0 {
             let (source, destination) = (name(number), Destination::Exchange(name(number - 1)));
             let binding = Binding { source, destination, key: RoutingKey::new(b""), arguments: FieldTable::default() };
-            assert_eq!(metadata.apply(Operation::Bind { vhost: "/".into(), binding }), Ok(Existed::No));
+            assert_eq!(metadata.apply(Operation::Bind { vhost: "/".into(), binding, memory_max: 0 }), Ok(Existed::No));
         }
     }
     metadata.apply(remove_exchange("/".into(), name(0))).unwrap();

@@ -27,7 +27,7 @@ fn many_queues_with_bindings() {
             let destination = Destination::Queue(name.as_str().into());
             let key = RoutingKey::new(name.as_bytes());
             let binding = Binding { source: source.into(), destination, key, arguments: FieldTable::default() };
-            metadata.apply(Operation::Bind { vhost: "/".into(), binding }).unwrap();
+            metadata.apply(Operation::Bind { vhost: "/".into(), binding, memory_max: 0 }).unwrap();
         }
         metadata.take_mail();
         // As when every change is published.

@@ -1,0 +1,111 @@
+//! What queues, exchanges and bindings take of memory, in bytes, and whether there is room for more. They cannot be paged out, and no
+//! alarm holds up those who make them. The numbers are measured: `tests/amqp/hoarding.rs` holds them to what the process grows by.
+
+use crate::model::entity::{Binding, Destination, ExchangeKind};
+use crate::model::names::{ExchangeName, QueueName, VhostName};
+use crate::model::table::{FieldTable, FieldValue};
+
+use super::super::topology::Topology;
+use super::{Metadata, PREDECLARED, Refusal};
+
+/// With its machine, its numbers and its places in maps.
+const QUEUE: u64 = 3 * 1024;
+/// What stays of a priority that has had a message.
+const LANE: u64 = 1024;
+const EXCHANGE: u64 = 1024;
+/// With its places in both indexes and in its exchange.
+const BINDING: u64 = 1024;
+/// A node of the trie. Keys with the same beginning share some, which is not counted.
+const WORD: u64 = 160;
+/// An argument in the index of a headers exchange.
+const HEADER: u64 = 256;
+
+#[must_use]
+pub fn of_queue(name: &QueueName, arguments: &FieldTable) -> u64 {
+    let priorities = arguments.find("x-max-priority").and_then(FieldValue::as_integer).unwrap_or(0).clamp(0, 255);
+    // An export names the type of each queue, and has to fit where the queues did.
+    let others = FieldTable(arguments.0.iter().filter(|(key, _)| **key != *"x-queue-type").cloned().collect());
+    QUEUE + name.as_str().len() as u64 + LANE * priorities.unsigned_abs() + 2 * others.memory()
+}
+
+#[must_use]
+pub fn of_exchange(name: &ExchangeName, arguments: &FieldTable) -> u64 {
+    EXCHANGE + name.as_str().len() as u64 + 2 * arguments.memory()
+}
+
+/// Of the exchanges that it begins with.
+#[must_use]
+pub fn of_new_vhost() -> u64 {
+    PREDECLARED.iter().map(|(name, ..)| of_exchange(&(*name).into(), &FieldTable::default())).sum()
+}
+
+/// `kind` is that of its source.
+#[must_use]
+pub fn of_binding(kind: ExchangeKind, binding: &Binding) -> u64 {
+    let Binding { source, destination, key, arguments } = binding;
+    let destination = match destination {
+        Destination::Queue(name) => name.as_str(),
+        Destination::Exchange(name) => name.as_str(),
+    };
+    let words = if kind == ExchangeKind::Topic { key.as_bytes().split(|byte| *byte == b'.').count() } else { 0 };
+    let headers = if kind == ExchangeKind::Headers { arguments.0.len() } else { 0 };
+    // Both indexes and the exchange know it by a copy of these.
+    let identity = key.as_bytes().len() as u64 + arguments.memory();
+    let names = (source.as_str().len() + destination.len()) as u64;
+    BINDING + names + 4 * identity + WORD * words as u64 + HEADER * headers as u64
+}
+
+/// Whether vhosts, which may be yet to come, may each have so much more, where all may take `memory_max`; 0 is no limit. One of
+/// several leaves a quarter to the others.
+///
+/// # Errors
+/// The limit that would be exceeded.
+pub fn check(topology: &Topology, costs: &[(&VhostName, u64)], memory_max: u64) -> Result<(), Refusal> {
+    let (all, share) = (costs.iter().map(|(_, cost)| cost).sum::<u64>(), memory_max / 4 * 3);
+    let vhosts = topology.vhosts.size() + costs.iter().filter(|(vhost, _)| topology.vhost(vhost).is_none()).count();
+    let mut sums = costs.iter().map(|(vhost, cost)| topology.vhost(vhost).map_or(0, |vhost| vhost.memory) + cost);
+    if memory_max == 0 || all == 0 {
+        Ok(())
+    } else if topology.memory + all > memory_max {
+        Err(Refusal::MemoryOfAll(memory_max))
+    } else if vhosts > 1 && sums.any(|sum| sum > share) {
+        Err(Refusal::MemoryOfVhost(share))
+    } else {
+        Ok(())
+    }
+}
+
+impl Metadata {
+    pub(super) fn check_room(&self, vhost: &VhostName, cost: u64, memory_max: u64) -> Result<(), Refusal> {
+        check(&self.topology, &[(vhost, cost)], memory_max)
+    }
+
+    pub(super) fn charge(&mut self, vhost: &VhostName, cost: u64) {
+        self.change(vhost, |snapshot| snapshot.memory += cost);
+        self.topology.memory += cost;
+    }
+
+    pub(super) fn refund(&mut self, vhost: &VhostName, cost: u64) {
+        let take_off = |sum: &mut u64| *sum = sum.checked_sub(cost).expect("no more is refunded than was charged");
+        self.change(vhost, |snapshot| take_off(&mut snapshot.memory));
+        take_off(&mut self.topology.memory);
+    }
+
+    /// Of a binding whose source is there.
+    pub(super) fn cost_of(&self, vhost: &VhostName, binding: &Binding) -> u64 {
+        let source = self.vhost(vhost).and_then(|snapshot| snapshot.exchanges.get(&binding.source));
+        of_binding(source.expect("bindings come after their source and go before it").kind, binding)
+    }
+
+    /// Counts anew.
+    #[cfg(test)]
+    pub(in crate::broker) fn check_costs(&self) {
+        for (name, vhost) in &self.topology.vhosts {
+            let queues = vhost.queues.values().map(|queue| of_queue(&queue.name, &queue.arguments));
+            let bindings = self.bindings_from(name, None).into_iter().map(|binding| self.cost_of(name, &binding));
+            let exchanges = vhost.exchanges.values().map(|exchange| of_exchange(&exchange.name, &exchange.arguments));
+            assert_eq!(vhost.memory, queues.chain(bindings).chain(exchanges).sum::<u64>());
+        }
+        assert_eq!(self.topology.memory, self.topology.vhosts.values().map(|vhost| vhost.memory).sum::<u64>());
+    }
+}
