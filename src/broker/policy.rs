@@ -7,9 +7,11 @@
 mod quorum;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fancy_regex::Regex;
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::model::entity::{
@@ -207,7 +209,12 @@ impl Policy {
 pub struct Policies {
     pub regular: Vec<Arc<Policy>>,
     pub operator: Vec<Arc<Policy>>,
+    /// What has come of each pair that was asked for: all that it applies to share one, however long it is.
+    merged: Arc<Mutex<BTreeMap<Pair, Arc<AppliedPolicy>>>>,
 }
+
+/// The places of a regular policy and an operator's.
+type Pair = [Option<usize>; 2];
 
 impl Policies {
     #[must_use]
@@ -239,11 +246,13 @@ impl Policies {
     /// What applies to a thing of this name; none when no policy does.
     #[must_use]
     pub fn applied(&self, target: Target, name: &str) -> Option<Arc<AppliedPolicy>> {
-        let find = |list: &[Arc<Policy>]| list.iter().find(|policy| policy.matches(target, name)).cloned();
-        let (regular, operator) = (find(&self.regular), find(&self.operator));
-        if regular.is_none() && operator.is_none() {
-            return None;
-        }
+        let pair =
+            [&self.regular, &self.operator].map(|list| list.iter().position(|policy| policy.matches(target, name)));
+        (pair != [None; 2]).then(|| Arc::clone(self.merged.lock().entry(pair).or_insert_with(|| self.merge(pair))))
+    }
+
+    fn merge(&self, [regular, operator]: Pair) -> Arc<AppliedPolicy> {
+        let (regular, operator) = (regular.map(|at| &self.regular[at]), operator.map(|at| &self.operator[at]));
         let mut definition = regular.as_ref().map(|policy| policy.definition.clone()).unwrap_or_default();
         for (key, value) in operator.iter().flat_map(|policy| &policy.definition) {
             let merged = match definition.get(key) {
@@ -252,14 +261,16 @@ impl Policies {
             };
             definition.insert(key.clone(), merged);
         }
-        Some(Arc::new(AppliedPolicy {
+        Arc::new(AppliedPolicy {
             policy: regular.map(|policy| policy.name.clone()),
             operator_policy: operator.map(|policy| policy.name.clone()),
             definition,
-        }))
+        })
     }
 
     fn list(&mut self, kind: PolicyKind) -> &mut Vec<Arc<Policy>> {
+        // Snapshots keep the one that goes with their lists.
+        self.merged = Arc::default();
         match kind {
             PolicyKind::Regular => &mut self.regular,
             PolicyKind::Operator => &mut self.operator,

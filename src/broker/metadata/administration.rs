@@ -427,7 +427,9 @@ impl VhostTopology {
         let from_argument = alternate_exchange(&exchange.arguments).ok().flatten();
         from_argument.or_else(|| {
             let applied = self.policies.applied(Target::Exchange, exchange.name.as_str())?;
-            let alternate = applied.definition.get("alternate-exchange").and_then(Value::as_str);
+            // No exchange has a longer name, and each would keep a copy.
+            let alternate =
+                applied.definition.get("alternate-exchange").and_then(Value::as_str).filter(|name| name.len() <= 255);
             alternate.map(ExchangeName::new)
         })
     }

@@ -208,3 +208,14 @@ class Definitions(Case):
         self.assertEqual(self.get(f"queues/{self.vhost}"), [])
         self.post(path, exported)
         self.assertEqual(len(self.get(f"queues/{self.vhost}")), count)
+
+
+class Policies(Case):
+    def test_a_long_policy_is_in_memory_once(self):
+        channel = self.connect().channel()
+        for name in map(str, range(200)):
+            channel.queue_declare(name)
+            channel.exchange_declare(name)
+        before, text = self.broker.memory(), "x" * 500_000
+        self.put(f"policies/{self.vhost}/p", {"pattern": "", "definition": {"dead-letter-exchange": text, "alternate-exchange": text}})
+        self.assertLess(self.broker.memory() - before, 40 << 20)
