@@ -237,6 +237,7 @@ pub(super) async fn keep_releasing(shared: Arc<Shared>) {
 
 /// Has each thread of a runtime give back what is free: the alarm leaves them nothing to do, and so would never end.
 pub(super) fn release_memory(runtime: &tokio::runtime::Handle) {
+    RELEASE.notify_one();
     // The threads for what blocks take turns, and those that get none end.
     runtime.spawn_blocking(warren_allocator::release);
     for _ in 0..runtime.metrics().num_workers() {
@@ -245,6 +246,19 @@ pub(super) fn release_memory(runtime: &tokio::runtime::Handle) {
             // The next task is for another thread.
             std::thread::sleep(Duration::from_millis(1));
         });
+    }
+}
+
+static RELEASE: tokio::sync::Notify = tokio::sync::Notify::const_new();
+
+/// Runs `work` on the main thread, and has that take part in [`release_memory`]: it runs no tasks, and has allocated all that was recovered.
+pub(super) async fn releasing_memory<T>(work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        tokio::select! {
+            outcome = &mut work => return outcome,
+            () = RELEASE.notified() => warren_allocator::release(),
+        }
     }
 }
 

@@ -259,7 +259,8 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     adjustments.set_level(logging);
     key_files::inherit(std::mem::take(&mut adjustments.key_files));
     let adjusted = Arc::new(Mutex::new(adjustments.clone()));
-    let outcome = runtime.block_on(serve(loaded, logging, &adjusted, [beside.handle(), between.handle()]));
+    let serving = Box::pin(serve(loaded, logging, &adjusted, [beside.handle(), between.handle()]));
+    let outcome = runtime.block_on(alarms::releasing_memory(serving));
     beside.shutdown_timeout(Duration::from_millis(100));
     between.shutdown_timeout(Duration::from_millis(100));
     runtime.shutdown_timeout(Duration::from_millis(100));

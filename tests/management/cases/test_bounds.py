@@ -219,3 +219,18 @@ class Policies(Case):
         before, text = self.broker.memory(), "x" * 500_000
         self.put(f"policies/{self.vhost}/p", {"pattern": "", "definition": {"dead-letter-exchange": text, "alternate-exchange": text}})
         self.assertLess(self.broker.memory() - before, 40 << 20)
+
+
+class Recovered(Case):
+    OPTIONS = ("--set", "memory.high_watermark=100MiB", "--set", "memory.definitions_limit=1GiB")
+
+    def test_an_alarm_ends_with_the_definitions_that_a_start_has_read(self):
+        channel = self.connect().channel()
+        channel.queue_declare("q", durable=True)
+        for number in range(400):
+            channel.queue_bind("q", "amq.direct", str(number), {"text": "x" * 100_000})
+        self.broker.kill()
+        self.broker.start()
+        self.wait_until("there is an alarm", lambda: self.get("nodes")[0]["mem_alarm"])
+        self.delete(f"queues/{self.vhost}/q")
+        self.wait_until("the alarm ends", lambda: not self.get("nodes")[0]["mem_alarm"])
