@@ -194,7 +194,7 @@ class Definitions(Case):
     def test_one_vhost_leaves_room_to_others_and_is_noticed(self):
         self.assertGreater(self.fill(), 200)
         self.put("queues/%2F/other")
-        self.wait_until("it needs attention", lambda: "definitions_memory" in json.dumps(self.get("warren/attention")))
+        self.wait_until("it needs attention", lambda: "definitions_memory" in json.dumps(self.get("attention")))
 
     def test_an_export_fits_where_it_came_from_and_more_is_refused_as_a_whole(self):
         count, path = self.fill(), f"definitions/{self.vhost}"
