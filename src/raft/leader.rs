@@ -26,7 +26,7 @@ const ROUND: u64 = 5;
 
 #[derive(Debug)]
 pub(super) struct Leading {
-    /// The turn that has the vote for itself, or what it proposed last when it was alone: nothing leaves before.
+    /// The turn that has the vote for itself, or its last change of members: nothing leaves before.
     turn: u64,
     /// Its first proposal. Once that is committed, all before it is.
     first: u64,
@@ -189,11 +189,11 @@ impl Group {
         if !self.takes_proposals() || self.members_since() > self.commit || members.role(self.me) != Some(Role::Voter) {
             return false;
         }
-        let (was_alone, turn) = (self.is_alone(), work.turn);
         self.add_members(members, work);
-        if let Some(leading) = self.leading().filter(|_| was_alone) {
-            // What was proposed alone says that it is committed: it must be, before others have it.
-            leading.turn = turn;
+        if let Some(leading) = self.leading() {
+            // What was proposed alone says that it is committed: it must be, before others have it. And a voter must not be the only
+            // one to know that it is none any more: it would neither stand, nor vote for those who have less.
+            leading.turn = work.turn;
         }
         self.note_members(|node| Some(work.process(node)));
         true

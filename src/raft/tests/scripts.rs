@@ -294,6 +294,18 @@ fn who_votes_no_more_stays_who_it_is_with_its_own_disk_only() {
     }
 }
 
+/// After a crash of the leader, nobody could be elected by two of whom only the other one has it.
+#[test]
+fn a_change_of_members_is_sent_when_the_leader_has_written_it() {
+    let (log, mut cluster) = (LogId::of_group(16), Cluster::new(2));
+    cluster.0.iter_mut().for_each(|member| member.groups.found(log, &founding(&[Node(1), Node(2)])));
+    cluster.beats(10);
+    let groups = &mut cluster.0[0].groups;
+    assert!(groups.reassign(log, groups.members(log).unwrap().of(Node(2)).unwrap(), Role::NonVoter));
+    let turn = groups.end_turn();
+    assert_eq!((turn.frames.len(), turn.unwritten.frames.len()), (0, 1));
+}
+
 /// They may be about what its disk had.
 #[test]
 fn letters_for_a_process_are_not_sent_to_the_next() {
