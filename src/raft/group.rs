@@ -85,6 +85,11 @@ impl Group {
         self.last < self.me.since
     }
 
+    /// Whether this disk is not that of a member. An earlier one of its node may have proposals of its own beyond the admission.
+    pub(super) fn lacks_admission(&self, member: Member) -> bool {
+        self.last < member.since || self.members().of(member.node).is_some_and(|(own, _)| own.since < member.since)
+    }
+
     /// Nobody while it joins: proposals before its admission may say that this node, with an earlier disk, is all there is.
     pub(super) fn members(&self) -> &Members {
         static NONE: Members = Members::none();

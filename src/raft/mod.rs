@@ -153,7 +153,7 @@ impl Groups {
         }
         let (known, is_leader) = (self.groups.get(&log), matches!(letter.message, Message::Append { .. }));
         // Who has had its own admission and lacks it has lost its disk, with what it had promised.
-        if letter.to.has_had_admission(letter.role) && known.is_none_or(|group| group.last < letter.to.since) {
+        if letter.to.has_had_admission(letter.role) && known.is_none_or(|group| group.lacks_admission(letter.to)) {
             if is_leader {
                 self.work.send_later(&Letter { from: letter.to, to: letter.from, message: Message::Unknown, ..letter });
             }

@@ -306,6 +306,20 @@ fn a_change_of_members_is_sent_when_the_leader_has_written_it() {
     assert_eq!((turn.frames.len(), turn.unwritten.frames.len()), (0, 1));
 }
 
+#[test]
+fn a_disk_that_was_replaced_does_not_vote_as_its_successor_however_long_its_log_is() {
+    let (log, mut cluster) = (LogId::of_group(16), Cluster::new(3));
+    cluster.0.iter_mut().for_each(|member| member.groups.found(log, &founding(&[1, 2, 3].map(Node))));
+    cluster.beats(10);
+    cluster.run_only(&[1]);
+    (0..9).for_each(|_| _ = cluster.0[0].groups.propose(log, 1, &[]).unwrap());
+    cluster.settle();
+    let (from, to) = (raft::Member { node: Node(2), since: 0 }, raft::Member { node: Node(1), since: 3 });
+    let message = Message::Ask { last: Position { term: 2, index: 4 } };
+    cluster.0[0].groups.read(Letter { log, from, to, term: 3, role: Role::Voter, message });
+    assert_eq!(cluster.0[0].groups.groups[&log].promise.term, 1);
+}
+
 /// They may be about what its disk had.
 #[test]
 fn letters_for_a_process_are_not_sent_to_the_next() {
