@@ -14,7 +14,7 @@
 //! long as a disk is slower than they are. When nothing can be written they do go on, since consumers and deletions need
 //! no more of the disk than there is; those who publish wait for their credit then.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -116,8 +116,8 @@ pub enum Letter {
     Gone(Node),
     /// A node is there, as this process.
     Back(Node, u64),
-    /// These nodes are known to have disk space; none if that does not matter.
-    WithSpace(Option<BTreeSet<Node>>),
+    /// Whether nodes have disk space, as far as that is known; none if it does not matter.
+    WithSpace(Option<BTreeMap<Node, bool>>),
     /// 100 ms have passed.
     Beat,
     /// The log was read for another node.

@@ -446,7 +446,7 @@ impl Group {
 
     /// Makes a learner that has caught up a voter, if that leaves an odd number of them, or if another one follows at once: two
     /// voters cannot do without either, nor four without two, so one more than one or three would only make the group weaker. So
-    /// would two of which neither has space. One without space takes no place that another learner may get.
+    /// would two of which neither has space. One without space takes no place that one with space may get.
     pub(super) fn promote(&mut self, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         // Each is to have answered the last change: on a quiet cluster nothing else shows that it still writes.
@@ -457,14 +457,18 @@ impl Group {
         let ready =
             || leading.others.iter().filter(|other| is_learner(other) && is_there(other) && other.matched >= goal);
         let is_even = self.members().voters().count().is_multiple_of(2);
-        let is_short = |other: &Progress| work.with_space.as_ref().is_some_and(|it| !it.contains(&other.member.node));
+        let has_space =
+            |other: &Progress| work.with_space.as_ref().map_or(Some(true), |it| it.get(&other.member.node).copied());
+        let is_short = |other: &Progress| has_space(other) != Some(true);
+        let is_hope = |other: &Progress| {
+            is_learner(other) && !work.gone.contains(&other.member.node) && has_space(other) != Some(false)
+        };
+        let has_rival =
+            |learner: &Progress| leading.others.iter().any(|other| other.member != learner.member && is_hope(other));
         let learner = ready().min_by_key(|other| (is_short(other), Reverse(other.matched)));
-        let is_coming = |other: &&Progress| is_learner(other) && !work.gone.contains(&other.member.node);
-        let is_only_one = || leading.others.iter().filter(is_coming).count() == 1;
-        let learner =
-            learner.filter(
-                |learner| if is_short(learner) { is_even && is_only_one() } else { is_even || ready().count() > 1 },
-            );
+        let learner = learner.filter(|learner| {
+            if is_short(learner) { is_even && !has_rival(learner) } else { is_even || ready().count() > 1 }
+        });
         if let Some(learner) = learner.map(|learner| learner.member) {
             let members = self.members().with(learner, Some(Role::Voter));
             self.change(&members, work);

@@ -193,8 +193,8 @@ impl Groups {
         }
     }
 
-    /// These nodes are known to have disk space; none if that does not matter.
-    pub fn set_with_space(&mut self, nodes: Option<BTreeSet<Node>>) {
+    /// Whether nodes have disk space, as far as that is known; none if it does not matter.
+    pub fn set_with_space(&mut self, nodes: Option<BTreeMap<Node, bool>>) {
         self.work.with_space = nodes;
         self.groups.values_mut().for_each(|group| group.promote(&mut self.work));
     }

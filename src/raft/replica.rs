@@ -7,7 +7,7 @@
 //! follower: receive ──► write, sync ──► answer ──► receive ───────────┴──► committed: what waits for it goes out
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -195,8 +195,8 @@ impl Replica {
         self.groups.back(node, process);
     }
 
-    /// These nodes are known to have disk space; none if that does not matter.
-    pub fn set_with_space(&mut self, nodes: Option<BTreeSet<Node>>) {
+    /// Whether nodes have disk space, as far as that is known; none if it does not matter.
+    pub fn set_with_space(&mut self, nodes: Option<BTreeMap<Node, bool>>) {
         self.groups.set_with_space(nodes);
     }
 

@@ -171,8 +171,8 @@ pub(super) struct Work {
     pub(super) restless: BTreeSet<LogId>,
     /// Nodes that nobody hears of.
     pub(super) gone: BTreeSet<Node>,
-    /// Nodes that are known to have disk space; none if that does not matter.
-    pub(super) with_space: Option<BTreeSet<Node>>,
+    /// Whether nodes have disk space, as far as that is known; none if it does not matter.
+    pub(super) with_space: Option<BTreeMap<Node, bool>>,
     pub(super) own_process: u64,
     /// The last process of each node that was there.
     processes: BTreeMap<Node, u64>,

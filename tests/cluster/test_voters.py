@@ -1,6 +1,8 @@
 """Which nodes count: by an operator's word, and when one stays away."""
 
 import base64
+import contextlib
+import http.client
 import json
 import shutil
 import signal
@@ -96,6 +98,7 @@ def test_no_node_stops_counting_that_the_others_need():
         cluster.wait_for_voters(3)
         leader, (needed, away) = cluster.leader(), having(cluster, "voter")
         away.freeze()
+        eventually(lambda: get(leader, f"nodes/{name(away)}")["running"], False)
         for node in (needed, leader):
             told = ctl(leader, "shrink", name(node))
             assert told.returncode == UNAVAILABLE and f"could not go on without {name(node)}" in told.stderr, told
@@ -150,6 +153,8 @@ def test_a_spare_without_space_does_not_take_the_place_of_a_voter_with_a_new_dis
         spare, node = wait_for_spare(cluster), having(cluster, "voter")[0]
         run_short(cluster, spare)
         node.end()
+        # The log hears of the alarm with the next beat.
+        time.sleep(1)
         shutil.rmtree(node.data)
         said = len(cluster.says(cluster.leader().name))
         cluster.start(node.name)
@@ -188,20 +193,15 @@ def ask(node: Node, path: str, method: str = "POST") -> None:
 
 
 def test_a_node_that_is_drained_before_it_takes_over_does_not():
-    with Cluster() as cluster:
-        cluster.wait_for_voters(3)
-        # The lead passes a quarter of a second after it is asked for: on a busy machine that may be before the drain.
-        for _ in range(5):
-            leader, chosen, began = cluster.leader(), having(cluster, "voter")[0], time.monotonic()
+    # The lead passes a quarter of a second after it is asked for: on a busy machine that may be before the drain.
+    for _ in range(6):
+        with Cluster() as cluster:
+            cluster.wait_for_voters(3)
+            leader, chosen = cluster.leader(), having(cluster, "voter")[0]
             ask(leader, f"nodes/{name(chosen)}/lead")
-            try:
+            with contextlib.suppress(OSError, http.client.HTTPException):
                 ask(leader, f"warren/maintenance?node={name(chosen)}")
-            except OSError:
-                pass
-            if time.monotonic() < began + 0.25:
-                eventually(lambda: "has not taken over" in cluster.says(leader.name), True, 5)
-                assert cluster.leader() is leader
+            eventually(lambda: "has not taken over" in cluster.says(leader.name) or "this node leads" in cluster.says(chosen.name), True)
+            if "this node leads" not in cluster.says(chosen.name):
                 return
-            time.sleep(2)
-            eventually(lambda: ctl(chosen, "revive").returncode, 0)
-        pytest.fail("no drain was in time")
+    pytest.fail("it has taken over each time")

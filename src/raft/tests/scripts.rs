@@ -385,7 +385,7 @@ fn two_learners_become_voters_when_one_of_them_has_space() {
     for (with_space, voters) in [(&[][..], &[1][..]), (&[3], &[1, 3]), (&[2], &[1, 2])] {
         let founded = GroupState::founded(founding(&[Node(1)]).bytes());
         let (mut group, mut work) = (Group::open(LogId(0), Node(1), &founded), Work::begin());
-        work.with_space = Some(with_space.iter().copied().map(Node).collect());
+        work.with_space = Some([2, 3].map(|node| (Node(node), with_space.contains(&node))).into());
         group.lead_alone(&mut work);
         group.on_written(work.turn, &mut work);
         let learners = [2, 3].map(|number| raft::Member { node: Node(number), since: number.into() });
@@ -396,6 +396,22 @@ fn two_learners_become_voters_when_one_of_them_has_space() {
         learners.into_iter().for_each(|learner| group.on_appended(learner, 3, 3, &mut work));
         assert_eq!(group.members().voters().map(|voter| voter.node.0).collect::<Vec<_>>(), voters);
     }
+}
+
+#[test]
+fn learners_without_space_wait_for_one_that_may_have_some_and_not_for_each_other() {
+    let (log, mut cluster) = (LogId::of_group(16), Cluster::new(4));
+    cluster.0[..2].iter_mut().for_each(|member| member.groups.found(log, &founding(&[1, 2].map(Node))));
+    cluster.0[0].groups.set_with_space(Some([(Node(3), false)].into()));
+    cluster.run_only(&[1, 2, 3]);
+    for node in [4, 3] {
+        cluster.beats(10);
+        assert!(cluster.0[0].groups.add(log, Node(node), ""));
+    }
+    cluster.beats(20);
+    assert_eq!(cluster.0[0].groups.members(log).unwrap().voters().count(), 2);
+    cluster.0[0].groups.set_with_space(Some([(Node(3), false), (Node(4), false)].into()));
+    assert_eq!(cluster.0[0].groups.members(log).unwrap().voters().count(), 3);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! How a cluster begins, and how nodes come to it and leave it: by their configuration, or because an operator says so.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -204,10 +204,10 @@ impl Cluster {
 
     /// Sees to it that learners without disk space do not become the voters that publishers wait for; unless the cluster could
     /// not begin then. `told` is what the log was told last.
-    pub(super) fn tell_space(&self, told: &mut Option<BTreeSet<Node>>, members: &Members) {
+    pub(super) fn tell_space(&self, told: &mut Option<BTreeMap<Node, bool>>, members: &Members) {
         let with_space = (!self.is_forming(members)).then(|| {
             let reports = self.reports.lock();
-            reports.iter().filter(|(_, (report, _))| !report.facts.disk_alarm).map(|(node, _)| Node(*node)).collect()
+            reports.iter().map(|(node, (report, _))| (Node(*node), !report.facts.disk_alarm)).collect()
         });
         if with_space != *told {
             told.clone_from(&with_space);
