@@ -60,7 +60,9 @@ pub async fn import_text(management: &Arc<Management>, text: &[u8]) -> Result<Re
     };
     let plan =
         Plan::make(&Ground::of(&call), &document::parse(text)?, None).map_err(|failure| failure.explanation())?;
-    carry_out(management, plan).await.map_err(|failure| failure.explanation())
+    // Whatever room there is: clients that have taken all of it are not to keep the broker from starting.
+    let before = View::of(management, &plan.vhosts_of_bindings());
+    Ok(carry_out(management, plan, before).await)
 }
 
 /// Looks at definitions before there is a broker to import them: vhosts and users that they speak of, and do not make, may be
@@ -95,38 +97,35 @@ async fn finish(call: &Call, document: &Map<String, Value>, vhost: Option<VhostN
     let is_told = call.query.is_true("dry_run") || call.query.is_true("report");
     let plan = Plan::make(&Ground::of(call), document, vhost.as_ref());
     let plan = plan.map_err(|failure| if is_told { failure.telling() } else { failure })?;
+    let now = View::of(&call.management, &plan.vhosts_of_bindings());
+    plan.check_room(&call.management.broker, &now)?;
     if call.query.is_true("dry_run") {
-        return Ok(Answer::json(foretell(&call.management, plan)?.document()));
+        return Ok(Answer::json(foretell(plan, &now).document()));
     }
-    let report = carry_out(&call.management, plan).await?;
+    let report = carry_out(&call.management, plan, now).await;
     report.log(call.identity.acting_user().as_str());
     let answer = if call.query.is_true("report") { Answer::json(report.document()) } else { Answer::done() };
     Ok(answer.header(SUMMARY, &report.summary()))
 }
 
 /// Says what an import would do, as far as that can be told without doing it.
-fn foretell(management: &Management, plan: Plan) -> Result<Report, Failure> {
-    let now = View::of(management, &plan.vhosts_of_bindings());
-    plan.check_room(&management.broker, &now)?;
-    let outcomes = plan.items.iter().map(|item| expected(item, &now)).collect();
-    Ok(told(plan, outcomes, Report::new(true)))
+fn foretell(plan: Plan, now: &View) -> Report {
+    let outcomes = plan.items.iter().map(|item| expected(item, now)).collect();
+    told(plan, outcomes, Report::new(true))
 }
 
 /// Applies everything, in RabbitMQ's order. What exists is kept as it is, as far as it is topology.
-async fn carry_out(management: &Management, plan: Plan) -> Result<Report, Failure> {
-    let vhosts: BTreeSet<VhostName> = plan.vhosts_of_bindings();
-    let before = View::of(management, &vhosts);
-    plan.check_room(&management.broker, &before)?;
+async fn carry_out(management: &Management, plan: Plan, before: View) -> Report {
     let mut operations = Operations::default();
     let mut refusals = Vec::with_capacity(plan.items.len());
     for item in &plan.items {
         refusals.push(item.apply(management, &before, &mut operations).await.err());
     }
     management.broker.wait_until_durable().await;
-    let after = View::of(management, &vhosts);
+    let after = View::of(management, &plan.vhosts_of_bindings());
     let outcomes =
         plan.items.iter().zip(refusals).map(|(item, refusal)| happened(item, &before, &after, refusal)).collect();
-    Ok(told(plan, outcomes, Report::new(false)))
+    told(plan, outcomes, Report::new(false))
 }
 
 fn told(plan: Plan, outcomes: Vec<Outcome>, mut report: Report) -> Report {

@@ -66,6 +66,12 @@ impl Operation {
         Ok(Self { broker: Arc::clone(broker), session, outbox, channel, events: Vec::new(), now })
     }
 
+    /// See [`Session::grant_room`].
+    pub(crate) fn with_room(mut self) -> Self {
+        self.session.grant_room();
+        self
+    }
+
     /// Asks for one thing and waits for the answer.
     pub(crate) async fn ask(&mut self, ask: Ask) -> Result<Answer, Exception> {
         self.broker.wait_until_resumed().await;

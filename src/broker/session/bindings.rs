@@ -38,7 +38,7 @@ impl Session {
             return Ok(Some(Answer::Done));
         }
         let replay = (source.kind == ExchangeKind::RecentHistory).then(|| binding.clone());
-        let memory_max = self.broker.limits().definition_bytes;
+        let memory_max = self.limits().definition_bytes;
         let outcome = self.broker.apply(Operation::Bind { vhost: vhost.clone(), binding, memory_max });
         if let Err(refusal @ (Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_))) = outcome {
             return Err(Exception::precondition_failed(format!(

@@ -62,7 +62,7 @@ impl Session {
             self.check(Access::Read, ResourceKind::Exchange, name.as_str())?;
             self.check(Access::Write, ResourceKind::Exchange, alternate.as_str())?;
         }
-        let bounds = self.broker.limits().of_exchanges();
+        let bounds = self.limits().of_exchanges();
         let refused = |refusal| refused(refusal, ResourceKind::Exchange, name.as_str(), &vhost);
         bounds.check_exchanges(&self.topology, self.vhost()?).map_err(refused)?;
         check_exchange_arguments(kind, &arguments).map_err(Exception::precondition_failed)?;

@@ -142,6 +142,8 @@ pub struct Session {
     resumes: bool,
     /// It says again what it had there. Limits refuse what is new, and none of that is.
     is_returning: bool,
+    /// What it declares is not held to the memory for definitions.
+    has_room: bool,
     /// What it brings back was told of as new by the broker before, and not as ended.
     was_announced: bool,
     /// Shards that have not ended this connection yet.
@@ -191,6 +193,7 @@ impl Session {
             syncing: None,
             resumes: false,
             is_returning: false,
+            has_room: false,
             was_announced: false,
             closing: None,
             counted: None,
@@ -198,6 +201,16 @@ impl Session {
             run: PublishRun::default(),
             now: Timestamp::default(),
         }
+    }
+
+    /// Whoever uses this session has seen to the memory for all that it declares.
+    pub fn grant_room(&mut self) {
+        self.has_room = true;
+    }
+
+    fn limits(&self) -> super::Limits {
+        let limits = self.broker.limits();
+        super::Limits { definition_bytes: if self.has_room { 0 } else { limits.definition_bytes }, ..limits }
     }
 
     /// A session of the broker itself: for a user who has shown who he is, or for an administrator who needs no name. It

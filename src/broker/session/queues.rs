@@ -196,7 +196,7 @@ impl Session {
 
     fn create_queue(&mut self, channel: ChannelRef, declare: DeclareQueue) -> Result<Option<Answer>, Exception> {
         let vhost = self.login()?.vhost.clone();
-        let limits = self.broker.limits();
+        let limits = self.limits();
         // The session must be known to the shard, and what it sent before must be there before the queue.
         (0..self.broker.shard_count()).for_each(|shard| self.attach(shard));
         // Driven as well, not only pushed: the batches are empty afterwards, and nobody else would wake those shards.

@@ -330,7 +330,7 @@ impl Session {
             arguments: FieldTable(vec![(SUPER_STREAM.into(), FieldValue::Bool(true))]),
             alternate: None,
         };
-        let (limits, count) = (self.broker.limits(), partitions.len() as u64);
+        let (limits, count) = (self.limits(), partitions.len() as u64);
         let bounds = [limits.of_exchanges(), limits.of_queues()];
         let outcome = self.broker.apply(Operation::AddSuperStream { vhost, exchange, partitions, bounds });
         self.refresh();

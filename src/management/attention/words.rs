@@ -306,6 +306,9 @@ impl ClientTrouble {
     }
 }
 
+const NONE_TO_SPARE: &str = "If one more node goes, nothing can be published any more until one is back.";
+const OTHERS_GO_ON: &str = "The others go on; what it misses, it gets when it is back.";
+
 impl NodeTrouble {
     fn kind(&self) -> &'static str {
         match self {
@@ -347,14 +350,10 @@ impl NodeTrouble {
                 "Make room on their disks, or drain the largest queues.",
             ),
             Self::Away { is_last } => words(
-                format!("{name} is away"),
-                if *is_last {
-                    "If one more node goes, nothing can be published any more until one is back.".to_owned()
-                } else {
-                    "The others go on; what it misses, it gets when it is back.".to_owned()
-                },
-                "Start it again; if its disk is lost, with an empty node.data_dir.",
-            ),
+ format!("{name} is away"),
+ if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }.to_owned(),
+"Start it again; if its disk is lost, with an empty node.data_dir.",
+),
             Self::OtherData => words(
                 format!("{name} runs with other data"),
                 "It takes no part here, may have messages that this broker lacks, and may serve clients as a second one.".to_owned(),

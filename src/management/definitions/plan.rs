@@ -154,6 +154,7 @@ impl Plan {
         for item in self.items.iter().filter(|item| item.current(now).is_none()) {
             let (vhost, cost) = match item {
                 Item::Vhost(vhost, ..) => (vhost, cost::of_new_vhost()),
+                Item::Exchange(_, declare) if is_predeclared(declare.exchange.as_str()) => continue,
                 Item::Exchange(vhost, declare) => (vhost, cost::of_exchange(&declare.exchange, &declare.arguments)),
                 Item::Queue(vhost, declare) => (vhost, cost::of_queue(&declare.queue, &declare.arguments)),
                 Item::Binding(vhost, request) => {

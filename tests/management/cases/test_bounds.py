@@ -4,10 +4,11 @@ import base64
 import http.client
 import json
 import socket
+import tempfile
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pika
-from warren import Case
+from warren import Case, Warren
 
 
 class Callers(Case):
@@ -195,6 +196,20 @@ class Definitions(Case):
         self.assertGreater(self.fill(), 200)
         self.put("queues/%2F/other")
         self.wait_until("it needs attention", lambda: "definitions_memory" in json.dumps(self.get("attention")))
+
+    def test_a_start_imports_its_file_whatever_room_there_is(self):
+        with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
+            queues = [{"vhost": "/", "name": str(number), "durable": True} for number in range(400)]
+            guest = {"name": "guest", "password": "guest", "tags": "administrator"}
+            permission = {"user": "guest", "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}
+            json.dump({"vhosts": [{"name": "/"}], "users": [guest], "permissions": [permission], "queues": queues}, file)
+            file.flush()
+            broker = Warren(*self.OPTIONS, "--set", f"definitions.load={file.name}")
+        self.addCleanup(broker.remove)
+        with broker.connect() as connection:
+            channel = connection.channel()
+            for queue in queues:
+                channel.queue_declare(queue["name"], passive=True)
 
     def test_an_export_fits_where_it_came_from_and_more_is_refused_as_a_whole(self):
         count, path = self.fill(), f"definitions/{self.vhost}"
