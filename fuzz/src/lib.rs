@@ -60,7 +60,7 @@ impl Peer {
             default_prefetch: 0,
             global_qos: true,
             read_ahead: ReadAhead::default(),
-consumer_budget: ConsumerBudget::default(),
+            consumer_budget: ConsumerBudget::default(),
         };
         Self {
             connection: Connection::new(Arc::new(settings), ConnectionId(1), 1, NOW),
