@@ -53,10 +53,19 @@ def shrunk(cluster: Cluster, node: Node) -> Iterator[None]:
 
 def wait_until_whole(cluster: Cluster) -> None:
     def is_whole() -> bool:
-        members = get(cluster.leader(PATIENCE), "nodes")
-        return sum(member["running"] and member["cluster_part"] in ("leader", "voter") for member in members) == len(cluster.nodes)
+        parts = [member["cluster_part"] for member in get(cluster.leader(PATIENCE), "nodes") if member["running"]]
+        spares = 1 - len(cluster.nodes) % 2
+        return sorted(parts) == ["leader"] + ["learner"] * spares + ["voter"] * (len(cluster.nodes) - spares - 1)
 
-    _wait_until(is_whole, "all nodes are there, and count")
+    _wait_until(is_whole, "all nodes are there, and count but for a spare")
+
+
+def wait_until_only(voters: list[Node]) -> None:
+    def are_those() -> bool:
+        members = get(voters[0], "nodes")
+        return {it["name"] for it in members if it["cluster_part"] in ("leader", "voter")} == {f"rabbit@{it.name}" for it in voters}
+
+    _wait_until(are_those, f"the voters are {', '.join(node.name for node in voters)}")
 
 
 @contextlib.contextmanager

@@ -64,7 +64,7 @@ def namespaces() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def remote_cluster(names: str) -> Iterator[Cluster]:
+def remote_cluster(names: str, *options: str) -> Iterator[Cluster]:
     with namespaces(), Cluster(names, begins=False) as cluster:
         run("ip link set lo up")
         run("ip link add nodes type bridge")
@@ -72,6 +72,7 @@ def remote_cluster(names: str) -> Iterator[Cluster]:
         run("ip link set nodes up")
         for number, node in enumerate(cluster.nodes.values(), 1):
             _settle(node, number)
+            node.options += options
         cluster.peers = ",".join(f"{node.name}={node.host}:{node.port}" for node in cluster.nodes.values())
         try:
             for name in names:

@@ -7,7 +7,7 @@ import time
 
 FAULTS = {
     "partitioned": ("a node is cut off", ""),
-    "split": ("two nodes are cut off from three", "the two still hear each other"),
+    "split": ("two nodes are cut off from the others", "the two still hear each other"),
     "pair cut": ("two nodes do not reach each other", "both reach all others"),
     "deaf": ("a node hears nobody, and is heard", ""),
     "mute": ("a node is heard by nobody, and hears", ""),
@@ -25,6 +25,8 @@ FAULTS = {
     "emptied": ("a node comes back with an empty disk", "it counts again once it has everything"),
     "forgotten": ("a node is taken out, and joins again", "`forget_cluster_node`, then an empty disk"),
     "shrunk": ("a node stops counting, and counts again", "`shrink` and `grow`; any node loses its power in between"),
+    "lost in turn": ("two nodes are lost, one after the other", "the rest serve all clients meanwhile"),
+    "replaced": ("a voter gives its vote up for a spare", "as a result of the faults above"),
 }
 COLUMNS = ["connections", "confirmed", "deliveries", "redeliveries"]
 

@@ -17,7 +17,7 @@ import network
 from clients import Clients
 from nodes import Cluster, Node, fetch
 from oracle import Oracle
-from report import FAULTS, Outcome, Report
+from report import Outcome, Report
 from stream_clients import STREAM, Streams
 from traffic import QUEUES
 
@@ -75,9 +75,10 @@ def try_cluster(size: int, libraries: dict, seed: int) -> Outcome:
 
 def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
     """Seconds from the last fault until all clients were served."""
-    names = "abcde"[:size]
+    names = "abcdef"[:size]
     oracle = Oracle(QUEUES, outcome.counts)
-    with network.remote_cluster(names) as cluster:
+    # An even number has a spare, and faults of seconds are to have it step in.
+    with network.remote_cluster(names, "--set", "cluster.replace_voter_after=1s") as cluster:
         declare(cluster)
         with Clients(cluster, libraries, oracle, seed) as clients:
             streams = Streams(cluster, clients)
@@ -91,13 +92,14 @@ def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
             streams.finish()
             # The longer the run, the more there is to read again.
             clients.finish(60 + NEMESIS_SECONDS / 30)
+        outcome.faults["replaced"] = sum(cluster.says(name).count("for cluster.replace_voter_after") for name in names)
         streams.check()
         assert not oracle.violations, "\n".join(oracle.violations[:20])
         missing, left = list(oracle.missing.values()), count(cluster)
         assert not missing, f"{len(missing)} confirmed messages are lost, {left} left: {', '.join(map(str, missing[:5]))}"
         assert not any(left.values()), f"something came back: {left}"
     if NEMESIS_SECONDS >= LONG_RUN:
-        never = [name for name in FAULTS if not outcome.faults[name] and (name != "split" or size == 5)]
+        never = [name for name in nemesis.small | nemesis.large if not outcome.faults[name]]
         assert not never, f"never occurred: {', '.join(never)}"
     return again
 
@@ -120,7 +122,7 @@ class Nemesis:
             "full and started again": functools.partial(network.full_at_start, cluster),
         }
         """Two of these may occur at a time."""
-        if len(cluster.nodes) == 5:
+        if len(cluster.nodes) > 3:
             self.small["split"] = lambda *two: network.split([*two], [node for node in cluster.nodes.values() if node not in two])
         self.large = {
             "all without power": self._cut_all_power,
@@ -130,6 +132,8 @@ class Nemesis:
             "shrunk": self._shrink,
             "frozen for long": self._freeze_for_long,
         }
+        if len(cluster.nodes) % 2 == 0:
+            self.large["lost in turn"] = self._lose_in_turn
         self.deck: list[str] = []
         """The faults that occur before any does so again, the next one last."""
 
@@ -193,6 +197,17 @@ class Nemesis:
         self._note("shrunk", nodes[0])
         with members.shrunk(self.cluster, nodes[0]), network.without_power(self.cluster, self.dice.choice(nodes)):
             self._linger()
+
+    def _lose_in_turn(self, nodes: list[Node]) -> None:
+        members.wait_until_whole(self.cluster)
+        self._note("lost in turn", *nodes[:2])
+        with self.small[self.dice.choice(["partitioned", "frozen", "without power"])](nodes[0]):
+            members.wait_until_only(nodes[1:])
+            # A confirm from now on is behind that change.
+            self.clients.wait_until_served(AGAIN)
+            with network.without_power(self.cluster, nodes[1]):
+                time.sleep(1)
+                self.clients.wait_until_served(AGAIN)
 
     def _freeze_for_long(self, nodes: list[Node]) -> None:
         members.wait_until_whole(self.cluster)
