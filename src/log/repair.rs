@@ -1,7 +1,7 @@
 //! Entries that are damaged here come from other nodes. Whoever reads gets them in the place of the damaged ones and notices nothing
 //! else; maintenance then writes the file anew. An entry is known by its log and its index: neither is used again once it is committed.
 //!
-//! A node that may have an entry and does not answer is waited for. What all say they lack is lost as on a lone node: it lives no more,
+//! A node that may have an entry and does not answer is waited for; by the only voter, only while it is heard. What all say they lack is lost as on a lone node: it lives no more,
 //! and its owner misses it. No node gives up its data for that, as none could fill it again. Only where nobody can be asked does [`Shared::check`] decide.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -84,7 +84,7 @@ pub(super) struct Excerpt {
 /// What came of asking the other nodes.
 pub(super) enum Answer {
     Given(Excerpt),
-    /// All have answered, with these, and none will do.
+    /// All have answered that are waited for, with these, and none will do.
     Lacking(Vec<Excerpt>),
     /// Nobody can be asked.
     None,
@@ -221,11 +221,16 @@ impl Shared {
         will_do: impl Fn(&Excerpt) -> bool,
     ) -> Result<Answer, LogError> {
         let Some(replicas) = self.replicas() else { return Ok(Answer::None) };
+        let is_dependent = *self.copies.lock() == Copies::Dependent;
         let (mut nodes, mut answers) = (replicas.there(), Vec::new());
         let helper = self.repair.helper.load(Ordering::Relaxed);
         nodes.sort_by_key(|node| *node != helper);
         for node in &nodes {
-            match replicas.excerpt(*node, log, first).and_then(|bytes| Excerpt::read(&bytes, log, first)) {
+            let bytes = replicas.excerpt(*node, log, first);
+            // One that cannot say yet would have to be sent this very entry first: nobody else can lead.
+            let is_behind = is_dependent && bytes.as_ref().is_some_and(Bytes::is_empty);
+            let nothing = is_behind.then(|| Excerpt { entries: Vec::new(), is_whole: false });
+            match bytes.and_then(|bytes| Excerpt::read(&bytes, log, first)).or(nothing) {
                 Some(excerpt) if will_do(&excerpt) => {
                     self.repair.helper.store(*node, Ordering::Relaxed);
                     return Ok(Answer::Given(excerpt));
@@ -233,9 +238,9 @@ impl Shared {
                 excerpt => answers.extend(excerpt),
             }
         }
-        if nodes.is_empty() {
+        if nodes.is_empty() && !is_dependent {
             Ok(Answer::None)
-        } else if answers.len() == nodes.len() && replicas.are_all(&nodes) && !is_refused(reports) {
+        } else if answers.len() == nodes.len() && (is_dependent || replicas.are_all(&nodes)) && !is_refused(reports) {
             Ok(Answer::Lacking(answers))
         } else {
             let loss = reports.iter().find(|report| is_loss(report));
@@ -377,7 +382,10 @@ pub(super) fn note_asked(reports: &mut [Report], is_whole: bool) {
     let (severity, words) = if is_whole {
         (Severity::Replaced, "; nothing is lost, other nodes have given what is needed of that")
     } else {
-        (Severity::LostEverywhere, "; all other nodes lack something there as well: what none of them has is lost")
+        (
+            Severity::LostEverywhere,
+            "; the other nodes that answer lack something there as well: what none of them has is lost",
+        )
     };
     for report in reports.iter_mut().filter(|report| is_loss(report)) {
         report.severity = severity;

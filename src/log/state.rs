@@ -176,11 +176,15 @@ impl Shared {
     /// What is lost here and nowhere else is an error.
     pub(super) fn check(&self, reports: &[Report]) -> Result<(), LogError> {
         let copies = *self.copies.lock();
-        match reports.iter().find(|report| is_loss(report)) {
-            Some(Report { text, .. }) if copies != Copies::None => {
+        // What the disk refuses may be readable again, also if the nodes have left that were to be asked for it.
+        let is_waited_for = |report: &Report| {
+            matches!(copies, Copies::Away | Copies::There) || report.severity == super::Severity::Refused
+        };
+        match reports.iter().find(|report| is_loss(report) && is_waited_for(report)) {
+            Some(Report { text, .. }) => {
                 Err(LogError::Damaged { text: text.clone(), are_there: copies == Copies::There })
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 

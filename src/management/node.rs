@@ -197,6 +197,8 @@ pub struct NodeReport {
     pub live_bytes: Option<u64>,
     /// What they take on a node that is filled, told by the node that leads: as many, unless that is of a release which sends a message once for each queue.
     pub filling_bytes: Option<u64>,
+    /// The numbers of the nodes that count, told by the one that leads. Earlier releases do not tell.
+    pub voters: Option<Vec<u16>>,
     /// Whether it has the latest samples for the charts, so that what has changed since will do. Earlier releases take none.
     pub has_samples: Option<bool>,
 }

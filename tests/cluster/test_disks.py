@@ -197,6 +197,37 @@ def test_a_leader_delivers_what_is_damaged_on_its_disk_from_the_one_other_node_t
         assert f"of log {get(leader, 'queues/%2F/many')['log_id']} cannot be read" in cluster.says(leader.name)
 
 
+def only_voter(cluster: Cluster) -> Node:
+    leader = cluster.leader()
+    told = [ctl(leader, "shrink", f"rabbit@{node.name}") for node in cluster.running() if node is not leader]
+    assert [it.returncode for it in told] == [0, 0], told
+    return leader
+
+
+def test_the_only_voter_is_repaired_from_nodes_that_do_not_count_and_waits_for_none():
+    with with_small_files() as cluster:
+        filled(cluster)
+        restart_all(cluster)
+        leader = only_voter(cluster)
+        away, there = (node for node in cluster.running() if node is not leader)
+        away.end()
+        for node, number in ((leader, 100), (leader, 120), (there, 120)):
+            rot(node, number)
+        with connect(leader.amqp) as connection:
+            messages = connection.channel().consume("many", auto_ack=True, inactivity_timeout=20)
+            assert all(next(messages)[2] == body(number) for number in range(200) if number != 120)
+
+
+def test_the_way_out_is_told_when_the_only_voter_has_lost_its_data():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        (leader := only_voter(cluster)).end(signal.SIGTERM)
+        other = cluster.running()[0]
+        shutil.rmtree(leader.data / "wal")
+        cluster.start(leader.name)
+        eventually(lambda: "force_boot has a node go on" in (told := ctl(other, "cluster_status")).stdout + told.stderr, True)
+
+
 @pytest.mark.parametrize("arguments", [{"x-queue-type": "quorum"}, {"x-max-priority": 3}])
 @pytest.mark.parametrize("damaged", ["b", "abc"])
 def test_a_damaged_message_costs_no_node_its_data_and_no_other_message(arguments, damaged):

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pika
 import pytest
 
+import members
 import network
 from nodes import BINARY, Cluster, Node, get
 from test_operation import ctl, eventually, one_that
@@ -39,7 +40,7 @@ def on_small_disks(names: str, *options: str):
             for name in names:
                 eventually(lambda name=name: "ready " in cluster.says(name), True)
             if len(names) > 1:
-                cluster.wait_for_voters(len(names))
+                members.wait_until_whole(cluster)
             yield cluster
 
 
@@ -124,6 +125,23 @@ def test_the_node_with_the_smallest_disk_is_back_when_the_backlog_is_gone():
         cluster.leader()
         assert connect(small.amqp).channel().basic_get("stays")[2] == b"kept"
         eventually(lambda: messages(small), 4801)
+
+
+def test_a_full_node_that_has_not_heard_of_its_replacement_is_back_as_well():
+    with on_small_disks("abcd") as cluster:
+        leader = cluster.leader()
+        small, lost = (cluster.nodes[name] for name, part in cluster.parts().items() if part == "voter")
+        for node in set(cluster.running()) - {small}:
+            resize(node, 450)
+        resize(small, 150)
+        subprocess.run(perf(leader, "--size 64KiB --consumers 0 --confirms 10 --messages 3200"), check=True, capture_output=True)
+        eventually(lambda: "no room for what" in cluster.says(small.name), True)
+        assert ctl(leader, "shrink", f"rabbit@{small.name}").returncode == 0
+        members.wait_until_only([node for node in cluster.running() if node is not small])
+        connect(leader.amqp).channel().queue_delete("perf-0")
+        lost.end()
+        eventually(lambda: "gets everything anew" in cluster.says(small.name), True, seconds=40)
+        eventually(lambda: get(leader, f"nodes/rabbit@{small.name}").get("disk_free_alarm"), False)
 
 
 def test_a_node_that_had_no_room_for_being_filled_begins_again():

@@ -408,3 +408,37 @@ fn a_lone_node_writes_a_segment_anew_whose_footer_has_rotten() {
     assert_eq!((losses(&again.reports), indexes(&again, 7)), (vec![], Vec::from_iter(5..=20)));
     check(&again.log, &live);
 }
+
+#[test]
+fn the_only_voter_waits_for_those_that_it_hears_and_for_no_others() {
+    #[derive(Debug)]
+    struct Saying(Option<Bytes>);
+
+    impl Replicas for Saying {
+        fn there(&self) -> Vec<u16> {
+            vec![0]
+        }
+
+        fn are_all(&self, _: &[u16]) -> bool {
+            false
+        }
+
+        fn excerpt(&self, _: u16, _: LogId, _: u64) -> Option<Bytes> {
+            self.0.clone()
+        }
+    }
+
+    let whole = opened(&filled(COPIED, 100).0, COPIED);
+    let from = |first| Some(whole.excerpt(LogId(8), first));
+    for (answer, is_read) in
+        [(from(11), Some(true)), (from(12), Some(false)), (Some(Bytes::new()), Some(false)), (None, None)]
+    {
+        let disk = filled(COPIED, 100).0;
+        let log = opened(&disk, COPIED);
+        rot(&disk, 8, 11);
+        log.set_replicas(Box::new(Saying(answer)));
+        log.set_copies(Copies::Dependent);
+        let read = log.read(LogId(8), 5, 20).ok();
+        assert_eq!(read.map(|read| read.entries.iter().any(|entry| entry.head.index == 11)), is_read);
+    }
+}

@@ -18,7 +18,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream as Tunnel;
 
-use crate::log::{LogId, Replicas};
+use crate::log::{Copies, LogId, Replicas};
+use crate::raft::Members;
 
 use super::super::stream::Stream;
 use super::hello::{self, Purpose};
@@ -56,7 +57,9 @@ impl Replicas for Others {
         let mut nodes = cluster.links.speaking(hello::EXCERPTS);
         nodes.retain(|node| cluster.detector.lock().has_data(*node));
         // If these do not help, the log judges by that: it is not to be a beat old then.
-        cluster.log.set_copies(cluster.copies(&cluster.members()));
+        let copies = cluster.copies(&cluster.members());
+        cluster.log.set_copies(copies);
+        nodes.retain(|node| matches!(copies, Copies::Away | Copies::There) || cluster.is_filled(*node));
         // The one that leads has the most to do, and has dropped first what is settled.
         let leader = cluster.leader();
         nodes.sort_by_key(|node| leader.is_some_and(|leader| leader.0 == *node));
@@ -88,6 +91,35 @@ impl Replicas for Others {
                 None
             }
         }
+    }
+}
+
+impl Cluster {
+    /// Whether others have what this node has, and can do without it.
+    pub(super) fn copies(&self, members: &Members) -> Copies {
+        let voters = members.voters().filter(|voter| self.detector.lock().has_data(voter.node.0)).count();
+        match members.iter().count() {
+            0 | 1 => Copies::None,
+            _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => {
+                if self.hears_whole_node() {
+                    Copies::Dependent
+                } else {
+                    Copies::None
+                }
+            }
+            _ if voters > members.voters().count() / 2 => Copies::There,
+            _ => Copies::Away,
+        }
+    }
+
+    /// Whether another node is there that is not being filled.
+    fn hears_whole_node(&self) -> bool {
+        let there: Vec<u16> = self.detector.lock().alive().collect();
+        there.into_iter().any(|node| self.is_filled(node))
+    }
+
+    fn is_filled(&self, node: u16) -> bool {
+        self.reports.lock().get(&node).is_some_and(|(report, _)| report.since.is_some())
     }
 }
 

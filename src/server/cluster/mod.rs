@@ -738,7 +738,20 @@ impl Cluster {
             membership::who_is_needed(&self.members())
         };
         let last = self.position();
-        format!("{why}; there: {}; this node has the log up to entry {last}{refusals}", there.join(", "))
+        // Nobody is left to wait for. With more voters that is mostly an election, or a network that is cut between two others.
+        let members = self.members();
+        let is_stuck = refusals.is_empty()
+            && members.voters().count() == 1
+            && members.iter().count() > 1
+            && members.voters().all(|voter| {
+                voter.node.0 == number_of(&self.own.0) || self.detector.lock().process_of(voter.node.0).is_some()
+            });
+        let way_out = if is_stuck {
+            "; if that lasts since the only voter has lost data, force_boot has a node go on that has not"
+        } else {
+            ""
+        };
+        format!("{why}; there: {}; this node has the log up to entry {last}{refusals}{way_out}", there.join(", "))
     }
 
     /// Tells the others that this node is there.
@@ -762,18 +775,6 @@ impl Cluster {
         let is_voter = |node: u16| members.of(Node(node)).is_some_and(|(_, role)| role == Role::Voter);
         let lease = self.detector.lock().lease(members.voters().count() / 2, is_voter, now);
         self.lease.store(lease, Ordering::Relaxed);
-    }
-
-    /// Whether others have what this node has, and can do without it.
-    fn copies(&self, members: &Members) -> Copies {
-        let voters = members.voters().filter(|voter| self.detector.lock().has_data(voter.node.0)).count();
-        match members.iter().count() {
-            0 | 1 => Copies::None,
-            // Learners can give nothing back: to wait for them would be to wait for ever.
-            _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => Copies::None,
-            _ if voters > members.voters().count() / 2 => Copies::There,
-            _ => Copies::Away,
-        }
     }
 
     /// Removes what this node has: all of it is with the others, one of whom leads.
@@ -855,6 +856,7 @@ impl Cluster {
         report.facts.memory_alarm = self.house().map_or(report.facts.memory_alarm, |it| it.shared.alarms.are_set().0);
         let live = report.facts.log.live_bytes;
         (report.live_bytes, report.filling_bytes) = (Some(live), cluster.is_some().then_some(live));
+        report.voters = cluster.is_some().then(|| self.members().voters().map(|voter| voter.node.0).collect());
         NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
     }
 

@@ -7,7 +7,7 @@ use crate::log::Copies;
 use crate::management::{ClusterNode, NodeReport};
 
 use super::super::alarms;
-use super::{Cluster, data};
+use super::{Cluster, data, number_of, short_name};
 
 /// For so long all has to speak for it before a node gives up what it has.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -61,9 +61,12 @@ impl Clog {
             return false;
         }
         let now = *self.looked.insert(Instant::now());
+        let nodes = cluster.nodes();
         // One that is being filled knows of no members, and counts for nothing.
-        let is_dispensable = !data::is_whole(&cluster.log) || cluster.copies(&cluster.members()) == Copies::There;
-        let holds = cluster.log.is_short() && is_dispensable && is_clogged(&cluster.own_report(), &cluster.nodes());
+        let is_dispensable = told_voters(&nodes).is_some()
+            || !data::is_whole(&cluster.log)
+            || cluster.copies(&cluster.members()) == Copies::There;
+        let holds = cluster.log.is_short() && is_dispensable && is_clogged(&cluster.own_report(), &nodes);
         self.since = self.since.or(Some(now)).filter(|_| holds);
         let has_lasted = self.since.is_some_and(|since| now - since >= PATIENCE);
         if has_lasted {
@@ -75,14 +78,23 @@ impl Clog {
     }
 }
 
+/// The voters by the word of the node that leads: a change of members is behind what there is no room for, too.
+fn told_voters(nodes: &[ClusterNode]) -> Option<&[u16]> {
+    let heard = nodes.iter().filter(|node| node.is_running).flat_map(|node| &node.report);
+    heard.filter_map(|report| Some((report.position, report.voters.as_deref()?))).max().map(|(_, voters)| voters)
+}
+
 /// Whether most voters are well and ahead of a node, and it would get a quarter less than it has, at least.
 fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
-    let heard = voters(nodes).filter(|node| node.is_running).flat_map(|node| &node.report);
+    let number = |node: &ClusterNode| number_of(short_name(&node.name));
+    let voters = told_voters(nodes).map_or_else(|| voters(nodes).map(number).collect(), <[u16]>::to_vec);
+    let heard =
+        nodes.iter().filter(|node| node.is_running && voters.contains(&number(node))).flat_map(|node| &node.report);
     let well: Vec<_> = heard.filter(|report| !report.facts.disk_alarm && report.position > own.position).collect();
     let Some((needed, kept)) = well.iter().find_map(|report| report.filling_bytes).zip(own.live_bytes) else {
         return false;
     };
-    well.len() > voters(nodes).count() / 2 && kept.saturating_sub(needed) >= GAIN_MIN.max(kept / 4)
+    well.len() > voters.len() / 2 && kept.saturating_sub(needed) >= GAIN_MIN.max(kept / 4)
 }
 
 fn voters(nodes: &[ClusterNode]) -> impl Iterator<Item = &ClusterNode> {

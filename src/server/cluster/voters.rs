@@ -193,7 +193,7 @@ impl Cluster {
             self.reassign(name, member, Role::Learner).await?;
             tracing::warn!(
                 node = name,
-                "a voter has been away or low on disk for cluster.replace_voter_after: a learner gets its vote"
+                "a voter has been away or low on disk for cluster.replace_voter_after: it is a learner now, and a spare is to vote"
             );
         }
         Ok(())
