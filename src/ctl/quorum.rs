@@ -125,13 +125,18 @@ fn quorum_queue(
     }
 }
 
-/// All quorum queues that `--vhost-pattern` and `--queue-pattern` match.
-fn matching(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+/// `--vhost-pattern` and `--queue-pattern`.
+fn patterns(call: &Call<'_>) -> Result<(fancy_regex::Regex, fancy_regex::Regex), CtlError> {
     let pattern = |name: &str| {
         let pattern = call.arguments.option(name).unwrap_or(".*");
         fancy_regex::Regex::new(pattern).map_err(|error| CtlError::BadArgument(format!("{name}: {error}")))
     };
-    let (vhosts, names) = (pattern("vhost-pattern")?, pattern("queue-pattern")?);
+    Ok((pattern("vhost-pattern")?, pattern("queue-pattern")?))
+}
+
+/// All quorum queues that they match.
+fn matching(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+    let (vhosts, names) = patterns(call)?;
     let is_match = |pattern: &fancy_regex::Regex, text: &Value| {
         pattern.is_match(text.as_str().unwrap_or_default()).unwrap_or(false)
     };
@@ -174,7 +179,8 @@ fn add_member(call: &Call<'_>) -> Done {
         let text = format!("Error: node {node} is not a member of the cluster\n\nUsage\n\n{usage}");
         return Err(CtlError::plain(code::USAGE, text));
     }
-    reply.success().map(drop)
+    reply.success()?;
+    warn_of_learner(call, node)
 }
 
 fn delete_member(call: &Call<'_>) -> Done {
@@ -205,6 +211,9 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
             "{leader} leads all queues: with --all-queues {node} takes over all of them, and durable classic queues \
              lose the messages that are not persistent"
         ),
+        _ if nodes(call)?.iter().any(|it| it["name"] == node && it["cluster_part"] == "non_voter") => {
+            format!("unknown_member: {node} is a non-voter; grow has it vote again")
+        }
         _ => "unknown_member".to_owned(),
     };
     Err(CtlError::failed(code::UNAVAILABLE, refusal))
@@ -270,7 +279,7 @@ fn grow(call: &Call<'_>) -> Done {
     let (node, strategy) = (call.argument(0), strategy(call)?);
     call.banner(&format!("Growing {strategy} queues on {node}..."));
     // Only so that a wrong pattern is told before anything is done.
-    matching(call)?;
+    patterns(call)?;
     let before = quorum_queues(call)?;
     grow_on(call, node, strategy)?;
     changed(call, &before, None)
@@ -284,7 +293,19 @@ pub(super) fn grow_on(call: &Call<'_>, node: &str, strategy: &str) -> Done {
         "queue_pattern": pattern("queue-pattern"),
         "membership": call.arguments.option("membership").unwrap_or("promotable"),
     });
-    done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)
+    done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)?;
+    warn_of_learner(call, node)
+}
+
+/// Nobody is made a voter on request.
+fn warn_of_learner(call: &Call<'_>, node: &str) -> Done {
+    let is_learner = |it: &Value| it["name"] == node && it["cluster_part"] == "learner";
+    if call.arguments.option("membership") == Some("voter") && nodes(call)?.iter().any(is_learner) {
+        eprintln!(
+            "Warning: {node} is a learner: it votes once it has everything, if that makes the number of voters odd"
+        );
+    }
+    Ok(())
 }
 
 fn grow_to_count(call: &Call<'_>) -> Done {
@@ -294,7 +315,7 @@ fn grow_to_count(call: &Call<'_>) -> Done {
         return Err(CtlError::BadArgument("count must be a positive number".to_owned()));
     }
     call.banner(&format!("Growing {strategy} quorum queues on {count} nodes..."));
-    matching(call)?;
+    patterns(call)?;
     let before = quorum_queues(call)?;
     let members = counting(&nodes(call)?);
     for node in running(call, "non_voter")?.iter().take(usize::from(count).saturating_sub(members)) {
@@ -359,8 +380,17 @@ fn changed(call: &Call<'_>, before: &[Value], leaving: Option<&str>) -> Done {
     }
     call.rows(&rows)?;
     let nodes = nodes(call)?;
-    if nodes.len() > 1 && counting(&nodes) < 3 {
-        eprintln!("Warning: fewer than three nodes count: the broker stops if one of those does");
+    let away = nodes.iter().filter(|node| node["cluster_part"] == "voter" && node["running"] != true);
+    let away: Vec<&str> = away.filter_map(|node| node["name"].as_str()).collect();
+    let counting = counting(&nodes);
+    if nodes.len() > 1 && counting < 3 {
+        let risk = if counting == 1 { "; what is confirmed is on one disk for sure, and on no other" } else { "" };
+        eprintln!("Warning: fewer than three nodes count: the broker stops if one of those does{risk}");
+    } else if !away.is_empty() && counting - away.len() <= counting / 2 + 1 {
+        eprintln!(
+            "Warning: the broker stops if one more node does, since these count and are away: {}",
+            away.join(", ")
+        );
     }
     Ok(())
 }

@@ -176,6 +176,17 @@ def test_a_spare_that_is_away_is_not_counted_on():
         assert "fewer than three nodes count" in ctl(cluster.leader(), "shrink", name(having(cluster, "voter")[0])).stderr
 
 
+def test_the_tools_say_who_does_not_count():
+    with with_spare("0s") as cluster:
+        spare, leader, away = wait_for_spare(cluster), cluster.leader(), having(cluster, "voter")[0]
+        connect(leader.amqp).channel().queue_declare("q", durable=True, arguments=QUORUM)
+        away.end()
+        eventually(lambda: len(cluster.parts()), 3)
+        assert f"count and are away: {name(away)}" in ctl(leader, "shrink", name(spare)).stderr
+        assert "is a non-voter" in ctl(leader, "transfer_leadership", "q", name(spare), "--all-queues").stderr
+        assert "is a learner" in ctl(leader, "add_member", "q", name(spare), "--membership", "voter").stderr
+
+
 def test_members_can_be_kept_from_the_network(monkeypatch):
     monkeypatch.setenv("WARREN_MANAGEMENT__DISABLE_REPLICA_OPERATIONS", "true")
     with Cluster() as cluster:
