@@ -14,6 +14,8 @@ use super::{Shard, note_held};
 const MESSAGES_MAX: usize = 10_000;
 /// Messages that take more memory than this together are forgotten from the oldest on, all but the newest.
 const MEMORY_MAX: u64 = 16 * 1024 * 1024;
+/// Messages that are forgotten for one that comes, beyond those that make room for it: a limit that was lowered is reached step by step.
+const STEP: usize = 256;
 
 type Name = (VhostName, ExchangeName);
 
@@ -28,8 +30,10 @@ pub(super) struct Histories {
 impl Histories {
     /// Above `memory_max` bytes for all, the largest forget their oldest messages.
     fn add(&mut self, exchange: Name, publish: Publish, length: usize, memory_max: u64) {
+        let (before, mut beyond) = (self.memory, 0);
         self.change(exchange, |history| history.add(publish, length));
-        while self.memory > memory_max {
+        while self.memory > memory_max && beyond < STEP {
+            beyond += usize::from(self.memory <= before);
             let (_, largest) = self.by_memory.last().expect("some history has that memory");
             self.change(largest.clone(), History::forget_oldest);
         }
@@ -136,6 +140,17 @@ mod tests {
         assert_eq!(["small", "early", "late"].map(|it| histories.by_name[&name(it)].publishes.len()), [2, 5, 5]);
         histories.add(name("huge"), publish(1 << 20), 100, 12 * each);
         assert_eq!((histories.memory, histories.by_name.len(), histories.by_memory.len()), (12 * each, 3, 3));
+    }
+
+    #[test]
+    fn a_lower_limit_is_reached_step_by_step() {
+        let (mut histories, each) = (Histories::default(), publish(0).memory());
+        let mut add = |most: u64| {
+            histories.add(("/".into(), "x".into()), publish(0), 1000, most * each);
+            histories.memory / each
+        };
+        (0..600).for_each(|_| _ = add(600));
+        assert_eq!([10; 4].map(add), [344, 88, 10, 10]);
     }
 
     #[test]
