@@ -47,6 +47,7 @@ fn conversation<'a>(handshake: &[&[u8]], sent: impl Iterator<Item = &'a [u8]>) -
         advertised: Advertised::default(),
         advertised_tls: Advertised::default(),
         partitions_max: 10,
+        consumer_budget: Default::default(),
     });
     let connection = Connection::new(settings, ConnectionId(1), ("localhost".to_owned(), 5552), NOW);
     let mut peer = Peer { connection, waiting: Vec::new(), said: Vec::new(), asked: Vec::new() };

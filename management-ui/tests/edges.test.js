@@ -457,3 +457,34 @@ test('a stream says what it keeps, and how far behind each of its readers is', a
   await page.getByRole('row', { name: /quick .* 300 0 .*0 of 7 Keeping up/ }).waitFor();
   await visited.close();
 });
+
+test('a list that is too long for the stream is kept up to date all the same', async () => {
+  const bind = (key) => api(broker.http, 'POST', 'bindings/%2F/e/amq.direct/q/long', { routing_key: key });
+  await declare('long');
+  await bind('the.first');
+  const visited = await visit(browser, broker.url);
+  const { page } = visited;
+  let isPolled;
+  const polled = new Promise((resolve) => {
+    isPolled = resolve;
+  });
+  let wasRefused = false;
+  await page.route('**/api/events/stream*', (route) => {
+    const topics = new URL(route.request().url()).searchParams.getAll('topic');
+    const topic = topics.find((it) => it.includes('bindings/source'));
+    if (!topic) {
+      if (wasRefused) isPolled();
+      return route.continue();
+    }
+    wasRefused = true;
+    const body = `id: 0\ndata: ${JSON.stringify({ failed: { [topic]: { status: 413, reason: 'too much' } } })}\n\n`;
+    return route.fulfill({ contentType: 'text/event-stream', body });
+  });
+  await visited.to('exchanges/%2F/amq.direct?tab=bindings');
+  await page.getByText('the.first').first().waitFor();
+  await Promise.race([polled, page.waitForTimeout(10_000).catch(() => {})]);
+  await bind('the.second');
+  await page.getByText('the.second').first().waitFor();
+  assert.ok(wasRefused);
+  await visited.close();
+});

@@ -156,7 +156,7 @@ pub(super) fn connection_created(facts: &ConnectionFacts) -> Notice {
         .with("timeout", FieldValue::I64(facts.heartbeat.into()))
         .with("frame_max", FieldValue::I64(facts.frame_max.into()))
         .with("channel_max", FieldValue::I64(facts.channel_max.into()))
-        .with("client_properties", FieldValue::Table(facts.client_properties.clone()))
+        .with("client_properties", FieldValue::Table((*facts.client_properties).clone()))
         .with("connected_at", FieldValue::I64(i64::try_from(facts.connected_at.0).unwrap_or(i64::MAX)))
         .by(facts.user.as_ref())
 }
@@ -164,7 +164,7 @@ pub(super) fn connection_created(facts: &ConnectionFacts) -> Notice {
 pub(super) fn connection_closed(facts: &ConnectionFacts) -> Notice {
     Notice::new("connection.closed")
         .text("name", &facts.name)
-        .with("client_properties", FieldValue::Table(facts.client_properties.clone()))
+        .with("client_properties", FieldValue::Table((*facts.client_properties).clone()))
         .by(facts.user.as_ref())
 }
 
@@ -211,7 +211,7 @@ pub(super) fn consumer_created(queue: &Queue, view: &ConsumerView, record: &Conn
         .with("exclusive", FieldValue::Bool(view.exclusive))
         .with("ack_required", FieldValue::Bool(!view.no_ack))
         .with("prefetch_count", FieldValue::I64(view.prefetch.into()))
-        .with("arguments", FieldValue::Table(view.arguments.clone()))
+        .with("arguments", FieldValue::Table((*view.arguments).clone()))
         .with("active", FieldValue::Bool(view.active))
         .text("activity_status", status)
 }

@@ -165,6 +165,8 @@ pub struct Limits {
     pub definition_bytes: u64,
     /// MiB of memory for what all recent-history exchanges remember.
     pub history_mib: u32,
+    /// Bytes of memory for what all streams keep under names.
+    pub tracking_bytes: u64,
 }
 
 impl Limits {
@@ -281,6 +283,7 @@ impl Broker {
 
     /// Sets the limits for what is opened and made from now on.
     pub fn set_limits(&self, limits: Limits) {
+        self.common.tracking.set_limit(limits.tracking_bytes);
         self.limits.store(Arc::new(limits));
     }
 

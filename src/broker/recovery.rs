@@ -248,6 +248,7 @@ impl Broker {
         let shares = settings.memory_budget / u64::from(count);
         let origins = logs.remove(&ORIGINS.0);
         let common = Common { is_shared: definitions.is_shared, known: known.map(Arc::new), ..Common::default() };
+        common.tracking.set_limit(settings.limits.tracking_bytes);
         let (mut claimed, mut consumed) = (Claimed::of(&claims), Vec::new());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
         let is_replica = recalled.is_some();

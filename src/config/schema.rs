@@ -617,8 +617,9 @@ schema! {
         /// three quarters of it. Beyond that new ones are refused. 0: half of memory.high_watermark, 32 MiB at least.
         definitions_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
 
-        /// The memory that the AMQP consumers of a node may take. Beyond that a connection gets no more than some 25 plain
-        /// ones. 0: an eighth of memory.high_watermark, 32 MiB at least.
+        /// The memory that the consumers of a node may take. Beyond that a connection gets no more than some 25 plain
+        /// ones. Offsets and names of producers in all streams may take as much again.
+        /// 0: an eighth of memory.high_watermark, 32 MiB at least.
         consumers_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
 
         /// A connection is closed whose client reads nothing for so long during a memory alarm, or gets no further

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 use crate::model::exception::{Exception, ReplyCode};
 
+use super::lazy_json::LazyJson;
+
 /// What an endpoint answers.
 #[derive(Debug)]
 pub(crate) struct Answer {
@@ -25,6 +27,8 @@ pub(crate) enum Content {
     Json(Value),
     /// JSON that was written already.
     JsonText(Vec<u8>),
+    /// JSON that may be long, until it is known how it is sent.
+    LazyJson(LazyJson),
     /// A content type, and text.
     Text(&'static str, String),
     /// Bytes as they come.
@@ -42,42 +46,17 @@ pub(crate) struct Failure {
     explanation: Option<String>,
 }
 
-/// An array that is text from the start. As values, what clients have published may take a hundred times its bytes.
-#[derive(Debug, Default)]
-pub(crate) struct JsonList {
-    /// Without its brackets.
-    text: String,
-    count: u64,
-}
-
-impl JsonList {
-    pub(crate) fn push(&mut self, value: &Value) {
-        if self.count > 0 {
-            self.text.push(',');
-        }
-        self.text.push_str(&value.to_string());
-        self.count += 1;
-    }
-
-    pub(crate) fn count(&self) -> u64 {
-        self.count
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        self.text.len()
-    }
-
-    /// 200 with the array between two other parts of JSON.
-    pub(crate) fn answer(self, before: &str, behind: &str) -> Answer {
-        Answer::with(StatusCode::OK, Content::JsonText([before, "[", &self.text, "]", behind].concat().into()))
-    }
-}
-
 impl Answer {
     /// 200 with a JSON body.
     #[must_use]
     pub(crate) fn json(value: Value) -> Self {
         Self::with(StatusCode::OK, Content::Json(value))
+    }
+
+    /// The same with one that may be long.
+    #[must_use]
+    pub(crate) fn lazy(json: LazyJson) -> Self {
+        Self::with(StatusCode::OK, Content::LazyJson(json))
     }
 
     /// 200 with lines of text of a kind.
@@ -145,6 +124,7 @@ impl Answer {
             Content::None => (None, Body::empty()),
             Content::Json(value) => (Some("application/json"), Body::from(value.to_string())),
             Content::JsonText(text) => (Some("application/json"), Body::from(text)),
+            Content::LazyJson(_) => unreachable!("it is text or a stream by now"),
             Content::Text(kind, text) => (Some(kind), Body::from(text)),
             Content::Stream(kind, body) => (Some(kind), body),
         };

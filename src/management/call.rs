@@ -16,7 +16,7 @@ use crate::model::statistics::ConnectionFacts;
 use super::Management;
 use super::answer::Failure;
 use super::body::check_values;
-use super::identity::Identity;
+use super::identity::{Guard, Identity};
 use super::node::Target;
 
 /// See the module's documentation.
@@ -34,6 +34,10 @@ pub(crate) struct Call {
     pub body: Bytes,
     /// The definitions as of the request's arrival.
     pub topology: Arc<Topology>,
+    /// What the caller has passed.
+    pub guard: Guard,
+    /// It is made for a stream of events, and by no client.
+    pub is_followed: bool,
 }
 
 /// The parameters behind the question mark. Of those that are there twice, the first counts, unless all are asked for.

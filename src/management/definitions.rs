@@ -28,7 +28,7 @@ use crate::model::names::VhostName;
 use super::Management;
 use super::answer::{Answer, Failure};
 use super::call::{Call, Query};
-use super::identity::Identity;
+use super::identity::{Guard, Identity};
 use super::passwords::PasswordRules;
 
 use item::{Item, Operations, View};
@@ -57,6 +57,8 @@ pub async fn import_text(management: &Arc<Management>, text: &[u8]) -> Result<Re
         headers: axum::http::HeaderMap::new(),
         body: axum::body::Bytes::new(),
         topology: management.broker.topology(),
+        guard: Guard::Administrator,
+        is_followed: false,
     };
     let plan =
         Plan::make(&Ground::of(&call), &document::parse(text)?, None).map_err(|failure| failure.explanation())?;

@@ -21,6 +21,7 @@ use super::call::{Call, Query};
 use super::cors::{Asked, content_type};
 use super::identity::{Guard, Identity, RequestOrigin};
 use super::node::Target;
+use super::pieces::Coding;
 use super::routes::{PORTAL_LOGIN, Route, allow, find};
 
 /// Whose answer is a stream of others.
@@ -35,6 +36,8 @@ const DEFINITIONS_PATIENCE_MS: u64 = 2000;
 const IMPORT_PATIENCE_MS: u64 = 600_000;
 /// Answers of at least this many bytes are compressed for those who ask for it.
 const COMPRESSED_MIN: usize = 1024;
+/// Bytes of a list that is sent at once, with its length before it.
+const WHOLE_MAX: usize = 128 * 1024;
 
 impl Route {
     /// Milliseconds that a request may take.
@@ -92,7 +95,7 @@ pub async fn serve(
     scope: Scope,
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
-    let accepts_gzip = accepts_gzip(request.headers());
+    let coding = coding_of(request.headers());
     let method = request.method().clone();
     let asked = Asked::of(request.headers(), request.method() == Method::OPTIONS);
     let found = find(&path).filter(|(route, _)| scope.has(route));
@@ -116,13 +119,20 @@ pub async fn serve(
     if method == Method::HEAD {
         // As the answer to GET would be, without its body.
         let kind = match &answer.content {
-            Content::Json(_) | Content::JsonText(_) => Some("application/json"),
+            Content::Json(_) | Content::JsonText(_) | Content::LazyJson(_) => Some("application/json"),
             Content::Text(kind, _) | Content::Stream(kind, _) => Some(*kind),
             Content::None => None,
         };
         answer.content = kind.map_or(Content::None, |kind| Content::Text(kind, String::new()));
     }
-    if accepts_gzip {
+    if let Content::LazyJson(json) = answer.content {
+        answer.content = Content::None;
+        answer = match json.whole(WHOLE_MAX).await {
+            Ok(text) => Answer { content: Content::JsonText(text), ..answer },
+            Err(json) => answer.in_pieces("application/json", json, coding),
+        };
+    }
+    if coding == Coding::Gzip {
         answer = compress(answer);
     }
     let methods = allow(route);
@@ -197,6 +207,8 @@ async fn dispatch(
         headers: parts.headers,
         body,
         topology,
+        guard: endpoint.guard,
+        is_followed: false,
     };
     let user = call.identity.acting_user();
     let patience = management.node.pause(route.patience_ms());
@@ -229,12 +241,14 @@ fn can_be_followed(route: &Route) -> bool {
         && route.patience_ms() == PATIENCE_MS
 }
 
-/// The JSON that an address answers to `GET` now, for somebody who has logged in; else the status and the reason.
+/// The JSON that an address answers to `GET` now, for somebody who has logged in; else the status and the reason. A list may have
+/// `bytes_max`.
 pub(super) async fn ask(
     management: &Arc<Management>,
     identity: &Identity,
     peer: Option<IpAddr>,
     address: &str,
+    bytes_max: usize,
 ) -> Result<String, (u16, String)> {
     let (path, query) = address.split_once('?').unwrap_or((address, ""));
     let refused = |failure: Failure| (failure.status(), failure.explanation());
@@ -254,6 +268,8 @@ pub(super) async fn ask(
         headers: HeaderMap::new(),
         body: Bytes::new(),
         topology,
+        guard: endpoint.guard,
+        is_followed: true,
     };
     let answer = tokio::select! {
         answer = (endpoint.handler)(call) => answer.map_err(refused)?,
@@ -262,6 +278,10 @@ pub(super) async fn ask(
     match answer.content {
         Content::Json(value) if answer.status.is_success() => Ok(value.to_string()),
         Content::JsonText(text) if answer.status.is_success() => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Content::LazyJson(json) => match json.whole(bytes_max).await {
+            Ok(text) => Ok(String::from_utf8(text).expect("JSON is text")),
+            Err(_) => Err((413, "too much to be followed: ask for a page, or for fewer columns".to_owned())),
+        },
         Content::Json(value) => Err((answer.status.as_u16(), value["reason"].as_str().unwrap_or_default().to_owned())),
         Content::None | Content::JsonText(_) | Content::Text(..) | Content::Stream(..) => {
             Err((answer.status.as_u16(), "the answer is no JSON".to_owned()))
@@ -298,6 +318,10 @@ fn is_understood(method: &Method, route: &Route, kind: Option<&str>) -> bool {
     *method != Method::POST || kind.is_some_and(|kind| taken.contains(&kind))
 }
 
+pub(super) fn coding_of(headers: &HeaderMap) -> Coding {
+    if accepts_gzip(headers) { Coding::Gzip } else { Coding::Identity }
+}
+
 pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let accepted = headers.get(ACCEPT_ENCODING).and_then(|accepted| accepted.to_str().ok()).unwrap_or_default();
     accepted.split(',').any(|coding| {
@@ -310,7 +334,7 @@ fn compress(answer: Answer) -> Answer {
     let text = match &answer.content {
         Content::Json(value) => json_text(value),
         Content::JsonText(text) => text.clone(),
-        Content::None | Content::Text(..) | Content::Stream(..) => return answer,
+        Content::None | Content::LazyJson(_) | Content::Text(..) | Content::Stream(..) => return answer,
     };
     if text.len() < COMPRESSED_MIN {
         return answer;

@@ -1,21 +1,31 @@
 //! Lists: filtered by name, sorted, cut into pages, and reduced to columns; as the query asks.
 //!
 //! Things are rendered as late as can be: only those of the page are, when the order and the filter ask for fields that can be
-//! told without the others.
+//! told without the others; and each when the client is about to take it.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use fancy_regex::RegexBuilder;
 use serde_json::{Map, Value, json};
 
 use super::answer::{Answer, Failure};
-use super::call::Query;
+use super::call::{Call, Query};
 use super::conditions::Conditions;
+use super::lazy_json::LazyJson;
+use super::turns::InTurn;
 
 const PAGE_SIZE_DEFAULT: u64 = 100;
 const PAGE_SIZE_MAX: u64 = 500;
 /// Steps that a name's regular expression may take before it counts as no match.
 const BACKTRACKS_MAX: usize = 10_000;
+/// Columns that a list may be asked for: each is work for each of its things.
+const COLUMNS_MAX: usize = 256;
+/// Bytes of a text that count for its place in the order: as many as a name has.
+const KEY_MAX: usize = 255;
+/// Work for filters and orders after which others get their turn; to look at a thing is 1, to render it [`RENDERING`].
+const WORK_MAX: usize = 2048;
+const RENDERING: usize = 64;
 
 /// A page that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,51 +41,105 @@ pub(crate) struct Listing<T> {
     pub name: fn(&T) -> &str,
 }
 
-impl<T> Listing<T> {
+impl<T: Send + Sync + 'static> Listing<T> {
     /// The list as the query wants it, as JSON.
-    pub(crate) fn answer(self, query: &Query, render: impl Fn(&T) -> Value) -> Result<Answer, Failure> {
-        self.answer_by(query, |_, _| None, &render, &render)
+    pub(crate) async fn answer(
+        self,
+        query: &Query,
+        render: impl Fn(&T) -> Value + Send + Sync + 'static,
+    ) -> Result<Answer, Failure> {
+        let render = Arc::new(render);
+        let plain = Arc::clone(&render);
+        self.answer_by(query, &|_, _| None, &*plain, move |item| render(item)).await
     }
 
     /// The same, for things of which there are many. `field` tells one field, where that is cheaper than `plain`, which tells all
     /// but those that are dear, such as samples; by them nothing is sorted or filtered.
-    pub(crate) fn answer_by(
+    pub(crate) async fn answer_by(
         self,
         query: &Query,
-        field: impl Fn(&T, &str) -> Option<Value>,
-        plain: impl Fn(&T) -> Value,
-        render: impl Fn(&T) -> Value,
+        field: &(dyn Fn(&T, &str) -> Option<Value> + Sync),
+        plain: &(dyn Fn(&T) -> Value + Sync),
+        render: impl Fn(&T) -> Value + Send + 'static,
     ) -> Result<Answer, Failure> {
-        let page = page_of(query)?;
-        let columns = Columns::of(query);
-        let total = self.items.len();
-        let mut items = self.items;
-        if page.is_some()
-            && let Some(filter) = Filter::of(query)
-        {
-            items.retain(|item| filter.matches((self.name)(item)));
-        }
-        if page.is_some() && query.get("where").is_some() {
-            let conditions = Conditions::of(query);
-            items.retain(|item| conditions.fit((self.name)(item), |path| field(item, path), || plain(item)));
-        }
-        let filtered = items.len();
-        if let Some(sort) = query.get("sort").filter(|sort| !sort.is_empty()) {
-            let key = |item: &T| field(item, sort).or_else(|| at_path(&plain(item), sort).cloned());
-            items.sort_by_cached_key(|item| Key(key(item)));
-        }
-        if query.is_true("sort_reverse") {
-            items.reverse();
-        }
-        let range = range_of(page, filtered)?;
-        let shown = items[range].iter().map(|item| columns.reduce(render(item))).collect();
-        Ok(finish(page, total, filtered, shown))
+        let Self { items, name } = self;
+        let (page, columns) = (page_of(query)?, Columns::of_list(query)?);
+        let things = Things {
+            count: items.len(),
+            name: &|at| name(&items[at]),
+            field: &|at, path| field(&items[at], path),
+            plain: &|at| plain(&items[at]),
+        };
+        let (total, chosen) = (items.len(), things.choose(query, page).await);
+        let filtered = chosen.len();
+        let shown = chosen[range_of(page, filtered)?].to_vec();
+        let counts = [total, filtered, shown.len()];
+        let shown: Box<dyn Iterator<Item = Value> + Send> =
+            Box::new(shown.into_iter().map(move |at| columns.reduce(render(&items[at]))));
+        Ok(finish(page, counts, LazyJson::array(shown)))
     }
 }
 
-/// A list of JSON objects as the query wants it.
-pub(crate) fn answer(items: Vec<Value>, query: &Query) -> Result<Answer, Failure> {
-    Listing { items, name: name_of }.answer(query, Value::clone)
+impl InTurn {
+    /// A list of things that have no name.
+    pub(super) async fn list<T: Send + Sync + 'static>(
+        &self,
+        items: Vec<T>,
+        render: fn(&T, &Call) -> Value,
+    ) -> Result<Answer, Failure> {
+        let later = self.clone();
+        Listing { items, name: |_| "" }.answer(&self.query, move |item| render(item, &later)).await
+    }
+}
+
+/// What filters and orders ask of the things of a list, by their places in it.
+struct Things<'a> {
+    count: usize,
+    name: &'a (dyn Fn(usize) -> &'a str + Sync),
+    field: &'a (dyn Fn(usize, &str) -> Option<Value> + Sync),
+    plain: &'a (dyn Fn(usize) -> Value + Sync),
+}
+
+impl Things<'_> {
+    /// Those that fit, in their order. Filters act on pages only.
+    async fn choose(&self, query: &Query, page: Option<Page>) -> Vec<usize> {
+        let filter = page.and_then(|_| Filter::of(query));
+        let conditions = query.get("where").and(page).map(|_| Conditions::of(query));
+        let sort = query.get("sort").filter(|sort| !sort.is_empty());
+        let (mut chosen, mut keyed, mut work) = (Vec::new(), Vec::new(), 0);
+        for at in 0..self.count {
+            if work >= WORK_MAX {
+                work = 0;
+                tokio::task::yield_now().await;
+            }
+            let (name, field) = ((self.name)(at), |path: &str| (self.field)(at, path));
+            work += if matches!(filter, Some(Filter::Regex(_))) { RENDERING } else { 1 };
+            let mut plain = || {
+                work += RENDERING;
+                (self.plain)(at)
+            };
+            if filter.as_ref().is_some_and(|filter| !filter.matches(name))
+                || conditions.as_ref().is_some_and(|conditions| !conditions.fit(name, field, &mut plain))
+            {
+                continue;
+            }
+            match sort {
+                Some(sort) => keyed.push((Key::of(field(sort).or_else(|| at_path(&plain(), sort).cloned())), at)),
+                None => chosen.push(at),
+            }
+        }
+        keyed.sort_by(|(one, _), (other, _)| one.compare(other));
+        chosen.extend(keyed.into_iter().map(|(_, at)| at));
+        if query.is_true("sort_reverse") {
+            chosen.reverse();
+        }
+        chosen
+    }
+}
+
+/// A list of JSON objects as the query wants it: for what clients cannot make many of.
+pub(crate) async fn answer(items: Vec<Value>, query: &Query) -> Result<Answer, Failure> {
+    Listing { items, name: name_of }.answer(query, Value::clone).await
 }
 
 fn name_of(item: &Value) -> &str {
@@ -88,17 +152,32 @@ pub(crate) fn one(item: Value, query: &Query) -> Answer {
     Answer::json(Columns::of(query).reduce(item))
 }
 
-fn finish(page: Option<Page>, total: usize, filtered: usize, items: Vec<Value>) -> Answer {
-    let Some(page) = page else { return Answer::json(Value::Array(items)) };
-    Answer::json(json!({
+/// The same with a list in it, under a name.
+pub(crate) fn one_with(
+    item: Map<String, Value>,
+    (name, list): (&str, impl Iterator<Item = Value> + Send + 'static),
+    query: &Query,
+) -> Result<Answer, Failure> {
+    let columns = Columns::of_list(query)?;
+    let Value::Object(item) = columns.reduce(Value::Object(item)) else { unreachable!("it stays an object") };
+    let list = columns.within(name).map(|columns| (name, LazyJson::array(list.map(move |item| columns.reduce(item)))));
+    Ok(Answer::lazy(LazyJson::object(item, list.into_iter().collect())))
+}
+
+fn finish(page: Option<Page>, [total, filtered, shown]: [usize; 3], items: LazyJson) -> Answer {
+    let Some(page) = page else { return Answer::lazy(items) };
+    let Value::Object(fields) = json!({
         "filtered_count": filtered,
-        "item_count": items.len(),
-        "items": items,
+        "item_count": shown,
+        "items": null,
         "page": page.number,
         "page_count": (filtered as u64).div_ceil(page.size),
         "page_size": page.size,
         "total_count": total,
-    }))
+    }) else {
+        unreachable!("it is an object")
+    };
+    Answer::lazy(LazyJson::object(fields, vec![("items", items)]))
 }
 
 fn page_of(query: &Query) -> Result<Option<Page>, Failure> {
@@ -162,8 +241,23 @@ struct Columns(Vec<Vec<String>>);
 impl Columns {
     fn of(query: &Query) -> Self {
         let columns = query.get("columns").unwrap_or_default();
-        let paths = columns.split(',').filter(|path| !path.is_empty());
+        let mut seen = std::collections::HashSet::new();
+        let paths = columns.split(',').filter(|path| !path.is_empty() && seen.insert(*path));
         Self(paths.map(|path| path.split('.').map(str::to_owned).collect()).collect())
+    }
+
+    fn of_list(query: &Query) -> Result<Self, Failure> {
+        let columns = Some(Self::of(query)).filter(|columns| columns.0.len() <= COLUMNS_MAX);
+        columns.ok_or_else(|| Failure::bad_request(format!("more than {COLUMNS_MAX} columns are asked for")))
+    }
+
+    /// Those of what is under a name; none if nothing of that is asked for.
+    fn within(&self, name: &str) -> Option<Self> {
+        let paths: Vec<_> = self.0.iter().filter(|path| path[0] == name).map(|path| path[1..].to_vec()).collect();
+        if self.0.is_empty() || paths.iter().any(Vec::is_empty) {
+            return Some(Self(Vec::new()));
+        }
+        (!paths.is_empty()).then_some(Self(paths))
     }
 
     fn reduce(&self, item: Value) -> Value {
@@ -199,51 +293,36 @@ fn copy_path(from: &Value, path: &[String], into: &mut Map<String, Value>) {
     }
 }
 
-/// What a list is sorted by.
-struct Key(Option<Value>);
-
-impl Ord for Key {
-    fn cmp(&self, other: &Self) -> Ordering {
-        compare(self.0.as_ref(), other.0.as_ref())
-    }
+/// What a list is sorted by. Missing values count as 0; numbers come before texts.
+enum Key {
+    Number(f64),
+    Text(Box<[u8]>),
 }
 
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
+impl Key {
+    fn of(value: Option<Value>) -> Self {
+        let text = match value.unwrap_or_default() {
+            Value::Null => return Self::Number(0.0),
+            Value::Bool(value) => return Self::Number(u8::from(value).into()),
+            Value::Number(number) => return Self::Number(number.as_f64().unwrap_or_default()),
+            Value::String(text) => text,
+            other @ (Value::Array(_) | Value::Object(_)) => other.to_string(),
+        };
+        Self::Text(text.as_bytes()[..text.len().min(KEY_MAX)].into())
+    }
+
+    fn compare(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (Self::Number(one), Self::Number(other)) => one.total_cmp(other),
+            (Self::Number(_), Self::Text(_)) => Ordering::Less,
+            (Self::Text(_), Self::Number(_)) => Ordering::Greater,
+            (Self::Text(one), Self::Text(other)) => one.cmp(other),
+        }
     }
 }
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for Key {}
 
 fn at_path<'a>(item: &'a Value, path: &str) -> Option<&'a Value> {
     path.split('.').try_fold(item, |value, key| value.get(key))
-}
-
-/// Missing values count as 0; numbers come before texts.
-fn compare(a: Option<&Value>, b: Option<&Value>) -> Ordering {
-    const ZERO: Value = Value::Null;
-    let (a, b) = (a.unwrap_or(&ZERO), b.unwrap_or(&ZERO));
-    let number = |value: &Value| match value {
-        Value::Null => Some(0.0),
-        Value::Bool(value) => Some(f64::from(u8::from(*value))),
-        value => value.as_f64(),
-    };
-    match (number(a), number(b)) {
-        (Some(a), Some(b)) => a.total_cmp(&b),
-        (Some(_), None) => Ordering::Less,
-        (None, Some(_)) => Ordering::Greater,
-        (None, None) => match (a.as_str(), b.as_str()) {
-            (Some(a), Some(b)) => a.cmp(b),
-            _ => a.to_string().cmp(&b.to_string()),
-        },
-    }
 }
 
 #[cfg(test)]
@@ -253,8 +332,15 @@ mod tests {
 
     fn listed(query: &str) -> Result<Value, String> {
         let items = (1..=250).map(|n| json!({"name": format!("q{n:03}"), "n": n, "deep": {"x": 250 - n}})).collect();
-        match answer(items, &Query::parse(query)) {
-            Ok(Answer { content: Content::Json(value), .. }) => Ok(value),
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        told(runtime.block_on(answer(items, &Query::parse(query))))
+    }
+
+    fn told(answer: Result<Answer, Failure>) -> Result<Value, String> {
+        match answer {
+            Ok(Answer { content: Content::LazyJson(json), .. }) => {
+                Ok(serde_json::from_slice(&json.flatten().collect::<Vec<_>>()).unwrap())
+            }
             Ok(other) => panic!("{other:?}"),
             Err(failure) => match failure.into_answer().content {
                 Content::Json(value) => Err(value["reason"].as_str().unwrap_or_default().to_owned()),
@@ -295,6 +381,28 @@ mod tests {
         let item = json!({"links": [{"a": 1, "b": {"c": 2, "d": 3}}, {"a": 4, "e": 5}], "other": 6});
         let reduced = Columns::of(&Query::parse("columns=links.a,links.b.c")).reduce(item);
         assert_eq!(reduced, json!({"links": [{"a": 1, "b": {"c": 2}}, {"a": 4}]}));
+    }
+
+    #[test]
+    fn a_list_that_comes_later_has_the_same_columns() {
+        let inner = json!({"a": 1, "b": {"c": 2, "d": 3}});
+        for columns in ["", "other", "list", "list.a,other", "list.b.c,list.none", "list.a,list", "lis"] {
+            let (query, item) =
+                (Query::parse(&format!("columns={columns}")), Map::from_iter([("other".into(), 6.into())]));
+            let expected = Columns::of(&query).reduce(json!({"other": 6, "list": [inner]}));
+            assert_eq!(
+                told(one_with(item, ("list", std::iter::once(inner.clone())), &query)),
+                Ok(expected),
+                "{columns}"
+            );
+        }
+    }
+
+    #[test]
+    fn columns_are_few() {
+        let of = |count: usize| listed(&(0..count).fold("columns=0".to_owned(), |text, at| format!("{text},{at}")));
+        assert!(of(COLUMNS_MAX).is_ok());
+        assert_eq!(of(COLUMNS_MAX + 1).unwrap_err(), "more than 256 columns are asked for");
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod fields;
 mod filter;
 pub mod history;
 mod identity;
+mod lazy_json;
 mod leaderless;
 mod listing;
 mod logins;
@@ -29,12 +30,14 @@ mod node;
 mod openapi;
 mod operation;
 mod passwords;
+mod pieces;
 pub mod prometheus;
 mod rates;
 pub mod redrives;
 mod routes;
 mod sampler;
 pub mod streams;
+mod turns;
 mod ui;
 mod walk;
 
@@ -56,6 +59,7 @@ pub use node::{
 };
 pub use passwords::PasswordRules;
 pub use sampler::Sampler;
+pub use turns::Turns;
 pub use walk::Looks;
 
 use history::History;
@@ -103,6 +107,8 @@ pub struct Management {
     pub looks: Looks,
     /// Whose large bodies are in memory.
     pub bodies: Bodies,
+    /// Whose lists are being made.
+    pub turns: Turns,
     /// While no node leads: then the broker is one to look at.
     pub leaderless: Option<Leaderless>,
 }

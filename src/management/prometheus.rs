@@ -1,7 +1,7 @@
 //! Metrics in Prometheus' text format, under RabbitMQ's names.
 //!
 //! ```text
-//! request ── Scrape: who exists, and sums ──► Writer: families, a piece of text at a time ──► Lines: the answer's body
+//! request ── Scrape: who exists, and sums ──► Writer: families, a piece of text at a time ──► the answer's body
 //! ```
 //!
 //! A scrape takes no lock that a queue waits for, and its memory does not grow with what it has to tell but for a list of
@@ -19,7 +19,6 @@
 //! exchange and channel of what came into a queue (`queue_messages_published_total`,
 //! `queue_exchange_messages_published_total`). Nobody counts by pairs.
 
-mod body;
 mod node;
 mod plan;
 mod raft;
@@ -30,16 +29,15 @@ mod text;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::body::Body;
-use axum::http::header::{ACCEPT, CONTENT_ENCODING, HeaderMap};
+use axum::http::header::{ACCEPT, HeaderMap};
 use axum::http::request::Parts;
 use axum::http::{Method, Response, StatusCode};
 
 use super::answer::{Answer, Content, Failure};
 use super::call::{Call, Query};
-use super::dispatch::accepts_gzip;
+use super::dispatch::coding_of;
 use super::node::{ClusterNode, NodeFacts};
 
-use body::{Coding, Lines};
 use plan::Writer;
 use scrape::{Endpoint, Scrape};
 use text::FamilyKind::Summary;
@@ -95,10 +93,17 @@ pub(super) fn answer(call: &Call) -> Result<Answer, Failure> {
     if !takes_text(&call.headers) {
         return Err(Failure::not_acceptable());
     }
-    let writer = Writer::new(&call.management, endpoint, &call.query)?;
-    let coding = if accepts_gzip(&call.headers) { Coding::Gzip } else { Coding::Identity };
-    let answer = Answer::with(StatusCode::OK, Content::Stream(CONTENT_TYPE, Body::new(Lines::new(writer, coding))));
-    Ok(if coding == Coding::Gzip { answer.header(CONTENT_ENCODING, "gzip") } else { answer })
+    let (mut writer, mut size) = (Writer::new(&call.management, endpoint, &call.query)?, 0);
+    let pieces = std::iter::from_fn(move || {
+        let piece = writer.next();
+        let Scrape { management, own, .. } = &writer.scrape;
+        match &piece {
+            Some(piece) => size += piece.len() as u64,
+            None => management.scrapes.count(endpoint, management.now().0.saturating_sub(own.now_ms), size),
+        }
+        piece
+    });
+    Ok(Answer::status(StatusCode::OK).in_pieces(CONTENT_TYPE, pieces, coding_of(&call.headers)))
 }
 
 /// Whether the caller takes the text format; it is the only one.

@@ -1,7 +1,8 @@
 //! Counters with their rates and, when the query asks for them, their samples.
 
-use std::cell::RefCell;
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use crate::broker::{Broker, Registry};
@@ -256,11 +257,11 @@ pub(crate) fn churn_row(registry: &Registry) -> [u64; 7] {
 }
 
 /// Puts counters with their details into JSON.
-pub(crate) struct Rates<'a> {
-    history: &'a History,
+pub(crate) struct Rates {
+    history: Arc<History>,
     /// By kind: the samples that are asked for.
     ranges: [Option<Range>; 5],
-    scratch: RefCell<Vec<Rate>>,
+    scratch: Mutex<Vec<Rate>>,
 }
 
 /// Fields that only show when one of them is not 0.
@@ -269,9 +270,9 @@ pub(crate) const PUBLISHING: &[&str] = &["publish", "confirm", "return_unroutabl
 pub(crate) const DELIVERING: &[&str] =
     &["deliver", "deliver_no_ack", "get", "get_no_ack", "get_empty", "deliver_get", "redeliver", "ack"];
 
-impl<'a> Rates<'a> {
+impl Rates {
     /// An error when the query asks for samples of an impossible range.
-    pub(crate) fn new(history: &'a History, query: &Query, now: Timestamp) -> Result<Self, Failure> {
+    pub(crate) fn new(history: &Arc<History>, query: &Query, now: Timestamp) -> Result<Self, Failure> {
         let range = |kind: SampleKind| {
             let (age, increment) = kind.parameters();
             let (Some(age), Some(increment)) = (query.number(age), query.number(increment)) else { return Ok(None) };
@@ -281,17 +282,17 @@ impl<'a> Rates<'a> {
                 .map_err(|error| Failure::bad_request(error.to_string()))
         };
         let ranges = [range(Lengths)?, range(MessageRates)?, range(DataRates)?, range(NodeStats)?, range(NodeCounts)?];
-        Ok(Self { history, ranges, scratch: RefCell::default() })
+        Ok(Self { history: Arc::clone(history), ranges, scratch: Mutex::default() })
     }
 
     /// Without any samples.
-    pub(crate) fn plain(history: &'a History) -> Self {
-        Self { history, ranges: [None; 5], scratch: RefCell::default() }
+    pub(crate) fn plain(history: &Arc<History>) -> Self {
+        Self { history: Arc::clone(history), ranges: [None; 5], scratch: Mutex::default() }
     }
 
     /// The newest rate of one of a subject's fields.
     pub(crate) fn rate(&self, subject: Subject<'_>, field: usize, kind: SampleKind) -> f64 {
-        let mut rates = self.scratch.borrow_mut();
+        let mut rates = self.scratch.lock();
         self.history.rates(subject, &mut rates);
         kind.rate(rates.get(field))
     }
@@ -305,7 +306,7 @@ impl<'a> Rates<'a> {
         row: &[u64],
         names: &[&str],
     ) {
-        let mut rates = self.scratch.borrow_mut();
+        let mut rates = self.scratch.lock();
         self.history.rates(subject, &mut rates);
         for (at, (name, kind)) in fields.iter().enumerate().filter(|(_, (name, _))| names.contains(name)) {
             let value = row.get(at).copied().unwrap_or_default();

@@ -1,5 +1,7 @@
 //! Consumers as listings show them.
 
+use std::sync::Arc;
+
 use super::ids::ConsumerId;
 use super::names::ConsumerTag;
 use super::table::FieldTable;
@@ -22,7 +24,7 @@ pub struct ConsumerView {
     pub has_room: bool,
     /// How long it may leave a delivery unanswered, in milliseconds, if it has a limit of its own.
     pub timeout_ms: Option<u64>,
-    pub arguments: FieldTable,
+    pub arguments: Arc<FieldTable>,
     /// Of a reader of a stream, once that is known.
     pub position: Option<ReaderPosition>,
 }

@@ -629,7 +629,7 @@ pub struct ConnectionFacts {
     pub user: Option<UserName>,
     pub vhost: Option<VhostName>,
     pub mechanism: String,
-    pub client_properties: FieldTable,
+    pub client_properties: Arc<FieldTable>,
     pub state: ConnectionState,
     pub channel_max: u16,
     pub frame_max: u32,
@@ -677,7 +677,7 @@ pub struct StreamReader {
     pub is_active: bool,
     /// It was told whether it is, and has not answered.
     pub is_asked: bool,
-    pub properties: FieldTable,
+    pub properties: Arc<FieldTable>,
 }
 
 /// What a connection speaks.

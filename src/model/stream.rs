@@ -149,7 +149,7 @@ pub struct ReadRequest {
     pub match_unfiltered: bool,
     pub group: Option<GroupMember>,
     /// As the client gave them, for listings.
-    pub properties: FieldTable,
+    pub properties: Arc<FieldTable>,
 }
 
 /// A reader that takes turns with others of the same name: one at a time gets messages.

@@ -11,6 +11,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use super::{Gate, Refusal, Subscription};
 use crate::model::consumer::ConsumerView;
@@ -93,7 +94,7 @@ pub(super) struct Holder {
     state: State,
     /// None for a channel's gets.
     tag: Option<ConsumerTag>,
-    arguments: FieldTable,
+    arguments: Arc<FieldTable>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,7 +202,7 @@ impl Consumers {
             exclusive: subscription.exclusive,
             state: State::Waiting,
             tag: Some(subscription.tag),
-            arguments: subscription.arguments,
+            arguments: subscription.arguments.into(),
         };
         let slot = match known {
             // It has come back to what it holds.
@@ -239,7 +240,7 @@ impl Consumers {
                 exclusive: false,
                 state: State::Left,
                 tag: None,
-                arguments: FieldTable::default(),
+                arguments: Arc::default(),
             })
         })
     }
@@ -284,7 +285,7 @@ impl Consumers {
             State::Full | State::Yielding => {}
         }
         // Nobody counts their memory from here on.
-        holder.arguments = FieldTable::default();
+        holder.arguments = Arc::default();
         self.exclusive -= usize::from(holder.exclusive);
         self.rings.retain(|ring| !ring.ready.is_empty());
         self.consumers = self.consumers.checked_sub(1).expect("a consumer leaves once");
@@ -495,7 +496,7 @@ impl Consumers {
                     unacked: holder.unacked as u64,
                     has_room: holder.has_room(self.ration),
                     timeout_ms: holder.timeout_ms.filter(|_| self.serving.by_priority),
-                    arguments: holder.arguments.clone(),
+                    arguments: Arc::clone(&holder.arguments),
                     position: None,
                 })
             })

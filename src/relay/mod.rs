@@ -96,7 +96,7 @@ enum Telling<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 struct News {
     mechanism: String,
-    client_properties: FieldTable,
+    client_properties: Arc<FieldTable>,
     state: ConnectionState,
     channel_max: u16,
     frame_max: u32,
@@ -112,7 +112,7 @@ impl News {
         let channels = record.channels();
         Self {
             mechanism: facts.mechanism.clone(),
-            client_properties: facts.client_properties.clone(),
+            client_properties: Arc::clone(&facts.client_properties),
             state: facts.state,
             channel_max: facts.channel_max,
             frame_max: facts.frame_max,

@@ -14,7 +14,7 @@ use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
-    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, TokenLogin,
+    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, TokenLogin, Turns,
 };
 
 use super::Shared;
@@ -69,6 +69,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
         redrives: Redrives::default(),
         looks: Looks::default(),
         bodies: Bodies::default(),
+        turns: Turns::default(),
         leaderless: None,
     }
 }

@@ -10,7 +10,7 @@ use crate::log::{self, Keeping, SyncMode};
 use crate::model::entity::QueueType;
 use crate::model::ids::ConnectionNumbers;
 use crate::model::names::UserName;
-use crate::protocol::{amqp091, streams};
+use crate::protocol::{ConsumerBudget, amqp091, streams};
 
 use super::admission::{Descriptors, Places};
 
@@ -46,6 +46,7 @@ pub(super) fn broker(config: &Config) -> Result<broker::BrokerSettings, getrando
             exchanges_per_vhost: limit(config.limits.exchanges_per_vhost),
             vhosts: limit(config.limits.vhosts),
             definition_bytes: config.memory.definitions_limit.unwrap_or_else(|| share_of_watermark(config, 2)),
+            tracking_bytes: consumers_limit(config),
             history_mib: u32::try_from(share_of_watermark(config, 8) >> 20).unwrap_or(u32::MAX),
         },
         vhost_defaults: vhost_defaults(config)?,
@@ -115,6 +116,7 @@ pub(super) fn streams(config: &Config) -> streams::StreamSettings {
         advertised: advertised(&stream.advertised_host, stream.advertised_port),
         advertised_tls: advertised(&stream.advertised_tls_host, stream.advertised_tls_port),
         partitions_max: stream.super_stream_partitions_max as usize,
+        consumer_budget: CONSUMERS.clone(),
         nodes: None,
     }
 }
@@ -137,10 +139,16 @@ fn advertised(host: &str, port: Option<u32>) -> streams::Advertised {
     streams::Advertised { host: (!host.is_empty()).then(|| host.to_owned()), port }
 }
 
+fn consumers_limit(config: &Config) -> u64 {
+    config.memory.consumers_limit.unwrap_or_else(|| share_of_watermark(config, 8))
+}
+
+/// Connections outlive the settings that they began with.
+static CONSUMERS: std::sync::LazyLock<ConsumerBudget> = std::sync::LazyLock::new(Default::default);
+
+/// Also puts `memory.consumers_limit` in force, for all protocols.
 pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
-    // Connections outlive the settings that they began with.
-    static CONSUMERS: std::sync::LazyLock<amqp091::ConsumerBudget> = std::sync::LazyLock::new(Default::default);
-    let consumers_limit = config.memory.consumers_limit.unwrap_or_else(|| share_of_watermark(config, 8));
+    CONSUMERS.set_limit(consumers_limit(config));
     let mut server_properties = vec![
         ("cluster_name", config.cluster_name()),
         ("copyright", "Apache License 2.0".to_owned()),
@@ -170,7 +178,7 @@ pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
         default_prefetch: config.amqp.default_consumer_prefetch,
         global_qos: config.compatibility.global_qos,
         read_ahead: amqp091::ReadAhead::below(watermark(config)),
-        consumer_budget: CONSUMERS.limited_to(consumers_limit),
+        consumer_budget: CONSUMERS.clone(),
     }
 }
 

@@ -17,6 +17,8 @@ interface Entry {
   /** Characters of the data. */
   size: number;
   users: number;
+  /** No stream takes it. */
+  isTooLong?: boolean;
 }
 
 /** What a part of a page sees of its data. */
@@ -104,10 +106,11 @@ async function follow(signal: AbortSignal): Promise<void> {
     // The stream sends only what has changed: if it has no place for all, the small ones are asked for again and again.
     const all = shown().sort((a, b) => b.size - a.size);
     if (all.length === 0) return;
-    if (Date.now() >= streamFrom) {
-      const most = may.administrate.value ? TOPICS_MAX - 1 : TOPICS_MAX;
-      const rest = all.slice(most);
-      await Promise.race([stream(all.slice(0, most), signal), ...(rest.length ? [poll(rest, signal)] : [])]);
+    const most = may.administrate.value ? TOPICS_MAX - 1 : TOPICS_MAX;
+    const streamed = all.filter((entry) => !entry.isTooLong).slice(0, most);
+    if (Date.now() >= streamFrom && streamed.length > 0) {
+      const rest = all.filter((entry) => !streamed.includes(entry));
+      await Promise.race([stream(streamed, signal), ...(rest.length ? [poll(rest, signal)] : [])]);
     } else {
       await poll(all, signal);
     }
@@ -213,7 +216,10 @@ function take(id: string, { topics, failed, events, missed_events }: Batch): voi
     }
     for (const [path, { status, reason }] of Object.entries(failed ?? {})) {
       const entry = entries.get(path);
-      if (entry) entry.error.value = new ApiError(status, `GET api/${path.split('?')[0]}`, reason);
+      if (entry && status === 413) {
+        entry.isTooLong = true;
+        restart(0);
+      } else if (entry) entry.error.value = new ApiError(status, `GET api/${path.split('?')[0]}`, reason);
     }
   });
 }

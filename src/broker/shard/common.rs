@@ -8,6 +8,7 @@ use super::super::outbox::CreditPool;
 use super::super::stirred::StirredFlags;
 use super::super::uncommitted::Uncommitted;
 use super::rationing::UnackedPool;
+use super::tracking::TrackingBudget;
 
 /// See the module's documentation.
 #[derive(Clone, Debug)]
@@ -18,6 +19,7 @@ pub(in crate::broker) struct Common {
     /// What connections that publish share, and what shards make of that themselves.
     pub(in crate::broker) credit_pool: Arc<CreditPool>,
     pub(in crate::broker) unacked: Arc<UnackedPool>,
+    pub(in crate::broker) tracking: Arc<TrackingBudget>,
     /// Several nodes are one broker.
     pub(in crate::broker) is_shared: bool,
     /// What relayed clients may publish again.
@@ -32,6 +34,7 @@ impl Default for Common {
             memory_ceiling: Arc::new(AtomicU64::new(u64::MAX)),
             credit_pool: Arc::default(),
             unacked: Arc::default(),
+            tracking: Arc::default(),
             is_shared: false,
             known: None,
             stirred: Arc::default(),

@@ -27,6 +27,7 @@ mod rationing;
 mod replays;
 mod streams;
 mod tickets;
+mod tracking;
 mod turn;
 mod unrouted;
 mod watch;

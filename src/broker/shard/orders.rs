@@ -39,6 +39,13 @@ impl Shard {
             return;
         }
         let Some(owned) = self.streams.get_mut(&queue) else { return self.refuse_order(connection, queue, order) };
+        if self.common.tracking.refuses(owned, &order) {
+            if let StreamOrder::DeclarePublisher { number, .. } = order {
+                let answer = StreamAnswer::Refused(StreamRefusal::Precondition);
+                self.tell(connection, Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
+            }
+            return;
+        }
         if connection.is_relayed()
             && let Some((channel, queue, sequence)) = origins::of_order(connection, queue, &order)
         {

@@ -24,6 +24,7 @@ use super::super::topology::Topology;
 use super::ledger::Put;
 use super::queues::note_consumer;
 use super::replays::Replays;
+use super::tracking::TrackingShare;
 use super::{Removed, Shard, note_held, numbers, watch};
 
 pub(super) struct OwnedStream {
@@ -38,6 +39,7 @@ pub(super) struct OwnedStream {
     is_touched: bool,
     /// That names are forgotten is told once.
     has_warned: bool,
+    pub(super) tracking: TrackingShare,
 }
 
 impl OwnedStream {
@@ -78,6 +80,7 @@ impl Shard {
             alarm: None,
             is_touched: false,
             has_warned: false,
+            tracking: TrackingShare::default(),
             machine,
         };
         self.streams.insert(id, stream);
@@ -152,7 +155,8 @@ impl Shard {
     }
 
     fn remove_stream(&mut self, queue: QueueId, user: Option<UserName>) {
-        let Some(owned) = self.streams.remove(&queue) else { return };
+        let Some(mut owned) = self.streams.remove(&queue) else { return };
+        self.common.tracking.note(&mut owned.tracking, 0);
         self.forget_refused(queue);
         self.pageable_streams.remove(&queue);
         self.replays.note_bytes(queue, 0);
@@ -242,6 +246,7 @@ impl Shard {
                 self.batch.delivered(LogId(queue.0), first);
             }
             memos::append_of_stream(&mut self.batch, queue, &mut owned.machine);
+            self.common.tracking.note(&mut owned.tracking, owned.machine.tracking_memory());
             if owned.machine.take_untracked() > 0 && !mem::replace(&mut owned.has_warned, true) {
                 tracing::warn!(
                     stream = owned.definition.name.as_str(),

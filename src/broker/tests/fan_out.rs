@@ -821,7 +821,7 @@ fn a_shard_forgets_readers_of_a_stream_that_have_ended() {
             values: Vec::new(),
             match_unfiltered: false,
             group: None,
-            properties: FieldTable::default(),
+            properties: FieldTable::default().into(),
         });
         for order in [StreamOrder::Subscribe { number: serial, request }, StreamOrder::Unsubscribe { consumer }] {
             bench.broker.post(0, Envelope::Order { connection, queue, order: Box::new(order) });

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::broker::VhostTopology;
 use crate::broker::policy::PolicyKind;
-use crate::model::entity::{Destination, Queue};
+use crate::model::entity::{Binding, Destination, Exchange, Queue};
 use crate::model::names::VhostName;
 use crate::model::vhost::{Protection, VhostLimits};
 
@@ -14,8 +14,11 @@ use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::endpoints::{bindings, parameters, permissions, policies, users, vhosts};
 use super::super::fields::table_to_json;
+use super::super::lazy_json::LazyJson;
+use super::super::turns::{Extent, InTurn};
 
 pub(in crate::management) async fn export(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let mut map = head(&call, "cluster");
     let explanation = format!("Definitions of cluster '{}'", call.management.cluster_name());
     map.insert("explanation".into(), explanation.into());
@@ -36,11 +39,11 @@ pub(in crate::management) async fn export(call: Call) -> Result<Answer, Failure>
     let globals = parameters::globals(&call).into_iter();
     let globals = globals.filter(|global| global["name"].as_str().is_some_and(|name| !name.starts_with("internal")));
     map.insert("global_parameters".into(), globals.collect());
-    put_contents(&call, &mut map, &vhosts);
-    Ok(download(&call, map))
+    Ok(download(&call, LazyJson::object(map, contents(&call, &vhosts, None))))
 }
 
 pub(in crate::management) async fn export_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let name = call.vhost_name(0);
     let Some(vhost) = call.topology.vhost(&name) else { return Err(Failure::bad_request("vhost_not_found")) };
     let mut map = head(&call, "single_virtual_host");
@@ -50,13 +53,7 @@ pub(in crate::management) async fn export_vhost(call: Call) -> Result<Answer, Fa
     map.insert("description".into(), metadata["description"].clone());
     map.insert("metadata".into(), metadata);
     map.insert("limits".into(), limits_of(vhost).map_or_else(|| json!({}), |limits| (**limits).clone()));
-    put_contents(&call, &mut map, &[(&name, vhost)]);
-    for list in map.values_mut().filter_map(Value::as_array_mut) {
-        for item in list.iter_mut().filter_map(Value::as_object_mut) {
-            item.shift_remove("vhost");
-        }
-    }
-    Ok(download(&call, map))
+    Ok(download(&call, LazyJson::object(map, contents(&call, &[(&name, vhost)], Some("vhost")))))
 }
 
 fn head(call: &Call, format: &str) -> Map<String, Value> {
@@ -74,8 +71,8 @@ fn head(call: &Call, format: &str) -> Map<String, Value> {
     map
 }
 
-fn download(call: &Call, map: Map<String, Value>) -> Answer {
-    let answer = Answer::json(Value::Object(map));
+fn download(call: &Call, json: LazyJson) -> Answer {
+    let answer = Answer::lazy(json);
     match call.query.get("download") {
         None => answer,
         Some(name) => {
@@ -90,53 +87,92 @@ pub(super) fn limits_of(vhost: &VhostTopology) -> Option<&Arc<Value>> {
     vhost.parameters.get(&(VhostLimits::COMPONENT.into(), VhostLimits::NAME.into()))
 }
 
-fn put_contents(call: &Call, map: &mut Map<String, Value>, vhosts: &[(&VhostName, &Arc<VhostTopology>)]) {
-    let mut lists: [Vec<Value>; 5] = Default::default();
-    let [params, all_policies, all_queues, all_exchanges, all_bindings] = &mut lists;
+/// Something of a vhost, before it is shown.
+enum Item {
+    Parameter((Arc<str>, Arc<str>), Arc<Value>),
+    /// By its place.
+    Policy(usize),
+    Queue(Arc<Queue>),
+    Exchange(Arc<Exchange>),
+    Binding(Arc<Binding>),
+}
+
+/// The lists of what is in these vhosts; their items `without` a field.
+fn contents(
+    call: &InTurn,
+    vhosts: &[(&VhostName, &Arc<VhostTopology>)],
+    without: Option<&'static str>,
+) -> Vec<(&'static str, LazyJson)> {
+    let mut lists = ["parameters", "policies", "queues", "exchanges", "bindings"].map(|name| (name, Vec::new()));
     for (name, vhost) in vhosts {
-        for ((component, parameter), value) in &vhost.parameters {
-            if &**component != PolicyKind::Regular.component() {
-                params.push(json!({
-                    "component": &**component, "name": &**parameter, "value": **value, "vhost": name.as_str(),
-                }));
-            }
+        for ((_, list), items) in lists.iter_mut().zip(items_of(call, name, vhost)) {
+            list.extend(items.into_iter().map(|item| ((*name).clone(), item)));
         }
-        all_policies.extend(vhost.policies.of(PolicyKind::Regular).iter().map(|policy| policies::render(name, policy)));
-        let mut own: Vec<&Arc<Queue>> = vhost.queues.values().filter(|queue| queue.exclusive.is_none()).collect();
-        own.sort_by(|a, b| a.name.cmp(&b.name));
-        all_queues.extend(own.into_iter().map(|queue| render_queue(name, queue)));
-        let mut own: Vec<_> = vhost.exchanges.values().filter(|exchange| is_exported(exchange.name.as_str())).collect();
-        own.sort_by(|a, b| a.name.cmp(&b.name));
-        all_exchanges.extend(own.into_iter().map(|exchange| {
-            let mut shown = json!({
-                "name": exchange.name.as_str(), "vhost": name.as_str(), "type": exchange.kind.name(),
-                "durable": exchange.durable, "auto_delete": exchange.auto_delete,
-                "arguments": table_to_json(&exchange.arguments),
-            });
-            if let (true, Value::Object(shown)) = (exchange.internal, &mut shown) {
-                // RabbitMQ leaves internal ones out, and their bindings in; it takes the key, though.
-                shown.insert("internal".into(), true.into());
-            }
+    }
+    let lazy = |(name, list): (_, Vec<(VhostName, Item)>)| {
+        let call = call.clone();
+        let shown = list.into_iter().map(move |(vhost, item)| {
+            let mut shown = render(&call, &vhost, &item);
+            let fields = shown.as_object_mut().expect("items are objects");
+            fields.retain(|name, _| name != "properties_key" && Some(name.as_str()) != without);
             shown
-        }));
-        let is_kept = |destination: &Destination| match destination {
-            Destination::Queue(queue) => vhost.queues.get(queue).is_some_and(|queue| queue.exclusive.is_none()),
-            Destination::Exchange(_) => true,
-        };
-        for binding in call.management.broker.bindings_from(name, None) {
-            if is_kept(&binding.destination) {
-                let mut shown = bindings::render(name, &binding);
-                if let Value::Object(shown) = &mut shown {
-                    shown.shift_remove("properties_key");
-                }
-                all_bindings.push(shown);
+        });
+        (name, LazyJson::array(shown))
+    };
+    lists.into_iter().map(lazy).collect()
+}
+
+fn items_of(call: &Call, name: &VhostName, vhost: &VhostTopology) -> [Vec<Item>; 5] {
+    let parameters =
+        vhost.parameters.iter().filter(|((component, _), _)| &**component != PolicyKind::Regular.component());
+    let mut queues: Vec<_> = vhost.queues.values().filter(|queue| queue.exclusive.is_none()).cloned().collect();
+    queues.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut exchanges: Vec<_> = vhost.exchanges.values().filter(|it| is_exported(it.name.as_str())).cloned().collect();
+    exchanges.sort_by(|a, b| a.name.cmp(&b.name));
+    let mut bindings = call.management.broker.bindings_from(name, None);
+    // They are a moment later than the rest, and one whose end is missing could not be imported.
+    bindings.retain(|binding| {
+        vhost.exchanges.contains_key(&binding.source)
+            && match &binding.destination {
+                Destination::Queue(queue) => vhost.queues.get(queue).is_some_and(|queue| queue.exclusive.is_none()),
+                Destination::Exchange(exchange) => vhost.exchanges.contains_key(exchange),
             }
+    });
+    [
+        parameters.map(|(key, value)| Item::Parameter(key.clone(), Arc::clone(value))).collect(),
+        (0..vhost.policies.of(PolicyKind::Regular).len()).map(Item::Policy).collect(),
+        queues.into_iter().map(Item::Queue).collect(),
+        exchanges.into_iter().map(Item::Exchange).collect(),
+        bindings.into_iter().map(Item::Binding).collect(),
+    ]
+}
+
+fn render(call: &Call, vhost: &VhostName, item: &Item) -> Value {
+    match item {
+        Item::Parameter((component, name), value) => {
+            json!({"component": &**component, "name": &**name, "value": **value, "vhost": vhost.as_str()})
         }
+        Item::Policy(at) => {
+            let all = &call.topology.vhost(vhost).expect("it was found there").policies;
+            policies::render(vhost, &all.of(PolicyKind::Regular)[*at])
+        }
+        Item::Queue(queue) => render_queue(vhost, queue),
+        Item::Exchange(exchange) => render_exchange(vhost, exchange),
+        Item::Binding(binding) => bindings::render(vhost, binding),
     }
-    let names = ["parameters", "policies", "queues", "exchanges", "bindings"];
-    for (name, list) in names.into_iter().zip(lists) {
-        map.insert(name.to_owned(), list.into());
+}
+
+fn render_exchange(vhost: &VhostName, exchange: &Exchange) -> Value {
+    let mut shown = json!({
+        "name": exchange.name.as_str(), "vhost": vhost.as_str(), "type": exchange.kind.name(),
+        "durable": exchange.durable, "auto_delete": exchange.auto_delete,
+        "arguments": table_to_json(&exchange.arguments),
+    });
+    if exchange.internal {
+        // RabbitMQ leaves internal ones out, and their bindings in; it takes the key, though.
+        shown["internal"] = true.into();
     }
+    shown
 }
 
 /// Those that every vhost has from the start are not exported.

@@ -19,6 +19,7 @@ use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, decode, decode_form};
 use super::super::fields::{arguments_of, table_to_json};
 use super::super::listing;
+use super::super::turns::{Extent, InTurn};
 use super::exchanges::{begin, check_name, exchange_name};
 
 /// What `quote_plus` leaves as it is; a space becomes a plus sign.
@@ -26,23 +27,37 @@ const QUOTED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.
 /// What a path's segment leaves as it is.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-').remove(b'.').remove(b'~');
 
+/// One with its vhost, before it is shown.
+type Found = (VhostName, Arc<Binding>);
+
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    let vhosts = call.own_vhosts();
-    let found = vhosts.into_iter().flat_map(|(name, vhost)| of(&call, name, vhost));
-    listing::answer(found.collect(), &call.query)
+    let call = call.in_turn(Extent::Whole).await?;
+    let found = call.own_vhosts().into_iter().flat_map(|(name, vhost)| of(&call, name, vhost)).collect();
+    answer(&call, found).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, vhost) = call.vhost(0)?;
-    listing::answer(of(&call, &name, vhost), &call.query)
+    answer(&call, of(&call, &name, vhost)).await
 }
 
-fn of(call: &Call, name: &VhostName, vhost: &VhostTopology) -> Vec<Value> {
+async fn answer(call: &InTurn, found: Vec<Found>) -> Result<Answer, Failure> {
+    call.list(found, |(vhost, binding), _| render(vhost, binding)).await
+}
+
+fn within(vhost: &VhostName, bindings: impl IntoIterator<Item = Arc<Binding>>) -> Vec<Found> {
+    bindings.into_iter().map(|binding| (vhost.clone(), binding)).collect()
+}
+
+fn of(call: &Call, name: &VhostName, vhost: &VhostTopology) -> Vec<Found> {
+    within(name, all_implicit(vhost).into_iter().chain(call.management.broker.bindings_from(name, None)))
+}
+
+fn all_implicit(vhost: &VhostTopology) -> Vec<Arc<Binding>> {
     let mut queues: Vec<&QueueName> = vhost.queues.keys().collect();
     queues.sort();
-    let implicit = queues.into_iter().map(implicit);
-    let explicit = call.management.broker.bindings_from(name, None);
-    implicit.map(Arc::new).chain(explicit).map(|binding| render(name, &binding)).collect()
+    queues.into_iter().map(implicit).map(Arc::new).collect()
 }
 
 /// The binding by which a queue is found under its name.
@@ -85,6 +100,7 @@ fn properties_key(binding: &Binding) -> String {
 }
 
 pub(crate) async fn of_queue(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let (name, vhost) = call.vhost(0)?;
     let queue = QueueName::new(call.name(1));
     if !vhost.queues.contains_key(&queue) {
@@ -92,32 +108,32 @@ pub(crate) async fn of_queue(call: Call) -> Result<Answer, Failure> {
     }
     let explicit = call.management.broker.bindings_to(&name, &Destination::Queue(queue.clone()));
     let all = std::iter::once(Arc::new(implicit(&queue))).chain(explicit);
-    listing::answer(all.map(|binding| render(&name, &binding)).collect(), &call.query)
+    answer(&call, within(&name, all)).await
 }
 
 pub(crate) async fn from_exchange(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let (name, vhost) = call.vhost(0)?;
     let exchange = exchange_name(call.name(1));
     if !vhost.exchanges.contains_key(&exchange) {
         return Err(Failure::not_found());
     }
     if exchange.as_str().is_empty() {
-        let mut queues: Vec<&QueueName> = vhost.queues.keys().collect();
-        queues.sort();
-        return listing::answer(queues.into_iter().map(|queue| render(&name, &implicit(queue))).collect(), &call.query);
+        return answer(&call, within(&name, all_implicit(vhost))).await;
     }
     let bindings = call.management.broker.bindings_from(&name, Some(&exchange));
-    listing::answer(bindings.iter().map(|binding| render(&name, binding)).collect(), &call.query)
+    answer(&call, within(&name, bindings)).await
 }
 
 pub(crate) async fn to_exchange(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let (name, vhost) = call.vhost(0)?;
     let exchange = exchange_name(call.name(1));
     if !vhost.exchanges.contains_key(&exchange) {
         return Err(Failure::not_found());
     }
     let bindings = call.management.broker.bindings_to(&name, &Destination::Exchange(exchange));
-    listing::answer(bindings.iter().map(|binding| render(&name, binding)).collect(), &call.query)
+    answer(&call, within(&name, bindings)).await
 }
 
 /// The ends that a path names: source, kind, destination.
@@ -147,9 +163,10 @@ fn between(call: &Call, pair: &Pair) -> Vec<Arc<Binding>> {
 }
 
 pub(crate) async fn list_between(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let pair = pair(&call)?;
     let found = between(&call, &pair);
-    listing::answer(found.iter().map(|binding| render(&pair.vhost, binding)).collect(), &call.query)
+    answer(&call, within(&pair.vhost, found)).await
 }
 
 /// The binding that the last part of the path names: its properties key, which is encoded as it is, put there so or

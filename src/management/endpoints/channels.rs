@@ -9,8 +9,8 @@ use crate::broker::Registered;
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::Queue;
 use crate::model::ids::{ConnectionId, QueueId};
-use crate::model::names::{QueueName, UserName, VhostName};
-use crate::model::statistics::{ChannelNumber, ChannelRecord, ConnectionFacts};
+use crate::model::names::{UserName, VhostName};
+use crate::model::statistics::{ChannelNumber, ChannelRecord, ConnectionFacts, QueueNumber};
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
@@ -19,6 +19,7 @@ use super::super::history::Subject;
 use super::super::identity::check_owner;
 use super::super::listing::{self, Listing};
 use super::super::rates::{CHANNEL, Rates, channel_row};
+use super::super::turns::{Extent, InTurn};
 
 /// A channel with what its connection is.
 struct Open {
@@ -45,30 +46,34 @@ fn open_channels(call: &Call, chosen: impl Fn(&ConnectionFacts) -> bool) -> Vec<
 }
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let open = open_channels(&call, |_| true);
-    answer(&call, open)
+    answer(&call, open).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, _) = call.vhost(0)?;
     let open = open_channels(&call, |facts| facts.vhost.as_ref() == Some(&name));
-    answer(&call, open)
+    answer(&call, open).await
 }
 
 pub(crate) async fn of_connection(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let connection = super::connections::find(&call, call.name(0))?;
     check_owner(&call.identity, connection.record.facts.lock().user.as_ref())?;
     let open = open_channels(&call, |facts| &*facts.name == call.name(0));
-    answer(&call, open)
+    answer(&call, open).await
 }
 
-fn answer(call: &Call, items: Vec<Open>) -> Result<Answer, Failure> {
+async fn answer(call: &InTurn, items: Vec<Open>) -> Result<Answer, Failure> {
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
     let listing = Listing { items, name: |open| open.name.as_str() };
-    listing.answer(&call.query, |open| Value::Object(render(call, &rates, open)))
+    let later = call.clone();
+    listing.answer(&call.query, move |open| Value::Object(render(&later, &rates, open))).await
 }
 
-fn render(call: &Call, rates: &Rates<'_>, open: &Open) -> Map<String, Value> {
+fn render(call: &Call, rates: &Rates, open: &Open) -> Map<String, Value> {
     use ChannelNumber as Number;
     let statistics = &open.record.statistics;
     let get = |number| statistics.get(number);
@@ -114,6 +119,7 @@ fn render(call: &Call, rates: &Rates<'_>, open: &Open) -> Map<String, Value> {
 }
 
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let name = call.name(0).to_owned();
     let all: Vec<Registered> = call.management.broker.registry.all();
     let (connection, record) = all
@@ -131,122 +137,110 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
         let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
         render(&call, &rates, &Open { facts, record: Arc::clone(&record), name })
     };
-    let consumers = consumers_where(&call, |view| {
+    let consumers = consumers_where(&call, |Consumer { view, .. }| {
         view.consumer.connection == connection.id && view.consumer.channel == record.number
     });
-    map.insert("consumer_details".into(), consumers.await.into());
     // What went to which exchange, and came from which queue, is not counted.
     map.insert("deliveries".into(), json!([]));
     map.insert("publishes".into(), json!([]));
-    Ok(listing::one(Value::Object(map), &call.query))
+    with_consumers(&call, map, consumers.await)
+}
+
+/// A queue or a channel, with its `consumer_details`.
+pub(super) fn with_consumers(
+    call: &InTurn,
+    map: Map<String, Value>,
+    consumers: Vec<Consumer>,
+) -> Result<Answer, Failure> {
+    let later = call.clone();
+    listing::one_with(map, ("consumer_details", consumers.into_iter().map(move |it| it.render(&later))), &call.query)
 }
 
 pub(crate) async fn consumers(call: Call) -> Result<Answer, Failure> {
-    let found = consumers_where(&call, |_| true).await;
-    listing::answer(found, &call.query)
+    let call = call.in_turn(Extent::Whole).await?;
+    call.list(consumers_where(&call, |_| true).await, Consumer::render).await
 }
 
 pub(crate) async fn consumers_of_vhost(call: Call) -> Result<Answer, Failure> {
-    call.vhost(0)?;
-    let found = consumers_where(&call, |_| true).await;
-    let name = call.name(0);
-    listing::answer(found.into_iter().filter(|consumer| consumer["queue"]["vhost"] == name).collect(), &call.query)
+    let call = call.in_turn(Extent::Whole).await?;
+    let (name, _) = call.vhost(0)?;
+    call.list(consumers_where(&call, |it| it.queue.vhost == name).await, Consumer::render).await
 }
 
 /// The consumers that the caller may see and `chosen` picks.
-async fn consumers_where(call: &Call, chosen: impl Fn(&ConsumerView) -> bool) -> Vec<Value> {
+async fn consumers_where(call: &Call, chosen: impl Fn(&Consumer) -> bool) -> Vec<Consumer> {
     let mut queues = BTreeMap::new();
-    for (name, vhost) in call.topology.vhosts() {
-        let consumed = vhost
-            .queues
-            .values()
-            .filter(|queue| queue.statistics.numbers.get(crate::model::statistics::QueueNumber::Consumers) > 0);
-        queues.extend(consumed.map(|queue| (queue.id, Served::of(name, queue))));
+    for (_, vhost) in call.topology.vhosts() {
+        let consumed = vhost.queues.values().filter(|queue| queue.statistics.numbers.get(QueueNumber::Consumers) > 0);
+        queues.extend(consumed.map(|queue| (queue.id, Arc::clone(queue))));
     }
     let ids: Vec<QueueId> = queues.keys().copied().collect();
-    let views = call.management.broker.consumers_of(&ids).await;
-    let owners = owners(call);
-    let visible = |view: &ConsumerView| {
-        let owner = owners.get(&view.consumer.connection);
-        owner.is_some_and(|facts| call.identity.may_see(facts.user.as_ref()))
-    };
-    let views = views.into_iter().filter(|(_, view)| chosen(view) && visible(view));
-    views.filter_map(|found| consumer(call, &owners, &queues, &found)).collect()
+    let mut found = Consumer::all(call, &queues, call.management.broker.consumers_of(&ids).await);
+    found.retain(|it| chosen(it) && call.identity.may_see(it.facts.user.as_ref()));
+    found
 }
 
-/// The facts of connections, for what lists many of their things.
-pub(crate) type Owners = BTreeMap<ConnectionId, ConnectionFacts>;
-
-/// All connections that there are.
-pub(crate) fn owners(call: &Call) -> Owners {
-    let all = call.management.broker.registry.all();
-    all.into_iter().map(|connection| (connection.id, connection.record.facts.lock().clone())).collect()
+/// One with its connection and its queue, before it is shown.
+pub(super) struct Consumer {
+    facts: Arc<ConnectionFacts>,
+    queue: Arc<Queue>,
+    view: ConsumerView,
 }
 
-/// What listings of consumers show of their queues.
-pub(crate) struct Served {
-    vhost: VhostName,
-    queue: QueueName,
-    /// It has a single active consumer.
-    one_at_a_time: bool,
-    /// Only of those a consumer without room is called blocked.
-    is_classic: bool,
-}
-
-/// By queue.
-pub(crate) type Consumed = BTreeMap<QueueId, Served>;
-
-impl Served {
-    pub(crate) fn of(vhost: &VhostName, queue: &Queue) -> Self {
-        let one_at_a_time = queue.options.single_active_consumer;
-        let is_classic = queue.options.quorum.is_none() && queue.options.stream.is_none();
-        Self { vhost: vhost.clone(), queue: queue.name.clone(), one_at_a_time, is_classic }
+impl Consumer {
+    /// Those whose connections are still there.
+    pub(super) fn all(
+        call: &Call,
+        queues: &BTreeMap<QueueId, Arc<Queue>>,
+        views: Vec<(QueueId, ConsumerView)>,
+    ) -> Vec<Self> {
+        let facts_of =
+            |id: &ConnectionId| Some(Arc::new(call.management.broker.registry.get(*id)?.record.facts.lock().clone()));
+        let mut owners = BTreeMap::new();
+        let found = views.into_iter().filter_map(|(queue, view)| {
+            let facts = owners.entry(view.consumer.connection).or_insert_with_key(facts_of).clone()?;
+            Some(Self { facts, queue: Arc::clone(queues.get(&queue)?), view })
+        });
+        found.collect()
     }
-}
 
-/// A consumer as listings show it; none when its connection or its queue is gone.
-pub(crate) fn consumer(
-    call: &Call,
-    owners: &Owners,
-    queues: &Consumed,
-    (queue, view): &(QueueId, ConsumerView),
-) -> Option<Value> {
-    let facts = owners.get(&view.consumer.connection)?;
-    let Served { vhost, queue, one_at_a_time, is_classic } = queues.get(queue)?;
-    let status = match (view.active, view.has_room) {
-        (false, _) => "waiting",
-        (true, _) if *one_at_a_time => "single_active",
-        (true, false) if *is_classic => "blocked",
-        (true, _) => "up",
-    };
-    let number = view.consumer.channel;
-    let mut shown = json!({
-        "arguments": table_to_json(&view.arguments),
-        "ack_required": !view.no_ack,
-        "active": view.active,
-        "activity_status": status,
-        "channel_details": {
-            "connection_name": &*facts.name,
-            "name": format!("{} ({number})", facts.name),
-            "node": call.node_of(facts),
-            "number": number,
-            "peer_host": facts.peer_host,
-            "peer_port": facts.peer_port,
-            "user": facts.user.as_ref().map_or("", UserName::as_str),
-        },
-        "consumer_tag": view.tag.as_str(),
-        "exclusive": view.exclusive,
-        "messages_unacknowledged": view.unacked,
-        "prefetch_count": view.prefetch,
-        "queue": {"name": queue.as_str(), "vhost": vhost.as_str()},
-    });
-    if let Value::Object(map) = &mut shown {
-        let timeout = view.timeout_ms.or(call.management.settings.consumer_timeout_ms);
-        map.insert("consumer_timeout".into(), timeout.map_or_else(|| 0.into(), Value::from));
-        if let Some(position) = view.position {
-            map.insert("next_offset".into(), position.next.into());
-            map.insert("offset_lag".into(), position.lag.into());
+    fn render(&self, call: &Call) -> Value {
+        let Self { facts, queue, view } = self;
+        let status = match (view.active, view.has_room) {
+            (false, _) => "waiting",
+            (true, _) if queue.options.single_active_consumer => "single_active",
+            (true, false) if queue.options.quorum.is_none() && queue.options.stream.is_none() => "blocked",
+            (true, _) => "up",
+        };
+        let number = view.consumer.channel;
+        let mut shown = json!({
+            "arguments": table_to_json(&view.arguments),
+            "ack_required": !view.no_ack,
+            "active": view.active,
+            "activity_status": status,
+            "channel_details": {
+                "connection_name": &*facts.name,
+                "name": format!("{} ({number})", facts.name),
+                "node": call.node_of(facts),
+                "number": number,
+                "peer_host": facts.peer_host,
+                "peer_port": facts.peer_port,
+                "user": facts.user.as_ref().map_or("", UserName::as_str),
+            },
+            "consumer_tag": view.tag.as_str(),
+            "exclusive": view.exclusive,
+            "messages_unacknowledged": view.unacked,
+            "prefetch_count": view.prefetch,
+            "queue": {"name": queue.name.as_str(), "vhost": queue.vhost.as_str()},
+        });
+        if let Value::Object(map) = &mut shown {
+            let timeout = view.timeout_ms.or(call.management.settings.consumer_timeout_ms);
+            map.insert("consumer_timeout".into(), timeout.map_or_else(|| 0.into(), Value::from));
+            if let Some(position) = view.position {
+                map.insert("next_offset".into(), position.next.into());
+                map.insert("offset_lag".into(), position.lag.into());
+            }
         }
+        shown
     }
-    Some(shown)
 }

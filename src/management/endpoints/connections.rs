@@ -16,6 +16,7 @@ use super::super::history::Subject;
 use super::super::identity::check_owner;
 use super::super::listing::{self, Listing};
 use super::super::rates::{CONNECTION, Rates, connection_row};
+use super::super::turns::{Extent, InTurn};
 
 struct Shown {
     connection: Registered,
@@ -35,27 +36,32 @@ fn visible(call: &Call, chosen: impl Fn(&ConnectionFacts) -> bool) -> Vec<Shown>
 }
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    answer(&call, visible(&call, |_| true))
+    let call = call.in_turn(Extent::Whole).await?;
+    answer(&call, visible(&call, |_| true)).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, _) = call.vhost(0)?;
-    answer(&call, visible(&call, |facts| facts.vhost.as_ref() == Some(&name)))
+    answer(&call, visible(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
 }
 
 pub(crate) async fn of_user(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let name = UserName::new(call.name(0));
-    answer(&call, visible(&call, |facts| facts.user.as_ref() == Some(&name)))
+    answer(&call, visible(&call, |facts| facts.user.as_ref() == Some(&name))).await
 }
 
 pub(crate) async fn of_streams(call: Call) -> Result<Answer, Failure> {
-    answer(&call, visible(&call, |facts| facts.protocol == Protocol::Stream))
+    let call = call.in_turn(Extent::Whole).await?;
+    answer(&call, visible(&call, |facts| facts.protocol == Protocol::Stream)).await
 }
 
 pub(crate) async fn of_streams_in_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, _) = call.own_vhost(0)?;
     let is_there = |facts: &ConnectionFacts| facts.protocol == Protocol::Stream && facts.vhost.as_ref() == Some(&name);
-    answer(&call, visible(&call, is_there))
+    answer(&call, visible(&call, is_there)).await
 }
 
 /// What connections of the stream protocol have, each with its connection and its number there.
@@ -72,13 +78,14 @@ pub(super) fn clients<T>(
     clients.collect()
 }
 
-fn answer(call: &Call, items: Vec<Shown>) -> Result<Answer, Failure> {
+async fn answer(call: &InTurn, items: Vec<Shown>) -> Result<Answer, Failure> {
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
     let listing = Listing { items, name: |shown| &shown.facts.name };
-    listing.answer(&call.query, |shown| render(call, &rates, shown))
+    let later = call.clone();
+    listing.answer(&call.query, move |shown| render(&later, &rates, shown)).await
 }
 
-fn render(call: &Call, rates: &Rates<'_>, Shown { connection, facts }: &Shown) -> Value {
+fn render(call: &Call, rates: &Rates, Shown { connection, facts }: &Shown) -> Value {
     let mut map = Map::new();
     let user = facts.user.as_ref().map_or("", UserName::as_str);
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
@@ -213,5 +220,5 @@ pub(crate) async fn close_of_user(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn sessions(call: Call) -> Result<Answer, Failure> {
     let connection = find(&call, call.name(0))?;
     check_owner(&call.identity, connection.record.facts.lock().user.as_ref())?;
-    listing::answer(Vec::new(), &call.query)
+    listing::answer(Vec::new(), &call.query).await
 }

@@ -1,5 +1,7 @@
 //! Exchanges, and publishing to them.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
@@ -19,6 +21,7 @@ use super::super::history::Subject;
 use super::super::listing::{self, Listing};
 use super::super::operation::{Operation, Published};
 use super::super::rates::{EXCHANGE, Rates, exchange_row};
+use super::super::turns::{Extent, InTurn};
 
 /// How paths name the default exchange.
 const DEFAULT: &str = "amq.default";
@@ -29,30 +32,37 @@ pub(crate) fn exchange_name(name: &str) -> ExchangeName {
 }
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let vhosts = call.own_vhosts();
-    answer(&call, &vhosts)
+    answer(&call, &vhosts).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, vhost) = call.vhost(0)?;
-    answer(&call, &[(&name, vhost)])
+    answer(&call, &[(&name, vhost)]).await
 }
 
-fn answer(call: &Call, vhosts: &[(&VhostName, &std::sync::Arc<VhostTopology>)]) -> Result<Answer, Failure> {
+async fn answer(call: &InTurn, vhosts: &[(&VhostName, &Arc<VhostTopology>)]) -> Result<Answer, Failure> {
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
     let mut items = Vec::new();
     for (name, vhost) in vhosts {
         let first = items.len();
-        items.extend(vhost.exchanges.values().map(|exchange| (*name, &***vhost, exchange)));
+        items.extend(
+            vhost.exchanges.values().map(|exchange| ((*name).clone(), Arc::clone(vhost), Arc::clone(exchange))),
+        );
         items[first..].sort_by(|a, b| a.2.name.cmp(&b.2.name));
     }
     let listing = Listing { items, name: |(_, _, exchange)| exchange.name.as_str() };
-    listing.answer(&call.query, |(name, vhost, exchange)| Value::Object(render(call, &rates, name, vhost, exchange)))
+    let later = call.clone();
+    listing
+        .answer(&call.query, move |(name, vhost, exchange)| render(&later, &rates, name, vhost, exchange).into())
+        .await
 }
 
 fn render(
     call: &Call,
-    rates: &Rates<'_>,
+    rates: &Rates,
     vhost_name: &VhostName,
     vhost: &VhostTopology,
     exchange: &Exchange,

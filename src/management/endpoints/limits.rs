@@ -17,12 +17,12 @@ pub(crate) async fn list_of_vhosts(call: Call) -> Result<Answer, Failure> {
     let vhosts = call.topology.vhosts();
     let visible = vhosts.into_iter().filter(|(name, _)| call.identity.may_monitor() || call.identity.has_vhost(name));
     let names: Vec<_> = visible.map(|(name, _)| name.as_str().to_owned()).collect();
-    listing::answer(names.iter().filter_map(|name| limits_of(&call, name)).collect(), &call.query)
+    listing::answer(names.iter().filter_map(|name| limits_of(&call, name)).collect(), &call.query).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
     call.vhost(0)?;
-    listing::answer(limits_of(&call, call.name(0)).into_iter().collect(), &call.query)
+    listing::answer(limits_of(&call, call.name(0)).into_iter().collect(), &call.query).await
 }
 
 fn limits_of(call: &Call, vhost: &str) -> Option<Value> {
@@ -72,14 +72,14 @@ pub(crate) async fn delete_of_vhost(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn list_of_users(call: Call) -> Result<Answer, Failure> {
     let users = call.topology.users().into_iter().filter(|user| user.limits != UserLimits::default());
     let shown = users.map(|user| json!({"user": user.name.as_str(), "value": users::limits(&user.limits)}));
-    listing::answer(shown.collect(), &call.query)
+    listing::answer(shown.collect(), &call.query).await
 }
 
 pub(crate) async fn of_user(call: Call) -> Result<Answer, Failure> {
     let user = call.topology.user(&UserName::new(call.name(0))).ok_or_else(Failure::not_found)?;
     let shown = (user.limits != UserLimits::default())
         .then(|| json!({"user": user.name.as_str(), "value": users::limits(&user.limits)}));
-    listing::answer(shown.into_iter().collect(), &call.query)
+    listing::answer(shown.into_iter().collect(), &call.query).await
 }
 
 pub(crate) async fn put_of_user(call: Call) -> Result<Answer, Failure> {

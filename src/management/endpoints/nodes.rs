@@ -17,7 +17,7 @@ use super::overview;
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let others = call.management.other_nodes();
     let nodes = std::iter::once(render(&call)).chain(others.iter().map(|node| render_other(&call, node)));
-    listing::answer(nodes.map(|node| node.map(Value::Object)).collect::<Result<_, _>>()?, &call.query)
+    listing::answer(nodes.map(|node| node.map(Value::Object)).collect::<Result<_, _>>()?, &call.query).await
 }
 
 /// Takes a node out of the cluster that is not there any more.

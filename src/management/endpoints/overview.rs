@@ -219,7 +219,7 @@ pub(crate) async fn feature_flags(call: Call) -> Result<Answer, Failure> {
             "require_level": level, "experiment_level": "supported", "callbacks": [], "provided_by": "rabbit",
         })
     });
-    listing::answer(flags.collect(), &call.query)
+    listing::answer(flags.collect(), &call.query).await
 }
 
 pub(crate) async fn enable_feature_flag(call: Call) -> Result<Answer, Failure> {
@@ -240,11 +240,15 @@ fn deprecated(name: &str) -> Value {
 
 pub(crate) async fn deprecated_features(call: Call) -> Result<Answer, Failure> {
     let names = ["global_qos", "transient_nonexcl_queues"];
-    listing::answer(names.map(deprecated).to_vec(), &call.query)
+    listing::answer(names.map(deprecated).to_vec(), &call.query).await
 }
 
 /// Those that are in use.
 pub(crate) async fn deprecated_features_used(call: Call) -> Result<Answer, Failure> {
+    listing::answer(deprecated_in_use(&call), &call.query).await
+}
+
+fn deprecated_in_use(call: &Call) -> Vec<Value> {
     let vhosts = call.topology.vhosts();
     let mut queues = vhosts.iter().flat_map(|(_, vhost)| vhost.queues.values());
     let uses_transient = queues.any(|queue| !queue.durable && queue.exclusive.is_none());
@@ -256,7 +260,7 @@ pub(crate) async fn deprecated_features_used(call: Call) -> Result<Answer, Failu
         }
         used
     });
-    listing::answer(used.into_iter().collect(), &call.query)
+    used.into_iter().collect()
 }
 
 /// Removes the past of the statistics; counters stay.

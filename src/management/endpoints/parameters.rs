@@ -22,18 +22,18 @@ pub(crate) const CLUSTER_NAME: &str = "cluster_name";
 pub(crate) const CLUSTER_TAGS: &str = "cluster_tags";
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    listing::answer(all(&call, |_, _| true), &call.query)
+    listing::answer(all(&call, |_, _| true), &call.query).await
 }
 
 pub(crate) async fn of_component(call: Call) -> Result<Answer, Failure> {
     let component = call.name(0).to_owned();
-    listing::answer(all(&call, |of, _| of == component), &call.query)
+    listing::answer(all(&call, |of, _| of == component), &call.query).await
 }
 
 pub(crate) async fn of_component_and_vhost(call: Call) -> Result<Answer, Failure> {
     let (name, _) = call.vhost(1)?;
     let component = call.name(0).to_owned();
-    listing::answer(all(&call, |of, vhost| of == component && *vhost == name), &call.query)
+    listing::answer(all(&call, |of, vhost| of == component && *vhost == name), &call.query).await
 }
 
 /// The parameters of the caller's vhosts that `chosen` picks by component and vhost. Regular policies are not shown here.
@@ -115,7 +115,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn list_global(call: Call) -> Result<Answer, Failure> {
-    listing::answer(globals(&call), &call.query)
+    listing::answer(globals(&call), &call.query).await
 }
 
 /// The cluster's parameters; its name and tags are always there.

@@ -11,10 +11,12 @@ use crate::model::message::Message;
 use crate::model::names::ConsumerTag;
 use crate::model::request::Ask;
 
-use super::super::answer::{Answer, Failure, JsonList};
+use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::fields::properties_to_json;
 use super::super::filter::Filter;
+use super::super::lazy_json::{JsonList, LazyJson};
+use super::super::turns::Extent;
 use super::super::walk::{Cursor, Walk, offset_since, read_stream};
 use super::exchanges::begin;
 use super::queues::{Encoding, body_of, encode};
@@ -90,10 +92,17 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
     let wanted = Wanted::read(&call.object()?, call.management.now())?;
     let ask = Ask::CheckAccess { reads: queue.name.clone(), writes: None };
     begin(&call, &name)?.ask(ask).await.map_err(|exception| Failure::not_authorised(exception.reply_text()))?;
-    let _turn = call.management.looks.turn().await;
-    if queue.queue_type() == QueueType::Stream {
-        return peek_stream(&call, &queue, &wanted).await;
-    }
+    let turn = call.turn(Extent::Payloads).await?;
+    let _look = call.management.looks.turn().await;
+    let page = if queue.queue_type() == QueueType::Stream {
+        peek_stream(&call, &queue, &wanted).await?
+    } else {
+        peek_queue(&call, &queue, &wanted).await?
+    };
+    Ok(Answer::lazy(page.keeping(turn)))
+}
+
+async fn peek_queue(call: &Call, queue: &Queue, wanted: &Wanted) -> Result<LazyJson, Failure> {
     let mut walk = Walk { queue: queue.id, cursor: wanted.cursor, skip: wanted.skip };
     let (mut shown, mut looked_at, mut bytes) = (JsonList::default(), 0, 0);
     let now = call.management.now();
@@ -120,7 +129,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
 }
 
 /// The same of a stream: positions are offsets, and all that is kept is ready.
-async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Answer, Failure> {
+async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<LazyJson, Failure> {
     let (mut shown, mut looked_at, mut bytes) = (JsonList::default(), 0, 0);
     let now = call.management.now();
     let (mut next, mut parts) = (wanted.cursor.position.max(wanted.skip), 0);
@@ -165,8 +174,12 @@ async fn peek_stream(call: &Call, stream: &Queue, wanted: &Wanted) -> Result<Ans
     Ok(page(shown, looked_at, cursor))
 }
 
-fn page(shown: JsonList, looked_at: u64, cursor: Option<String>) -> Answer {
-    shown.answer(r#"{"messages":"#, &format!(r#","looked_at":{looked_at},"cursor":{}}}"#, Value::from(cursor)))
+fn page(shown: JsonList, looked_at: u64, cursor: Option<String>) -> LazyJson {
+    let fields = [("messages", Value::Null), ("looked_at", looked_at.into()), ("cursor", cursor.into())];
+    LazyJson::object(
+        fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+        vec![("messages", shown.into())],
+    )
 }
 
 fn render(seen: &Seen, position: u64, payload_max: usize, now: Timestamp) -> Value {

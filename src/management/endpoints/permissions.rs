@@ -14,17 +14,17 @@ use super::super::call::Call;
 use super::super::listing;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    listing::answer(all(&call, |_, _| true), &call.query)
+    listing::answer(all(&call, |_, _| true), &call.query).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
     let (name, _) = call.vhost(0)?;
-    listing::answer(all(&call, |_, vhost| *vhost == name), &call.query)
+    listing::answer(all(&call, |_, vhost| *vhost == name), &call.query).await
 }
 
 pub(crate) async fn of_user(call: Call) -> Result<Answer, Failure> {
     let name = call.user_name(0)?;
-    listing::answer(all(&call, |user, _| user.name == name), &call.query)
+    listing::answer(all(&call, |user, _| user.name == name), &call.query).await
 }
 
 /// The permissions that `chosen` picks, by vhost and user.
@@ -107,17 +107,17 @@ async fn removed(call: &Call, outcome: Outcome) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn list_topics(call: Call) -> Result<Answer, Failure> {
-    listing::answer(all_topics(&call, |_, _, _| true), &call.query)
+    listing::answer(all_topics(&call, |_, _, _| true), &call.query).await
 }
 
 pub(crate) async fn topics_of_vhost(call: Call) -> Result<Answer, Failure> {
     let (name, _) = call.vhost(0)?;
-    listing::answer(all_topics(&call, |_, vhost, _| *vhost == name), &call.query)
+    listing::answer(all_topics(&call, |_, vhost, _| *vhost == name), &call.query).await
 }
 
 pub(crate) async fn topics_of_user(call: Call) -> Result<Answer, Failure> {
     let name = call.user_name(0)?;
-    listing::answer(all_topics(&call, |user, _, _| user.name == name), &call.query)
+    listing::answer(all_topics(&call, |user, _, _| user.name == name), &call.query).await
 }
 
 /// The topic permissions that `chosen` picks, by vhost and user.
@@ -151,7 +151,7 @@ pub(crate) async fn get_topics(call: Call) -> Result<Answer, Failure> {
     if found.is_empty() {
         return Err(Failure::not_found());
     }
-    listing::answer(found, &call.query)
+    listing::answer(found, &call.query).await
 }
 
 pub(crate) async fn put_topic(call: Call) -> Result<Answer, Failure> {

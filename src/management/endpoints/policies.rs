@@ -12,36 +12,36 @@ use super::super::definitions::policy_remark;
 use super::super::listing;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    list_of(&call, PolicyKind::Regular)
+    list_of(&call, PolicyKind::Regular).await
 }
 
 pub(crate) async fn list_operator(call: Call) -> Result<Answer, Failure> {
-    list_of(&call, PolicyKind::Operator)
+    list_of(&call, PolicyKind::Operator).await
 }
 
-fn list_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
+async fn list_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
     let vhosts = call.own_vhosts();
     let found = vhosts.into_iter().flat_map(|(name, vhost)| {
         let mut policies: Vec<_> = vhost.policies.of(kind).iter().collect();
         policies.sort_by(|a, b| a.name.cmp(&b.name));
         policies.into_iter().map(|policy| render(name, policy)).collect::<Vec<_>>()
     });
-    listing::answer(found.collect(), &call.query)
+    listing::answer(found.collect(), &call.query).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
-    of_vhost_and(&call, PolicyKind::Regular)
+    of_vhost_and(&call, PolicyKind::Regular).await
 }
 
 pub(crate) async fn operator_of_vhost(call: Call) -> Result<Answer, Failure> {
-    of_vhost_and(&call, PolicyKind::Operator)
+    of_vhost_and(&call, PolicyKind::Operator).await
 }
 
-fn of_vhost_and(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
+async fn of_vhost_and(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
     let (name, vhost) = call.vhost(0)?;
     let mut policies: Vec<_> = vhost.policies.of(kind).iter().collect();
     policies.sort_by(|a, b| a.name.cmp(&b.name));
-    listing::answer(policies.into_iter().map(|policy| render(&name, policy)).collect(), &call.query)
+    listing::answer(policies.into_iter().map(|policy| render(&name, policy)).collect(), &call.query).await
 }
 
 /// A policy as listings and definitions show it.

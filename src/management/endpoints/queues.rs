@@ -14,15 +14,17 @@ use crate::model::names::{QueueName, VhostName};
 use crate::model::request::{Ask, DeclareQueue, SettleOutcome};
 use crate::model::statistics::{QueueNumber, QueueStatistics};
 
-use super::super::answer::{Answer, Failure, JsonList};
+use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, boolean};
 use super::super::fields::{arguments_of, properties_to_json, table_to_json};
 use super::super::history::Subject;
+use super::super::lazy_json::{JsonList, LazyJson};
 use super::super::leaderless::Leaderless;
 use super::super::listing::{self, Listing};
 use super::super::node::ClusterNode;
 use super::super::operation::Got;
 use super::super::rates::{QUEUE, Rates, SampleKind, queue_row};
+use super::super::turns::{Extent, InTurn};
 use super::super::walk::{Cursor, Walk};
 use super::exchanges::{begin, check_name};
 use super::{channels, quorum, streams};
@@ -38,47 +40,59 @@ enum Detail {
 
 /// Messages that one request may take, however many it asks for, so that its answer fits into memory.
 const GET_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes of them behind which it ends while its user is being sent other large answers.
+const GET_BYTES_FEW: usize = 1024 * 1024;
 /// A queue that did nothing for so long is idle.
 const IDLE_MS: u64 = 10_000;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let vhosts = call.own_vhosts();
-    answer(&call, &vhosts, Detail::Listed)
+    answer(&call, &vhosts, Detail::Listed).await
 }
 
 pub(crate) async fn list_detailed(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let vhosts = call.own_vhosts();
-    answer(&call, &vhosts, Detail::Full)
+    answer(&call, &vhosts, Detail::Full).await
 }
 
 pub(crate) async fn of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, vhost) = call.vhost(0)?;
-    answer(&call, &[(&name, vhost)], Detail::Listed)
+    answer(&call, &[(&name, vhost)], Detail::Listed).await
 }
 
-fn answer(call: &Call, vhosts: &[(&VhostName, &Arc<VhostTopology>)], detail: Detail) -> Result<Answer, Failure> {
+async fn answer(
+    call: &InTurn,
+    vhosts: &[(&VhostName, &Arc<VhostTopology>)],
+    detail: Detail,
+) -> Result<Answer, Failure> {
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
-    let mut items: Vec<&Queue> = Vec::new();
+    let mut items: Vec<Arc<Queue>> = Vec::new();
     for (_, vhost) in vhosts {
         let first = items.len();
-        items.extend(vhost.queues.values().map(Arc::as_ref));
+        items.extend(vhost.queues.values().cloned());
         items[first..].sort_by(|a, b| a.name.cmp(&b.name));
     }
     let listing = Listing { items, name: |queue| queue.name.as_str() };
     let plain = Rates::plain(&call.management.history);
     let nodes = call.management.node.cluster();
     let has_stats = !call.query.is_true("disable_stats");
-    listing.answer_by(
-        &call.query,
-        |queue, path| field(&plain, queue, path).filter(|_| has_stats),
-        |queue| Value::Object(render(call, (&plain, &nodes), queue, detail)),
-        |queue| Value::Object(render(call, (&rates, &nodes), queue, detail)),
-    )
+    let later = (call.clone(), nodes.clone());
+    listing
+        .answer_by(
+            &call.query,
+            &|queue, path| field(&plain, queue, path).filter(|_| has_stats),
+            &|queue| Value::Object(render(call, (&plain, &nodes), queue, detail)),
+            move |queue| Value::Object(render(&later.0, (&rates, &later.1), queue, detail)),
+        )
+        .await
 }
 
 /// What lists are mostly sorted and filtered by, as [`render`] tells it: of ten thousand queues, only those of a page are
 /// rendered.
-fn field(rates: &Rates<'_>, queue: &Queue, path: &str) -> Option<Value> {
+fn field(rates: &Rates, queue: &Queue, path: &str) -> Option<Value> {
     use QueueNumber as Number;
     let get = |number| queue.statistics.numbers.get(number);
     Some(match path {
@@ -110,12 +124,7 @@ fn message_bytes(queue: &Queue) -> u64 {
     get(QueueNumber::ReadyBytes) + get(QueueNumber::UnackedBytes) + get(QueueNumber::ParkedBytes)
 }
 
-fn render(
-    call: &Call,
-    (rates, nodes): (&Rates<'_>, &[ClusterNode]),
-    queue: &Queue,
-    detail: Detail,
-) -> Map<String, Value> {
+fn render(call: &Call, (rates, nodes): (&Rates, &[ClusterNode]), queue: &Queue, detail: Detail) -> Map<String, Value> {
     let mut map = Map::new();
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     let mut arguments = table_to_json(&queue.arguments);
@@ -204,7 +213,7 @@ fn put_policies(map: &mut Map<String, Value>, queue: &Queue, none: Option<Value>
     map.insert("effective_policy_definition".into(), Value::Object(definition));
 }
 
-fn put_stats(map: &mut Map<String, Value>, rates: &Rates<'_>, queue: &Queue) {
+fn put_stats(map: &mut Map<String, Value>, rates: &Rates, queue: &Queue) {
     use QueueNumber as Number;
     let numbers = &queue.statistics.numbers;
     let get = |number| numbers.get(number);
@@ -270,15 +279,14 @@ fn put_details(map: &mut Map<String, Value>, queue: &Queue, now_ms: u64) {
 }
 
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
-    let (name, vhost) = call.vhost(0)?;
-    let queue = vhost.queues.get(call.name(1)).cloned().ok_or_else(Failure::not_found)?;
+    let call = call.in_turn(Extent::Part).await?;
+    let queue = call.vhost(0)?.1.queues.get(call.name(1)).cloned().ok_or_else(Failure::not_found)?;
     let mut map = {
         let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
         render(&call, (&rates, &call.management.node.cluster()), &queue, Detail::Full)
     };
     if !call.query.is_true("disable_stats") {
         let consumers = call.management.broker.consumers_of(&[queue.id]).await;
-        let owners = channels::owners(&call);
         let exclusive = consumers.iter().find(|(_, view)| view.exclusive).map(|(_, view)| view.tag.clone());
         let active = consumers.iter().find(|(_, view)| view.active).map(|(_, view)| view.tag.clone());
         if let Some(tag) = exclusive.filter(|_| queue.options.quorum.is_none()) {
@@ -287,13 +295,11 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
         if let Some(tag) = active.filter(|_| queue.options.single_active_consumer) {
             map.insert("single_active_consumer_tag".into(), tag.as_str().into());
         }
-        let queues = BTreeMap::from([(queue.id, channels::Served::of(&name, &queue))]);
-        let details: Vec<Value> =
-            consumers.iter().filter_map(|consumer| channels::consumer(&call, &owners, &queues, consumer)).collect();
-        map.insert("consumer_details".into(), details.into());
         // Which channels took how much, and from which exchanges it came, is not counted.
         map.insert("deliveries".into(), json!([]));
         map.insert("incoming".into(), json!([]));
+        let consumers = channels::Consumer::all(&call, &BTreeMap::from([(queue.id, queue)]), consumers);
+        return channels::with_consumers(&call, map, consumers);
     }
     Ok(listing::one(Value::Object(map), &call.query))
 }
@@ -417,6 +423,7 @@ pub(crate) async fn take(call: Call) -> Result<Answer, Failure> {
         crate::model::exception::ReplyCode::NotImplemented => Failure::bad_request(format!("540 {}", exception.text)),
         _ => Failure::bad_request(super::exchanges::with_code(&exception)),
     };
+    let mut turns = (call.turn(Extent::Messages).await?, None);
     let mut operation = begin(&call, &vhost)?;
     let (mut taken, mut shown, mut bytes) = (Vec::new(), JsonList::default(), 0);
     while shown.count() < wanted.count && bytes.max(shown.bytes() / 2) < GET_BYTES_MAX {
@@ -424,11 +431,16 @@ pub(crate) async fn take(call: Call) -> Result<Answer, Failure> {
         bytes += got.message.cost();
         shown.push(&render_message(&got, &wanted));
         taken.push(got);
+        if bytes > GET_BYTES_FEW && turns.1.is_none() {
+            // It does not wait with messages that it has taken.
+            let Some(turn) = call.free_turn(Extent::Payloads) else { break };
+            turns.1 = Some(turn);
+        }
     }
     if !taken.is_empty() {
         operation.settle(taken, wanted.outcome).await.map_err(refused)?;
     }
-    Ok(shown.answer("", ""))
+    Ok(Answer::lazy(LazyJson::from(shown).keeping(turns)))
 }
 
 fn render_message(got: &Got, wanted: &Wanted) -> Value {
@@ -467,7 +479,8 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
     let queue = vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?;
     let place = call.name(2).parse::<u64>().ok().filter(|place| (1..=PEEK_MAX).contains(place));
     let place = place.ok_or_else(|| Failure::bad_request(format!("the position has to be from 1 to {PEEK_MAX}")))?;
-    let _turn = call.management.looks.turn().await;
+    let turn = call.turn(Extent::Payloads).await?;
+    let _look = call.management.looks.turn().await;
     let mut walk = Walk { queue: queue.id, cursor: Cursor::first_ready(), skip: place - 1 };
     while queue.queue_type() != QueueType::Stream
         && let Some(part) = walk.go_on(&call.management).await?
@@ -476,14 +489,15 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
         let body = body_of(&message);
         let length = body.len();
         let (payload, encoding) = encode(body, Encoding::Auto);
-        return Ok(Answer::json(json!({
+        let shown = json!({
             "payload_bytes": length,
             "exchange": String::from_utf8_lossy(message.exchange()),
             "routing_key": String::from_utf8_lossy(message.routing_key()),
             "properties": properties_to_json(&message),
             "payload": payload,
             "payload_encoding": encoding,
-        })));
+        });
+        return Ok(Answer::lazy(LazyJson::of(&shown).keeping(turn)));
     }
     Err(Failure::missing("no_message_at_pos"))
 }

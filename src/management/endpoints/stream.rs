@@ -22,6 +22,8 @@ use super::super::identity::{Identity, not_administrator};
 use super::super::streams::Place;
 
 const TOPICS_MAX: usize = 8;
+/// Bytes of the lists of all topics together.
+const LISTS_MAX: usize = 8 << 20;
 /// The topic of what happens in the broker.
 const EVENTS: &str = "events";
 /// After this time something is sent even if nothing has changed, in milliseconds.
@@ -140,16 +142,17 @@ impl Subscription {
 
     /// What has changed since the last batch; none when nothing has and the reader knows that all is well.
     async fn batch(&mut self, now_ms: u64) -> Option<String> {
-        let (mut changed, mut failed) = (Vec::new(), Map::new());
+        let (mut changed, mut failed, mut room) = (Vec::new(), Map::new(), LISTS_MAX);
         for at in 0..self.topics.len() {
             let address = self.topics[at].address.clone();
-            let answer = ask(&self.management, &self.identity, self.peer, &address).await;
-            let text = match &answer {
-                Ok(text) => text.clone(),
-                Err((status, reason)) => json!({"status": status, "reason": reason}).to_string(),
+            let answer = ask(&self.management, &self.identity, self.peer, &address, room).await;
+            room = room.saturating_sub(answer.as_ref().map_or(0, String::len));
+            let digest = match &answer {
+                Ok(text) => crc32c::crc32c(text.as_bytes()),
+                Err((status, reason)) => crc32c::crc32c_append((*status).into(), reason.as_bytes()),
             };
             // 0 stands for nothing.
-            let digest = crc32c::crc32c(text.as_bytes()).max(1);
+            let digest = digest.max(1);
             if std::mem::replace(&mut self.topics[at].digest, digest) == digest {
                 continue;
             }

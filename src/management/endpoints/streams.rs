@@ -19,7 +19,7 @@ use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, map_of};
 use super::super::fields::{json_to_arguments, table_to_json};
 use super::super::identity::check_owner;
-use super::super::listing;
+use super::super::turns::{Extent, InTurn};
 use super::connections;
 use super::exchanges::{begin, check_name};
 use super::quorum::other_members;
@@ -172,8 +172,8 @@ fn vhost_of(facts: &ConnectionFacts) -> &str {
     facts.vhost.as_ref().map_or("", VhostName::as_str)
 }
 
-fn answer_publishers(call: &Call, publishers: &[Client<StreamPublisher>]) -> Result<Answer, Failure> {
-    let shown = publishers.iter().map(|Client { facts, number, client }| {
+async fn answer_publishers(call: &InTurn, publishers: Vec<Client<StreamPublisher>>) -> Result<Answer, Failure> {
+    let shown = call.list(publishers, |Client { facts, number, client }, call| {
         json!({
             "connection_details": connection_details(call, facts),
             "publisher_id": number,
@@ -184,10 +184,10 @@ fn answer_publishers(call: &Call, publishers: &[Client<StreamPublisher>]) -> Res
             "queue": {"name": client.stream.as_str(), "vhost": vhost_of(facts)},
         })
     });
-    listing::answer(shown.collect(), &call.query)
+    shown.await
 }
 
-async fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result<Answer, Failure> {
+async fn answer_readers(call: &InTurn, readers: Vec<Client<StreamReader>>) -> Result<Answer, Failure> {
     let stream_of = |Client { facts, client, .. }: &Client<StreamReader>| {
         Some(call.topology.vhost(facts.vhost.as_ref()?)?.queues.get(&client.stream)?.id)
     };
@@ -195,7 +195,8 @@ async fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result
     let views = call.management.broker.consumers_of(&streams).await;
     let lags: BTreeMap<_, _> =
         views.into_iter().filter_map(|(_, view)| Some((view.consumer, view.position?.lag))).collect();
-    let shown = readers.iter().map(|Client { facts, number, client }| {
+    let readers: Vec<_> = readers.into_iter().map(|it| (lags.get(&it.client.consumer).copied(), it)).collect();
+    let shown = call.list(readers, |(lag, Client { facts, number, client }), call| {
         let status = match (client.is_active, client.is_single) {
             (false, _) => "waiting",
             (true, true) => "single_active",
@@ -210,12 +211,12 @@ async fn answer_readers(call: &Call, readers: &[Client<StreamReader>]) -> Result
             "consumed": client.consumed,
             "credits": client.credits,
             "offset": client.offset,
-            "offset_lag": lags.get(&client.consumer).copied().unwrap_or_default(),
+            "offset_lag": lag.unwrap_or_default(),
             "properties": table_to_json(&client.properties),
             "queue": {"name": client.stream.as_str(), "vhost": vhost_of(facts)},
         })
     });
-    listing::answer(shown.collect(), &call.query)
+    shown.await
 }
 
 /// The connection of the stream protocol that a path names, which the caller has to be allowed to see.
@@ -227,39 +228,46 @@ fn of_connection(call: &Call) -> Result<Arc<str>, Failure> {
 }
 
 pub(crate) async fn publishers(call: Call) -> Result<Answer, Failure> {
-    answer_publishers(&call, &publishers_where(&call, |_| true))
+    let call = call.in_turn(Extent::Whole).await?;
+    answer_publishers(&call, publishers_where(&call, |_| true)).await
 }
 
 pub(crate) async fn publishers_of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, _) = call.own_vhost(0)?;
-    answer_publishers(&call, &publishers_where(&call, |facts| facts.vhost.as_ref() == Some(&name)))
+    answer_publishers(&call, publishers_where(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
 }
 
 pub(crate) async fn publishers_of_stream(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let stream = stream(&call)?;
     let name = call.vhost_name(0);
     let mut found = publishers_where(&call, |facts| facts.vhost.as_ref() == Some(&name));
     found.retain(|publisher| publisher.client.stream == stream.name);
-    answer_publishers(&call, &found)
+    answer_publishers(&call, found).await
 }
 
 pub(crate) async fn publishers_of_connection(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let name = of_connection(&call)?;
-    answer_publishers(&call, &publishers_where(&call, |facts| facts.name == name))
+    answer_publishers(&call, publishers_where(&call, |facts| facts.name == name)).await
 }
 
 pub(crate) async fn consumers(call: Call) -> Result<Answer, Failure> {
-    answer_readers(&call, &readers_where(&call, |_| true)).await
+    let call = call.in_turn(Extent::Whole).await?;
+    answer_readers(&call, readers_where(&call, |_| true)).await
 }
 
 pub(crate) async fn consumers_of_vhost(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Whole).await?;
     let (name, _) = call.own_vhost(0)?;
-    answer_readers(&call, &readers_where(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
+    answer_readers(&call, readers_where(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
 }
 
 pub(crate) async fn consumers_of_connection(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let name = of_connection(&call)?;
-    answer_readers(&call, &readers_where(&call, |facts| facts.name == name)).await
+    answer_readers(&call, readers_where(&call, |facts| facts.name == name)).await
 }
 
 /// The partitions that a body asks for, with their keys.

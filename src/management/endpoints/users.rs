@@ -18,12 +18,12 @@ use super::super::passwords::PasswordRules;
 const TAGS_MAX: usize = 32;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    listing::answer(call.topology.users().into_iter().map(|user| render(user)).collect(), &call.query)
+    listing::answer(call.topology.users().into_iter().map(|user| render(user)).collect(), &call.query).await
 }
 
 pub(crate) async fn without_permissions(call: Call) -> Result<Answer, Failure> {
     let users = call.topology.users().into_iter().filter(|user| user.permissions.is_empty());
-    listing::answer(users.map(|user| render(user)).collect(), &call.query)
+    listing::answer(users.map(|user| render(user)).collect(), &call.query).await
 }
 
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
@@ -214,7 +214,7 @@ pub(crate) async fn queues(call: Call) -> Result<Answer, Failure> {
             }
         }
     }
-    listing::answer(found, &call.query)
+    listing::answer(found, &call.query).await
 }
 
 /// Who the caller is.

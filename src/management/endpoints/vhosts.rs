@@ -1,6 +1,7 @@
 //! Vhosts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
@@ -16,21 +17,25 @@ use super::super::listing::{self, Listing};
 use super::super::node::ClusterNode;
 use super::super::rates::{Rates, VHOST};
 use super::super::sampler::{VhostSums, vhost_row};
+use super::super::turns::Extent;
 use super::permissions;
 use super::quorum::other_members;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
+    let call = call.in_turn(Extent::Part).await?;
     let rates = Rates::new(&call.management.history, &call.query, call.management.now())?;
     // They take a look at every queue.
     let is_counted = !call.query.is_true("disable_stats");
     let sums = if is_counted { call.management.vhost_sums() } else { BTreeMap::default() };
     let mut vhosts = call.topology.vhosts();
     vhosts.retain(|(name, _)| call.identity.may_monitor() || call.identity.has_vhost(name));
-    let listing = Listing { items: vhosts, name: |(name, _)| name.as_str() };
-    let others = other_members(&call);
-    listing.answer(&call.query, |(name, vhost)| {
-        render(&call, &rates, name, vhost, &sums.get(*name).copied().unwrap_or_default(), &others)
-    })
+    let items: Vec<_> = vhosts.into_iter().map(|(name, vhost)| (name.clone(), Arc::clone(vhost))).collect();
+    let listing = Listing { items, name: |(name, _)| name.as_str() };
+    let (others, query) = (other_members(&call), call.query.clone());
+    let shown = listing.answer(&query, move |(name, vhost)| {
+        render(&call, &rates, name, vhost, &sums.get(name).copied().unwrap_or_default(), &others)
+    });
+    shown.await
 }
 
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
@@ -43,7 +48,7 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
 
 fn render(
     call: &Call,
-    rates: &Rates<'_>,
+    rates: &Rates,
     name: &VhostName,
     vhost: &VhostTopology,
     sums: &VhostSums,

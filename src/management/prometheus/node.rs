@@ -371,6 +371,11 @@ pub(super) fn turned_away(own: &Own, text: &mut Text) {
 pub(super) fn message_memory(scrape: &Scrape, text: &mut Text) {
     let help = "Bytes of memory that the messages in all queues take, roughly";
     text.single("message_memory_bytes", Gauge, help, scrape.management.broker.held());
+    let broker = &scrape.management.broker;
+    let help = "Bytes of memory that are counted for queues, exchanges and bindings";
+    text.single("definitions_memory_bytes", Gauge, help, broker.topology().memory);
+    let help = "Bytes above which no more of them are made";
+    text.single("definitions_memory_limit_bytes", Gauge, help, broker.limits().definition_bytes);
 }
 
 /// The log and what it takes.

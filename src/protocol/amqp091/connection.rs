@@ -616,7 +616,7 @@ impl Connection {
                         self.mechanism = start_ok.mechanism.as_str().to_owned();
                         let mut facts = self.record.facts.lock();
                         facts.mechanism.clone_from(&self.mechanism);
-                        facts.client_properties = decoded.arguments;
+                        facts.client_properties = decoded.arguments.into();
                         facts.state = ConnectionState::Tuning;
                         drop(facts);
                         self.state = State::LoggingIn;

@@ -1,8 +1,4 @@
-//! The consumers of one connection, found by the serial their deliveries carry; and the memory that those of all connections may take.
-
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+//! The consumers of one connection, found by the serial their deliveries carry.
 
 use super::content;
 use crate::model::exception::Exception;
@@ -10,39 +6,7 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConsumerId};
 use crate::model::names::{ConsumerTag, QueueName};
 use crate::model::table::FieldTable;
-
-/// Bytes of a consumer here, in its queue and on the way between them, without names and arguments.
-const CONSUMER: u64 = 1024;
-/// Bytes for consumers that a connection has whatever others have: nobody is to keep others from emptying their queues.
-const ALLOWANCE: u64 = 32 * 1024;
-
-/// The memory that the consumers of all connections to a node take. It cannot be paged out, and no alarm holds up those who consume.
-#[derive(Clone, Debug, Default)]
-pub struct ConsumerBudget {
-    used: Arc<AtomicU64>,
-    bytes_max: Option<u64>,
-}
-
-impl ConsumerBudget {
-    /// For the same consumers, with this limit.
-    #[must_use]
-    pub fn limited_to(&self, bytes_max: u64) -> Self {
-        Self { used: Arc::clone(&self.used), bytes_max: Some(bytes_max) }
-    }
-}
-
-/// Bytes of the budget, until it is dropped.
-#[derive(Debug)]
-pub(super) struct Charge {
-    used: Arc<AtomicU64>,
-    bytes: u64,
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.used.fetch_sub(self.bytes, Relaxed);
-    }
-}
+use crate::protocol::consumer_budget::{Charge, ConsumerBudget};
 
 #[derive(Debug)]
 pub(super) struct Consumer {
@@ -81,16 +45,12 @@ impl Consumers {
         (tag, queue): (&ConsumerTag, &QueueName),
         arguments: &FieldTable,
     ) -> Result<Charge, Exception> {
-        // In a cluster its node keeps a copy, for the next one that leads.
-        let bytes = CONSUMER + 2 * ((2 * tag.as_str().len() + queue.as_str().len()) as u64 + arguments.memory());
-        let used = budget.used.fetch_add(bytes, Relaxed) + bytes;
-        let charge = Charge { used: Arc::clone(&budget.used), bytes };
-        match budget.bytes_max.filter(|max| used > *max && self.bytes + bytes > ALLOWANCE) {
-            None => Ok(charge),
-            Some(max) => Err(Exception::precondition_failed(format!(
+        let own = (2 * tag.as_str().len() + queue.as_str().len()) as u64 + arguments.memory();
+        budget.charge(own, self.bytes).map_err(|max| {
+            Exception::precondition_failed(format!(
                 "the consumers of this node may take {max} bytes (memory.consumers_limit): cannot consume from queue '{queue}'"
-            ))),
-        }
+            ))
+        })
     }
 
     pub(super) fn add(

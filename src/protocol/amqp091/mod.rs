@@ -21,10 +21,10 @@ mod tests;
 mod unacked;
 
 pub use connection::Connection;
-pub use consumers::ConsumerBudget;
 pub use read_ahead::ReadAhead;
 pub use start::ClientProperties;
 
+use super::ConsumerBudget;
 use crate::model::front_end::Status;
 use crate::model::output::Output;
 

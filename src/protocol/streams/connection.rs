@@ -20,6 +20,7 @@ use crate::model::stream::{
     StreamQuestion,
 };
 use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue};
+use crate::protocol::consumer_budget::Charge;
 use crate::protocol::heartbeats::{HEARTBEAT_LENGTH, Heartbeats};
 use crate::protocol::login;
 
@@ -37,6 +38,8 @@ const PROPERTIES_MAX: usize = 8 * 1024;
 const BUFFER_KEEP: usize = 64 * 1024;
 /// The longest name of a publisher, a group or an offset.
 const NAME_MAX: usize = 255;
+/// Streams that one `Metadata` may ask for, unless a super stream may have more: three bytes of it take a hundred until it is answered.
+const FOUND_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -70,7 +73,7 @@ type Joins = Option<(u8, Joining)>;
 #[derive(Debug)]
 enum Joining {
     Publisher { stream: QueueName, reference: Option<Arc<str>> },
-    Subscription { consumer: ConsumerId, reader: Box<StreamReader> },
+    Subscription { consumer: ConsumerId, reader: Box<StreamReader>, charge: Charge },
 }
 
 #[derive(Debug)]
@@ -85,6 +88,7 @@ struct Publisher {
 struct Subscription {
     id: QueueId,
     consumer: ConsumerId,
+    charge: Charge,
 }
 
 /// The state machine of one connection. See [`crate::model::front_end::FrontEnd`].
@@ -383,16 +387,10 @@ impl Connection {
         match (key, version) {
             (key::PEER_PROPERTIES, 1) => {
                 let properties = fields.map()?;
-                let mut facts = self.record.facts.lock();
-                // It may be said again and again.
-                facts.client_properties = FieldTable::default();
-                for (name, value) in properties {
-                    if name == "connection_name" {
-                        self.client_name = Some(value.to_owned());
-                    }
-                    facts.client_properties.push(name, FieldValue::string(value));
+                if let Some((_, name)) = properties.iter().rfind(|(key, _)| *key == "connection_name") {
+                    self.client_name = Some((*name).to_owned());
                 }
-                drop(facts);
+                self.record.facts.lock().client_properties = table_of(&properties);
                 let settings = Arc::clone(&self.settings);
                 let own: Vec<(&str, &str)> =
                     settings.server_properties.iter().map(|(name, value)| (&**name, &**value)).collect();
@@ -497,6 +495,9 @@ impl Connection {
             key::DELETE_PUBLISHER => self.delete_publisher(command, fields.octet()?, requests),
             key::SUBSCRIBE => return self.subscribe(command, fields, requests),
             key::UNSUBSCRIBE => self.unsubscribe(command, fields.octet()?, requests),
+            key::METADATA if Fields(fields.0).long()? as usize > FOUND_MAX.max(self.settings.partitions_max) => {
+                self.refuse(code::PRECONDITION_FAILED, "metadata of too many streams are asked for at once", now);
+            }
             _ => {
                 let ask = self.named(command, fields)?;
                 self.is_tired = true;
@@ -544,7 +545,7 @@ impl Connection {
     }
 
     fn unsubscribe(&mut self, command: (u16, u32), subscription: u8, requests: &mut Vec<Request>) {
-        let Some(Subscription { id, consumer }) = self.subscriptions.remove(&subscription) else {
+        let Some(Subscription { id, consumer, .. }) = self.subscriptions.remove(&subscription) else {
             return self.respond(command, code::NO_SUBSCRIPTION, |_| {});
         };
         self.record.streams.lock().readers.remove(&subscription);
@@ -775,9 +776,14 @@ impl Connection {
                 partition: None,
                 joined: Timestamp(0),
             }),
-            properties: FieldTable(
-                properties.iter().map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect(),
-            ),
+            properties: table_of(&properties),
+        };
+        let own =
+            request.values.iter().map(|value| size_of_val(value) + value.len()).sum::<usize>() + stream.as_str().len();
+        let charged = self.subscriptions.values().map(|other| other.charge.bytes).sum();
+        let Ok(charge) = self.settings.consumer_budget.charge(own as u64 + request.properties.memory(), charged) else {
+            self.respond(command, code::PRECONDITION_FAILED, |_| {});
+            return Some(());
         };
         let super_stream = find("super-stream").map(ExchangeName::new);
         let reader = Box::new(StreamReader {
@@ -789,9 +795,9 @@ impl Connection {
             is_single,
             is_active: !is_single,
             is_asked: false,
-            properties: request.properties.clone(),
+            properties: Arc::clone(&request.properties),
         });
-        let joining = Joining::Subscription { consumer, reader };
+        let joining = Joining::Subscription { consumer, reader, charge };
         let ask = StreamAsk::Subscribe { stream, super_stream, request: Box::new(request) };
         self.ask(Some((command, Some((subscription, joining)))), ask, requests);
         Some(())
@@ -799,7 +805,7 @@ impl Connection {
 
     fn credit(&mut self, subscription: u8, credit: i16, requests: &mut Vec<Request>) -> Option<()> {
         match self.subscriptions.get(&subscription) {
-            Some(Subscription { id, consumer }) => {
+            Some(Subscription { id, consumer, .. }) => {
                 order(*id, StreamOrder::Credit { consumer: *consumer, credit }, requests);
                 if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
                     shown.credits += i64::from(credit);
@@ -820,7 +826,7 @@ impl Connection {
 
     fn updated(&mut self, update: u32, from: Option<OffsetSpec>, requests: &mut Vec<Request>) -> Option<()> {
         let Some(subscription) = self.updates.remove(&update) else { return Some(()) };
-        if let Some(Subscription { id, consumer }) = self.subscriptions.get(&subscription) {
+        if let Some(Subscription { id, consumer, .. }) = self.subscriptions.get(&subscription) {
             order(*id, StreamOrder::Acknowledged { consumer: *consumer, from }, requests);
         }
         if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
@@ -957,4 +963,8 @@ fn arguments(pairs: &[(&str, &str)]) -> Option<FieldTable> {
         }
     }
     Some(arguments)
+}
+
+fn table_of(properties: &[(&str, &str)]) -> Arc<FieldTable> {
+    Arc::new(FieldTable(properties.iter().map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect()))
 }

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+use super::ConsumerBudget;
 use crate::model::stream::{Address, Nodes};
 pub use connection::Connection;
 
@@ -37,6 +38,8 @@ pub struct StreamSettings {
     pub advertised_tls: Advertised,
     /// Partitions of a super stream.
     pub partitions_max: usize,
+    /// For subscriptions.
+    pub consumer_budget: ConsumerBudget,
     /// The nodes of the cluster, as they are now; none unless this one leads others.
     pub nodes: Option<Arc<ArcSwap<Nodes>>>,
 }

@@ -254,6 +254,26 @@ impl Stream {
         mem::take(&mut self.untracked)
     }
 
+    /// Whether it would keep one name more for an order, now or with the publisher's first message.
+    #[must_use]
+    pub fn would_track_more(&self, order: &StreamOrder) -> bool {
+        if let StreamOrder::StoreOffset { reference, .. } = order {
+            return self.tracking.grows_by(Kind::Offset, reference);
+        }
+        matches!(order, StreamOrder::DeclarePublisher { reference: Some(name), .. } if self.tracking.grows_by(Kind::Sequence, name))
+    }
+
+    /// The names of publishers that are there, and have not published yet.
+    pub fn untracked_publishers(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.publishers.values().flatten().filter(|name| self.tracking.get(Kind::Sequence, name).is_none())
+    }
+
+    /// Bytes of memory of what is kept under names.
+    #[must_use]
+    pub fn tracking_memory(&self) -> u64 {
+        self.tracking.memory()
+    }
+
     /// What is kept under names.
     pub fn tracked(&self) -> impl Iterator<Item = (Kind, &str, u64)> {
         self.tracking.all()

@@ -1,5 +1,7 @@
 //! A consumer of a stream: where it stands, and how much it may still get.
 
+use std::sync::Arc;
+
 use super::filter::Filter;
 use super::referral::Replica;
 use crate::model::consumer::{ConsumerView, ReaderPosition};
@@ -57,7 +59,7 @@ impl Reader {
     pub(super) fn of_amqp(subscription: Subscription, place: Place, unsettled: u64) -> Self {
         let filter = Filter::of(&subscription.arguments);
         let Subscription { consumer, tag, prefetch, arguments, .. } = subscription;
-        let view = view(consumer, tag, arguments);
+        let view = view(consumer, tag, arguments.into());
         let pace = Pace::Messages { prefetch, unsettled };
         Self {
             id: consumer,
@@ -73,7 +75,7 @@ impl Reader {
 
     /// It reads no more, and drops what its client has given it: nobody counts that memory from here on.
     pub(super) fn cancel(&mut self) {
-        (self.is_cancelled, self.filter, self.view.arguments.0) = (true, None, Vec::new());
+        (self.is_cancelled, self.filter, self.view.arguments) = (true, None, Arc::default());
     }
 
     pub(super) fn of_protocol(ReaderState { request, credit, turn }: ReaderState, place: Place) -> Self {
@@ -148,7 +150,7 @@ impl Reader {
     }
 }
 
-fn view(consumer: ConsumerId, tag: ConsumerTag, arguments: crate::model::table::FieldTable) -> ConsumerView {
+fn view(consumer: ConsumerId, tag: ConsumerTag, arguments: Arc<crate::model::table::FieldTable>) -> ConsumerView {
     ConsumerView {
         consumer,
         tag,

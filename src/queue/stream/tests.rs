@@ -449,7 +449,7 @@ mod protocol {
             values: Vec::new(),
             match_unfiltered: false,
             group,
-            properties: FieldTable::default(),
+            properties: FieldTable::default().into(),
         }
     }
 

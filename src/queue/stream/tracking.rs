@@ -9,7 +9,7 @@ pub use crate::model::stream::TrackedKind as Kind;
 /// Publishers that a stream remembers, and as many offsets of consumers; with more, those that were used longest ago are forgotten.
 const NAMES_MAX: usize = 4096;
 /// Bytes that a name takes besides its own.
-const NAME_COST: usize = 160;
+const NAME_COST: usize = 240;
 
 /// One of them, with its number in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,10 +88,7 @@ impl Tracking {
         let key = (kind, Arc::clone(name));
         let mut has_room = true;
         if !self.known.contains_key(&key) {
-            has_room = match kind {
-                Kind::Sequence => self.sequences < NAMES_MAX,
-                Kind::Offset => self.known.len() - self.sequences < NAMES_MAX,
-            };
+            has_room = self.has_room(kind);
             if !has_room {
                 self.forget_oldest(kind);
             }
@@ -108,6 +105,18 @@ impl Tracking {
             }
         }
         has_room
+    }
+
+    fn has_room(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::Sequence => self.sequences < NAMES_MAX,
+            Kind::Offset => self.known.len() - self.sequences < NAMES_MAX,
+        }
+    }
+
+    /// Whether there would be one name more if this one were set.
+    pub(super) fn grows_by(&self, kind: Kind, name: &Arc<str>) -> bool {
+        self.has_room(kind) && self.get(kind, name).is_none()
     }
 
     /// The number of this use; they begin at 1.

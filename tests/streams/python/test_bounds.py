@@ -10,9 +10,10 @@ import time
 
 import pytest
 import wire
-from brokers import eventually, started
+from brokers import Broker, eventually, started
 
 MIB = 1 << 20
+UNSUBSCRIBE, PRECONDITION_FAILED = 0x0C, 0x11
 EMPTY = b"\0\x53\x75\xa0\0"
 # A header that is an array of 16,368 numbers, of which none takes a byte.
 MANY_VALUES = b"\0\x53\x74\xc1\x0e\x02\xa1\x01a\xf0\0\0\0\x05\0\0\x3f\xf0\x44" + EMPTY
@@ -153,3 +154,52 @@ def test_a_stream_has_only_so_many_arguments(broker, name):
         for count, code in ((1025, 17), (1024, 1)):
             arguments = struct.pack(">i", count) + count * wire.texts("max-age", "1h")
             assert wire.code_of(client.ask, wire.CREATE, wire.texts(name) + arguments) == code
+
+
+@pytest.mark.parametrize("properties", [{f"filter.{n}": "v" for n in range(500)}, {str(n): "" for n in range(1000)}], ids=["filters", "others"])
+def test_readers_of_all_connections_have_one_limit(properties):
+    def subscribe(client, number: int, pairs: dict) -> int:
+        return wire.code_of(client.ask, wire.SUBSCRIBE, bytes([number]) + wire.texts("s") + wire.NEXT + bytes(2) + wire.table(pairs))
+
+    with started("memory.consumers_limit=16MiB") as broker, broker.client() as first, broker.client() as second:
+        first.create("s")
+        before = peak(broker)
+        assert {subscribe(first, number, properties) for number in range(256)} == {1, PRECONDITION_FAILED}
+        assert peak(broker) - before < 24 * MIB
+        assert (subscribe(second, 0, properties), subscribe(second, 0, {})) == (PRECONDITION_FAILED, 1)
+        for number in (0, 1):
+            first.ask(UNSUBSCRIBE, bytes([number]))
+        assert subscribe(second, 1, properties) == 1
+
+
+def test_the_names_of_all_streams_have_one_limit_also_after_a_start():
+    def stores(client, stream: str, name: str, offset: int = 1) -> bool:
+        client.store_offset(stream, name, offset)
+        return wire.code_of(client.stored_offset, stream, name) == 1 and client.stored_offset(stream, name) == offset
+
+    with started("memory.consumers_limit=1MiB") as broker:
+        with broker.client() as client:
+            client.create("hoard")
+            client.create("other")
+            for number in range(3000):
+                client.store_offset("hoard", f"{number:0255}", 1)
+            assert stores(client, "hoard", "0" * 255, 2)
+        broker.node.end()
+        broker.node.log.write_text("")
+        broker.node.start(None)
+        with Broker(broker.node).client() as client:
+            assert stores(client, "hoard", "0" * 255, 3) and not stores(client, "hoard", "new")
+            assert wire.code_of(client.declare_publisher, "hoard", "new") == PRECONDITION_FAILED
+            declared = [wire.code_of(client.ask, wire.DECLARE_PUBLISHER, bytes([n]) + wire.texts(str(n), "other")) for n in range(5)]
+            assert declared == [1] * 4 + [PRECONDITION_FAILED]
+            assert [stores(client, "other", f"consumer-number-{number}") for number in range(9)] == [True] * 8 + [False]
+            client.ask(wire.DELETE, wire.texts("hoard"))
+            assert stores(client, "other", "new")
+        assert "raise memory.consumers_limit" in broker.node.log.read_text()
+
+
+@pytest.mark.parametrize(("count", "answer"), [(10_000, wire.METADATA | wire.RESPONSE), (10_001, wire.CLOSE)])
+def test_metadata_are_of_only_so_many_streams(count, answer):
+    with started() as broker, broker.client() as client:
+        client.send(wire.METADATA, struct.pack(">Ii", 7, count) + wire.texts("s") * count)
+        assert client.read()[0] == answer

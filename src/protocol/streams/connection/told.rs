@@ -117,9 +117,9 @@ impl Connection {
                         self.record.streams.lock().publishers.insert(publisher, shown);
                         self.publishers.insert(publisher, Publisher { serial: number, id, stream, reference });
                     }
-                    Some((subscription, Joining::Subscription { consumer, reader })) => {
+                    Some((subscription, Joining::Subscription { consumer, reader, charge })) => {
                         self.record.streams.lock().readers.insert(subscription, *reader);
-                        self.subscriptions.insert(subscription, Subscription { id, consumer });
+                        self.subscriptions.insert(subscription, Subscription { id, consumer, charge });
                     }
                     None => {}
                 }

@@ -1,0 +1,107 @@
+//! How many lists are made at once. Each keeps a note of all that it is to show, and the definitions of its moment, until its client has
+//! taken it.
+
+use std::collections::HashMap;
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::model::names::UserName;
+
+use super::answer::Failure;
+use super::call::Call;
+
+/// How long a request waits for its turn, in milliseconds.
+const PATIENCE_MS: u64 = 15_000;
+
+/// What somebody looks at does not wait for downloads.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Extent {
+    /// A page, or what one queue, exchange, connection or channel has.
+    Part,
+    Whole,
+    /// Either, for a stream of events. A user has no more of those than turns.
+    Followed,
+    /// Messages that are taken from a queue, as long as they are few bytes.
+    Messages,
+    /// Messages that may be megabytes. Their text is in memory until it is sent.
+    Payloads,
+}
+
+impl Extent {
+    /// For each user: whoever reads slowly holds up nobody else.
+    fn at_once(self) -> usize {
+        if self == Self::Payloads { 2 } else { 8 }
+    }
+}
+
+/// See the module's documentation.
+#[derive(Default)]
+pub struct Turns(Mutex<HashMap<(UserName, Extent), Weak<Semaphore>>>);
+
+/// A request whose turn it is, until the last of its answer is made.
+#[derive(Clone)]
+pub(super) struct InTurn(Arc<(Call, OwnedSemaphorePermit)>);
+
+impl Deref for InTurn {
+    type Target = Call;
+
+    fn deref(&self) -> &Call {
+        &self.0.0
+    }
+}
+
+impl Turns {
+    fn line(&self, of: (UserName, Extent)) -> Arc<Semaphore> {
+        let mut lines = self.0.lock();
+        lines.get(&of).and_then(Weak::upgrade).unwrap_or_else(|| {
+            lines.retain(|_, line| line.strong_count() > 0);
+            let line = Arc::new(Semaphore::new(of.1.at_once()));
+            lines.insert(of, Arc::downgrade(&line));
+            line
+        })
+    }
+}
+
+impl Call {
+    /// Waits for its turn, and has the definitions of that moment. `extent` is what it asks for, unless that is a page.
+    ///
+    /// # Errors
+    ///
+    /// 503 if that takes too long; 401 if the caller may not ask that any more.
+    pub(super) async fn in_turn(mut self, extent: Extent) -> Result<InTurn, Failure> {
+        let extent = self.query.get("page").map_or(extent, |_| Extent::Part);
+        let turn = self.turn(if self.is_followed { Extent::Followed } else { extent }).await?;
+        self.topology = self.management.broker.topology();
+        self.identity =
+            self.identity.as_of_now(&self.topology, self.management.now()).ok_or_else(Failure::wrong_credentials)?;
+        self.guard.check(&self.identity, &self.names, &self.topology)?;
+        Ok(InTurn(Arc::new((self, turn))))
+    }
+
+    /// A turn, if there is one without waiting.
+    pub(super) fn free_turn(&self, extent: Extent) -> Option<OwnedSemaphorePermit> {
+        self.management.turns.line((self.identity.acting_user(), extent)).try_acquire_owned().ok()
+    }
+
+    /// Waits for a turn.
+    ///
+    /// # Errors
+    ///
+    /// 503 if that takes too long.
+    pub(super) async fn turn(&self, extent: Extent) -> Result<OwnedSemaphorePermit, Failure> {
+        let user = self.identity.acting_user();
+        let line = self.management.turns.line((user.clone(), extent));
+        tokio::select! {
+            biased;
+            turn = line.acquire_owned() => Ok(turn.expect("it is never closed")),
+            () = self.management.node.pause(PATIENCE_MS) => Err(Failure::unavailable(format!(
+                "{user} is sent {} such answers at a time, and this one has waited {} s for earlier ones to be read",
+                extent.at_once(),
+                PATIENCE_MS / 1000
+            ))),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+"""Lists that are longer than the memory that they may take."""
+
+import base64
+import gzip
+import http.client
+import json
+import select
+
+from warren import Case
+
+COUNT = 150
+# Six times as long in JSON.
+ARGUMENTS = {"text": "\x01" * 20_000}
+
+
+class Asking(Case):
+    def ask(self, path: str, user: str = "guest", coding: str = "identity", body: dict | None = None) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection(self.broker.client.host, self.broker.client.port, timeout=50)
+        self.addCleanup(connection.close)
+        login = "Basic " + base64.b64encode(f"{user}:{user}".encode()).decode()
+        headers = {"authorization": login, "accept-encoding": coding}
+        connection.request("POST" if body else "GET", f"/api/{path}", body and json.dumps(body), headers)
+        return connection
+
+
+class LongLists(Asking):
+    def setUp(self) -> None:
+        super().setUp()
+        self.addCleanup(self.delete, f"vhosts/{self.vhost}")
+        channel = self.connect().channel()
+        for name in map(str, range(COUNT)):
+            channel.queue_declare(name, durable=True, arguments=ARGUMENTS)
+            channel.exchange_declare(name, arguments=ARGUMENTS)
+            channel.queue_bind("0", name, arguments=ARGUMENTS)
+            channel.basic_consume("0", lambda *_: None, arguments=ARGUMENTS)
+
+    def test_they_take_no_memory_while_they_wait_to_be_read(self):
+        before = self.broker.memory()
+        for path in ("queues", "queues?sort=arguments", "exchanges", "bindings", "consumers", "definitions", f"queues/{self.vhost}/0"):
+            connections = [self.ask(path) for _ in range(7)]
+            answers = [connection.getresponse() for connection in connections]
+            self.assertGreater(len(answers[0].read()), COUNT * 120_000, path)
+            self.assertLess(self.broker.memory() - before, 50 << 20, path)
+            for open_one in answers + connections:
+                open_one.close()
+
+    def test_they_are_whole_and_of_one_moment(self):
+        plain, packed = (self.ask(f"definitions/{self.vhost}", coding=it).getresponse() for it in ("identity", "gzip"))
+        self.delete(f"queues/{self.vhost}/0")
+        export = json.loads(plain.read())
+        self.assertEqual(json.loads(gzip.decompress(packed.read())), export)
+        for kind in ("queues", "exchanges", "bindings"):
+            self.assertEqual([it["arguments"]["text"] for it in export[kind]], [ARGUMENTS["text"]] * COUNT)
+        self.assertTrue(self.ask("queues?columns=name").getresponse().getheader("content-length"))
+
+    def test_they_take_turns_and_hold_up_neither_pages_nor_other_users(self):
+        user = self.user("slow")
+        self.put(f"users/{user}", {"password": user, "tags": "management"})
+        unread = [self.ask("queues", user).getresponse() for _ in range(8)]
+        waiting = self.ask("queues", user)
+        self.assertEqual(self.ask("queues?page=1&page_size=1", user).getresponse().status, 200)
+        self.assertEqual(len(self.get(f"queues/{self.vhost}?columns=name")), COUNT)
+        events = self.ask("events/stream?topic=queues%3Fcolumns%3Dname", user).getresponse()
+        self.assertIn(b'{"name":"0"}', next(line for line in events if line.startswith(b"data:")))
+        self.assertFalse(select.select([waiting.sock], [], [], 2)[0])
+        unread[0].read()
+        unread.append(waiting.getresponse())
+        late = self.ask("queues", user)
+        self.assertFalse(select.select([late.sock], [], [], 0.5)[0])
+        self.delete(f"users/{user}")
+        self.assertEqual((len(json.load(unread[-1])), late.getresponse().status), (COUNT, 401))
+
+    def test_they_cannot_be_followed(self):
+        events = self.ask("events/stream?topic=queues&topic=vhosts").getresponse()
+        batch = json.loads(next(line for line in events if line.startswith(b"data:"))[5:])
+        self.assertEqual((list(batch["topics"]), batch["failed"]["queues"]["status"]), (["vhosts"], 413))
+
+
+class Messages(Asking):
+    def test_few_long_answers_wait_to_be_read(self):
+        channel = self.connect().channel()
+        channel.confirm_delivery()
+        for name in ("large", "small"):
+            channel.queue_declare(name, durable=True)
+        for _ in range(45):
+            channel.basic_publish("", "large", b"x" * 1_000_000)
+        getting = {"count": 15, "ackmode": "ack_requeue_false", "encoding": "auto"}
+        for verb, body in (("peek", {"count": 15, "payload_bytes": 1_000_000}), ("get", getting)):
+            path = f"queues/{self.vhost}/large/{verb}"
+            unread = [self.ask(path, body=body).getresponse() for _ in range(2)]
+            waiting = self.ask(path, body=body)
+            self.assertEqual(bool(select.select([waiting.sock], [], [], 2 if verb == "peek" else 30)[0]), verb == "get")
+            channel.basic_publish("", "small", b"goes on")
+            self.assertEqual(self.take("small"), ["goes on"])
+            answers = [*map(json.load, unread), json.load(waiting.getresponse())]
+            sizes = [[len(it["payload"]) for it in (answer["messages"] if verb == "peek" else answer)] for answer in answers]
+            self.assertEqual(sizes, [[1_000_000] * count for count in (15, 15, 15 if verb == "peek" else 2)])
+        self.wait_until("the rest is there", lambda: self.depth("large") == 13)
