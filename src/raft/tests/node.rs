@@ -224,6 +224,11 @@ impl Process {
         self.groups.propose(group, records.term(), &[&records]).expect("it was prepared in this turn");
     }
 
+    /// Whether clients may send more: what is not committed stays in the WAL, and only their credit bounds that.
+    pub(super) fn has_credit(&self, group: LogId) -> bool {
+        self.groups.groups.get(&group).is_none_or(|group| group.last - group.commit < 160)
+    }
+
     /// Writes what waits, with one write and one sync.
     pub(super) fn write(&mut self, oracle: &mut Oracle) -> Result<Vec<Frame>, Failed> {
         let batches: Vec<&Batch> = self.journal.iter().map(|(batch, _)| batch).collect();

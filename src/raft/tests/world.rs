@@ -151,7 +151,11 @@ impl World {
                 self.serials = serial;
                 let mut random = self.random.clone();
                 for at in 0..self.machines.len() {
-                    self.turn(at, |process| process.client(log, serial, &mut random));
+                    self.turn(at, |process| {
+                        if process.has_credit(log) {
+                            process.client(log, serial, &mut random);
+                        }
+                    });
                 }
                 self.random.next_bits();
             }
