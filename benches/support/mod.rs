@@ -4,7 +4,8 @@
 
 use std::time::{Duration, Instant};
 
-use warren::protocol::amqp091::{AmqpSettings, ConsumerBudget, ReadAhead};
+use warren::protocol::ConsumerBudget;
+use warren::protocol::amqp091::{AmqpSettings, ReadAhead};
 
 const METHOD: u8 = 1;
 const HEADER: u8 = 2;

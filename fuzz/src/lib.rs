@@ -10,7 +10,8 @@ use warren::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, Que
 use warren::model::message::{Body, Envelope, Message, Properties};
 use warren::model::names::QueueName;
 use warren::model::request::{Answer, Ask, ConsumeRequest, Delivery, Event, PublishRequest, Request};
-use warren::protocol::amqp091::{AmqpSettings, Connection, ConsumerBudget, ReadAhead};
+use warren::protocol::ConsumerBudget;
+use warren::protocol::amqp091::{AmqpSettings, Connection, ReadAhead};
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 /// What the handshake agrees on; small, so that inputs reach the limit.

@@ -18,6 +18,7 @@ use super::answer::Failure;
 use super::body::check_values;
 use super::identity::{Guard, Identity};
 use super::node::Target;
+use super::turns::HeldTurns;
 
 /// See the module's documentation.
 pub(crate) struct Call {
@@ -38,6 +39,7 @@ pub(crate) struct Call {
     pub guard: Guard,
     /// It is made for a stream of events, and by no client.
     pub is_followed: bool,
+    pub turns: HeldTurns,
 }
 
 /// The parameters behind the question mark. Of those that are there twice, the first counts, unless all are asked for.

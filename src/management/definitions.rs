@@ -59,6 +59,7 @@ pub async fn import_text(management: &Arc<Management>, text: &[u8]) -> Result<Re
         topology: management.broker.topology(),
         guard: Guard::Administrator,
         is_followed: false,
+        turns: super::turns::HeldTurns::default(),
     };
     let plan =
         Plan::make(&Ground::of(&call), &document::parse(text)?, None).map_err(|failure| failure.explanation())?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap};
-use axum::http::{Method, Response, StatusCode};
+use axum::http::{Method, Response, StatusCode, Version};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
@@ -21,8 +21,9 @@ use super::call::{Call, Query};
 use super::cors::{Asked, content_type};
 use super::identity::{Guard, Identity, RequestOrigin};
 use super::node::Target;
-use super::pieces::Coding;
+use super::pieces::{Coding, Pieces};
 use super::routes::{PORTAL_LOGIN, Route, allow, find};
+use super::turns::HeldTurns;
 
 /// Whose answer is a stream of others.
 const STREAM: &str = "/api/events/stream";
@@ -38,6 +39,8 @@ const IMPORT_PATIENCE_MS: u64 = 600_000;
 const COMPRESSED_MIN: usize = 1024;
 /// Bytes of a list that is sent at once, with its length before it.
 const WHOLE_MAX: usize = 128 * 1024;
+/// The same for HTTP/1.0, which proxies speak: without chunks only a length tells an answer from one that was broken off.
+const UNCHUNKED_MAX: usize = 16 << 20;
 
 impl Route {
     /// Milliseconds that a request may take.
@@ -96,7 +99,7 @@ pub async fn serve(
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
     let coding = coding_of(request.headers());
-    let method = request.method().clone();
+    let (method, version, turns) = (request.method().clone(), request.version(), HeldTurns::default());
     let asked = Asked::of(request.headers(), request.method() == Method::OPTIONS);
     let found = find(&path).filter(|(route, _)| scope.has(route));
     let Some((route, names)) = found else {
@@ -107,7 +110,7 @@ pub async fn serve(
             "too many HTTP connections: limits.http_connections, limits.http_connections_per_source",
         ))
     } else {
-        dispatch((&management, target), route, names, request, origin).await
+        dispatch((&management, target), route, names, request, origin, turns.clone()).await
     };
     let mut answer = match &management.leaderless {
         None if is_about_a_node(route) || !route.path.starts_with("/api/") => {
@@ -129,7 +132,13 @@ pub async fn serve(
         answer.content = Content::None;
         answer = match json.whole(WHOLE_MAX).await {
             Ok(text) => Answer { content: Content::JsonText(text), ..answer },
-            Err(json) => answer.in_pieces("application/json", json, coding),
+            Err(json) => {
+                let mut pieces = Pieces::new(json, coding, turns);
+                if version < Version::HTTP_11 {
+                    pieces.gather(UNCHUNKED_MAX).await;
+                }
+                pieces.body_of(answer, "application/json")
+            }
         };
     }
     if coding == Coding::Gzip {
@@ -147,6 +156,7 @@ async fn dispatch(
     names: Vec<String>,
     request: Request,
     origin: RequestOrigin,
+    turns: HeldTurns,
 ) -> Result<Answer, Failure> {
     let method = request.method().clone();
     if method == Method::OPTIONS {
@@ -209,6 +219,7 @@ async fn dispatch(
         topology,
         guard: endpoint.guard,
         is_followed: false,
+        turns,
     };
     let user = call.identity.acting_user();
     let patience = management.node.pause(route.patience_ms());
@@ -270,6 +281,7 @@ pub(super) async fn ask(
         topology,
         guard: endpoint.guard,
         is_followed: true,
+        turns: HeldTurns::default(),
     };
     let answer = tokio::select! {
         answer = (endpoint.handler)(call) => answer.map_err(refused)?,

@@ -57,13 +57,6 @@ impl LazyJson {
         Self(Box::new(once(Part::Sign(open)).chain(parts).chain(once(Part::Sign(close)))))
     }
 
-    /// The same, and something that is dropped with it.
-    pub(crate) fn keeping(self, kept: impl Send + 'static) -> Self {
-        Self(Box::new(self.0.inspect(move |_| {
-            let _kept = &kept;
-        })))
-    }
-
     /// Its text.
     ///
     /// # Errors

@@ -37,6 +37,7 @@ use super::answer::{Answer, Content, Failure};
 use super::call::{Call, Query};
 use super::dispatch::coding_of;
 use super::node::{ClusterNode, NodeFacts};
+use super::pieces::Pieces;
 
 use plan::Writer;
 use scrape::{Endpoint, Scrape};
@@ -103,7 +104,8 @@ pub(super) fn answer(call: &Call) -> Result<Answer, Failure> {
         }
         piece
     });
-    Ok(Answer::status(StatusCode::OK).in_pieces(CONTENT_TYPE, pieces, coding_of(&call.headers)))
+    Ok(Pieces::new(pieces, coding_of(&call.headers), call.turns.clone())
+        .body_of(Answer::status(StatusCode::OK), CONTENT_TYPE))
 }
 
 /// Whether the caller takes the text format; it is the only one.

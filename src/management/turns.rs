@@ -41,15 +41,19 @@ impl Extent {
 #[derive(Default)]
 pub struct Turns(Mutex<HashMap<(UserName, Extent), Weak<Semaphore>>>);
 
-/// A request whose turn it is, until the last of its answer is made.
+/// The turns that a request has, until the last of its answer is sent.
+#[derive(Clone, Default)]
+pub(crate) struct HeldTurns(Arc<Mutex<Vec<OwnedSemaphorePermit>>>);
+
+/// A request whose turn it is, shared with what makes the rest of its answer.
 #[derive(Clone)]
-pub(super) struct InTurn(Arc<(Call, OwnedSemaphorePermit)>);
+pub(super) struct InTurn(Arc<Call>);
 
 impl Deref for InTurn {
     type Target = Call;
 
     fn deref(&self) -> &Call {
-        &self.0.0
+        &self.0
     }
 }
 
@@ -73,17 +77,18 @@ impl Call {
     /// 503 if that takes too long; 401 if the caller may not ask that any more.
     pub(super) async fn in_turn(mut self, extent: Extent) -> Result<InTurn, Failure> {
         let extent = self.query.get("page").map_or(extent, |_| Extent::Part);
-        let turn = self.turn(if self.is_followed { Extent::Followed } else { extent }).await?;
+        self.take_turn(if self.is_followed { Extent::Followed } else { extent }).await?;
         self.topology = self.management.broker.topology();
         self.identity =
             self.identity.as_of_now(&self.topology, self.management.now()).ok_or_else(Failure::wrong_credentials)?;
         self.guard.check(&self.identity, &self.names, &self.topology)?;
-        Ok(InTurn(Arc::new((self, turn))))
+        Ok(InTurn(Arc::new(self)))
     }
 
-    /// A turn, if there is one without waiting.
-    pub(super) fn free_turn(&self, extent: Extent) -> Option<OwnedSemaphorePermit> {
-        self.management.turns.line((self.identity.acting_user(), extent)).try_acquire_owned().ok()
+    /// Whether it has got a turn without waiting.
+    pub(super) fn take_free_turn(&self, extent: Extent) -> bool {
+        let turn = self.management.turns.line((self.identity.acting_user(), extent)).try_acquire_owned();
+        turn.map(|turn| self.turns.0.lock().push(turn)).is_ok()
     }
 
     /// Waits for a turn.
@@ -91,12 +96,15 @@ impl Call {
     /// # Errors
     ///
     /// 503 if that takes too long.
-    pub(super) async fn turn(&self, extent: Extent) -> Result<OwnedSemaphorePermit, Failure> {
+    pub(super) async fn take_turn(&self, extent: Extent) -> Result<(), Failure> {
         let user = self.identity.acting_user();
         let line = self.management.turns.line((user.clone(), extent));
         tokio::select! {
             biased;
-            turn = line.acquire_owned() => Ok(turn.expect("it is never closed")),
+            turn = line.acquire_owned() => {
+                self.turns.0.lock().push(turn.expect("it is never closed"));
+                Ok(())
+            }
             () = self.management.node.pause(PATIENCE_MS) => Err(Failure::unavailable(format!(
                 "{user} is sent {} such answers at a time, and this one has waited {} s for earlier ones to be read",
                 extent.at_once(),

@@ -92,14 +92,14 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
     let wanted = Wanted::read(&call.object()?, call.management.now())?;
     let ask = Ask::CheckAccess { reads: queue.name.clone(), writes: None };
     begin(&call, &name)?.ask(ask).await.map_err(|exception| Failure::not_authorised(exception.reply_text()))?;
-    let turn = call.turn(Extent::Payloads).await?;
+    call.take_turn(Extent::Payloads).await?;
     let _look = call.management.looks.turn().await;
     let page = if queue.queue_type() == QueueType::Stream {
         peek_stream(&call, &queue, &wanted).await?
     } else {
         peek_queue(&call, &queue, &wanted).await?
     };
-    Ok(Answer::lazy(page.keeping(turn)))
+    Ok(Answer::lazy(page))
 }
 
 async fn peek_queue(call: &Call, queue: &Queue, wanted: &Wanted) -> Result<LazyJson, Failure> {

@@ -423,24 +423,24 @@ pub(crate) async fn take(call: Call) -> Result<Answer, Failure> {
         crate::model::exception::ReplyCode::NotImplemented => Failure::bad_request(format!("540 {}", exception.text)),
         _ => Failure::bad_request(super::exchanges::with_code(&exception)),
     };
-    let mut turns = (call.turn(Extent::Messages).await?, None);
+    call.take_turn(Extent::Messages).await?;
     let mut operation = begin(&call, &vhost)?;
     let (mut taken, mut shown, mut bytes) = (Vec::new(), JsonList::default(), 0);
     while shown.count() < wanted.count && bytes.max(shown.bytes() / 2) < GET_BYTES_MAX {
         let Some(got) = operation.get(&queue).await.map_err(refused)? else { break };
+        let were_few = bytes <= GET_BYTES_FEW;
         bytes += got.message.cost();
         shown.push(&render_message(&got, &wanted));
         taken.push(got);
-        if bytes > GET_BYTES_FEW && turns.1.is_none() {
-            // It does not wait with messages that it has taken.
-            let Some(turn) = call.free_turn(Extent::Payloads) else { break };
-            turns.1 = Some(turn);
+        // It does not wait with messages that it has taken.
+        if were_few && bytes > GET_BYTES_FEW && !call.take_free_turn(Extent::Payloads) {
+            break;
         }
     }
     if !taken.is_empty() {
         operation.settle(taken, wanted.outcome).await.map_err(refused)?;
     }
-    Ok(Answer::lazy(LazyJson::from(shown).keeping(turns)))
+    Ok(Answer::lazy(shown.into()))
 }
 
 fn render_message(got: &Got, wanted: &Wanted) -> Value {
@@ -479,7 +479,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
     let queue = vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?;
     let place = call.name(2).parse::<u64>().ok().filter(|place| (1..=PEEK_MAX).contains(place));
     let place = place.ok_or_else(|| Failure::bad_request(format!("the position has to be from 1 to {PEEK_MAX}")))?;
-    let turn = call.turn(Extent::Payloads).await?;
+    call.take_turn(Extent::Payloads).await?;
     let _look = call.management.looks.turn().await;
     let mut walk = Walk { queue: queue.id, cursor: Cursor::first_ready(), skip: place - 1 };
     while queue.queue_type() != QueueType::Stream
@@ -497,7 +497,7 @@ pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
             "payload": payload,
             "payload_encoding": encoding,
         });
-        return Ok(Answer::lazy(LazyJson::of(&shown).keeping(turn)));
+        return Ok(Answer::lazy(LazyJson::of(&shown)));
     }
     Err(Failure::missing("no_message_at_pos"))
 }

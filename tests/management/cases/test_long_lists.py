@@ -5,6 +5,7 @@ import gzip
 import http.client
 import json
 import select
+import socket
 
 from warren import Case
 
@@ -69,6 +70,15 @@ class LongLists(Asking):
         self.assertFalse(select.select([late.sock], [], [], 0.5)[0])
         self.delete(f"users/{user}")
         self.assertEqual((len(json.load(unread[-1])), late.getresponse().status), (COUNT, 401))
+
+    def test_without_chunks_they_have_a_length_unless_they_are_too_long(self):
+        for size, coding, has_length in ((50, b"identity", True), (COUNT, b"gzip", True), (COUNT, b"identity", False)):
+            with socket.create_connection((self.broker.client.host, self.broker.client.port), 50) as connection:
+                head = b"GET /api/queues?page=1&page_size=%d HTTP/1.0\r\naccept-encoding: %s\r\nauthorization: Basic %s\r\n\r\n"
+                connection.sendall(head % (size, coding, base64.b64encode(b"guest:guest")))
+                (answer := http.client.HTTPResponse(connection)).begin()
+                text = gzip.decompress(answer.read()) if coding == b"gzip" else answer.read()
+                self.assertEqual((len(json.loads(text)["items"]), bool(answer.getheader("content-length"))), (size, has_length))
 
     def test_they_cannot_be_followed(self):
         events = self.ask("events/stream?topic=queues&topic=vhosts").getresponse()
