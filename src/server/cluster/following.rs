@@ -74,7 +74,7 @@ impl Cluster {
             let rest = if self.is_damaged() || claiming.wait.is_some() { BEAT } else { REST };
             tokio::select! {
                 () = self.journal.wait(rest.min(interval.unwrap_or(REST))) => {}
-                () = self.claimed.notified(), if claiming.wait.is_some() => {}
+                () = self.hearing.claimed.notified(), if claiming.wait.is_some() => {}
             }
             // That is no wait while frames keep coming, and whoever runs this looks at signals as well.
             tokio::task::yield_now().await;

@@ -582,7 +582,7 @@ fn hear_beat(cluster: &Cluster, node: u16, body: &[u8]) -> bool {
     cluster.detector.lock().heard(node, (number(0), number(8), body[16]), follows, now);
     cluster.renew_lease();
     if cluster.detector.lock().note_fresh(node, body.get(19) == Some(&1)) {
-        cluster.claimed.notify_one();
+        cluster.hearing.claimed.notify_one();
     }
     leader != 0
 }

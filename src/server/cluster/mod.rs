@@ -23,6 +23,7 @@ mod following;
 mod forcing;
 mod frames;
 mod guests;
+mod hearing;
 mod hello;
 mod house;
 mod insistence;
@@ -58,23 +59,20 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use crate::broker::{Journal, Letter};
 use crate::config::{Config, Listening};
 use crate::disk::Disk;
 use crate::log::{self, Copies, Log, LogError};
 use crate::management::{ClusterNode, Listener, NodeReport, Part};
-use crate::model::claim::{Claims, Digest};
-use crate::model::ids::{ConnectionId, ConnectionNumbers};
+use crate::model::ids::ConnectionNumbers;
 use crate::model::tls::ServerCertificate;
 use crate::raft::{ALL, Errand, Members, Node, Past, Question, Replica, Role, Standing, View};
 
 use super::admission::Admission;
 use super::clock::Clock;
-use super::stream::Stream;
 use super::{Ended, ServerError, failed_log, settings};
 use clients::Clients;
 use data::open_log;
@@ -108,18 +106,10 @@ const MINORITY_BEATS: u64 = 30;
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a node that stops waits until another one leads.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// Bytes of what the clients of a node have, at most.
-const CLAIMS_MAX: u64 = 1 << 30;
 /// How long clients have to hear that their node begins anew. Who has not by then loses the connection without a word.
 const SEEING_OFF: Duration = Duration::from_millis(200);
 /// Nodes that are known, at most.
 const NODES_MAX: usize = 64;
-
-#[derive(Clone)]
-struct Begun {
-    term: u64,
-    known: Vec<ConnectionId>,
-}
 
 /// See the module's documentation.
 pub(super) struct Cluster {
@@ -151,11 +141,7 @@ pub(super) struct Cluster {
     caller_places: Arc<Admission>,
     reading: readers::Reading,
     samples: samples::Samples,
-    /// What clients of all nodes have, until this node leads.
-    claims: Mutex<BTreeMap<u16, Arc<Claims>>>,
-    /// What was left of that when this node began to lead.
-    taken: Mutex<BTreeMap<u16, Digest>>,
-    claimed: Notify,
+    hearing: hearing::Hearing,
     /// There while the broker of this node lets clients in.
     house: watch::Sender<Option<Arc<House>>>,
     /// There has been one.
@@ -176,10 +162,6 @@ pub(super) struct Cluster {
     data_dir: PathBuf,
     /// Until then (milliseconds) no other node leads if this one does. Whoever was not running for a while finds it in the past.
     pub(super) lease: Arc<AtomicU64>,
-    /// Claims come too late.
-    has_begun: Mutex<bool>,
-    /// The term in which the broker of this node has begun, and the connections whose claims it has taken.
-    begun: watch::Sender<Option<Begun>>,
     /// It had not all that it should have when the process began.
     began_damaged: bool,
     /// Why other nodes refuse this one, as long as they do.
@@ -264,9 +246,7 @@ impl Cluster {
                 caller_places: Admission::new("http", settings::http_places(config)),
                 reading: readers::Reading::new(settings::watermark(config)),
                 samples: samples::Samples::default(),
-                claims: Mutex::default(),
-                taken: Mutex::default(),
-                claimed: Notify::new(),
+                hearing: hearing::Hearing::default(),
                 house: watch::Sender::default(),
                 has_led: AtomicBool::new(false),
                 observer,
@@ -279,8 +259,6 @@ impl Cluster {
                 heeding: Mutex::default(),
                 data_dir: config.node.data_dir.clone(),
                 lease: Arc::default(),
-                has_begun: Mutex::default(),
-                begun: watch::Sender::default(),
                 began_damaged: is_damaged,
                 refusals: Mutex::default(),
                 is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
@@ -509,87 +487,6 @@ impl Cluster {
         self.house().is_some() && self.members().of(Node(node)).is_none()
     }
 
-    /// Takes what clients of a node have, and answers whose came in time.
-    async fn take_claims(&self, node: u16, mut stream: Stream) {
-        let heard = async {
-            let length = stream.read_u64_le().await?.min(CLAIMS_MAX);
-            let mut text = Vec::new();
-            (&mut stream).take(length).read_to_end(&mut text).await?;
-            // Who is not understood gets an answer as well: without one, no client of that node would be let in again.
-            let claims: Arc<Claims> = Arc::new(postcard::from_bytes(&text).unwrap_or_default());
-            let (digest, these) = (claims.digest(), Arc::downgrade(&claims));
-            // The broker that they are not meant for may still be there.
-            let mut view = self.view();
-            tokio::select! {
-                _ = view.wait_for(|view| view.standing != Standing::Deposed) => {}
-                _ = stream.read_u8() => return Ok(()),
-            }
-            if !*self.has_begun.lock() {
-                self.claims.lock().insert(node, claims);
-                self.claimed.notify_one();
-            }
-            // Nobody is let in before that anyway.
-            let mut begun = self.begun.subscribe();
-            let begun = tokio::select! {
-                begun = begun.wait_for(Option::is_some) => begun.ok().and_then(|begun| begun.clone()),
-                _ = stream.read_u8() => {
-                    self.withdraw_claims(node, &these);
-                    None
-                }
-            };
-            let Some(Begun { term, known }) = begun else { return Ok(()) };
-            // A node that had no answer says it again: what is the same as before came in time.
-            let in_time = self.taken.lock().get(&node).map(|heard| heard.shared_with(&digest)).unwrap_or_default();
-            let known: Vec<ConnectionId> = known.into_iter().filter(|known| in_time.contains(known)).collect();
-            let answer = postcard::to_stdvec(&(term, known)).map_err(std::io::Error::other)?;
-            stream.write_u64_le(answer.len() as u64).await?;
-            stream.write_all(&answer).await?;
-            tokio::io::AsyncWriteExt::flush(&mut stream).await
-        };
-        // Whoever is not answered says it again.
-        let _ = heard.await;
-    }
-
-    /// A node waits no longer for this one to lead. Should that come later, its clients have other things by then.
-    fn withdraw_claims(&self, node: u16, these: &Weak<Claims>) {
-        let is_to_lead = matches!(self.standing(), Standing::Leads(_));
-        let mut claims = self.claims.lock();
-        if !is_to_lead && claims.get(&node).is_some_and(|claims| Arc::downgrade(claims).ptr_eq(these)) {
-            claims.remove(&node);
-        }
-    }
-
-    /// A node that is there, this one among them, and has not said what its clients have.
-    fn missing_claims(&self) -> Option<u16> {
-        let staying = self.links.speaking(STEPS_DOWN);
-        let nodes: Vec<u16> = self.detector.lock().claimants(&staying).chain([number_of(&self.own.0)]).collect();
-        let claims = self.claims.lock();
-        nodes.into_iter().find(|node| !claims.contains_key(node))
-    }
-
-    /// What clients have, as far as their nodes have said it. The others come too late from now on.
-    fn gather_claims(&self) -> Claims {
-        *self.has_begun.lock() = true;
-        if let Some(node) = self.missing_claims().map(|node| self.name_of(Node(node))) {
-            tracing::warn!(
-                node,
-                "another node has not said in time what its clients hold: those who hold something are closed"
-            );
-        }
-        let mut all = Claims::default();
-        for (node, claims) in std::mem::take(&mut *self.claims.lock()) {
-            self.taken.lock().insert(node, claims.digest());
-            all.continues |= claims.continues;
-            all.connections.extend(Arc::unwrap_or_clone(claims).connections);
-        }
-        all
-    }
-
-    /// The broker of this node has what it goes on with.
-    pub(super) fn note_begin(&self, term: u64, known: Vec<ConnectionId>) {
-        self.begun.send_replace(Some(Begun { term, known }));
-    }
-
     pub(super) fn connection_numbers(&self) -> ConnectionNumbers {
         self.clients.numbers().clone()
     }
@@ -599,7 +496,7 @@ impl Cluster {
             Change::Gone(node) => {
                 self.journal.tell(Letter::Gone(node));
                 // Its claims may be the last that are waited for.
-                self.claimed.notify_one();
+                self.hearing.claimed.notify_one();
             }
             Change::Back(node, process) => {
                 tracing::info!(node = self.name_of(node), "another node is there");
@@ -818,10 +715,7 @@ impl Cluster {
 
     /// Nothing is left of the broker of a node that was deposed: it may have another one.
     pub(super) fn step_down(&self) {
-        // Nodes say anew what their clients have for each term.
-        self.claims.lock().clear();
-        self.taken.lock().clear();
-        *self.has_begun.lock() = false;
+        self.hearing.reopen();
         self.journal.step_down();
     }
 
@@ -950,7 +844,7 @@ impl Cluster {
     /// Lets nobody in any more, and tells nobody to go on here.
     pub(super) fn close(&self) {
         self.house.send_replace(None);
-        self.begun.send_replace(None);
+        self.hearing.close();
         // The next leader goes by what this node has said, which operators may have changed since.
         self.report();
     }
