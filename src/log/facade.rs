@@ -487,10 +487,12 @@ impl Shared {
             flush::flush(self, number, Some(FlushSource::of(&full)), &full.touched)
         })?;
         let owes_space = loan > 0 && self.reserve().restore() > debt_max;
+        let dropped_percent = done.dropped_percent(&full);
         let is_damaged = full.file.damaged || !done.reports.is_empty();
         let mut state = self.state.lock();
         state.wal.full.pop_front();
         state.wal.are_batches_large = done.is_kept;
+        state.wal.dropped_percent = dropped_percent;
         match (done.is_kept, is_damaged) {
             (true, _) => {}
             (false, false) if owes_space => {

@@ -34,6 +34,15 @@ pub(super) struct Flushed {
     pub(super) is_kept: bool,
 }
 
+impl Flushed {
+    /// So much of the entries of a file has not got into the segment, at least.
+    pub(super) fn dropped_percent(&self, full: &Full) -> u64 {
+        // The length of the file says nothing: it may have been left early.
+        let written: u64 = full.appended.iter().flat_map(|runs| runs.iter()).map(|run| run.bytes).sum();
+        written.saturating_sub(self.footer.file_length + self.footer.wal_length) * 100 / written.max(1)
+    }
+}
+
 /// A WAL file, and what there is to read in it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FlushSource<'a> {

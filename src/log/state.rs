@@ -95,6 +95,8 @@ pub(super) struct WalFiles {
     pub(super) are_batches_large: bool,
     /// Entries die about as fast as they come: the last file that became full settles half as many as it has records, or more.
     pub(super) keeps_up: bool,
+    /// So much of the file that was flushed last has got into no segment.
+    pub(super) dropped_percent: u64,
     /// The writer waits for a file, or for a flush.
     pub(super) is_starved: bool,
     /// See `Log::is_short`.

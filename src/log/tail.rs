@@ -62,6 +62,12 @@ impl Log {
         NextEntries { logs: state.index.logs_of_group(group).into_iter().map(next).collect(), shares: true }
     }
 
+    /// How many of so many bytes that are written now will get into segments, going by the last flush.
+    #[must_use]
+    pub fn surviving(&self, bytes: u64) -> u64 {
+        bytes / 100 * (100 - self.shared().state.lock().wal.dropped_percent)
+    }
+
     /// Whether a group that was dropped can begin anew under its number.
     #[must_use]
     pub fn is_forgotten(&self, group: LogId) -> bool {

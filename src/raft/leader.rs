@@ -14,13 +14,11 @@ use crate::log::{Batch, Missing, NextEntries, Position, Proposal};
 
 /// Bytes on their way to a member that has not answered, from memory or read from the log: more than shards run ahead of the commits, so
 /// that nothing is read again for one that keeps up.
-const FLYING_MAX: usize = 12 << 20;
+pub(super) const FLYING_MAX: usize = 12 << 20;
 /// Beats after which a letter or its answer is taken to be lost.
 const LOST: u64 = 4;
 /// The same where a large piece is read, or on its way.
 const PIECE_LOST: u64 = 20;
-/// A member that lacks something gets so many times what is proposed meanwhile, on top of the usual piece: or it would never gain.
-const GAIN: usize = 3;
 /// A learner has caught up when it has what was committed once to twice so many beats ago. Under load it never has all.
 const ROUND: u64 = 5;
 
@@ -271,10 +269,9 @@ impl Group {
     fn look_up(&self, other: &mut Progress, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         (other.state, other.heard_at) = (State::Reading, work.beat);
-        let since = leading.proposed_bytes - std::mem::replace(&mut other.read_at_bytes, leading.proposed_bytes);
-        let more_bytes = GAIN * usize::try_from(since).unwrap_or(usize::MAX).min(FLYING_MAX / GAIN);
+        let proposed = leading.proposed_bytes - std::mem::replace(&mut other.read_at_bytes, leading.proposed_bytes);
         let (member, after, next) = (other.member, other.next - 1, other.next_entries.clone());
-        let asks = Asks::Missing { member, after, next, more_bytes };
+        let asks = Asks::Missing { member, after, next, proposed };
         work.questions.push(Question { log: self.log, term: self.promise.term, asks });
     }
 

@@ -21,6 +21,7 @@ mod history;
 mod leader;
 mod member;
 mod message;
+mod pace;
 mod replica;
 #[cfg(test)]
 mod tests;

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::member::{Member, Node};
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::message::Letter;
+use super::pace;
 use crate::log::{Batch, Committed, Log, LogError, LogId, Missing, NextEntries};
-
-/// Bytes that are read for a member at once, while nothing is proposed.
-const READ_BYTES: usize = 1 << 20;
 
 /// What is to go to another node, in one piece.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +68,9 @@ pub struct Question {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Asks {
-    /// What a member lacks that has proposals up to `after`, and entries before `next` if that is known; so much more of it than usual.
-    Missing { member: Member, after: u64, next: Option<NextEntries>, more_bytes: usize },
+    /// What a member lacks that has proposals up to `after`, and entries before `next` if that is known; so many bytes were
+    /// `proposed` since the last such question.
+    Missing { member: Member, after: u64, next: Option<NextEntries>, proposed: u64 },
     /// Which entries this node has.
     Next,
 }
@@ -82,13 +83,28 @@ pub struct Answer {
     pub(super) next: NextEntries,
 }
 
+impl Answer {
+    /// How long it is to be kept back for the sake of clients, when it `took` so long to read.
+    #[must_use]
+    pub fn rest(&self, took: Duration) -> Duration {
+        match (&self.missing, &self.question.asks) {
+            (Some(Missing::Entries { records, .. }), Asks::Missing { proposed, .. }) => {
+                pace::rest(records.len() as u64, took, *proposed)
+            }
+            _ => Duration::ZERO,
+        }
+    }
+}
+
 impl Question {
     /// # Errors
     ///
     /// When the disk refuses.
     pub fn ask(self, log: &Log) -> Result<Answer, LogError> {
         let bytes_max = match self.asks {
-            Asks::Missing { more_bytes, .. } => READ_BYTES + more_bytes,
+            Asks::Missing { proposed, next: None, .. } => pace::piece_bytes(proposed),
+            // What is consumed before it is flushed is never sent as entries.
+            Asks::Missing { proposed, next: Some(_), .. } => pace::piece_bytes(log.surviving(proposed)),
             Asks::Next => 0,
         };
         self.ask_for(log, bytes_max)

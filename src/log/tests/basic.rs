@@ -318,3 +318,15 @@ fn a_short_entry_that_is_damaged_among_dead_ones_is_told() {
     assert_eq!(losses(&maintain(&log).reports).len(), 1);
     assert_eq!(payloads(&log).len(), 19);
 }
+
+#[test]
+fn as_much_is_expected_to_survive_as_did_of_the_last_file() {
+    let Opened { log, mut writer, .. } = open(&MemoryDisk::default());
+    assert_eq!(log.surviving(1000), 1000);
+    for (id, settled, expected) in [(7, 10, 0..=100), (8, 5, 400..=600), (9, 1, 850..=1000)] {
+        append(&mut writer, id, 1..11, 1000);
+        settle(&mut writer, id, 1, settled);
+        flush(&log, &mut writer);
+        assert!(expected.contains(&log.surviving(1000)), "{settled}: {}", log.surviving(1000));
+    }
+}

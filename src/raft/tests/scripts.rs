@@ -692,11 +692,11 @@ fn a_member_that_is_filled_gets_more_than_is_proposed_meanwhile() {
     records.append(&head, &[&vec![0; 2 << 20]], &[]);
     let mut mebibytes = |proposals: usize, number| {
         (0..proposals).for_each(|_| filling.group.add_own(&[&records], false, &mut filling.work));
-        let Some(asks @ Asks::Missing { more_bytes, .. }) = filling.wants(number) else { panic!() };
+        let Some(asks @ Asks::Missing { proposed, .. }) = filling.wants(number) else { panic!() };
         filling.answer(asks, piece());
-        more_bytes >> 20
+        raft::pace::piece_bytes(proposed) >> 20
     };
-    assert_eq!([mebibytes(1, 1), mebibytes(0, 2), mebibytes(5, 3)], [6, 0, 12]);
+    assert_eq!([mebibytes(1, 1), mebibytes(0, 2), mebibytes(5, 3)], [7, 1, 13]);
 }
 
 #[test]

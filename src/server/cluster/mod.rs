@@ -55,7 +55,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -286,8 +286,12 @@ impl Cluster {
     /// Reads the log for another node.
     fn answer(&self, question: Question) {
         warren_allocator::reclaim();
+        let begun = Instant::now();
         match question.ask(&self.log) {
-            Ok(answer) => self.journal.tell(Letter::Answer(answer)),
+            Ok(answer) => {
+                std::thread::sleep(answer.rest(begun.elapsed()));
+                self.journal.tell(Letter::Answer(answer));
+            }
             // Whoever asked asks again.
             Err(error) => {
                 tracing::error!(%error, "the log cannot be read for another node");
