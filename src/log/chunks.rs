@@ -119,6 +119,8 @@ fn describe(
             // Whoever comes to lead asks for them.
             told.iter_mut().for_each(|report| report.severity = Severity::Notice);
         } else if has_loss(&told) {
+            // What other nodes may give later is not given up.
+            shared.check(&told)?;
             let mut state = shared.state.lock();
             lost.into_iter().for_each(|index| state.index.lose(log, index));
         }

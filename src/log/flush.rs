@@ -1,7 +1,7 @@
 //! Flushing a WAL file: what still lives in it goes to a segment, with a checkpoint of each log it touched. A file of which
 //! most lives is not copied but becomes part of the segment, as it is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use roaring::RoaringTreemap;
 
@@ -11,10 +11,11 @@ use super::entry::{LogId, RecordKind};
 use super::gathered::Gathered;
 use super::group::Position;
 use super::index::Survivors;
+use super::repair::note_asked;
 use super::segment::{self, Entries, Fate, Footer, Identity, Layout, Reading, SegmentWriter, Written};
 use super::state::{Appended, Full, Shared};
 use super::wal::{self, Record, WalFile};
-use super::{CommitError, Keeping, LogError, Report, Severity};
+use super::{CommitError, Copies, Keeping, LogError, Report, Severity};
 use crate::model::hash::IdMap;
 
 /// Logs looked at while the lock is held.
@@ -160,6 +161,9 @@ pub(super) fn flush(
     }
     gathered.sort();
     if !reports.is_empty() {
+        if *shared.copies.lock() == Copies::Dependent {
+            replace(shared, &mut gathered, &mut reports)?;
+        }
         // What other nodes have is not given up: the file stays until they are there.
         shared.check(&reports)?;
         lose(shared, &gathered);
@@ -262,19 +266,26 @@ fn survivors(shared: &Shared, touched: &[(LogId, u64)]) -> IdMap<LogId, Survivor
     survivors
 }
 
+/// Gets from other nodes what should have been in the file: the only voter cannot get everything anew, as others do.
+fn replace(shared: &Shared, gathered: &mut Gathered, reports: &mut [Report]) -> Result<(), LogError> {
+    let mut is_whole = true;
+    for (log, lacking) in gathered.lacking() {
+        let mut told = reports.to_vec();
+        shared.replace(log, &lacking, &mut told)?.iter().for_each(|entry| gathered.add(entry));
+        is_whole &= told.iter().any(|report| report.severity == Severity::Replaced);
+    }
+    gathered.sort();
+    if is_whole {
+        note_asked(reports, is_whole);
+    }
+    Ok(())
+}
+
 /// Takes entries out of the index that should have been in the file.
 fn lose(shared: &Shared, gathered: &Gathered) {
-    let mut found: BTreeMap<LogId, Vec<u64>> = BTreeMap::new();
-    for entry in &gathered.entries {
-        found.entry(entry.head.log).or_default().push(entry.head.index);
-    }
-    for (log, alive) in &gathered.survivors {
-        let found = found.get(log).map(Vec::as_slice).unwrap_or_default();
-        let lost: Vec<u64> = alive.iter().filter(|index| found.binary_search(index).is_err()).collect();
+    for (log, lost) in gathered.lacking() {
         let mut state = shared.state.lock();
-        for index in lost {
-            state.index.lose(*log, index);
-        }
+        lost.into_iter().for_each(|index| state.index.lose(log, index));
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::CommitError;
 use super::batch::Range;
-use super::entry::{Head, Header, LogId, RecordKind, put_record};
+use super::entry::{Head, Header, LogId, RecordKind, Stored, put_record};
 use super::group::{Position, term_of};
 use super::index::Survivors;
 use super::segment::{Layout, Part, Reference, SHARED_MIN, SegmentWriter, SharedPayload};
@@ -106,6 +106,22 @@ impl Gathered {
         }
         let (payload, shared) = self.last.as_ref().map_or_else(Default::default, |last| (last.copied, last.shared));
         self.entries.push(GatheredEntry { head, term: header.term, payload, shared });
+    }
+
+    /// Takes an entry that another node has given.
+    pub(super) fn add(&mut self, Stored { head, payload }: &Stored) {
+        let payload = self.copy(payload);
+        self.entries.push(GatheredEntry { head: *head, term: 0, payload, shared: 0 });
+    }
+
+    /// Of each log that lacks some, the survivors that were not found, ascending. For when it is sorted.
+    pub(super) fn lacking(&self) -> Vec<(LogId, Vec<u64>)> {
+        let lacks = |key| self.entries.binary_search_by_key(&key, |entry| (entry.head.log, entry.head.index)).is_err();
+        let of_log = |(log, alive): (&LogId, &Survivors)| {
+            let lacking: Vec<u64> = alive.iter().filter(|index| lacks((*log, *index))).collect();
+            (!lacking.is_empty()).then_some((*log, lacking))
+        };
+        self.survivors.iter().filter_map(of_log).collect()
     }
 
     /// Takes a payload that the entry before has not.

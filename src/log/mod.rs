@@ -127,7 +127,7 @@ pub enum LogError {
 pub enum Copies {
     #[default]
     None,
-    /// They do, and cannot go on without this node. Those that are there are asked. Others are not waited for: all clients would
+    /// They do, and cannot go on without this node. Those that are there are asked. Others are not waited for long: all clients would
     /// wait with it, for nodes that do not count.
     Dependent,
     /// They do, and are not there.

@@ -1,7 +1,7 @@
 //! Entries that are damaged here come from other nodes. Whoever reads gets them in the place of the damaged ones and notices nothing
 //! else; maintenance then writes the file anew. An entry is known by its log and its index: neither is used again once it is committed.
 //!
-//! A node that may have an entry and does not answer is waited for; by the only voter, only while it is heard. What all say they lack is lost as on a lone node: it lives no more,
+//! A node that may have an entry and does not answer is waited for; by the only voter, only while it is heard, and a moment longer. What all say they lack is lost as on a lone node: it lives no more,
 //! and its owner misses it. No node gives up its data for that, as none could fill it again. Only where nobody can be asked does [`Shared::check`] decide.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -28,10 +28,25 @@ const ATTEMPTS: usize = 3;
 /// Chunks or files without anything good that an excerpt passes over.
 const PASSED_MAX: usize = 1024;
 
+/// What a node says that may have an entry and cannot read it now. It is no excerpt, so every release takes it for no answer.
+const UNREADABLE: &[u8] = b"\0unreadable";
+
+/// Why a node gives no excerpt.
+enum NoExcerpt {
+    /// It may be in a proposal that is not known to be committed.
+    Behind,
+    /// It is not where it was a moment ago, or is refused by the disk.
+    Unreadable,
+}
+
 /// The other nodes that keep a log. Like a disk, they keep waiting whoever asks them.
 pub trait Replicas: fmt::Debug + Send + Sync {
     /// Those that can be asked now.
     fn there(&self) -> Vec<u16>;
+    /// For the only voter, whom these have not helped: waits for one more that can be asked, as long as one is expected any moment.
+    fn await_another(&self, _asked: &[u16]) -> Option<u16> {
+        None
+    }
     /// Whether no other node has anything of the log than these.
     fn are_all(&self, nodes: &[u16]) -> bool;
     /// What [`Log::excerpt`] says on one of them; none when it does not answer in time.
@@ -142,30 +157,33 @@ impl Log {
     /// asked for that, so nodes never wait for each other. No bytes if it cannot be said yet what this node has.
     #[must_use]
     pub fn excerpt(&self, log: LogId, first: u64) -> Bytes {
-        let mut found = None;
+        let mut found = Err(NoExcerpt::Unreadable);
         for _ in 0..ATTEMPTS {
             drop(self.shared().renaming.lock());
             found = self.shared().excerpt(log, first);
             // A file that is being written anew looks damaged.
-            if found.as_ref().is_some_and(|excerpt| excerpt.is_whole) {
+            if found.as_ref().is_ok_and(|excerpt| excerpt.is_whole) {
                 break;
             }
         }
-        let Some(Excerpt { entries, is_whole }) = found else { return Bytes::new() };
-        Excerpt { entries, is_whole: is_whole && !self.is_broken(log.group()) }.bytes()
+        match found {
+            Ok(excerpt) => Excerpt { is_whole: excerpt.is_whole && !self.is_broken(log.group()), ..excerpt }.bytes(),
+            Err(NoExcerpt::Behind) => Bytes::new(),
+            Err(NoExcerpt::Unreadable) => Bytes::from_static(UNREADABLE),
+        }
     }
 }
 
 impl Shared {
-    /// None when it is not where it was a moment ago, is refused by the disk, or may be in a proposal that is not known to be committed.
-    fn excerpt(&self, log: LogId, mut first: u64) -> Option<Excerpt> {
+    fn excerpt(&self, log: LogId, mut first: u64) -> Result<Excerpt, NoExcerpt> {
+        use NoExcerpt::{Behind, Unreadable};
         let mut is_whole = true;
         for _ in 0..PASSED_MAX {
             let (file, extents, last, through) = {
                 let index = &self.state.lock().index;
                 let Some(known) = index.logs.get(&log).filter(|known| first < known.next_index) else {
                     let may_come = index.group(log.group()).is_some_and(|group| group.known.commit < group.known.last);
-                    return (!may_come).then(|| Excerpt { entries: Vec::new(), is_whole: false });
+                    return (!may_come).then(|| Excerpt { entries: Vec::new(), is_whole: false }).ok_or(Behind);
                 };
                 is_whole &= !index.files(log).is_some_and(|files| files.lack(first));
                 let file = index.file_from(log, first);
@@ -173,26 +191,27 @@ impl Shared {
                 (file, index.extents(log, first, last), last, known.through)
             };
             let read = if let Some(file) = file {
-                let read = self.read_chunk(log, file, Range { first: first.max(file.first), last }).ok()?;
+                let read =
+                    self.read_chunk(log, file, Range { first: first.max(file.first), last }).or(Err(Unreadable))?;
                 read.reports.first().inspect(|_| self.repair.note_file(log, file));
                 read
             } else if extents.is_empty() {
                 let first = first.max(through.saturating_add(1));
-                let entries = tail::unflushed_of(self, log, Range { first, last }).ok()??;
-                return Some(Excerpt { entries, is_whole });
+                let entries = tail::unflushed_of(self, log, Range { first, last }).ok().flatten().ok_or(Unreadable)?;
+                return Ok(Excerpt { entries, is_whole });
             } else {
-                self.read(log, (first, last), &extents).ok()?
+                self.read(log, (first, last), &extents).or(Err(Unreadable))?
             };
             if is_refused(&read.reports) {
-                return None;
+                return Err(Unreadable);
             }
             is_whole &= !has_loss(&read.reports);
             if !read.entries.is_empty() {
-                return Some(Excerpt { entries: read.entries, is_whole });
+                return Ok(Excerpt { entries: read.entries, is_whole });
             }
-            first = last.checked_add(1)?;
+            first = last.checked_add(1).ok_or(Unreadable)?;
         }
-        None
+        Err(Unreadable)
     }
 
     /// Unless this node is the only one that has the log.
@@ -221,18 +240,20 @@ impl Shared {
         will_do: impl Fn(&Excerpt) -> bool,
     ) -> Result<Answer, LogError> {
         let Some(replicas) = self.replicas() else { return Ok(Answer::None) };
+        let (mut there, mut nodes, mut answers) = (replicas.there(), Vec::new(), Vec::new());
         let is_dependent = *self.copies.lock() == Copies::Dependent;
-        let (mut nodes, mut answers) = (replicas.there(), Vec::new());
         let helper = self.repair.helper.load(Ordering::Relaxed);
-        nodes.sort_by_key(|node| *node != helper);
-        for node in &nodes {
-            let bytes = replicas.excerpt(*node, log, first);
+        there.sort_by_key(|node| *node != helper);
+        let mut there = there.into_iter();
+        while let Some(node) = there.next().or_else(|| is_dependent.then(|| replicas.await_another(&nodes)).flatten()) {
+            nodes.push(node);
+            let bytes = replicas.excerpt(node, log, first);
             // One that cannot say yet would have to be sent this very entry first: nobody else can lead.
             let is_behind = is_dependent && bytes.as_ref().is_some_and(Bytes::is_empty);
             let nothing = is_behind.then(|| Excerpt { entries: Vec::new(), is_whole: false });
             match bytes.and_then(|bytes| Excerpt::read(&bytes, log, first)).or(nothing) {
                 Some(excerpt) if will_do(&excerpt) => {
-                    self.repair.helper.store(*node, Ordering::Relaxed);
+                    self.repair.helper.store(node, Ordering::Relaxed);
                     return Ok(Answer::Given(excerpt));
                 }
                 excerpt => answers.extend(excerpt),

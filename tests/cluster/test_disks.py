@@ -4,6 +4,8 @@ import contextlib
 import shutil
 import signal
 import subprocess
+import threading
+import time
 import urllib.request
 from pathlib import Path
 
@@ -204,7 +206,7 @@ def only_voter(cluster: Cluster) -> Node:
     return leader
 
 
-def test_the_only_voter_is_repaired_from_nodes_that_do_not_count_and_waits_for_none():
+def test_the_only_voter_is_repaired_from_nodes_that_do_not_count_and_waits_long_for_none():
     with with_small_files() as cluster:
         filled(cluster)
         restart_all(cluster)
@@ -216,6 +218,50 @@ def test_the_only_voter_is_repaired_from_nodes_that_do_not_count_and_waits_for_n
         with connect(leader.amqp) as connection:
             messages = connection.channel().consume("many", auto_ack=True, inactivity_timeout=20)
             assert all(next(messages)[2] == body(number) for number in range(200) if number != 120)
+
+
+@pytest.mark.parametrize("started", [3, 1])
+def test_the_only_voter_gives_the_others_time_to_start_before_it_gives_up_a_message(started):
+    with with_small_files() as cluster:
+        filled(cluster)
+        restart_all(cluster)
+        leader = only_voter(cluster)
+        nodes = sorted(cluster.running(), key=lambda node: node is not leader)
+        for node in nodes:
+            node.end(signal.SIGTERM)
+        rot(leader, 0)
+        cluster.start(leader.name)
+        threading.Timer(3, lambda: [cluster.start(node.name) for node in nodes[1:started]]).start()
+        try:
+            with patiently(leader) as connection:
+                messages = connection.channel().consume("many", auto_ack=True, inactivity_timeout=30)
+                assert next(messages)[2] == body(0 if started > 1 else 1)
+        finally:
+            eventually(lambda: len(cluster.running()), started)
+
+
+def test_the_only_voter_gets_from_the_other_node_what_is_damaged_in_its_write_ahead_log():
+    with with_small_files() as cluster:
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        leader = only_voter(cluster)
+        with connect(leader.amqp) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("many", durable=True)
+            for number in range(40):
+                channel.basic_publish("", "many", body(number), PERSISTENT)
+                if number == 1:
+                    eventually(lambda: [node["entries_behind"] for node in get(leader, "nodes")], [0, 0, 0])
+                    time.sleep(1)
+                    spoil(next(it for it in (leader.data / "wal").iterdir() if body(0) in it.read_bytes()), body(0)[:100])
+        leader.end(signal.SIGTERM)
+        cluster.start(leader.name)
+        with patiently(leader) as connection:
+            messages = connection.channel().consume("many", auto_ack=True, inactivity_timeout=20)
+            assert all(next(messages)[2] == body(number) for number in range(40))
+        assert "nothing is lost" in cluster.says(leader.name)
 
 
 def test_the_way_out_is_told_when_the_only_voter_has_lost_its_data():

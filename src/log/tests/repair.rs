@@ -430,9 +430,16 @@ fn the_only_voter_waits_for_those_that_it_hears_and_for_no_others() {
 
     let whole = opened(&filled(COPIED, 100).0, COPIED);
     let from = |first| Some(whole.excerpt(LogId(8), first));
-    for (answer, is_read) in
-        [(from(11), Some(true)), (from(12), Some(false)), (Some(Bytes::new()), Some(false)), (None, None)]
-    {
+    let refusing = filled(COPIED, 100).0;
+    let unreadable = opened(&refusing, COPIED);
+    (0..3).for_each(|_| refusing.fail_next(Operation::Read, ErrorKind::Other, 0));
+    for (answer, is_read) in [
+        (from(11), Some(true)),
+        (from(12), Some(false)),
+        (Some(Bytes::new()), Some(false)),
+        (Some(unreadable.excerpt(LogId(8), 11)), None),
+        (None, None),
+    ] {
         let disk = filled(COPIED, 100).0;
         let log = opened(&disk, COPIED);
         rot(&disk, 8, 11);
@@ -441,4 +448,20 @@ fn the_only_voter_waits_for_those_that_it_hears_and_for_no_others() {
         let read = log.read(LogId(8), 5, 20).ok();
         assert_eq!(read.map(|read| read.entries.iter().any(|entry| entry.head.index == 11)), is_read);
     }
+}
+
+#[test]
+fn a_node_that_hears_nobody_gives_up_nothing_by_looking_at_its_logs() {
+    let disk = filled(COPIED, 100).0;
+    let other = opened(&disk.copy(), COPIED);
+    let Opened { log, mut writer, .. } = Log::open(Arc::new(disk.clone()), COPIED).unwrap();
+    let others = among(&log, &[]);
+    // So its chunk has to be read.
+    settle(&mut writer, 8, 12, 12);
+    rot(&disk, 8, 11);
+    let recovered = || crate::log::chunks::recovered(log.shared(), &[LogId(8)], Default::default(), &mut Vec::new());
+    let alone = recovered();
+    others.0.lock().push(other);
+    assert!(recovered().unwrap()[0].chunks.iter().flat_map(members).any(|index| index == 11));
+    assert!(matches!(alone, Err(LogError::Damaged { are_there: false, .. })));
 }

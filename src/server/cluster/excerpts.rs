@@ -23,7 +23,7 @@ use crate::raft::Members;
 
 use super::super::stream::Stream;
 use super::hello::{self, Purpose};
-use super::{Cluster, links, number_of};
+use super::{BEAT, Cluster, links, number_of};
 
 /// How long a node may take to begin with its answer. Whoever keeps the log in order waits for it.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -31,6 +31,14 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const RATE_MIN: u32 = 4 << 20;
 /// A connection without a question is closed after that.
 const IDLE: Duration = Duration::from_secs(10);
+
+/// Beats for which the only voter expects a member that it cannot ask: either may have just begun, or stood still. Beats, as the time must not
+/// count in which this node did not run.
+const EXPECTED_BEATS: u64 = 100;
+
+/// For how many beats each other member could not be asked.
+#[derive(Default)]
+pub(super) struct Absences(Mutex<BTreeMap<u16, u64>>);
 
 /// The other nodes, as the log needs them.
 pub(super) struct Others {
@@ -54,8 +62,7 @@ impl fmt::Debug for Others {
 impl Replicas for Others {
     fn there(&self) -> Vec<u16> {
         let Some(cluster) = self.cluster.upgrade() else { return Vec::new() };
-        let mut nodes = cluster.links.speaking(hello::EXCERPTS);
-        nodes.retain(|node| cluster.detector.lock().has_data(*node));
+        let mut nodes = cluster.with_excerpts();
         // If these do not help, the log judges by that: it is not to be a beat old then.
         let copies = cluster.copies(&cluster.members());
         cluster.log.set_copies(copies);
@@ -66,12 +73,22 @@ impl Replicas for Others {
         nodes
     }
 
+    fn await_another(&self, asked: &[u16]) -> Option<u16> {
+        let cluster = self.cluster.upgrade()?;
+        loop {
+            let another = self.there().into_iter().find(|node| !asked.contains(node));
+            if another.is_some() || cluster.expected(&cluster.members()).iter().all(|node| asked.contains(node)) {
+                return another;
+            }
+            std::thread::sleep(BEAT);
+        }
+    }
+
     fn are_all(&self, nodes: &[u16]) -> bool {
         let Some(cluster) = self.cluster.upgrade() else { return false };
-        let (own, members) = (number_of(&cluster.own.0), cluster.members());
-        let counts = |node: &u16| *node != own && !cluster.detector.lock().has_nothing(*node);
-        members.id() != 0
-            && members.iter().map(|(member, _)| member.node.0).filter(counts).all(|it| nodes.contains(&it))
+        let members = cluster.members();
+        let counts = |node: &u16| !cluster.detector.lock().has_nothing(*node);
+        members.id() != 0 && cluster.other_members(&members).filter(counts).all(|it| nodes.contains(&it))
     }
 
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
@@ -101,7 +118,7 @@ impl Cluster {
         match members.iter().count() {
             0 | 1 => Copies::None,
             _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => {
-                if self.hears_whole_node() {
+                if self.hears_whole_node() || !self.expected(members).is_empty() {
                     Copies::Dependent
                 } else {
                     Copies::None
@@ -110,6 +127,36 @@ impl Cluster {
             _ if voters > members.voters().count() / 2 => Copies::There,
             _ => Copies::Away,
         }
+    }
+
+    /// Tells the log whether others have it. To be called with each beat.
+    pub(super) fn look_at_copies(&self) {
+        // As the log has them: the journal names no members before its first turn.
+        let (members, mut there) = (self.members(), self.with_excerpts());
+        there.retain(|node| self.is_filled(*node));
+        let mut absences = self.absences.0.lock();
+        let absent = self.other_members(&members).filter(|node| !there.contains(node));
+        *absences = absent.map(|node| (node, absences.get(&node).map_or(1, |beats| beats + 1))).collect();
+        drop(absences);
+        self.log.set_copies(self.copies(&members));
+    }
+
+    /// Members that can be asked, or could a moment ago, or of which nothing is known yet.
+    fn expected(&self, members: &Members) -> Vec<u16> {
+        let absences = self.absences.0.lock();
+        self.other_members(members).filter(|node| absences.get(node).is_none_or(|it| *it < EXPECTED_BEATS)).collect()
+    }
+
+    fn other_members(&self, members: &Members) -> impl Iterator<Item = u16> {
+        let own = number_of(&self.own.0);
+        members.iter().map(|(member, _)| member.node.0).filter(move |node| *node != own)
+    }
+
+    /// Nodes that are there, have data, and understand the question.
+    fn with_excerpts(&self) -> Vec<u16> {
+        let mut nodes = self.links.speaking(hello::EXCERPTS);
+        nodes.retain(|node| self.detector.lock().has_data(*node));
+        nodes
     }
 
     /// Whether another node is there that is not being filled.

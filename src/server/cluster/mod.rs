@@ -130,6 +130,7 @@ pub(super) struct Cluster {
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
+    absences: excerpts::Absences,
     disk: Arc<Disk>,
     /// What the node that leads sends cannot be written, whatever the system says of free space.
     is_unwritable: AtomicBool,
@@ -237,6 +238,7 @@ impl Cluster {
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
+                absences: excerpts::Absences::default(),
                 disk: Arc::clone(disk),
                 is_unwritable: AtomicBool::new(false),
                 links,
@@ -544,8 +546,7 @@ impl Cluster {
             self.look_after_guests(count);
             self.beat(&stall);
             self.renew_lease();
-            // As the log has them: the journal names no members before its first turn.
-            self.log.set_copies(self.copies(&self.members()));
+            self.look_at_copies();
             if self.log.group(ALL).is_none() && self.is_first(count) {
                 tracing::info!("all nodes are there, and none has anything: the cluster begins");
                 let founder = (Node(number_of(&self.own.0)), &*label(&self.own.0, &self.own.1));
