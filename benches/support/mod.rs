@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use warren::protocol::ConsumerBudget;
+use warren::protocol::Budget;
 use warren::protocol::amqp091::{AmqpSettings, ReadAhead};
 
 const METHOD: u8 = 1;
@@ -47,7 +47,8 @@ pub fn settings() -> AmqpSettings {
         default_prefetch: 0,
         global_qos: true,
         read_ahead: ReadAhead::default(),
-        consumer_budget: ConsumerBudget::default(),
+        consumer_budget: Budget::default(),
+        channel_budget: Budget::default(),
     }
 }
 

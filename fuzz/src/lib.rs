@@ -10,7 +10,7 @@ use warren::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, Que
 use warren::model::message::{Body, Envelope, Message, Properties};
 use warren::model::names::QueueName;
 use warren::model::request::{Answer, Ask, ConsumeRequest, Delivery, Event, PublishRequest, Request};
-use warren::protocol::ConsumerBudget;
+use warren::protocol::Budget;
 use warren::protocol::amqp091::{AmqpSettings, Connection, ReadAhead};
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
@@ -61,7 +61,8 @@ impl Peer {
             default_prefetch: 0,
             global_qos: true,
             read_ahead: ReadAhead::default(),
-            consumer_budget: ConsumerBudget::default(),
+            consumer_budget: Budget::default(),
+            channel_budget: Budget::default(),
         };
         Self {
             connection: Connection::new(Arc::new(settings), ConnectionId(1), 1, NOW),

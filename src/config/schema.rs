@@ -622,6 +622,10 @@ schema! {
         /// 0: an eighth of memory.high_watermark, 32 MiB at least.
         consumers_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
 
+        /// The memory that the channels of a node's own clients may take, at 1.5 KiB each. Beyond that a connection that
+        /// opens more than 21 is closed. 0: an eighth of memory.high_watermark, 32 MiB at least.
+        channels_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
+
         /// A connection is closed whose client reads nothing for so long during a memory alarm, or gets no further
         /// with a message that it has begun: neither can leave memory. Without an alarm none is. "0s": never.
         send_timeout: Option<Duration> = "30s", ZeroIsNone(Time::between(Duration::ZERO, HOUR));

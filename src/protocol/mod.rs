@@ -1,10 +1,10 @@
 //! Front ends: protocols as state machines, without sockets or tasks. Bytes and events go in, requests and bytes come out.
 
 pub mod amqp091;
-mod consumer_budget;
+mod budget;
 mod heartbeats;
 mod login;
 pub mod proxy;
 pub mod streams;
 
-pub use consumer_budget::ConsumerBudget;
+pub use budget::Budget;

@@ -47,6 +47,7 @@ static KEYS: &[(&str, Take)] = keys![
     limits.exchanges_per_vhost,
     memory.definitions_limit,
     memory.consumers_limit,
+    memory.channels_limit,
     limits.vhosts,
     defaults.operator_policies,
     defaults.vhost_limits,

@@ -10,7 +10,7 @@ use crate::log::{self, Keeping, SyncMode};
 use crate::model::entity::QueueType;
 use crate::model::ids::ConnectionNumbers;
 use crate::model::names::UserName;
-use crate::protocol::{ConsumerBudget, amqp091, streams};
+use crate::protocol::{Budget, amqp091, streams};
 
 use super::admission::{Descriptors, Places};
 
@@ -144,11 +144,13 @@ fn consumers_limit(config: &Config) -> u64 {
 }
 
 /// Connections outlive the settings that they began with.
-static CONSUMERS: std::sync::LazyLock<ConsumerBudget> = std::sync::LazyLock::new(Default::default);
+static CONSUMERS: std::sync::LazyLock<Budget> = std::sync::LazyLock::new(Default::default);
+static CHANNELS: std::sync::LazyLock<Budget> = std::sync::LazyLock::new(Default::default);
 
-/// Also puts `memory.consumers_limit` in force, for all protocols.
+/// Also puts `memory.channels_limit` in force, and `memory.consumers_limit` for all protocols.
 pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
     CONSUMERS.set_limit(consumers_limit(config));
+    CHANNELS.set_limit(config.memory.channels_limit.unwrap_or_else(|| share_of_watermark(config, 8)));
     let mut server_properties = vec![
         ("cluster_name", config.cluster_name()),
         ("copyright", "Apache License 2.0".to_owned()),
@@ -179,6 +181,7 @@ pub(super) fn amqp(config: &Config) -> amqp091::AmqpSettings {
         global_qos: config.compatibility.global_qos,
         read_ahead: amqp091::ReadAhead::below(watermark(config)),
         consumer_budget: CONSUMERS.clone(),
+        channel_budget: CHANNELS.clone(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Clients that pile up what cannot be paged out: definitions, consumers, recent histories.
+//! Clients that pile up what cannot be paged out: definitions, channels, consumers, recent histories.
 
 use crate::{
     client::{Client, close_arguments},
@@ -129,6 +129,26 @@ fn who_has_all_the_memory_for_consumers_keeps_nobody_from_consuming() {
         greedy.call(1, &request(&number.to_string()));
     }
     assert!((25..40).contains(&hoard(&broker, &mut other, "memory.consumers_limit", request)));
+}
+
+#[test]
+fn channels_take_about_what_they_may_and_leave_a_few_to_everybody() {
+    let Some(broker) = own_broker("[memory]\nchannels_limit = \"30000KiB\"") else { return };
+    let before = broker.resident_bytes().unwrap();
+    let with_channels = |count: u16| {
+        let mut client = broker.connect();
+        client.send_bytes(&(2..=count).flat_map(|number| channel::open().frame(number)).collect::<Vec<u8>>());
+        (2..=count).for_each(|number| _ = client.expect(number, (20, 11)));
+        client
+    };
+    let mut leaking: Vec<Client> = (0..10).map(|_| with_channels(2000)).collect();
+    assert!(growth(&broker, before) < LIMIT * 7 / 4, "{} MiB", growth(&broker, before) / MIB);
+    let mut modest = with_channels(21);
+    modest.send(22, &channel::open());
+    let text = "NOT_ALLOWED - the channels of this node may take 30720000 bytes (memory.channels_limit), and this connection has 21";
+    modest.expect_connection_close(530, text, (0, 0));
+    leaking.remove(0).close();
+    with_channels(2000);
 }
 
 #[test]

@@ -23,6 +23,7 @@ use crate::model::request::{Answer, Ask, Delivery, PublishRequest, Request, Sett
 use crate::model::statistics::{ChannelNumber, ChannelRecord};
 use crate::model::table::FieldTable;
 use crate::model::table::check_table;
+use crate::protocol::budget::Charge;
 
 /// The largest body RabbitMQ's framing accepts.
 const BODY_MAX: u64 = 536_870_912;
@@ -143,10 +144,11 @@ pub(super) struct Channel {
     prefetch: u16,
     pub(super) last_queue: Option<QueueName>,
     pub(super) record: Arc<ChannelRecord>,
+    _charge: Charge,
 }
 
 impl Channel {
-    pub(super) fn new(reference: ChannelRef, prefetch: u16, record: Arc<ChannelRecord>) -> Self {
+    pub(super) fn new(reference: ChannelRef, prefetch: u16, record: Arc<ChannelRecord>, charge: Charge) -> Self {
         record.statistics.set(ChannelNumber::Prefetch, prefetch.into());
         Self {
             reference,
@@ -163,6 +165,7 @@ impl Channel {
             prefetch,
             last_queue: None,
             record,
+            _charge: charge,
         }
     }
 

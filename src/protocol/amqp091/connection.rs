@@ -2,6 +2,7 @@
 
 mod ending;
 mod kept;
+mod unopened;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use amq_protocol::protocol::{AMQPClass, basic, channel as channel_class, connection};
 
-use super::channel::{Channel, Kept, Pending, Phase, Turn, channel_close, no_method, take_off, unexpected_frame};
+use super::channel::{Channel, Kept, Pending, Phase, Turn, channel_close, take_off, unexpected_frame};
 use super::codec::{BODY, Decoded, Decoder, FRAME_END, Frame, FrameError, HEADER, HEARTBEAT, METHOD, Octets};
 use super::consumers::{Consumer, Consumers};
 use super::content::{PayloadMax, WholePublish};
@@ -379,32 +380,6 @@ impl Connection {
             }
             Phase::Open => self.with_channel(number, now, requests, |channel, turn| channel.frame(turn, frame)),
         }
-    }
-
-    fn on_unopened(&mut self, number: u16, frame: &Frame<'_>, now: Timestamp, requests: &mut Vec<Request>) {
-        let Frame::Method { payload, .. } = *frame else {
-            return self.fail(no_method(), (0, 0), now, requests);
-        };
-        let ids = method::ids(payload);
-        if let Err(exception) = method::check(payload) {
-            return self.fail(exception, ids, now, requests);
-        }
-        if ids != CHANNEL_OPEN {
-            let exception = Exception::new(ReplyCode::ChannelError, "expected 'channel.open'");
-            return self.fail(exception, ids, now, requests);
-        }
-        let (open, max) = (self.channels.len(), usize::from(self.tuned.channel_max));
-        if max != 0 && open >= max {
-            let text = format!("number of channels opened ({open}) has reached the negotiated channel_max ({max})");
-            return self.fail(Exception::not_allowed(text), (0, 0), now, requests);
-        }
-        let serial = self.consumers.next_serial();
-        let reference = ChannelRef { connection: self.id, serial, number };
-        let record = self.record.open_channel(number);
-        self.channels.insert(number, Box::new(Channel::new(reference, self.settings.default_prefetch, record)));
-        requests.push(Request::OpenChannel(reference));
-        let reply = channel_class::AMQPMethod::OpenOk(channel_class::OpenOk {});
-        self.send(number, &AMQPClass::Channel(reply));
     }
 
     /// A frame of a channel that either side is closing: nothing is done but what ends it.

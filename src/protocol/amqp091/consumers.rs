@@ -6,7 +6,7 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConsumerId};
 use crate::model::names::{ConsumerTag, QueueName};
 use crate::model::table::FieldTable;
-use crate::protocol::consumer_budget::{Charge, ConsumerBudget};
+use crate::protocol::budget::{Budget, Charge};
 
 #[derive(Debug)]
 pub(super) struct Consumer {
@@ -41,12 +41,12 @@ impl Consumers {
     /// There is not so much.
     pub(super) fn charge(
         &self,
-        budget: &ConsumerBudget,
+        budget: &Budget,
         (tag, queue): (&ConsumerTag, &QueueName),
         arguments: &FieldTable,
     ) -> Result<Charge, Exception> {
         let own = (2 * tag.as_str().len() + queue.as_str().len()) as u64 + arguments.memory();
-        budget.charge(own, self.bytes).map_err(|max| {
+        budget.charge_consumer(own, self.bytes).map_err(|max| {
             Exception::precondition_failed(format!(
                 "the consumers of this node may take {max} bytes (memory.consumers_limit): cannot consume from queue '{queue}'"
             ))

@@ -24,7 +24,7 @@ pub use connection::Connection;
 pub use read_ahead::ReadAhead;
 pub use start::ClientProperties;
 
-use super::ConsumerBudget;
+use super::Budget;
 use crate::model::front_end::Status;
 use crate::model::output::Output;
 
@@ -54,5 +54,7 @@ pub struct AmqpSettings {
     /// How far blocked connections are read.
     pub read_ahead: ReadAhead,
     /// What consumers may take.
-    pub consumer_budget: ConsumerBudget,
+    pub consumer_budget: Budget,
+    /// What channels may take.
+    pub channel_budget: Budget,
 }

@@ -6,7 +6,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use super::{AmqpSettings, Connection, ConsumerBudget, ReadAhead};
+use super::{AmqpSettings, Budget, Connection, ReadAhead};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Request};
 
@@ -25,7 +25,8 @@ fn settings() -> AmqpSettings {
         default_prefetch: 0,
         global_qos: true,
         read_ahead: ReadAhead::default(),
-        consumer_budget: ConsumerBudget::default(),
+        consumer_budget: Budget::default(),
+        channel_budget: Budget::default(),
     }
 }
 

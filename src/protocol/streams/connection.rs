@@ -20,7 +20,7 @@ use crate::model::stream::{
     StreamQuestion,
 };
 use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue};
-use crate::protocol::consumer_budget::Charge;
+use crate::protocol::budget::Charge;
 use crate::protocol::heartbeats::{HEARTBEAT_LENGTH, Heartbeats};
 use crate::protocol::login;
 
@@ -781,7 +781,9 @@ impl Connection {
         let own =
             request.values.iter().map(|value| size_of_val(value) + value.len()).sum::<usize>() + stream.as_str().len();
         let charged = self.subscriptions.values().map(|other| other.charge.bytes).sum();
-        let Ok(charge) = self.settings.consumer_budget.charge(own as u64 + request.properties.memory(), charged) else {
+        let Ok(charge) =
+            self.settings.consumer_budget.charge_consumer(own as u64 + request.properties.memory(), charged)
+        else {
             self.respond(command, code::PRECONDITION_FAILED, |_| {});
             return Some(());
         };

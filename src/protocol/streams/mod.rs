@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-use super::ConsumerBudget;
+use super::Budget;
 use crate::model::stream::{Address, Nodes};
 pub use connection::Connection;
 
@@ -39,7 +39,7 @@ pub struct StreamSettings {
     /// Partitions of a super stream.
     pub partitions_max: usize,
     /// For subscriptions.
-    pub consumer_budget: ConsumerBudget,
+    pub consumer_budget: Budget,
     /// The nodes of the cluster, as they are now; none unless this one leads others.
     pub nodes: Option<Arc<ArcSwap<Nodes>>>,
 }

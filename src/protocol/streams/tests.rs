@@ -24,7 +24,7 @@ fn settings() -> Arc<StreamSettings> {
         advertised: Advertised::default(),
         advertised_tls: Advertised::default(),
         partitions_max: 1000,
-        consumer_budget: super::ConsumerBudget::default(),
+        consumer_budget: super::Budget::default(),
         nodes: None,
     })
 }
