@@ -1,17 +1,16 @@
 //! The body of a request: how much of it is read, how many large ones there are at once, and how many values it may have.
 
-use std::collections::HashMap;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use axum::body::{Body, Bytes, HttpBody as _};
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::model::names::UserName;
 
 use super::answer::Failure;
+use super::by_user::ByUser;
 
 /// Bytes of a body that never waits for others, and its values; connections have their limit.
 pub(super) const SMALL_MAX: usize = 64 * 1024;
@@ -24,7 +23,7 @@ const VALUES_MAX: u32 = 65_536;
 
 /// The memory for large bodies. Each user has their own: whoever sends slowly holds up nobody else.
 #[derive(Default)]
-pub struct Bodies(Mutex<HashMap<UserName, Weak<Share>>>);
+pub struct Bodies(ByUser<UserName, Share>);
 
 /// What is left for one user.
 struct Share {
@@ -69,13 +68,9 @@ impl Bodies {
     }
 
     fn share_of(&self, user: &UserName) -> Arc<Share> {
-        let mut shares = self.0.lock();
-        shares.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
-            shares.retain(|_, share| share.strong_count() > 0);
+        self.0.get(user, || {
             let [bytes, values] = [TOGETHER_MAX, VALUES_MAX].map(|all| Arc::new(Semaphore::new(all as usize)));
-            let share = Arc::new(Share { bytes, values });
-            shares.insert(user.clone(), Arc::downgrade(&share));
-            share
+            Share { bytes, values }
         })
     }
 }

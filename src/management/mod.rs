@@ -11,6 +11,7 @@
 mod answer;
 pub mod attention;
 mod body;
+mod by_user;
 mod call;
 mod conditions;
 mod cors;

@@ -1,9 +1,8 @@
 //! How many lists are made at once. Each keeps a note of all that it is to show, and the definitions of its moment, until its client has
 //! taken it.
 
-use std::collections::HashMap;
 use std::ops::Deref;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -11,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::model::names::UserName;
 
 use super::answer::Failure;
+use super::by_user::ByUser;
 use super::call::Call;
 
 /// How long a request waits for its turn, in milliseconds.
@@ -39,7 +39,7 @@ impl Extent {
 
 /// See the module's documentation.
 #[derive(Default)]
-pub struct Turns(Mutex<HashMap<(UserName, Extent), Weak<Semaphore>>>);
+pub struct Turns(ByUser<(UserName, Extent), Semaphore>);
 
 /// The turns that a request has, until the last of its answer is sent.
 #[derive(Clone, Default)]
@@ -59,29 +59,19 @@ impl Deref for InTurn {
 
 impl Turns {
     fn line(&self, of: (UserName, Extent)) -> Arc<Semaphore> {
-        let mut lines = self.0.lock();
-        lines.get(&of).and_then(Weak::upgrade).unwrap_or_else(|| {
-            lines.retain(|_, line| line.strong_count() > 0);
-            let line = Arc::new(Semaphore::new(of.1.at_once()));
-            lines.insert(of, Arc::downgrade(&line));
-            line
-        })
+        self.0.get(&of, || Semaphore::new(of.1.at_once()))
     }
 }
 
 impl Call {
-    /// Waits for its turn, and has the definitions of that moment. `extent` is what it asks for, unless that is a page.
+    /// Takes the turn of a list. `extent` is what it asks for, unless that is a page.
     ///
     /// # Errors
     ///
-    /// 503 if that takes too long; 401 if the caller may not ask that any more.
+    /// As [`Self::take_turn`].
     pub(super) async fn in_turn(mut self, extent: Extent) -> Result<InTurn, Failure> {
         let extent = self.query.get("page").map_or(extent, |_| Extent::Part);
         self.take_turn(if self.is_followed { Extent::Followed } else { extent }).await?;
-        self.topology = self.management.broker.topology();
-        self.identity =
-            self.identity.as_of_now(&self.topology, self.management.now()).ok_or_else(Failure::wrong_credentials)?;
-        self.guard.check(&self.identity, &self.names, &self.topology)?;
         Ok(InTurn(Arc::new(self)))
     }
 
@@ -91,12 +81,20 @@ impl Call {
         turn.map(|turn| self.turns.0.lock().push(turn)).is_ok()
     }
 
-    /// Waits for a turn.
+    /// Waits for a turn, and has the definitions of that moment.
     ///
     /// # Errors
     ///
-    /// 503 if that takes too long.
-    pub(super) async fn take_turn(&self, extent: Extent) -> Result<(), Failure> {
+    /// 503 if that takes too long; 401 if the caller may not ask that any more.
+    pub(super) async fn take_turn(&mut self, extent: Extent) -> Result<(), Failure> {
+        self.wait_for_turn(extent).await?;
+        self.topology = self.management.broker.topology();
+        self.identity =
+            self.identity.as_of_now(&self.topology, self.management.now()).ok_or_else(Failure::wrong_credentials)?;
+        self.guard.check(&self.identity, &self.names, &self.topology)
+    }
+
+    async fn wait_for_turn(&self, extent: Extent) -> Result<(), Failure> {
         let user = self.identity.acting_user();
         let line = self.management.turns.line((user.clone(), extent));
         tokio::select! {

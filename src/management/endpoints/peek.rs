@@ -86,13 +86,13 @@ impl Wanted {
 }
 
 /// Shows messages where they are.
-pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
+pub(crate) async fn peek(mut call: Call) -> Result<Answer, Failure> {
+    call.take_turn(Extent::Payloads).await?;
     let (name, vhost) = call.own_vhost(0)?;
     let queue = Arc::clone(vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?);
     let wanted = Wanted::read(&call.object()?, call.management.now())?;
     let ask = Ask::CheckAccess { reads: queue.name.clone(), writes: None };
     begin(&call, &name)?.ask(ask).await.map_err(|exception| Failure::not_authorised(exception.reply_text()))?;
-    call.take_turn(Extent::Payloads).await?;
     let _look = call.management.looks.turn().await;
     let page = if queue.queue_type() == QueueType::Stream {
         peek_stream(&call, &queue, &wanted).await?

@@ -411,7 +411,7 @@ impl Wanted {
     }
 }
 
-pub(crate) async fn take(call: Call) -> Result<Answer, Failure> {
+pub(crate) async fn take(mut call: Call) -> Result<Answer, Failure> {
     let vhost = call.vhost_name(0);
     let found = call.topology.vhost(&vhost).and_then(|vhost| vhost.queues.get(call.name(1)));
     let queue = found.map(|queue| queue.name.clone()).ok_or_else(|| Failure::missing("queue_not_found"))?;
@@ -474,12 +474,12 @@ pub(super) fn encode(body: Vec<u8>, encoding: Encoding) -> (String, &'static str
 const PEEK_MAX: u64 = 65_536;
 
 /// Shows a message where it is; the queue stays as it was.
-pub(crate) async fn peek(call: Call) -> Result<Answer, Failure> {
+pub(crate) async fn peek(mut call: Call) -> Result<Answer, Failure> {
+    call.take_turn(Extent::Payloads).await?;
     let (_, vhost) = call.vhost(0)?;
     let queue = vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?;
     let place = call.name(2).parse::<u64>().ok().filter(|place| (1..=PEEK_MAX).contains(place));
     let place = place.ok_or_else(|| Failure::bad_request(format!("the position has to be from 1 to {PEEK_MAX}")))?;
-    call.take_turn(Extent::Payloads).await?;
     let _look = call.management.looks.turn().await;
     let mut walk = Walk { queue: queue.id, cursor: Cursor::first_ready(), skip: place - 1 };
     while queue.queue_type() != QueueType::Stream
@@ -509,7 +509,7 @@ pub(super) fn body_of(message: &Message) -> Vec<u8> {
     }
 }
 
-/// Leaders cannot move on a single node.
+/// One node leads all queues: there is nothing to spread.
 pub(crate) async fn rebalance(_call: Call) -> Result<Answer, Failure> {
     Ok(Answer::done())
 }

@@ -106,3 +106,19 @@ class Messages(Asking):
             sizes = [[len(it["payload"]) for it in (answer["messages"] if verb == "peek" else answer)] for answer in answers]
             self.assertEqual(sizes, [[1_000_000] * count for count in (15, 15, 15 if verb == "peek" else 2)])
         self.wait_until("the rest is there", lambda: self.depth("large") == 13)
+
+    def test_a_look_that_has_waited_is_judged_by_the_permissions_of_its_turn(self):
+        user = self.user("looking")
+        self.put(f"users/{user}", {"password": user, "tags": "management"})
+        channel = self.connect().channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        for _ in range(15):
+            channel.basic_publish("", "q", b"x" * 1_000_000)
+        path, body = f"queues/{self.vhost}/q/peek", {"count": 15, "payload_bytes": 1_000_000}
+        unread = [self.ask(path, user, body=body).getresponse() for _ in range(2)]
+        waiting = self.ask(path, user, body=body)
+        self.assertFalse(select.select([waiting.sock], [], [], 0.5)[0])
+        self.put(f"permissions/{self.vhost}/{user}", {"configure": "", "write": "", "read": ""})
+        unread[0].read()
+        self.assertEqual(waiting.getresponse().status, 401)
