@@ -33,6 +33,7 @@ pub(super) struct NodeWatch {
     filling: Held,
     files: Held,
     guest: Held,
+    few_voters: Held,
     definitions: Held,
     /// Time and bytes free, the oldest first.
     free: VecDeque<(u64, u64)>,
@@ -84,6 +85,12 @@ impl NodeWatch {
         let is_last = running <= all / 2 + 1;
         let members = nodes.iter().filter(|node| node.part != Part::Outside || node.has_other_data);
         self.others.retain(|name, _| members.clone().any(|node| node.name == *name));
+        let count = members.clone().count();
+        // A cluster that grows passes through this.
+        if let Some(since_ms) = self.few_voters.see(count > 1 && all < 3, now_ms, MINUTE_MS) {
+            let trouble = NodeTrouble::FewVoters { voters: all, nodes: count };
+            found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
+        }
         for node in members {
             let (away, short, memory) = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
@@ -197,9 +204,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_node_that_is_away_is_told() {
-        let node = |name: &str, is_running| ClusterNode {
+    fn node(name: &str, is_running: bool) -> ClusterNode {
+        ClusterNode {
             has_other_data: false,
             name: name.to_owned(),
             address: String::new(),
@@ -207,7 +213,29 @@ mod tests {
             is_running,
             behind: 0,
             report: None,
-        };
+        }
+    }
+
+    #[test]
+    fn several_nodes_with_fewer_than_three_voters_are_told_after_a_minute() {
+        use Part::{Abstains, Leads, Learns, Outside, Votes};
+        for (parts, is_told) in [
+            (&[Leads, Outside][..], false),
+            (&[Leads, Learns], true),
+            (&[Leads, Votes, Abstains], true),
+            (&[Leads, Votes, Votes, Learns], false),
+        ] {
+            let nodes: Vec<_> = parts.iter().map(|&part| ClusterNode { part, ..node("a", true) }).collect();
+            let (mut watch, mut found) = (NodeWatch::default(), Vec::new());
+            for now_ms in [1, MINUTE_MS, MINUTE_MS + 1] {
+                watch.look_at_others(&nodes, now_ms, &mut found);
+            }
+            assert_eq!(found.len(), usize::from(is_told), "{parts:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_is_away_is_told() {
         let (mut watch, mut found) = (NodeWatch::default(), Vec::new());
         watch.look_at_others(&[node("a", true), node("b", true), node("c", true)], 5, &mut found);
         assert!(found.is_empty());

@@ -90,6 +90,11 @@ pub(in crate::management) enum NodeTrouble {
         used: u64,
         limit: u64,
     },
+    /// Of so many nodes too few count for one of those to fail.
+    FewVoters {
+        voters: usize,
+        nodes: usize,
+    },
     /// Too few of the other nodes have room for what is published.
     OtherDisks,
     /// A node of the cluster has no room; alone it blocks nobody.
@@ -309,12 +314,26 @@ impl ClientTrouble {
 const NONE_TO_SPARE: &str = "If one more node goes, nothing can be published any more until one is back.";
 const OTHERS_GO_ON: &str = "The others go on; what it misses, it gets when it is back.";
 
+fn away(name: &str, consequence: &str) -> Words {
+    let advice = "Start it again; if its disk is lost, with an empty node.data_dir.";
+    words(format!("{name} is away"), consequence.to_owned(), advice)
+}
+
+fn few_voters(voters: usize, nodes: usize) -> Words {
+    words(
+        "The loss of one node can stop the cluster".to_owned(),
+        format!("Voters: {voters} of {nodes} nodes. It takes three for the cluster to go on without one."),
+        "Add a third node, or have all count that are there: rabbitmq-queues grow.",
+    )
+}
+
 impl NodeTrouble {
     fn kind(&self) -> &'static str {
         match self {
             Self::MemoryAlarm { .. } | Self::OtherMemory { .. } => "memory_alarm",
             Self::DiskAlarm { .. } | Self::OtherDisks => "disk_alarm",
             Self::Away { .. } => "node_away",
+            Self::FewVoters { .. } => "few_voters",
             Self::OtherData => "node_other_data",
             Self::OtherDisk { .. } => "node_disk",
             Self::DiskForecast { .. } => "disk_forecast",
@@ -344,16 +363,13 @@ impl NodeTrouble {
                 format!("{} MiB are in use, the watermark is {} MiB: all publishers wait.", mib(*used), mib(*limit)),
                 "Close connections of that node that are not needed, or move its watermark.",
             ),
+            Self::FewVoters { voters, nodes } => few_voters(*voters, *nodes),
             Self::OtherDisks => words(
                 "Disk space is short on other nodes".to_owned(),
                 "Too few of them have room for what is published: publishers are blocked.".to_owned(),
                 "Make room on their disks, or drain the largest queues.",
             ),
-            Self::Away { is_last } => words(
- format!("{name} is away"),
- if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }.to_owned(),
-"Start it again; if its disk is lost, with an empty node.data_dir.",
-),
+            Self::Away { is_last } => away(name, if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }),
             Self::OtherData => words(
                 format!("{name} runs with other data"),
                 "It takes no part here, may have messages that this broker lacks, and may serve clients as a second one.".to_owned(),
