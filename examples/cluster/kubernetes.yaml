@@ -68,7 +68,7 @@ spec:
             - { name: management, containerPort: 15672 }
             - { name: metrics, containerPort: 15692 }
             - { name: cluster, containerPort: 25672 }
-          # Whichever node it asks, the one that leads answers.
+          # Fails while this node is drained, or no node leads.
           readinessProbe:
             httpGet: { path: /api/health/checks/ready-to-serve-clients, port: management }
             periodSeconds: 5

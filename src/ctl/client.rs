@@ -234,8 +234,11 @@ impl Client {
     async fn whole(&self, answer: Response<Incoming>) -> Result<Reply, CtlError> {
         let status = answer.status().as_u16();
         let limited = http_body_util::Limited::new(answer.into_body(), LONGEST_ANSWER);
-        let body = limited.collect().await.map_err(|error| self.bad_answer(&*error))?.to_bytes();
-        Ok(Reply { status, body })
+        let body = limited.collect().await.map_err(|error| match error.downcast_ref() {
+            Some(error) => self.broken_off(error),
+            None => self.bad_answer(&*error),
+        })?;
+        Ok(Reply { status, body: body.to_bytes() })
     }
 
     /// What takes the place of something that a node has read while none leads, unless the verb only shows it; then that is told, once.
@@ -278,7 +281,7 @@ impl Client {
         }
         let pass = async {
             while let Some(frame) = body.frame().await {
-                let frame = frame.map_err(|error| self.bad_answer(&error))?;
+                let frame = frame.map_err(|error| self.broken_off(&error))?;
                 if let Some(data) = frame.data_ref() {
                     take(data).map_err(|cause| CtlError::file("standard output", cause))?;
                 }
@@ -408,6 +411,11 @@ impl Client {
         }
         let advice = "What was asked for may have been done or not: look before you repeat it. The broker has stopped, or its \
                       node leads no more.";
+        CtlError::Unreachable { target: self.target.name(), cause: chain(error), advice: advice.to_owned() }
+    }
+
+    fn broken_off(&self, error: &hyper::Error) -> CtlError {
+        let advice = "Its answer was broken off: the broker has stopped, or its node leads no more.";
         CtlError::Unreachable { target: self.target.name(), cause: chain(error), advice: advice.to_owned() }
     }
 

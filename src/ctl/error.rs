@@ -40,7 +40,7 @@ pub(crate) enum CtlError {
     /// Nobody answers.
     #[error("Error: cannot reach the broker at {target}: {cause}\n{advice}")]
     Unreachable { target: String, cause: String, advice: String },
-    /// The connection broke or the answer makes no sense.
+    /// The answer makes no sense.
     #[error("Error: the answer of {target} cannot be used: {cause}\nIs this the management API of a broker?")]
     BadAnswer { target: String, cause: String },
     /// No answer in time.

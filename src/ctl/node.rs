@@ -145,7 +145,7 @@ pub(crate) const VERBS: &[Verb] = &[
         Group::Cluster,
         "has_reached_target_cluster_size",
         "",
-        "Checks that the cluster has as many nodes as it shall have",
+        "Checks that the cluster has begun, and has taken in all nodes that it knows of",
         has_reached_target_cluster_size,
     )
     .of(BOTH),

@@ -69,7 +69,7 @@ pub(crate) const VERBS: &[Verb] = &[
     verb(
         "rebalance",
         "<all|classic|quorum|stream> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]",
-        "Spreads the leaders of queues over the nodes",
+        "Shows where queues are led; it moves none, as one node leads them all",
         rebalance,
     ),
     verb(

@@ -513,7 +513,10 @@ pub(super) static ROUTES: &[Route] = &[
     ),
     route("/api/reset", &[endpoint!("DELETE", ADMIN, overview::reset, "Forgets statistics")]),
     route("/api/reset/{node}", &[endpoint!("DELETE", ADMIN, overview::reset, "Forgets a node's statistics")]),
-    route("/api/rebalance/queues", &[endpoint!("POST", ADMIN, queues::rebalance, "Moves leaders")]),
+    route(
+        "/api/rebalance/queues",
+        &[endpoint!("POST", ADMIN, queues::rebalance, "Does nothing: one node leads all queues")],
+    ),
     route("/api/auth", &[endpoint!("GET", OPEN, login::settings, "How browsers are to log in")]),
     route("/api/auth/authorization", &[endpoint!("POST", OPEN, login::begin, "Where a login with OAuth 2 begins")]),
     route("/api/auth/token", &[endpoint!("POST", OPEN, login::token, "Tokens for a code or a refresh token")]),

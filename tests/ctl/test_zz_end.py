@@ -39,6 +39,15 @@ class End(CtlTest):
                 slow.kill()
         self.assertEqual(result.code, 75, result)
 
+    def test_a_broker_that_ends_within_its_answer_is_not_taken_for_something_else(self):
+        cut = SLOW_TO_END.replace("length: 2", "length: 9").replace("while client.recv(65536)", "if False")
+        with tempfile.TemporaryDirectory() as folder:
+            with subprocess.Popen([sys.executable, "-c", cut, f"{folder}/warren.sock"], stdout=subprocess.PIPE) as ending:
+                ending.stdout.readline()
+                result = program("ctl", "--data-dir", folder, "list_queues")
+                ending.kill()
+        self.assertEqual((result.code, "answer was broken off" in result.err), (69, True), result)
+
     def test_b_the_broker_stops(self):
         if not self.is_warren():
             for verb in ("stop", "shutdown"):
