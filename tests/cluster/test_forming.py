@@ -1,8 +1,12 @@
 """How nodes find each other and know each other."""
 
+import contextlib
+import json
 import os
 import shutil
 import signal
+import socket
+import ssl
 import subprocess
 import time
 
@@ -62,6 +66,40 @@ def test_nodes_know_each_other_by_certificates():
         connect(one_that(cluster, "follows").amqp).close()
         for node in cluster.running():
             assert [check(node, f"certificate-expiration/{years}/years") for years in (0, 100)] == [200, 503]
+
+
+def test_versions_that_do_not_overlap_are_told_on_both_sides():
+    """Between the two is somebody who has `a` greet as a much later release would."""
+
+    def hear(link: ssl.SSLSocket) -> dict:
+        with link.makefile("rb") as file:
+            return json.loads(file.read(int.from_bytes(file.read(4), "little")))
+
+    def say(link: ssl.SSLSocket, what: dict) -> None:
+        text = json.dumps(what).encode()
+        link.sendall(len(text).to_bytes(4, "little") + text)
+
+    with Cluster("ab", begins=False) as cluster:
+        authority, (a, b), (hidden,) = Authority(cluster.folder, "ours"), cluster.nodes.values(), free_ports(1)
+        pair = authority.server("node")
+        server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context(cafile=authority.file)
+        client.check_hostname = False
+        for context in server, client:
+            context.load_cert_chain(*pair)
+        with socket.create_server(("127.0.0.1", b.port)) as between:
+            b.port = hidden
+            for node in b, a:
+                files = zip(("CERTIFICATE", "KEY", "CA"), (*pair, authority.file), strict=True)
+                node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files}
+                node.start(cluster.peers, secret="")
+            while not all("a speaks versions (100, 101)" in cluster.says(name) for name in "ab"):
+                with (
+                    contextlib.suppress(OSError, ValueError),
+                    server.wrap_socket(between.accept()[0], server_side=True) as of_a,
+                    client.wrap_socket(socket.create_connection(("127.0.0.1", hidden))) as of_b,
+                ):
+                    say(of_b, hear(of_a) | {"oldest": 100, "newest": 101})
+                    say(of_a, hear(of_b))
 
 
 def test_force_boot_is_void_when_the_others_are_back():

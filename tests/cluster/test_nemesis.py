@@ -21,7 +21,7 @@ from report import Outcome, Report
 from stream_clients import STREAM, Streams
 from traffic import QUEUES
 
-NEMESIS_SECONDS = int(os.environ.get("NEMESIS_SECONDS", "60"))
+NEMESIS_SECONDS = int(os.environ.get("NEMESIS_SECONDS", "120"))
 SEED = int(os.environ.get("SEED", random.randrange(1_000_000)))
 SIZES = [int(size) for size in os.environ.get("NEMESIS_NODES", "3,5").split(",")]
 AGAIN = 30
@@ -138,7 +138,7 @@ class Nemesis:
         """The faults that occur before any does so again, the next one last."""
 
     def torment(self, freezes_first: bool) -> None:
-        """Until the time is over or something went wrong. The long freeze is half of a short run: one cluster has it."""
+        """Until the time is over or something went wrong. The long freeze is a quarter of a short run: one cluster has it."""
         self._shuffle()
         self.deck.sort(key=lambda name: (name == "frozen for long") == freezes_first)
         end = time.monotonic() + NEMESIS_SECONDS

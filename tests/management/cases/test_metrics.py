@@ -23,6 +23,20 @@ class Aggregated(Case):
         self.assertNotIn("a-queue", text)
 
 
+class Definitions(Case):
+    OPTIONS = ("--set", "memory.definitions_limit=40MiB")
+
+    def number(self, name: str) -> int:
+        return int(re.search(rf"(?m)^rabbitmq_definitions_{name} (\d+)$", self.broker.client.send("GET", "/metrics").body)[1])
+
+    def test_their_memory_comes_and_goes_with_them(self) -> None:
+        before = self.number("memory_bytes")
+        self.put(f"queues/{self.vhost}/q", {"durable": True, "arguments": {"text": "x" * 50_000}})
+        self.assertGreater(self.number("memory_bytes"), before + 50_000)
+        self.delete(f"queues/{self.vhost}/q")
+        self.assertEqual((self.number("memory_bytes"), self.number("memory_limit_bytes")), (before, 40 << 20))
+
+
 class Poison(Case):
     def test_letters_are_counted_while_they_wait_and_when_they_arrive(self) -> None:
         arguments = {"x-queue-type": "quorum", "x-delivery-limit": 0, "x-overflow": "reject-publish",
