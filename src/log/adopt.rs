@@ -12,7 +12,7 @@ use super::segment::{self, Checkpoint, ChunkPlace, ChunkSummary, Footer, Load, L
 use super::storage::Storage;
 use super::stream::{self, Files};
 use super::wal::{self, WalFile};
-use super::{LogError, Report, Severity};
+use super::{LogError, MANIFEST, Report, Severity};
 use crate::model::hash::IdMap;
 
 /// What footers say of chunks, by log, each with its segment.
@@ -236,7 +236,7 @@ fn load(disk: &dyn Storage, reports: &mut Vec<Report>, take: &mut dyn FnMut(Foot
     for name in disk.list(segment::DIRECTORY).map_err(failed("list"))? {
         if let Some(number) = segment::number_of(&name) {
             there.insert(number);
-        } else if name.ends_with(".tmp") {
+        } else if name.ends_with(".tmp") && format!("{}/{name}", segment::DIRECTORY) != MANIFEST {
             disk.remove(&format!("{}/{name}", segment::DIRECTORY)).map_err(failed("remove"))?;
             removed = true;
         }

@@ -127,6 +127,7 @@ pub(super) fn copy<'a>(
 /// Removes segments' files, durably.
 pub(super) fn remove_files(shared: &Shared, numbers: &[u64]) -> Result<(), LogError> {
     shared.handles.forget(numbers);
+    shared.manifest.strike_segments(numbers)?;
     segment::remove(&*shared.disk, numbers)
 }
 

@@ -15,6 +15,7 @@ use super::flush::{self, FlushSource};
 use super::group::{Place, Position};
 use super::handles::Handles;
 use super::index::Index;
+use super::manifest::{Absent, Manifest};
 use super::peers;
 use super::proposal::{Assembled, Assembly, Proposal, add_change, ranges};
 use super::repair::Repair;
@@ -45,8 +46,16 @@ pub(super) struct Recovered {
 
 pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered, LogError> {
     sync_names(&*disk)?;
+    let absent = Absent::of(&*disk)?;
+    let recovered = recover(Arc::new(Manifest::open(disk)?), options, &absent)?;
+    recovered.shared.manifest.renew()?;
+    Ok(recovered)
+}
+
+fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Recovered, LogError> {
     let mut reports = Vec::new();
     let mut adopted = adopt::segments(&*disk, &mut reports)?;
+    reports.extend(absent.reports(adopted.index.flushed));
     let (mut replay, touched, uncommitted) = replay(&*disk, &mut adopted.index, &mut reports)?;
     for log in adopted.bare.iter().filter(|log| adopted.index.logs.contains_key(log)) {
         let text = format!("log {}: its newest checkpoint is lost: entries that were settled may come back", log.0);
@@ -57,7 +66,8 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
     adopted.changed.extend(adopted.index.logs.keys().filter(is_broken));
     let shared = Shared {
         has_peers: Mutex::new(peers::are_noted(&*disk)?),
-        disk,
+        disk: disk.clone(),
+        manifest: disk,
         options,
         state: Mutex::new(State { index: adopted.index, wal: WalFiles::default(), again: Vec::new() }),
         handles: Handles::default(),

@@ -11,6 +11,7 @@ use super::batch::Range;
 use super::entry::LogId;
 use super::handles::Handles;
 use super::index::{Extent, Index, SegmentState};
+use super::manifest::Manifest;
 use super::repair::{Repair, is_loss};
 use super::segment::{self, Damage, Load, Name, Part, Reading, Reference};
 use super::storage::{File, Storage};
@@ -25,6 +26,8 @@ const READ_SOON: u64 = 64 << 20;
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) disk: Arc<dyn Storage>,
+    /// The same.
+    pub(super) manifest: Arc<Manifest>,
     pub(super) options: Options,
     /// Held shortly: the writer waits for it.
     pub(super) state: Mutex<State>,

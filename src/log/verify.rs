@@ -9,6 +9,7 @@ use roaring::RoaringTreemap;
 use super::abridged;
 use super::entry::{Header, LogId, METADATA, RecordKind};
 use super::flush::lost_report;
+use super::manifest::{Absent, MANIFEST};
 use super::outcome::Outcome;
 use super::proposal::ranges;
 use super::segment::{Name, Part, Reference};
@@ -47,7 +48,8 @@ pub fn verify(disk: &Arc<dyn Storage>) -> Result<Verified, LogError> {
 /// Tells when a log that was in use has no WAL file at all. Segments alone look like a whole log of an earlier time.
 pub fn missing_wal(disk: &dyn Storage) -> Option<Report> {
     let was_used = || {
-        disk.list(segment::DIRECTORY).is_ok_and(|files| !files.is_empty()) || peers::are_noted(disk).unwrap_or(false)
+        disk.list(segment::DIRECTORY).is_ok_and(|files| files.iter().any(|name| !MANIFEST.ends_with(name)))
+            || peers::are_noted(disk).unwrap_or(false)
     };
     // What cannot be listed is told when the log is opened.
     (disk.list(wal::DIRECTORY).is_ok_and(|files| files.is_empty()) && was_used()).then(|| {
@@ -85,7 +87,7 @@ pub fn dump(disk: &Arc<dyn Storage>, line: &mut dyn FnMut(&str)) -> Result<Verif
 
 fn read(disk: &Arc<dyn Storage>, visit: &mut dyn FnMut(&str, &Header)) -> Result<Verified, LogError> {
     let mut verified = Verified::default();
-    let mut contents = BTreeMap::new();
+    let (mut contents, absent) = (BTreeMap::new(), Absent::of(&**disk)?);
     let listed = |path: &str, error| LogError::Io { path: path.to_owned(), action: "list", error };
     let mut names = disk.list(segment::DIRECTORY).map_err(|error| listed(segment::DIRECTORY, error))?;
     let Listing { streams, behind: mut put_back } = stream::list(&**disk)?;
@@ -113,7 +115,7 @@ fn read(disk: &Arc<dyn Storage>, visit: &mut dyn FnMut(&str, &Header)) -> Result
         settle(&mut contents, header, payload);
         visit(&wal::path(sequence), header);
     })?;
-    verified.reports.extend(replay.reports);
+    verified.reports.extend(absent.reports(flushed).chain(replay.reports));
     verified.definitions_dead = if has_groups { 0 } else { dead };
     for (log, Contents { checkpoint, mut expected, present, mut files, .. }) in contents {
         files.extend(streams.get(&log).cloned().unwrap_or_default());

@@ -321,7 +321,8 @@ fn a_short_entry_that_is_damaged_among_dead_ones_is_told() {
 
 #[test]
 fn as_much_is_expected_to_survive_as_did_of_the_last_file() {
-    let Opened { log, mut writer, .. } = open(&MemoryDisk::default());
+    let options = Options { wal_file_bytes: 64 * 1024, ..OPTIONS };
+    let Opened { log, mut writer, .. } = Log::open(Arc::new(MemoryDisk::new()), options).unwrap();
     assert_eq!(log.surviving(1000), 1000);
     for (id, settled, expected) in [(7, 10, 0..=100), (8, 5, 400..=600), (9, 1, 850..=1000)] {
         append(&mut writer, id, 1..11, 1000);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::log::MANIFEST;
 use crate::log::verify;
 use crate::model::random::Random;
 
@@ -161,13 +162,28 @@ fn files_that_are_missing_are_told() {
             let told_at_once = losses(&reports).iter().any(|text| text.contains(&path));
             let found = contents(&log, &logs, &mut reports, &live, &|| format!("without {path}"));
             let missing = live.keys().filter(|key| !found.contains_key(key)).count();
-            // A segment that is gone as a whole is missed by its logs' later checkpoints, if there are any.
-            if path.ends_with(".wal") {
-                assert!(missing > 0);
-                assert!(told_at_once, "{path}: {reports:?}");
-                check(&copy, &live, &|| format!("without {path}"));
-            }
+            assert!(missing > 0 || !path.ends_with(".wal"));
+            assert_eq!(told_at_once, path != MANIFEST, "{path}: {reports:?}");
+            let copy = disk.copy();
+            copy.lose(&path);
+            check(&copy, &live, &|| format!("without {path}"));
         }
+    }
+}
+
+#[test]
+fn a_file_is_missed_that_had_all_of_a_log_or_the_last_writes() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    for id in 7..10 {
+        flush(&log, &mut writer);
+        append(&mut writer, id, 1..2, 2000);
+    }
+    let live = (7..10).map(|id| ((id, 1), payload(id, 1, 2000))).collect();
+    for path in disk.paths() {
+        let copy = disk.copy();
+        copy.lose(&path);
+        check(&copy, &live, &|| format!("without {path}"));
     }
 }
 

@@ -47,6 +47,8 @@ fn a_segment_that_is_gone_is_missed() {
     let (disk, all) = long(600);
     let numbers = segments(&disk);
     segment::remove(&disk, &[numbers[numbers.len() / 2]]).unwrap();
+    // Checkpoints tell it by themselves.
+    assert!(disk.lose(crate::log::MANIFEST));
     let told = ["log 1: at least 1 entries are in no file"];
     assert_eq!(losses(&verify(&(Arc::new(disk.clone()) as Arc<dyn Storage>)).unwrap().reports), told);
     let opened = open(&disk);

@@ -154,7 +154,10 @@ impl Run {
                     assert_ne!(self.fault, Some(ErrorKind::Other), "an error is taken for a full disk");
                     assert!(self.fault.take().is_some(), "there is space");
                     let names = self.disk.paths();
-                    assert!(!names.iter().any(|name| name.ends_with(".tmp")), "{names:?}");
+                    assert!(
+                        !names.iter().any(|name| name.ends_with(".tmp") && name != crate::log::MANIFEST),
+                        "{names:?}"
+                    );
                 }
                 Err(error) => return self.failed(&error),
             }

@@ -60,7 +60,7 @@ pub(super) fn harm(disk: &MemoryDisk, path: &str, harm: Harm) {
 }
 
 pub(super) fn segments(disk: &MemoryDisk) -> Vec<String> {
-    disk.paths().into_iter().filter(|path| path.starts_with("segments/")).collect()
+    disk.paths().into_iter().filter(|path| path.starts_with("segments/0")).collect()
 }
 
 fn largest(disk: &MemoryDisk) -> String {

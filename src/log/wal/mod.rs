@@ -35,6 +35,12 @@ pub(super) fn path(sequence: u64) -> String {
     format!("{DIRECTORY}/{sequence:020}.wal")
 }
 
+/// The sequence number of the file with this name, if it is one of the WAL.
+pub(super) fn sequence_of(name: &str) -> Option<u64> {
+    let sequence = name.strip_suffix(".wal")?.parse().ok()?;
+    (sequence > 0 && path(sequence).ends_with(&format!("/{name}"))).then_some(sequence)
+}
+
 /// A WAL file: prepared, being written or full.
 #[derive(Clone, Debug)]
 pub(super) struct WalFile {

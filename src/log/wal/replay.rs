@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::header::{BATCH_HEADER, BLOCK, BatchHeader, FILE_HEADER, FileHeader, Read, VERSION};
 use super::read::{Found, Reader, Survey, lost_batches, read_batch, survey};
-use super::{DIRECTORY, WalFile, path};
+use super::{DIRECTORY, WalFile, path, sequence_of};
 use crate::log::entry::Header;
 use crate::log::storage::Storage;
 use crate::log::{LogError, Report, Severity};
@@ -276,10 +276,7 @@ impl Recovery {
 fn sequences(disk: &dyn Storage) -> Result<Vec<u64>, LogError> {
     let failed = |error| LogError::Io { path: DIRECTORY.to_owned(), action: "list", error };
     let names = disk.list(DIRECTORY).map_err(failed)?;
-    let number = |name: &String| name.strip_suffix(".wal")?.parse().ok();
-    let is_ours = |name: &String, sequence: u64| sequence > 0 && path(sequence).ends_with(&format!("/{name}"));
-    let numbers = names.iter().filter_map(|name| number(name).filter(|sequence| is_ours(name, *sequence)));
-    let mut numbers: Vec<u64> = numbers.collect();
+    let mut numbers: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }

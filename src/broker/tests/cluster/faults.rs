@@ -230,7 +230,7 @@ impl World {
         let (disk, can_write) = (drive.disk.clone(), self.is_awake(at) && *full_until <= self.beat && !is_doomed);
         let mut paths = disk.paths();
         paths.retain(|path| {
-            path.starts_with("segments/") || path.starts_with("streams/") || can_write && path.starts_with("wal/")
+            path.starts_with("segments/0") || path.starts_with("streams/") || can_write && path.starts_with("wal/")
         });
         let Some(path) = paths.get(self.dice.below(paths.len().max(1))) else { return };
         let bytes = disk.bytes(path).unwrap();

@@ -1,0 +1,260 @@
+//! Which segments and WAL files there have to be. Nothing else tells that one is missing which has all that is known of some log, or what
+//! was written last.
+//!
+//! The log reaches its disk through the manifest, so no file comes or goes past it. A file is listed once its name is durable, and durably not
+//! any more before it goes: no crash leaves one listed that is not there. Without a manifest that can be read nothing is missed.
+//!
+//! ```text
+//! checksum u32 of all that follows, length u32 of the sets, segments and WAL files as sets in Roaring's 64-bit format
+//! ```
+
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use roaring::RoaringTreemap;
+
+use super::segment;
+use super::storage::{File, Storage, is_shortage};
+use super::{LogError, Report, Severity, wal};
+use crate::model::narrow::narrow;
+
+/// Releases that do not keep it up remove a file of such a name when they start. So none is found that is out of date.
+pub const MANIFEST: &str = "segments/manifest.tmp";
+/// Bytes that are read of it: those of millions of files.
+const LENGTH_MAX: u64 = 64 << 20;
+
+/// What is listed; a place in [`Numbers`].
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Segment,
+    Wal,
+}
+
+type Numbers = [RoaringTreemap; 2];
+
+impl Kind {
+    fn of_directory(directory: &str) -> Option<Self> {
+        match directory {
+            segment::DIRECTORY => Some(Self::Segment),
+            wal::DIRECTORY => Some(Self::Wal),
+            _ => None,
+        }
+    }
+
+    /// With the number of the file.
+    fn of_path(path: &str) -> Option<(Self, u64)> {
+        let (directory, name) = path.split_once('/')?;
+        let kind = Self::of_directory(directory)?;
+        match kind {
+            Self::Segment => Some((kind, segment::number_of(name)?)),
+            Self::Wal => Some((kind, wal::sequence_of(name)?)),
+        }
+    }
+}
+
+/// Files that are listed and not there.
+#[derive(Debug)]
+pub(super) struct Absent(Numbers);
+
+impl Absent {
+    pub(super) fn of(disk: &dyn Storage) -> Result<Self, LogError> {
+        let (listed, there) = (load(disk)?.unwrap_or_default().listed, present(disk)?);
+        Ok(Self([0, 1].map(|kind| &listed[kind] - &there[kind])))
+    }
+
+    /// What is to be told, if WAL files up to `flushed` are not needed.
+    pub(super) fn reports(&self, flushed: u64) -> impl Iterator<Item = Report> {
+        let [segments, wal] = &self.0;
+        let paths = segments.iter().map(segment::path).chain(wal.iter().filter(move |it| *it > flushed).map(wal::path));
+        let text = |path| format!("{path}: the file is missing, and with it whatever it had");
+        paths.map(text).map(|text| Report { severity: Severity::Loss, text })
+    }
+}
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(super) struct Manifest {
+    disk: Arc<dyn Storage>,
+    lists: Mutex<Lists>,
+}
+
+#[derive(Debug, Default)]
+struct Lists {
+    /// None while the disk has none.
+    file: Option<Arc<dyn File>>,
+    /// The disk lists no others, whatever happens to it.
+    listed: Numbers,
+    /// Their names are not durable yet.
+    new: Numbers,
+}
+
+impl Manifest {
+    /// Goes on with what the disk lists, also with what is absent: a start that fails has to find that again.
+    pub(super) fn open(disk: Arc<dyn Storage>) -> Result<Self, LogError> {
+        let lists = load(&*disk)?;
+        if lists.is_none() {
+            // It may be readable again when it is out of date.
+            discard(&*disk).map_err(failed("remove"))?;
+        }
+        let manifest = Self { lists: Mutex::new(lists.unwrap_or_default()), disk };
+        // What a process has left that died may not be what a power failure leaves.
+        manifest.change(|_| true).map_err(failed("write"))?;
+        Ok(manifest)
+    }
+
+    /// Lists the files that there are. Their names are durable, and so is what has come of those that were absent.
+    pub(super) fn renew(&self) -> Result<(), LogError> {
+        let there = present(&*self.disk)?;
+        let renewed = self.change(|listed| std::mem::replace(listed, there) != *listed);
+        renewed.map_err(failed("write"))
+    }
+
+    /// These segments are about to go: one sync does for all.
+    pub(super) fn strike_segments(&self, numbers: &[u64]) -> Result<(), LogError> {
+        self.strike(Kind::Segment, numbers).map_err(failed("write"))
+    }
+
+    fn strike(&self, kind: Kind, numbers: &[u64]) -> io::Result<()> {
+        self.lists.lock().new[kind as usize] -= RoaringTreemap::from_iter(numbers);
+        self.change(|listed| numbers.iter().filter(|number| listed[kind as usize].remove(**number)).count() > 0)
+    }
+
+    fn strike_path(&self, path: &str) -> io::Result<()> {
+        Kind::of_path(path).map_or(Ok(()), |(kind, number)| self.strike(kind, &[number]))
+    }
+
+    fn note_new(&self, path: &str) {
+        if let Some((kind, number)) = Kind::of_path(path) {
+            self.lists.lock().new[kind as usize].insert(number);
+        }
+    }
+
+    /// Changes what is listed, durably; `change` says whether it has. On a full disk the manifest goes instead, or no file could.
+    fn change(&self, change: impl FnOnce(&mut Numbers) -> bool) -> io::Result<()> {
+        let mut lists = self.lists.lock();
+        let mut listed = lists.listed.clone();
+        if !change(&mut listed) {
+            return Ok(());
+        }
+        match lists.file.as_deref().map_or(Ok(()), |file| write(file, &listed).and_then(|()| file.sync())) {
+            Err(error) if is_shortage(&error) => {
+                discard(&*self.disk)?;
+                lists.file = None;
+            }
+            written => written?,
+        }
+        lists.listed = listed;
+        Ok(())
+    }
+
+    /// Lists the new files of a directory that is synced. That is worth no sync of its own, and no wait for space.
+    fn add(&self, lists: &mut Lists, kind: Kind) -> io::Result<()> {
+        lists.listed[kind as usize] |= std::mem::take(&mut lists.new[kind as usize]);
+        let file = lists.file.take().map_or_else(|| self.disk.create(MANIFEST), Ok);
+        let written = file.and_then(|file| write(&**lists.file.insert(file), &lists.listed));
+        written.or_else(|error| if is_shortage(&error) { Ok(()) } else { Err(error) })
+    }
+}
+
+impl Storage for Manifest {
+    fn create(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        self.disk.create(path).inspect(|_| self.note_new(path))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.strike_path(from)?;
+        self.disk.rename(from, to).inspect(|()| self.note_new(to))
+    }
+
+    fn remove(&self, path: &str) -> io::Result<()> {
+        self.strike_path(path)?;
+        self.disk.remove(path)
+    }
+
+    fn sync_directory(&self, directory: &str) -> io::Result<()> {
+        let Some(kind) = Kind::of_directory(directory) else { return self.disk.sync_directory(directory) };
+        let mut lists = self.lists.lock();
+        self.disk.sync_directory(directory)?;
+        if lists.new[kind as usize].is_empty() { Ok(()) } else { self.add(&mut lists, kind) }
+    }
+
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.disk.list(directory)
+    }
+
+    fn visit(&self, directory: &str, visit: &mut dyn FnMut(&str)) -> io::Result<()> {
+        self.disk.visit(directory, visit)
+    }
+
+    fn directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.disk.directories(directory)
+    }
+
+    fn remove_directory(&self, directory: &str) {
+        self.disk.remove_directory(directory);
+    }
+
+    fn create_sequential(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        self.disk.create_sequential(path).inspect(|_| self.note_new(path))
+    }
+
+    fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        self.disk.open(path)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.disk.free_bytes()
+    }
+}
+
+fn present(disk: &dyn Storage) -> Result<Numbers, LogError> {
+    let mut there = Numbers::default();
+    for directory in [segment::DIRECTORY, wal::DIRECTORY] {
+        let failed = |error| LogError::Io { path: directory.to_owned(), action: "list", error };
+        let names = disk.list(directory).map_err(failed)?;
+        for (kind, number) in names.iter().filter_map(|name| Kind::of_path(&format!("{directory}/{name}"))) {
+            there[kind as usize].insert(number);
+        }
+    }
+    Ok(there)
+}
+
+/// None if the disk refuses it.
+fn load(disk: &dyn Storage) -> Result<Option<Lists>, LogError> {
+    let loaded = disk.open(MANIFEST).and_then(|file| {
+        let bytes = file.read_at(0, file.length()?.min(LENGTH_MAX) as usize)?;
+        Ok(Lists { file: Some(file), listed: read(&bytes).unwrap_or_default(), new: Numbers::default() })
+    });
+    match loaded {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(Lists::default())),
+        Err(error) if is_shortage(&error) => Err(failed("read")(error)),
+        loaded => Ok(loaded.ok()),
+    }
+}
+
+fn discard(disk: &dyn Storage) -> io::Result<()> {
+    segment::unless_gone(disk.remove(MANIFEST)).and_then(|()| disk.sync_directory(segment::DIRECTORY))
+}
+
+/// None if it is torn, as a power failure may leave it.
+fn read(bytes: &[u8]) -> Option<Numbers> {
+    let (checksum, checked) = bytes.split_first_chunk()?;
+    let (length, rest) = checked.split_first_chunk()?;
+    let mut sets = rest.get(..u32::from_le_bytes(*length) as usize)?;
+    if crc32c::crc32c(&checked[..length.len() + sets.len()]) != u32::from_le_bytes(*checksum) {
+        return None;
+    }
+    Some([RoaringTreemap::deserialize_from(&mut sets).ok()?, RoaringTreemap::deserialize_from(&mut sets).ok()?])
+}
+
+fn write(file: &dyn File, listed: &Numbers) -> io::Result<()> {
+    let length = listed.iter().map(RoaringTreemap::serialized_size).sum::<usize>();
+    let mut checked = narrow::<_, u32>(length, "a file takes some bytes of the manifest").to_le_bytes().to_vec();
+    listed.iter().try_for_each(|set| set.serialize_into(&mut checked))?;
+    file.write_at(&[IoSlice::new(&crc32c::crc32c(&checked).to_le_bytes()), IoSlice::new(&checked)], 0)
+}
+
+fn failed(action: &'static str) -> impl Fn(io::Error) -> LogError {
+    move |error| LogError::Io { path: MANIFEST.to_owned(), action, error }
+}
