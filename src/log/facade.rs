@@ -212,7 +212,9 @@ impl Log {
         let others = [Shared::trim, Shared::remove_filed, Shared::rewrite, Shared::file, Shared::merge];
         let (mut no_space, mut is_short) = (None, self.shared.reserve().restore() > 0);
         for (number, step) in of_wal.into_iter().chain(others).enumerate() {
+            self.shared.step_edges.fetch_add(1, Ordering::Relaxed);
             let outcome = step(&self.shared, &mut maintenance);
+            self.shared.step_edges.fetch_add(1, Ordering::Relaxed);
             // Before another step takes the space for new entries: without the reserve a start may not be possible.
             is_short |= !matches!(outcome, Ok(None)) && self.shared.reserve().restore() > 0;
             is_short |= number < of_wal.len() && finds_no_room(&outcome);
@@ -255,6 +257,12 @@ impl Log {
     #[must_use]
     pub fn commit_under_way(&self) -> Option<u64> {
         Some(self.shared.commit_edges.load(Ordering::Relaxed)).filter(|edges| edges % 2 == 1)
+    }
+
+    /// The same of a step of maintenance; no commit has that number either.
+    #[must_use]
+    pub fn step_under_way(&self) -> Option<u64> {
+        Some(self.shared.step_edges.load(Ordering::Relaxed) + 1).filter(|edges| edges % 2 == 0)
     }
 
     /// It counts the bytes itself; how long a commit takes, whoever has a clock does.

@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub(super) has_again: AtomicBool,
     /// Goes up when a commit begins, and when it ends.
     pub(super) commit_edges: AtomicU64,
+    /// The same of steps of maintenance.
+    pub(super) step_edges: AtomicU64,
     pub(super) statistics: WalStatistics,
     pub(super) copies: Mutex<Copies>,
     pub(super) repair: Repair,

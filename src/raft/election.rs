@@ -11,6 +11,8 @@ use crate::log::{Position, Promise};
 const STEP: u64 = 3;
 /// Beats until a member asks again.
 const AGAIN: u64 = 8;
+/// How often the time for an election is doubled, at most: to 13 s, about what makes a disk count as one that hangs.
+const DOUBLINGS_MAX: u64 = 4;
 
 impl Group {
     /// The node that led is gone, or nobody is known to lead: asks for votes when it is this member's turn.
@@ -71,7 +73,13 @@ impl Group {
         self.vote_for_itself(work);
         self.leader = None;
         self.ask_all(false, work);
-        self.campaign_in(AGAIN, work);
+        self.campaign_in(AGAIN << self.doublings(), work);
+    }
+
+    /// One for each term before this that has left nothing here. An election takes syncs one after the other, and with a slow disk each would be
+    /// over before its votes are in.
+    fn doublings(&self) -> u64 {
+        self.promise.term.saturating_sub(self.last().term + 1).min(DOUBLINGS_MAX)
     }
 
     fn ask_all(&mut self, is_poll: bool, work: &mut Work) {
@@ -131,7 +139,7 @@ impl Group {
             self.make_promise(Promise { candidate: from.number(), ..self.promise }, work);
             if self.campaign_at > 0 {
                 // Its own turn may be the next beat, before the candidate has counted the votes.
-                self.campaign_in(STEP, work);
+                self.campaign_in(STEP + (AGAIN << self.doublings()) - AGAIN, work);
             }
         }
         self.answer(from, Message::Voted { granted }, work);

@@ -14,7 +14,7 @@ use crate::log::{Batch, Missing, NextEntries, Position, Proposal};
 
 /// Bytes on their way to a member that has not answered, from memory or read from the log: more than shards run ahead of the commits, so
 /// that nothing is read again for one that keeps up.
-pub(super) const FLYING_MAX: usize = 12 << 20;
+pub(super) const FLYING_MAX: u64 = 12 << 20;
 /// Beats after which a letter or its answer is taken to be lost.
 const LOST: u64 = 4;
 /// The same where a large piece is read, or on its way.
@@ -57,8 +57,10 @@ struct Progress {
     state: State,
     /// The beat of the last letter to it, or from it.
     heard_at: u64,
-    /// Proposals on their way and their bytes.
-    flying: VecDeque<(u64, usize)>,
+    /// Proposals on their way, each with what `flown` was before them.
+    flying: VecDeque<(u64, u64)>,
+    /// Bytes of all proposals that it was sent.
+    flown: u64,
     /// While it gets entries without their proposals: what it lacks, and the last piece.
     next_entries: Option<NextEntries>,
     piece: u64,
@@ -92,6 +94,7 @@ impl Progress {
             state: State::New,
             heard_at: 0,
             flying: VecDeque::new(),
+            flown: 0,
             next_entries: None,
             piece: 0,
             sent: 0,
@@ -255,7 +258,7 @@ impl Group {
     fn stream(&self, other: &mut Progress, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         let first = leading.recent.front().map_or(self.last + 1, |proposal| proposal.position.index);
-        if other.flying.iter().map(|(_, bytes)| bytes).sum::<usize>() >= FLYING_MAX {
+        if other.flying.front().is_some_and(|(_, before)| other.flown - before >= FLYING_MAX) {
             return;
         }
         if other.next < first {
@@ -282,7 +285,8 @@ impl Group {
         let proposals_bytes: Vec<Bytes> = proposals.iter().map(|proposal| proposal.bytes.clone()).collect();
         if let Some(last) = proposals.last() {
             other.next = last.position.index + 1;
-            other.flying.push_back((last.position.index, proposals_bytes.iter().map(Bytes::len).sum()));
+            other.flying.push_back((last.position.index, other.flown));
+            other.flown += proposals_bytes.iter().map(Bytes::len).sum::<usize>() as u64;
         }
         self.tell(other, Message::Append { previous, commit: self.commit, proposals: proposals_bytes }, work);
     }

@@ -15,7 +15,7 @@ const REST_MAX: Duration = Duration::from_millis(50);
 
 /// Bytes of the next piece, when so many were added to what the member lacks since the last one.
 pub(super) fn piece_bytes(added: u64) -> usize {
-    (PIECE + added.saturating_mul(GAIN).min(FLYING_MAX as u64)) as usize
+    (PIECE + added.saturating_mul(GAIN).min(FLYING_MAX)) as usize
 }
 
 /// How long a piece of entries waits that `took` so long to read, when so many bytes were `proposed` since the one before. A small one is

@@ -754,3 +754,52 @@ fn who_has_voted_leaves_the_candidate_time_to_lead() {
     cluster.beats(20);
     assert_eq!(cluster.0[2].groups.leader(log), Some(Node(2)));
 }
+
+/// A member that does nothing else while it syncs, for so many beats.
+#[derive(Default)]
+struct Slow {
+    sync_beats: u64,
+    busy_until: u64,
+    /// Frames, and beats.
+    unread: Vec<Option<Bytes>>,
+    unsent: Vec<Frame>,
+}
+
+impl Slow {
+    fn turn(&mut self, member: &mut Member, beat: u64) -> Vec<Frame> {
+        if beat < self.busy_until {
+            return Vec::new();
+        }
+        for letter in self.unread.drain(..) {
+            match letter {
+                Some(frame) => member.groups.receive(frame).unwrap(),
+                None => member.groups.beat(),
+            }
+        }
+        let written = |member: &Member| member.log.group(LOADED).map(|group| (group.promise, group.last));
+        let (before, frames) = (written(member), member.turn());
+        if written(member) != before {
+            self.busy_until = beat + self.sync_beats;
+        }
+        std::mem::replace(&mut self.unsent, frames)
+    }
+}
+
+#[test]
+fn slow_disks_make_an_election_late_and_no_more() {
+    for syncs in [[0, 0], [0, 15], [15, 0], [8, 8], [20, 20], [0, 100], [50, 50]] {
+        let mut cluster = led(3, 3, OPTIONS);
+        let left = &mut cluster.0[1..];
+        left.iter_mut().for_each(|member| member.groups.gone(Node(1)));
+        let mut slow = syncs.map(|sync_beats| Slow { sync_beats, ..Slow::default() });
+        let leads = (1..=5 + 12 * syncs.iter().sum::<u64>()).any(|beat| {
+            slow.iter_mut().for_each(|slow| slow.unread.push(None));
+            for at in [0, 1].repeat(20) {
+                let frames = slow[at].turn(&mut left[at], beat).into_iter().filter(|frame| frame.to != Node(1));
+                slow[1 - at].unread.extend(frames.map(|frame| Some(frame.pieces.concat().into())));
+            }
+            left.iter().flat_map(|member| &member.events).any(|event| matches!(event, Event::Leads { .. }))
+        });
+        assert!(leads, "{syncs:?}");
+    }
+}

@@ -324,7 +324,8 @@ pub(super) async fn find(cluster: Arc<Cluster>, leader: Leader, guest: Guest) ->
         if let Some(stream) = link_to(&cluster, leader, attempt, guest.clone()).await {
             return stream;
         }
-        tokio::time::sleep(RETRY).await;
+        // A node that has not heard of a later leader is refused for long, and each attempt is a handshake for the former one.
+        tokio::time::sleep(RETRY * (1 + attempt / 8).min(25) as u32).await;
     }
     unreachable!("attempts do not end")
 }

@@ -9,11 +9,12 @@
 //! waits, and belong together up to one that is shorter than a part.
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::meter::Counter;
 
@@ -28,6 +29,8 @@ pub(super) const SAMPLES: u8 = 5;
 const PART_BYTES: usize = 64 * 1024;
 /// Frames of each sort that wait for a connection. What is more is lost, and sent again later.
 const WAITING_MAX: usize = 256;
+/// The same in bytes, of which no frame counts for more than half. A leader sends its window anew each time that a slow node is heard again.
+const WAITING_BYTES: u32 = 64 << 20;
 /// The longest frame, with its parts: one message, or a few MiB of them.
 const FRAME_MAX: usize = 1 << 30;
 /// Bytes of memory made ready for a frame before its bytes have come.
@@ -38,14 +41,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes what is to be sent to a node.
 pub(super) struct Outgoing {
-    frames: mpsc::Sender<Vec<Bytes>>,
+    frames: mpsc::Sender<(Vec<Bytes>, OwnedSemaphorePermit)>,
+    room: Arc<Semaphore>,
     ahead: mpsc::Sender<(u8, Vec<u8>)>,
     samples: mpsc::Sender<Bytes>,
 }
 
 /// The other end of that.
 pub(super) struct Waiting {
-    frames: mpsc::Receiver<Vec<Bytes>>,
+    frames: mpsc::Receiver<(Vec<Bytes>, OwnedSemaphorePermit)>,
     ahead: mpsc::Receiver<(u8, Vec<u8>)>,
     samples: mpsc::Receiver<Bytes>,
     written: Counter,
@@ -54,8 +58,9 @@ pub(super) struct Waiting {
 /// `written` counts the bytes of frames, without their fronts.
 pub(super) fn queue(written: Counter) -> (Outgoing, Waiting) {
     let (frames, ahead, samples) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    let room = Arc::new(Semaphore::new(WAITING_BYTES as usize));
     (
-        Outgoing { frames: frames.0, ahead: ahead.0, samples: samples.0 },
+        Outgoing { frames: frames.0, room, ahead: ahead.0, samples: samples.0 },
         Waiting { frames: frames.1, ahead: ahead.1, samples: samples.1, written },
     )
 }
@@ -63,7 +68,10 @@ pub(super) fn queue(written: Counter) -> (Outgoing, Waiting) {
 impl Outgoing {
     /// Sends what groups have for the node, or loses it.
     pub(super) fn send(&self, pieces: Vec<Bytes>) {
-        let _ = self.frames.try_send(pieces);
+        let bytes = u32::try_from(pieces.iter().map(Bytes::len).sum::<usize>()).unwrap_or(u32::MAX);
+        if let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes.min(WAITING_BYTES / 2)) {
+            let _ = self.frames.try_send((pieces, room));
+        }
     }
 
     /// Sends what is said again and again, or loses it.
@@ -103,7 +111,7 @@ impl Waiting {
                 biased;
                 Some((kind, body)) = self.ahead.recv() => self.write_whole(stream, kind, &body).await?,
                 pieces = self.frames.recv() => {
-                    let Some(pieces) = pieces else { return Ok(()) };
+                    let Some((pieces, _room)) = pieces else { return Ok(()) };
                     self.write_parts(stream, &pieces, if in_parts { PART_BYTES } else { usize::MAX }).await?;
                 }
                 Some(part) = self.samples.recv() => self.write_whole(stream, SAMPLES, &part).await?,
@@ -291,6 +299,16 @@ mod tests {
                 Incoming::new(bytes, Counter::default()).next().await.unwrap_err().kind(),
                 ErrorKind::InvalidData
             );
+        }
+    }
+
+    #[test]
+    fn frames_wait_up_to_so_many_bytes_and_none_is_too_long_for_that() {
+        let ((outgoing, mut waiting), mebibyte) = (queue(Counter::default()), Bytes::from(vec![0; 1 << 20]));
+        for (mebibytes, kept) in [(4, 16), (100, 2), (0, WAITING_MAX)] {
+            (0..300).for_each(|_| outgoing.send(vec![mebibyte.clone(); mebibytes]));
+            assert_eq!(waiting.len(), kept);
+            waiting.clear();
         }
     }
 }

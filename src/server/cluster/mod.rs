@@ -134,6 +134,8 @@ pub(super) struct Cluster {
     disk: Arc<Disk>,
     /// What the node that leads sends cannot be written, whatever the system says of free space.
     is_unwritable: AtomicBool,
+    /// Or it waits for a disk that does not answer.
+    has_stalled: AtomicBool,
     links: Links,
     clients: Clients,
     guests: Guests,
@@ -241,6 +243,7 @@ impl Cluster {
                 absences: excerpts::Absences::default(),
                 disk: Arc::clone(disk),
                 is_unwritable: AtomicBool::new(false),
+                has_stalled: AtomicBool::new(false),
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
                 guests: Guests::default(),
@@ -534,7 +537,7 @@ impl Cluster {
                 self.beat(&stall);
             }
             let is_leading = matches!(self.standing(), Standing::Leads(_));
-            stall.look(self.log.commit_under_way().filter(|_| is_leading && told.voters().count() > 1));
+            self.look_for_stall(&mut stall, &told);
             let now = self.now_ms();
             let changes = self.detector.lock().tick(is_leading, now);
             for change in changes {
@@ -567,7 +570,7 @@ impl Cluster {
             if count.is_multiple_of(REPORT_BEATS) {
                 self.links.read_meters(now);
                 self.report();
-                if stall.is_stalled() {
+                if stall.is_silent() {
                     // This node will not hear that another one leads, and their heartbeats are answered.
                     self.clients.cut_off();
                 }
@@ -658,7 +661,7 @@ impl Cluster {
 
     /// Tells the others that this node is there.
     fn beat(&self, stall: &stall::Stall) {
-        if stall.is_stalled() {
+        if stall.is_silent() {
             return;
         }
         let (now, past) = (self.now_ms(), Past::of(&self.log));
@@ -751,6 +754,7 @@ impl Cluster {
         self.note_names(cluster.as_ref());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
+        report.facts.disk_alarm |= self.has_stalled.load(Ordering::Relaxed);
         // A broker knows how much of what is resident is free.
         report.facts.memory_alarm = self.house().map_or(report.facts.memory_alarm, |it| it.shared.alarms.are_set().0);
         let live = report.facts.log.live_bytes;

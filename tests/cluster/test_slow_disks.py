@@ -1,0 +1,61 @@
+"""Disks that take seconds for a sync, or for ever."""
+
+import contextlib
+
+import pytest
+
+from nodes import Cluster, Node, fetch
+from test_cluster import patiently
+from test_disks import body, with_small_files
+from test_operation import check, eventually, one_that
+from traffic import PERSISTENT, connect
+
+FOR_EVER = 120
+
+
+@pytest.fixture
+def cluster():
+    with with_small_files() as cluster:
+        for name, node in cluster.nodes.items():
+            node.environment |= {"LD_PRELOAD": fetch("slow-disk"), "SLOW_DISK": str(node.data.with_suffix(".slow"))}
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        yield cluster
+
+
+@contextlib.contextmanager
+def slow(node: Node, seconds: float, paths: str = "/"):
+    (order := node.data.with_suffix(".slow")).write_text(f"{int(seconds * 1000)} {paths}")
+    try:
+        yield
+    finally:
+        order.unlink()
+
+
+def test_one_is_elected_although_that_takes_a_slow_disk(cluster: Cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    with slow(follower, 1.5):
+        leader.end()
+        cluster.leader(60)
+
+
+def test_nobody_counts_on_a_node_that_follows_while_its_disk_hangs(cluster: Cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    with slow(follower, FOR_EVER), connect(follower.amqp) as connection:
+        connection.channel().queue_declare("before", durable=True)
+        eventually(lambda: check(leader, "node-is-quorum-critical"), 503, seconds=40)
+        connection.channel().queue_declare("meanwhile", durable=True)
+    eventually(lambda: check(leader, "node-is-quorum-critical"), 200)
+
+
+def test_another_node_leads_when_a_flush_hangs(cluster: Cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    with connect(follower.amqp) as connection, slow(leader, FOR_EVER, "/segments/"):
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("many", durable=True)
+        for number in range(60):
+            channel.basic_publish("", "many", body(number), PERSISTENT)
+    cluster.wait_for_voters(3, seconds=40)
+    with patiently(leader) as connection:
+        assert connection.channel().queue_declare("many", passive=True).method.message_count == 60
