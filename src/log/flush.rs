@@ -283,8 +283,10 @@ fn replace(shared: &Shared, gathered: &mut Gathered, reports: &mut [Report]) -> 
 
 /// Takes entries out of the index that should have been in the file.
 fn lose(shared: &Shared, gathered: &Gathered) {
-    for (log, lost) in gathered.lacking() {
+    for (log, mut lost) in gathered.lacking() {
         let mut state = shared.state.lock();
+        // What was settled meanwhile is missed by nobody.
+        lost.retain(|index| state.index.logs.get(&log).is_some_and(|known| known.live.contains(*index)));
         lost.into_iter().for_each(|index| state.index.lose(log, index));
     }
 }

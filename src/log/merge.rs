@@ -265,6 +265,12 @@ impl<'a> Copying<'a> {
             reports.extend(found.reference.map(|it| self.shared.note_lost_payload(log, index, segment, &it)));
             lost.insert(lost.partition_point(|other| *other < index), index);
         }
+        if !lost.is_empty() && self.shared.lacks_all_dependents() {
+            let text = reports.pop().map(|report| report.text).unwrap_or_default();
+            return Err(LogError::Damaged { text, are_there: false }.into());
+        }
+        // A step that gets on does not hang, however long it takes.
+        self.shared.step_edges.fetch_add(2, std::sync::atomic::Ordering::Relaxed);
         let replacements = if lost.is_empty() { Vec::new() } else { self.shared.replace(log, &lost, &mut reports)? };
         // What other nodes may give later is not given up.
         self.shared.check(&reports)?;

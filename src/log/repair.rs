@@ -224,6 +224,17 @@ impl Shared {
         self.repair.replicas.get().is_none() && *self.has_peers.lock()
     }
 
+    /// Whether this is the only voter, and some of the others cannot be asked.
+    pub(super) fn lacks_dependents(&self) -> bool {
+        let is_dependent = *self.copies.lock() == Copies::Dependent;
+        is_dependent && self.replicas().is_some_and(|replicas| !replicas.are_all(&replicas.there()))
+    }
+
+    /// The same, and none can.
+    pub(super) fn lacks_all_dependents(&self) -> bool {
+        self.lacks_dependents() && self.replicas().is_some_and(|replicas| replicas.there().is_empty())
+    }
+
     pub(super) fn has_replicas(&self) -> bool {
         self.replicas().is_some()
     }
@@ -303,7 +314,12 @@ impl Shared {
                 }
             }
         }
-        note_asked(reports, are_all);
+        if are_all && got.is_empty() {
+            // None of them lives: perhaps since an earlier read has given them up, so it cannot be said that nothing is lost.
+            reports.iter_mut().filter(|report| is_loss(report)).for_each(|report| report.severity = Severity::Replaced);
+        } else {
+            note_asked(reports, are_all);
+        }
         Ok(got)
     }
 
@@ -358,7 +374,9 @@ impl Shared {
             (segments.iter().filter(|(_, it)| it.damaged).map(|(number, _)| *number).find(is_due), file)
         };
         let Some(number) = segment.or_else(|| file.map(|(_, file)| file.number)) else { return Ok(None) };
-        if self.replicas().is_none_or(|replicas| replicas.there().is_empty()) {
+        // Perhaps nothing that lives is damaged; and a footer that is would keep the only voter from leading after its next start.
+        let tries_alone = segment.is_some() && self.lacks_all_dependents();
+        if !tries_alone && self.replicas().is_none_or(|replicas| replicas.there().is_empty()) {
             return Ok(None);
         }
         let done = if let Some(damaged @ (log, file)) = file.filter(|_| segment.is_none()) {
@@ -403,10 +421,7 @@ pub(super) fn note_asked(reports: &mut [Report], is_whole: bool) {
     let (severity, words) = if is_whole {
         (Severity::Replaced, "; nothing is lost, other nodes have given what is needed of that")
     } else {
-        (
-            Severity::LostEverywhere,
-            "; the other nodes that answer lack something there as well: what none of them has is lost",
-        )
+        (Severity::LostEverywhere, "; no other node that answers has all of that: what none of them has is lost")
     };
     for report in reports.iter_mut().filter(|report| is_loss(report)) {
         report.severity = severity;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 use super::entry::LogId;
-use super::facade::Log;
+use super::facade::{Log, Read};
+use super::index::Extent;
 use super::segment::{self, Part};
 use super::storage::is_shortage;
 use super::stream::Cache;
@@ -115,8 +116,20 @@ impl Log {
         }
         let bytes =
             extents.iter().map(|extent| u64::from(extent.place.length) + u64::from(extent.place.referred)).sum();
-        let read = self.read(log, head.place.first.max(first), end.place.last.min(last))?;
+        let read = self.scrub_extents(log, (head.place.first.max(first), end.place.last.min(last)), &extents)?;
         Ok(Some(Scrubbed { bytes, reports: read.reports }))
+    }
+
+    /// What is damaged is not given up for a scrub: nobody needs it yet, and nodes that have it may come back.
+    fn scrub_extents(&self, log: LogId, (first, last): (u64, u64), extents: &[Extent]) -> Result<Read, LogError> {
+        if !self.shared().lacks_dependents() {
+            return self.read(log, first, last);
+        }
+        match self.shared().read(log, (first, last), extents) {
+            // It was merged meanwhile.
+            Err(LogError::Io { error, .. }) if error.kind() == ErrorKind::NotFound => Ok(Read::default()),
+            read => read,
+        }
     }
 
     /// A segment whose header or footer is damaged is written anew: memory still knows all that they said.

@@ -264,6 +264,43 @@ def test_the_only_voter_gets_from_the_other_node_what_is_damaged_in_its_write_ah
         assert "nothing is lost" in cluster.says(leader.name)
 
 
+def test_the_only_voter_gives_up_nothing_for_a_scrub():
+    with with_small_files() as cluster:
+        filled(cluster)
+        restart_all(cluster)
+        leader = only_voter(cluster)
+        for node in cluster.running():
+            node.end(signal.SIGTERM)
+        rot(leader, 0)
+        cluster.start(leader.name)
+        patiently(leader).close()
+        assert verify(leader).returncode != 0
+        time.sleep(2)
+        leader.end(signal.SIGTERM)
+        for name in cluster.nodes:
+            cluster.start(name)
+        with patiently(leader) as connection:
+            assert next(connection.channel().consume("many", inactivity_timeout=20))[2] == body(0)
+
+
+def test_a_node_that_misses_all_of_a_queue_at_its_start_gets_it_anew():
+    with with_small_files() as cluster:
+        follower = filled(cluster)
+        with connect(follower.amqp) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("idle", durable=True)
+            for number in range(200, 240):
+                channel.basic_publish("", "idle" if number == 210 else "many", body(number), PERSISTENT)
+            channel.queue_purge("many")
+        restart_all(cluster)
+        follower.end(signal.SIGTERM)
+        file_with(follower, 210).with_suffix(".seg").unlink()
+        assert "the file is missing" in (told := verify(follower)).stdout + told.stderr
+        cluster.start(follower.name)
+        eventually(lambda: metric(follower, "log_repairs_total"), "1")
+
+
 def test_the_way_out_is_told_when_the_only_voter_has_lost_its_data():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

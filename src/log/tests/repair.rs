@@ -465,3 +465,28 @@ fn a_node_that_hears_nobody_gives_up_nothing_by_looking_at_its_logs() {
     assert!(recovered().unwrap()[0].chunks.iter().flat_map(members).any(|index| index == 11));
     assert!(matches!(alone, Err(LogError::Damaged { are_there: false, .. })));
 }
+
+#[test]
+fn the_only_voter_mends_a_footer_alone_and_keeps_what_others_may_give() {
+    let (disk, live) = filled(COPIED, 100);
+    let (other, log) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED));
+    let others = among(&log, &[]);
+    log.set_copies(Copies::Dependent);
+    harm(&disk, &largest(&disk), HARMS[2]);
+    scrubbed(&log).unwrap();
+    maintain(&log);
+    assert_eq!(damage_found(&disk), [""; 0]);
+    rot(&disk, 8, 11);
+    scrubbed(&log).unwrap();
+    maintain(&log);
+    others.0.lock().push(other);
+    check(&log, &live);
+}
+
+#[test]
+fn a_manifest_that_the_disk_refuses_is_made_anew() {
+    let (disk, live) = filled(COPIED, 100);
+    (0..2).for_each(|_| disk.fail_next(Operation::Read, ErrorKind::Other, 0));
+    check(&opened(&disk, COPIED), &live);
+    assert!(disk.bytes(crate::log::MANIFEST).is_some());
+}

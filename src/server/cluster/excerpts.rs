@@ -21,6 +21,7 @@ use tokio_rustls::client::TlsStream as Tunnel;
 use crate::log::{Copies, LogId, Replicas};
 use crate::raft::Members;
 
+use super::super::signals;
 use super::super::stream::Stream;
 use super::hello::{self, Purpose};
 use super::{BEAT, Cluster, links, number_of};
@@ -77,8 +78,10 @@ impl Replicas for Others {
         let cluster = self.cluster.upgrade()?;
         loop {
             let another = self.there().into_iter().find(|node| !asked.contains(node));
-            if another.is_some() || cluster.expected(&cluster.members()).iter().all(|node| asked.contains(node)) {
-                return another;
+            let expected = cluster.expected(&cluster.members()).into_iter().find(|node| !asked.contains(node));
+            // A node that stops asks it all the same: without an answer nothing is given up.
+            if another.is_some() || expected.is_none() || signals::is_to_stop() {
+                return another.or(expected);
             }
             std::thread::sleep(BEAT);
         }
@@ -117,13 +120,7 @@ impl Cluster {
         let voters = members.voters().filter(|voter| self.detector.lock().has_data(voter.node.0)).count();
         match members.iter().count() {
             0 | 1 => Copies::None,
-            _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => {
-                if self.hears_whole_node() || !self.expected(members).is_empty() {
-                    Copies::Dependent
-                } else {
-                    Copies::None
-                }
-            }
+            _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => Copies::Dependent,
             _ if voters > members.voters().count() / 2 => Copies::There,
             _ => Copies::Away,
         }
@@ -157,12 +154,6 @@ impl Cluster {
         let mut nodes = self.links.speaking(hello::EXCERPTS);
         nodes.retain(|node| self.detector.lock().has_data(*node));
         nodes
-    }
-
-    /// Whether another node is there that is not being filled.
-    fn hears_whole_node(&self) -> bool {
-        let there: Vec<u16> = self.detector.lock().alive().collect();
-        there.into_iter().any(|node| self.is_filled(node))
     }
 
     fn is_filled(&self, node: u16) -> bool {
