@@ -66,9 +66,10 @@ impl Absent {
     /// What is to be told, if WAL files up to `flushed` are not needed.
     pub(super) fn reports(&self, flushed: u64) -> impl Iterator<Item = Report> {
         let [segments, wal] = &self.0;
-        let paths = segments.iter().map(segment::path).chain(wal.iter().filter(move |it| *it > flushed).map(wal::path));
-        let text = |path| format!("{path}: the file is missing, and with it whatever it had");
-        paths.map(text).map(|text| Report { severity: Severity::Loss, text })
+        let segments = segments.iter().map(|number| (segment::path(number), "missing"));
+        let wal = wal.iter().filter(move |it| *it > flushed).map(|it| (wal::path(it), "missing or empty"));
+        let text = |(path, how)| format!("{path}: the file is {how}, and whatever it had is lost");
+        segments.chain(wal).map(text).map(|text| Report { severity: Severity::Loss, text })
     }
 }
 
@@ -214,7 +215,9 @@ fn present(disk: &dyn Storage) -> Result<Numbers, LogError> {
         let failed = |error| LogError::Io { path: directory.to_owned(), action: "list", error };
         let names = disk.list(directory).map_err(failed)?;
         for (kind, number) in names.iter().filter_map(|name| Kind::of_path(&format!("{directory}/{name}"))) {
-            there[kind as usize].insert(number);
+            if !(matches!(kind, Kind::Wal) && wal::is_empty(disk, number)) {
+                there[kind as usize].insert(number);
+            }
         }
     }
     Ok(there)

@@ -171,15 +171,7 @@ def tear_end(batch):
     damage.write(batch.file, batch.end - 500, bytes(500))
 
 
-def cut_file(batch):
-    os.truncate(batch.file, batch.end - 500)
-
-
-def cut_file_in_header(batch):
-    os.truncate(batch.file, batch.start + 10)
-
-
-@pytest.mark.parametrize("tear", [tear_header, tear_end, cut_file, cut_file_in_header])
+@pytest.mark.parametrize("tear", [tear_header, tear_end])
 def test_a_torn_end_of_the_wal_is_cut_off(killed, tear):
     """A write that the crash cut short: nothing was confirmed that is in it."""
     broker, sent = killed
@@ -189,7 +181,7 @@ def test_a_torn_end_of_the_wal_is_cut_off(killed, tear):
     tear(last)
     log = restart_with_log(broker)
     assert numbers(drain(broker)) == list(range(39))
-    if tear not in (tear_header, cut_file_in_header):
+    if tear is not tear_header:
         assert_tells(log(), last.file, "cut off", between=(last.start, last.end))
     assert "lost" not in log()
     # The end is found again at the same place, and what follows is written there.
@@ -261,13 +253,16 @@ def test_the_header_of_a_wal_file_is_damaged(killed):
     assert_tells(log(), file, "header")
 
 
-def test_a_wal_file_is_cut_in_the_middle(killed):
-    """As a copy that was not finished: the end was confirmed, and nothing is left that says so."""
+@pytest.mark.parametrize(("which", "offset"), [(20, 0), (20, 100), (39, 10), (39, 500), (0, None)])
+def test_a_wal_file_that_is_cut_short_is_named(killed, which, offset):
+    """As by a copy that was not finished: the end was confirmed, and no batch is left that says so."""
     broker, sent = killed
-    batch = damage.batch_with(broker.data, sent[20])
-    os.truncate(batch.file, batch.start + 100)
-    restart_with_log(broker)
-    assert numbers(drain(broker)) == list(range(20))
+    batch = damage.batch_with(broker.data, sent[which])
+    os.truncate(batch.file, 0 if offset is None else batch.start + offset)
+    assert_verify_finds(broker, batch.file)
+    log = restart_with_log(broker)
+    assert numbers(drain(broker)) == list(range(which))
+    assert_tells(log(), batch.file, "lost")
     publish_each(broker, sent[:3])
     broker.kill()
     broker.start()

@@ -7,8 +7,8 @@
 //! 12 salt     u32                      6 reserved  u16  0
 //! 16 sequence u64                      8 sequence  u64  the file's
 //! 24 checksum u32  of bytes 0..24     16 number    u64  counts over all files, from 1
-//!                                     24 synced    u64  the highest number known to be on disk when this was written
-//!                                     32 length    u64  bytes of the records
+//! 28 length   u64  that it was given  24 synced    u64  the highest number known to be on disk when this was written
+//! 36 checksum u32  of 0..24, 28..36   32 length    u64  bytes of the records
 //!                                     40 records   u32  how many
 //!                                     44 ordinal   u32  batches of this file before this one
 //!                                     48 salt      u32  the file's
@@ -36,7 +36,9 @@ pub(super) const BATCH_HEADER: usize = 64;
 /// The version of files and batches this code writes, and the newest it reads.
 pub(super) const VERSION: u32 = 1;
 /// Bytes of the file's header.
-pub(super) const FILE_HEADER: usize = 28;
+pub(super) const FILE_HEADER: usize = 40;
+/// Those that earlier releases write and read.
+const FILE_IDENTITY: usize = 28;
 
 const FILE_MAGIC: &[u8; 8] = b"WarrenWL";
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"WBat");
@@ -46,6 +48,8 @@ const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"WBat");
 pub(super) struct FileHeader {
     pub(super) sequence: u64,
     pub(super) salt: u32,
+    /// So many bytes of it were on the disk before its header; 0 is not known.
+    pub(super) length: u64,
 }
 
 /// What a batch says of itself.
@@ -74,6 +78,11 @@ pub(super) enum Read<T> {
     Damaged,
 }
 
+/// With all that names the file: a torn write must not leave it the length of an earlier life.
+fn length_checksum(header: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&header[..24]), &header[28..36])
+}
+
 impl FileHeader {
     /// The whole first block.
     pub(super) fn block(&self) -> Vec<u8> {
@@ -83,19 +92,23 @@ impl FileHeader {
         block.extend_from_slice(&self.salt.to_le_bytes());
         block.extend_from_slice(&self.sequence.to_le_bytes());
         block.extend_from_slice(&crc32c::crc32c(&block).to_le_bytes());
+        block.extend_from_slice(&self.length.to_le_bytes());
+        block.extend_from_slice(&length_checksum(&block).to_le_bytes());
         block.resize(BLOCK as usize, 0);
         block
     }
 
     pub(super) fn read(bytes: &[u8]) -> Read<Self> {
-        let Some(header) = bytes.first_chunk::<FILE_HEADER>() else { return Read::Foreign };
+        let Some(header) = bytes.first_chunk::<FILE_IDENTITY>() else { return Read::Foreign };
         if !header.starts_with(FILE_MAGIC) || crc32c::crc32c(&header[..24]) != u32_at(header, 24) {
             return Read::Foreign;
         }
         if u32_at(header, 8) > VERSION {
             return Read::Newer(u32_at(header, 8));
         }
-        Read::Valid(Self { sequence: u64_at(header, 16), salt: u32_at(header, 12) })
+        let whole = bytes.first_chunk::<FILE_HEADER>();
+        let length = whole.filter(|it| length_checksum(*it) == u32_at(*it, 36)).map_or(0, |it| u64_at(it, 28));
+        Read::Valid(Self { sequence: u64_at(header, 16), salt: u32_at(header, 12), length })
     }
 }
 

@@ -41,6 +41,11 @@ pub(super) fn sequence_of(name: &str) -> Option<u64> {
     (sequence > 0 && path(sequence).ends_with(&format!("/{name}"))).then_some(sequence)
 }
 
+/// Whether a file is known to be too short for a header: it was never finished, or nothing is left of it.
+pub(super) fn is_empty(disk: &dyn Storage, sequence: u64) -> bool {
+    disk.open(&path(sequence)).and_then(|file| file.length()).is_ok_and(|length| length < BLOCK)
+}
+
 /// A WAL file: prepared, being written or full.
 #[derive(Clone, Debug)]
 pub(super) struct WalFile {
@@ -114,6 +119,11 @@ impl WalFile {
     /// Makes a file whose content is not needed any more the file `sequence`, of at least `bytes`, and not much above.
     /// Durably. Removes it when there is no space.
     pub(super) fn recycle(self, disk: &dyn Storage, sequence: u64, bytes: u64) -> Result<Self, PrepareError> {
+        if self.length < BLOCK {
+            // The manifest lists it as soon as it has its new name, and would miss it.
+            let begun = fill(&*self.file, 0, BLOCK).and_then(|()| self.file.sync());
+            begun.map_err(|error| abandon(disk, path(self.sequence), "recycle", error))?;
+        }
         let length = round_up(bytes.max(BLOCK));
         let path = path(sequence);
         let renamed = disk.rename(&self::path(self.sequence), &path).and_then(|()| {
@@ -123,6 +133,10 @@ impl WalFile {
                 self.file.set_length(length)?;
             }
             fill(&*self.file, self.length, bytes)?;
+            // Its header says that it is so long.
+            if self.length < length || self.salt.is_none() {
+                self.file.sync()?;
+            }
             Self::begin(self.file, sequence, length)
         });
         renamed.map_err(|error| abandon(disk, path, "recycle", error))
@@ -136,7 +150,7 @@ impl WalFile {
     fn begin(file: Arc<dyn File>, sequence: u64, length: u64) -> io::Result<Self> {
         // Chance decides nothing: the salt is only ever compared.
         let salt = RandomState::new().build_hasher().finish() as u32;
-        file.write_at(&[IoSlice::new(&FileHeader { sequence, salt }.block())], 0)?;
+        file.write_at(&[IoSlice::new(&FileHeader { sequence, salt, length }.block())], 0)?;
         file.sync()?;
         // Large pieces of cached zeros or of an earlier life would count as written anew with each block that changes.
         file.release_cache();

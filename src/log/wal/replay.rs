@@ -6,6 +6,8 @@
 //! ends. All of what follows is cut off, good or not, since in a log that is synced now and then what comes later may rest
 //! on what is missing. Of an unfinished batch nothing is used: nothing in it was confirmed, and so a batch is there as a
 //! whole or not at all.
+//!
+//! No crash leaves a file shorter than its header says. Where batches reach the end of such a file, more of them may be lost.
 
 use std::io::IoSlice;
 
@@ -55,16 +57,15 @@ pub(in crate::log) fn replay(
     }
     let mut recovery = Recovery::new(flushed, &candidates);
     recovery.unknown_content(&candidates)?;
+    candidates.iter_mut().for_each(|candidate| recovery.look_at_length(candidate));
     for at in 0..candidates.len() {
         recovery.file(&mut candidates, at, visit)?;
     }
     recovery.cut_off(&candidates)?;
     let mut files = Vec::new();
     for Candidate { file, survey, .. } in candidates {
-        // A process that died may have left what was never synced: the header of a prepared file, too.
-        if !survey.found.is_empty() || file.salt.is_some() {
-            file.file.sync().map_err(|error| failed(&file, "sync", error))?;
-        }
+        // A process that died may have left what was never synced: the header of a prepared file, too, or its length.
+        file.file.sync().map_err(|error| failed(&file, "sync", error))?;
         // One without a header was never finished, and one where all was cut off is better begun anew.
         let is_usable = file.last > 0
             || file.damaged
@@ -81,6 +82,8 @@ struct Candidate {
     survey: Survey,
     /// Its first bytes are no header, nor zeros, and there are no batches in it.
     is_unknown: bool,
+    /// See [`FileHeader::length`].
+    given_length: u64,
 }
 
 struct Recovery {
@@ -130,6 +133,21 @@ impl Recovery {
             self.reports.push(Report { severity: Severity::Notice, text });
         }
         Ok(())
+    }
+
+    /// Names a file whose end is gone, unless nothing was written there.
+    fn look_at_length(&mut self, Candidate { file, survey, given_length, .. }: &mut Candidate) {
+        let (last, length) = (survey.found.last(), file.length);
+        if length >= *given_length || last.map_or(BLOCK, Found::end).saturating_add(BATCH_HEADER as u64) <= length {
+            return;
+        }
+        file.damaged = true;
+        // What would have told that they were synced is gone.
+        self.proven = self.proven.max(last.map_or(0, |last| last.header.number));
+        let path = path(file.sequence);
+        self.loss(format!(
+            "{path}: damaged at byte {length}: the file ends there, and had {given_length}: whatever followed is lost"
+        ));
     }
 
     /// Reads the batches of a file.
@@ -289,12 +307,14 @@ fn open(disk: &dyn Storage, sequence: u64, flushed: u64) -> Result<Candidate, Lo
     let length = file.length().map_err(failed("open"))?;
     let mut file = WalFile { sequence, file, length, last: 0, damaged: false, is_reread: false, salt: None };
     if sequence <= flushed {
-        return Ok(Candidate { file, survey: Survey::default(), is_unknown: false });
+        return Ok(Candidate { file, survey: Survey::default(), is_unknown: false, given_length: 0 });
     }
     let first = Reader::new(&file, length).bytes(0, FILE_HEADER)?;
-    let mut is_unknown = false;
+    let (mut is_unknown, mut given_length) = (false, 0);
     match FileHeader::read(&first) {
-        Read::Valid(header) if header.sequence == sequence => file.salt = Some(header.salt),
+        Read::Valid(header) if header.sequence == sequence => {
+            (file.salt, given_length) = (Some(header.salt), header.length)
+        }
         Read::Newer(found) => return Err(LogError::Version { path, found, known: VERSION }),
         // Made or recycled, and never finished.
         Read::Valid(_) => {}
@@ -302,7 +322,7 @@ fn open(disk: &dyn Storage, sequence: u64, flushed: u64) -> Result<Candidate, Lo
     }
     let survey = survey(&file)?;
     is_unknown &= survey.found.is_empty();
-    Ok(Candidate { file, survey, is_unknown })
+    Ok(Candidate { file, survey, is_unknown, given_length })
 }
 
 fn overwrite(file: &WalFile, offset: u64, bytes: &[u8]) -> Result<(), LogError> {

@@ -232,6 +232,8 @@ fn every_truncation_is_survived() {
                 .map(|batch| batch.records.len())
                 .sum();
             assert!(outcome.found.starts_with(&all[..before + whole]), "{}", context());
+            // One without a header is for the manifest to miss.
+            assert!(outcome.found == all || outcome.has_loss || length < 64, "{}", context());
             if file < FIRST + 2 {
                 let after: usize =
                     log.batches.iter().filter(|batch| batch.file > file).map(|batch| batch.records.len()).sum();

@@ -289,7 +289,7 @@ fn files_that_were_never_finished_are_spare() {
     let disk = MemoryDisk::new();
     disk.put(&path(3), &[]);
     disk.put(&path(4), &[0; 10_000]);
-    let header = FileHeader { sequence: 2, salt: 5 }.block();
+    let header = FileHeader { sequence: 2, salt: 5, length: FILE }.block();
     disk.put(&path(5), &header);
     let made = WalFile::make(&disk, 6, FILE, Fresh::Zeroed).unwrap();
     let (recovered, _) = replayed(&disk, 2).unwrap();
