@@ -73,6 +73,11 @@ pub trait FrontEnd {
         0
     }
 
+    /// Those of them whose rest is behind publishes that an alarm holds back: it cannot come before the alarm ends, which they may keep going.
+    fn stranded(&self) -> usize {
+        0
+    }
+
     /// The socket is not read for now: what the client says is not heard.
     fn note_deaf(&mut self);
 

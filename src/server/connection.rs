@@ -638,7 +638,7 @@ impl<P: FrontEnd> Driver<P> {
     async fn wait(&mut self) -> io::Result<Wake> {
         let reading = self.takes_input();
         let Shared { clock, alarms, .. } = &*self.shared;
-        let awaited = if reading { self.protocol.unfinished() } else { 0 };
+        let awaited = if reading { self.protocol.unfinished() } else { self.protocol.stranded() };
         self.send_timeout.note_unfinished(awaited, || clock.now(), || alarms.is_memory_short())?;
         self.arm();
         self.take_pending();

@@ -87,7 +87,8 @@ impl SendTimeout {
         Ok(())
     }
 
-    /// The rest is awaited of messages of which so many bytes have come: none while the socket is not read, which is not the client's fault.
+    /// The rest is awaited of messages of which so many bytes have come: while the socket is not read, only of those that the client has
+    /// stranded behind its other publishes.
     ///
     /// # Errors
     ///
@@ -104,7 +105,7 @@ impl SendTimeout {
         let Some(limit) = self.limit.filter(|_| bytes >= UNFINISHED_MIN) else { return Ok(()) };
         if self.input.has_lasted(limit, now(), is_memory_short) {
             return Err(io::Error::other(format!(
-                "the client has sent {bytes} bytes of a message, and no more of it in {limit:?} of a memory alarm (memory.send_timeout)"
+                "{bytes} bytes of a message have come, and no more of it in {limit:?} of a memory alarm (memory.send_timeout)"
             )));
         }
         Ok(())

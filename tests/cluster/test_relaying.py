@@ -8,6 +8,7 @@ import re
 import signal
 import socket
 import struct
+import threading
 import time
 
 import pika
@@ -174,12 +175,42 @@ def test_clients_that_do_not_read_are_closed_when_they_keep_a_memory_alarm_going
         eventually(lambda: check(node, "alarms"), 200)
 
 
+def send(channel, kind: int, payload: bytes) -> None:
+    (wire := channel.connection._impl._transport._sock).setblocking(True)
+    wire.sendall(struct.pack(">BHI", kind, channel.channel_number, len(payload)) + payload + b"\xce")
+
+
+def begin_message(channel, size: int, pieces: int) -> None:
+    send(channel, 1, struct.pack(">HHHBBB", 60, 40, 0, 0, 0, 0))
+    send(channel, 2, struct.pack(">HHQH", 60, 0, size, 0))
+    for _ in range(pieces):
+        send(channel, 3, b"x" * 100_000)
+
+
+def test_a_client_whose_message_is_stranded_behind_its_blocked_publishes_is_closed(monkeypatch):
+    def flood(channel) -> None:
+        with contextlib.suppress(OSError):
+            for _ in range(40):
+                begin_message(channel, 100_000, 1)
+
+    monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "3s")
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        mixing, plain = connect(node.amqp), connect(node.amqp).channel()
+        stranded, flooding = mixing.channel(), mixing.channel()
+        begin_message(stranded, 2_000_000, 15)
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0
+        eventually(lambda: check(node, "alarms"), 503)
+        for channel in (plain, flooding):
+            threading.Thread(target=flood, args=[channel], daemon=True).start()
+        eventually(lambda: cluster.says(node.name).count("and no more of it"), 1, 20)
+        time.sleep(2)
+        assert cluster.says(node.name).count("and no more of it") == 1
+
+
 @pytest.mark.parametrize("part", ["is alone", "follows"])
 def test_clients_that_stop_within_a_message_are_closed_when_they_keep_a_memory_alarm_going(monkeypatch, part):
-    def send(channel, kind: int, payload: bytes) -> None:
-        (wire := channel.connection._impl._transport._sock).setblocking(True)
-        wire.sendall(struct.pack(">BHI", kind, channel.channel_number, len(payload)) + payload + b"\xce")
-
     def closed() -> int:
         """Meanwhile one goes on with its message, and one of those that do not is alive."""
         send(slow, 3, b".")
@@ -198,10 +229,7 @@ def test_clients_that_stop_within_a_message_are_closed_when_they_keep_a_memory_a
             node = one_that(cluster, part)
         good, slow, *stuck = [connect(node.amqp).channel() for _ in range(10)]
         for channel in (slow, *stuck):
-            send(channel, 1, struct.pack(">HHHBBB", 60, 40, 0, 0, 0, 0))
-            send(channel, 2, struct.pack(">HHQH", 60, 0, 16_000_000, 0))
-            for _ in range(150):
-                send(channel, 3, b"x" * 100_000)
+            begin_message(channel, 16_000_000, 150)
         time.sleep(5 if part == "is alone" else 0)
         assert closed() == 0
         assert ctl(node, "set_vm_memory_high_watermark", "absolute", "110MiB").returncode == 0

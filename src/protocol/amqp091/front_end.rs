@@ -67,6 +67,10 @@ impl FrontEnd for Connection {
         self.unfinished()
     }
 
+    fn stranded(&self) -> usize {
+        self.stranded()
+    }
+
     fn note_deaf(&mut self) {
         self.note_deaf();
     }

@@ -795,7 +795,7 @@ impl<P: Relayed> Client<P> {
         if !is_heard {
             self.protocol.note_deaf();
         }
-        let awaited = if is_heard { self.protocol.unfinished() } else { 0 };
+        let awaited = if is_heard { self.protocol.unfinished() } else { self.protocol.stranded() };
         self.send_timeout.note_unfinished(awaited, || self.clock.now(), || is_memory_short(&self.cluster))?;
         Ok(is_heard)
     }

@@ -37,6 +37,13 @@ impl Connection {
         self.decoder.gathered() + if self.assembling > 0 { self.assembling + self.kept } else { 0 }
     }
 
+    /// Bytes of messages that cannot be finished during an alarm: the publishes of other channels have taken all the room for what waits.
+    /// None if they are less than any blocked client may hold: libraries that mix frames do no wrong.
+    #[must_use]
+    pub fn stranded(&self) -> usize {
+        if self.blocked && self.kept >= self.kept_max() && self.assembling > KEPT_MAX { self.assembling } else { 0 }
+    }
+
     /// Gives back the room that channels have needed once.
     pub fn trim(&mut self) {
         self.channels.values_mut().for_each(|channel| channel.trim());
