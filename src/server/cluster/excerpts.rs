@@ -39,7 +39,7 @@ const EXPECTED_BEATS: u64 = 100;
 
 /// For how many beats each other member could not be asked.
 #[derive(Default)]
-pub(super) struct Absences(Mutex<BTreeMap<u16, u64>>);
+pub(super) struct Unasked(Mutex<BTreeMap<u16, u64>>);
 
 /// The other nodes, as the log needs them.
 pub(super) struct Others {
@@ -131,17 +131,17 @@ impl Cluster {
         // As the log has them: the journal names no members before its first turn.
         let (members, mut there) = (self.members(), self.with_excerpts());
         there.retain(|node| self.is_filled(*node));
-        let mut absences = self.absences.0.lock();
+        let mut unasked = self.unasked.0.lock();
         let absent = self.other_members(&members).filter(|node| !there.contains(node));
-        *absences = absent.map(|node| (node, absences.get(&node).map_or(1, |beats| beats + 1))).collect();
-        drop(absences);
+        *unasked = absent.map(|node| (node, unasked.get(&node).map_or(1, |beats| beats + 1))).collect();
+        drop(unasked);
         self.log.set_copies(self.copies(&members));
     }
 
     /// Members that can be asked, or could a moment ago, or of which nothing is known yet.
     fn expected(&self, members: &Members) -> Vec<u16> {
-        let absences = self.absences.0.lock();
-        self.other_members(members).filter(|node| absences.get(node).is_none_or(|it| *it < EXPECTED_BEATS)).collect()
+        let unasked = self.unasked.0.lock();
+        self.other_members(members).filter(|node| unasked.get(node).is_none_or(|it| *it < EXPECTED_BEATS)).collect()
     }
 
     fn other_members(&self, members: &Members) -> impl Iterator<Item = u16> {

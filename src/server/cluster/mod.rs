@@ -130,7 +130,7 @@ pub(super) struct Cluster {
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
-    absences: excerpts::Absences,
+    unasked: excerpts::Unasked,
     disk: Arc<Disk>,
     /// What the node that leads sends cannot be written, whatever the system says of free space.
     is_unwritable: AtomicBool,
@@ -240,7 +240,7 @@ impl Cluster {
                 detector: Mutex::default(),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
-                absences: excerpts::Absences::default(),
+                unasked: excerpts::Unasked::default(),
                 disk: Arc::clone(disk),
                 is_unwritable: AtomicBool::new(false),
                 has_stalled: AtomicBool::new(false),
