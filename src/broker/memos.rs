@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::log::entry::control;
-use crate::log::{Batch, Log, LogError, LogId, Range, RecoveredLog, Report, Severity};
+use crate::log::{Batch, Log, LogError, LogId, MEMOS, Range, RecoveredLog, Report, Severity};
 use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::queue::stream::{Kind, RecoveredStream, Segment, Stream, Tracked};
@@ -28,8 +28,6 @@ const SEGMENT: u8 = 6;
 /// What the byte `dead` stands for.
 const DEATHS: [Option<Reason>; 5] =
     [None, Some(Reason::Rejected), Some(Reason::Expired), Some(Reason::DeliveryLimit), Some(Reason::MaxLength)];
-/// Set in the number of a log of memos, and in no queue's.
-const MEMOS: u64 = 1 << 63;
 
 /// The log of a queue's memos.
 pub(super) fn log_of(queue: QueueId) -> LogId {

@@ -288,12 +288,7 @@ impl Batch {
     /// Adds a proposal of a group, behind all that the group has.
     pub fn propose(&mut self, log: LogId, proposal: &Proposal) {
         self.note_start(log);
-        if proposal.bytes.len() < SLICE_MIN {
-            self.bytes.extend_from_slice(&proposal.bytes);
-        } else {
-            self.slices.push((self.bytes.len(), proposal.bytes.clone()));
-            self.sliced += proposal.bytes.len();
-        }
+        self.add_bytes(&proposal.bytes);
         let mut at = 0;
         for (header, _) in proposal.records() {
             self.table.extend_from_slice(&proposal.bytes[at..at + TABLE_ENTRY]);
@@ -326,12 +321,12 @@ impl Batch {
     }
 
     /// Adds entries of a group that another member has sent without their proposals, as records; some may have the payload of the
-    /// one before. All proposals before are committed.
+    /// one before, and some records may settle entries. All proposals before are committed.
     ///
     /// # Errors
     ///
-    /// When something in there is no entry of this group. Nothing was added.
-    pub fn stage(&mut self, group: LogId, records: &[u8]) -> Result<(), RecordError> {
+    /// When something in there is no such record of this group. Nothing was added.
+    pub fn stage(&mut self, group: LogId, records: &Bytes) -> Result<(), RecordError> {
         let (mut at, mut table, mut changes) = (0, Vec::new(), Vec::new());
         let mut last_entry = None;
         while at < records.len() {
@@ -339,15 +334,17 @@ impl Batch {
             last_entry = if header.kind == RecordKind::Entry { Some(at) } else { last_entry };
             let is_again =
                 header.kind == RecordKind::Again && last_entry.is_some_and(|it| at - it == header.back as usize);
-            if header.head.log.group() != group || !(header.kind == RecordKind::Entry || is_again) {
+            if header.head.log.group() != group
+                || !(matches!(header.kind, RecordKind::Entry | RecordKind::Settled) || is_again)
+            {
                 return Err(RecordError::Kind(header.kind as u8));
             }
             table.extend_from_slice(&records[at..at + TABLE_ENTRY]);
-            add_change(&mut changes, 0, &header, &Bytes::new());
+            add_change(&mut changes, 0, &header, &records[at + header.payload_start..at + header.length]);
             at += header.length;
         }
         self.note_start(group);
-        self.bytes.extend_from_slice(records);
+        self.add_bytes(records);
         self.table.extend_from_slice(&table);
         self.changes.append(&mut changes);
         self.closed = self.changes.len();
@@ -394,6 +391,16 @@ impl Batch {
         if self.starts.last().is_none_or(|last| last.log != log) {
             let (bytes, slices, table) = (self.bytes.len(), self.slices.len(), self.table.len());
             self.starts.push(Start { log, bytes, slices, table });
+        }
+    }
+
+    /// Adds whole records; many are not copied.
+    fn add_bytes(&mut self, records: &Bytes) {
+        if records.len() < SLICE_MIN {
+            self.bytes.extend_from_slice(records);
+        } else {
+            self.slices.push((self.bytes.len(), records.clone()));
+            self.sliced += records.len();
         }
     }
 

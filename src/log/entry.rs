@@ -60,6 +60,8 @@ impl LogId {
 
 /// The log of definitions.
 pub const METADATA: LogId = LogId(1);
+/// The bit of a log's number that says that it has memos about the log without that bit.
+pub const MEMOS: u64 = 1 << 63;
 
 /// What a record is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

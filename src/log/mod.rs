@@ -16,6 +16,7 @@ mod abridged;
 mod adopt;
 pub mod batch;
 mod chunks;
+mod deaths;
 pub mod entry;
 mod facade;
 mod flush;
@@ -50,7 +51,7 @@ use std::io;
 use std::time::Duration;
 
 pub use batch::{Batch, Range};
-pub use entry::{Head, LogId, METADATA, Stored};
+pub use entry::{Head, LogId, MEMOS, METADATA, Stored};
 pub use facade::{Log, Opened, Read};
 pub use group::{GroupState, Position, Promise, term_of};
 pub use manifest::MANIFEST;

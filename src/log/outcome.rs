@@ -24,6 +24,7 @@ const BROKEN: u8 = 1;
 const JOINING: u8 = 2;
 /// Of [`NextEntries`].
 const SHARES: u8 = 1;
+const SERIES: u8 = 2;
 
 /// What a group's logs are after some proposal, without their entries: for members who have the entries, and not the proposals.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -59,6 +60,10 @@ pub struct NextEntries {
     pub(super) logs: BTreeMap<LogId, u64>,
     /// It takes entries that have the payload of the one before.
     pub(super) shares: bool,
+    /// See [`Self::takes_series`].
+    pub(super) series: bool,
+    /// Bytes that it is to get before it is told again what has died. Only whoever fills it knows.
+    pub(super) until_deaths: u64,
 }
 
 impl NextEntries {
@@ -71,7 +76,7 @@ impl NextEntries {
             put(&mut out, log.0);
             put(&mut out, *next);
         }
-        out.push(if self.shares { SHARES } else { 0 });
+        out.push((u8::from(self.shares) * SHARES) | (u8::from(self.series) * SERIES));
         out
     }
 
@@ -81,7 +86,14 @@ impl NextEntries {
         let rest = &mut bytes;
         let count = take_length(rest)?;
         let logs = (0..count).map(|_| Some((LogId(take(rest)?), take(rest)?))).collect::<Option<_>>()?;
-        Some(Self { logs, shares: rest.first().is_some_and(|flags| flags & SHARES != 0) })
+        let flags = rest.first().copied().unwrap_or(0);
+        Some(Self { logs, shares: flags & SHARES != 0, series: flags & SERIES != 0, until_deaths: 0 })
+    }
+
+    /// Whether the member takes pieces that it has not asked for yet, and deaths among them. Earlier releases do not.
+    #[must_use]
+    pub fn takes_series(&self) -> bool {
+        self.series
     }
 
     #[must_use]

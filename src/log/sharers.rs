@@ -14,6 +14,7 @@ use super::facade::Log;
 use super::index::{Index, Run, Survivors};
 use super::outcome::NextEntries;
 use super::segment::{self, ChunkPlace, Part, Reference};
+use super::tail::Piece;
 use crate::model::hash::IdMap;
 
 /// A piece has at least one of so many parts of what was read to make it: so a segment is read this often, at most.
@@ -93,21 +94,21 @@ impl Sharers {
 }
 
 impl Log {
-    /// Records of the next of these entries, `bytes_max` of them or a quarter of what the segment has of them; `next` moves on behind them.
+    /// Adds the next of these entries, `bytes_max` of them or a quarter of what the segment has of them; `next` moves on behind them.
     /// It stays where it is if no log's first chunk is as it was written: that is for [`Log::read`] to see to.
     pub(super) fn shared_entries(
         &self,
         sharers: &Sharers,
-        next: &mut NextEntries,
+        Piece { records, next }: &mut Piece,
         bytes_max: usize,
-    ) -> Result<Vec<u8>, LogError> {
+    ) -> Result<(), LogError> {
         let line = |(log, places): &(LogId, Vec<ChunkPlace>)| self.line(sharers.segment, *log, places, next.of(*log));
         let mut lines: Vec<Line> = sharers.chunks.iter().map(line).collect();
         let read: usize = sharers.chunks.iter().flat_map(|(_, places)| places).map(|it| it.length as usize).sum();
         let groups = take_groups(&mut lines, bytes_max.max(read / READINGS));
-        let records = self.records(sharers.segment, &groups)?;
+        self.put_groups(records, sharers.segment, &groups)?;
         lines.iter().for_each(|line| next.set(line.log, line.entries.front().map_or(line.end, |it| it.head.index)));
-        Ok(records)
+        Ok(())
     }
 
     /// Reads chunks of a log, up to the first one that is damaged or has moved.
@@ -140,7 +141,7 @@ impl Log {
     }
 
     /// Each group has one payload.
-    fn records(&self, segment: u64, groups: &[Vec<Entry>]) -> Result<Vec<u8>, LogError> {
+    fn put_groups(&self, records: &mut Vec<u8>, segment: u64, groups: &[Vec<Entry>]) -> Result<(), LogError> {
         let unread = groups.iter().enumerate().filter_map(|(number, group)| match group[0].payload {
             Payload::Read(_) => None,
             Payload::Elsewhere(reference) => Some((number, reference)),
@@ -149,7 +150,7 @@ impl Log {
         // What is wrong is found again below, and told.
         let payloads = self.shared().payloads(segment, &references).unwrap_or_default();
         let mut payloads: BTreeMap<usize, Option<Bytes>> = numbers.into_iter().zip(payloads).collect();
-        let mut records = Vec::new();
+        records.reserve(groups.iter().map(|group| record_bytes(group)).sum());
         for (number, group) in groups.iter().enumerate() {
             let payload = match (&group[0].payload, payloads.remove(&number).flatten()) {
                 (Payload::Read(payload), _) => Some(payload.clone()),
@@ -158,13 +159,13 @@ impl Log {
             };
             let Some(payload) = payload else { continue };
             let start = records.len();
-            put_record(&mut records, RecordKind::Entry, 0, &group[0].head, &payload);
+            put_record(records, RecordKind::Entry, 0, &group[0].head, &payload);
             for entry in &group[1..] {
                 let back = records.len() - start;
-                put_again(&mut records, 0, &entry.head, back);
+                put_again(records, 0, &entry.head, back);
             }
         }
-        Ok(records)
+        Ok(())
     }
 
     /// From wherever it is now, or from other nodes. None when all have died meanwhile, or it is lost everywhere.
@@ -208,11 +209,16 @@ fn take_groups(lines: &mut [Line], bytes_max: usize) -> Vec<Vec<Entry>> {
             let same = 1 + entries.iter().skip(1).take_while(|entry| place.is_some() && entry.place == place).count();
             group.extend(entries.drain(..same));
         }
-        bytes += group.len() * HEADER_LENGTH + group[0].payload.length();
+        bytes += record_bytes(&group);
         groups.push(group);
         ready.extend(numbers.into_iter().rev());
     }
     groups
+}
+
+/// Of entries that have one payload.
+fn record_bytes(group: &[Entry]) -> usize {
+    group.len() * HEADER_LENGTH + group[0].payload.length()
 }
 
 impl Payload {

@@ -15,6 +15,7 @@ use super::index::{Extent, Index};
 use super::outcome::{LogOutcome, NextEntries, Outcome};
 use super::proposal::{Assembled, Assembly, Proposal};
 use super::segment::{self, StreamFile};
+use super::sharers::Sharers;
 use super::state::{Full, Shared, State};
 use super::stream::Cache;
 use super::wal::{self, WalFile};
@@ -22,9 +23,25 @@ use super::{CommitError, LogError, RecoveredLog, Report, adopt};
 
 /// Proposals looked at for one read.
 const PROPOSALS_MAX: usize = 4096;
+/// Of one piece.
+const PORTIONS_MAX: usize = 8;
+/// Deaths are one of so many bytes that a member is filled with, at most.
+const DEATHS_SHARE: u64 = 64;
 
 /// Entries of a log, and the file that has them if it is one of a stream's own.
 type Wanted = (LogId, Range, Option<StreamFile>);
+
+/// Entries that are read in one way.
+enum Portion {
+    Whole(Vec<Wanted>),
+    Shared(Sharers),
+}
+
+/// What is sent to a member at once, and what it lacks then.
+pub(super) struct Piece {
+    pub(super) records: Vec<u8>,
+    pub(super) next: NextEntries,
+}
 
 /// What a member needs next.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +50,7 @@ pub enum Missing {
     Proposals(Vec<Proposal>),
     /// The proposals are gone, and it is not known which entries the member has.
     Question,
-    /// Records of entries that live and that it does not have, and what it lacks then.
+    /// Records of entries that live and that it does not have, perhaps behind the deaths of some that it has; and what it lacks then.
     Entries { records: Bytes, next: NextEntries },
     /// All entries are there: what else there is to know.
     Outcome(Box<Outcome>),
@@ -59,7 +76,8 @@ impl Log {
     pub fn next_entries(&self, group: LogId) -> NextEntries {
         let state = self.shared().state.lock();
         let next = |log| (log, state.index.logs.get(&log).map_or(1, |state| state.next_index.max(1)));
-        NextEntries { logs: state.index.logs_of_group(group).into_iter().map(next).collect(), shares: true }
+        let logs = state.index.logs_of_group(group).into_iter().map(next).collect();
+        NextEntries { logs, shares: true, series: true, until_deaths: 0 }
     }
 
     /// How many of so many bytes that are written now will get into segments, going by the last flush.
@@ -99,27 +117,47 @@ impl Log {
         self.seal_outcome(group);
         let Some(next) = next else { return Ok(Some(Missing::Question)) };
         let state = self.shared().state.lock();
-        let mut wanted = state.index.entries_from(group, next, bytes_max as u64);
-        let sharers = wanted.is_empty().then(|| state.index.sharers(group, next)).flatten();
-        if wanted.is_empty() && sharers.is_none() {
+        let Some(mut portion) = state.index.portion(group, next, bytes_max) else {
             return Ok(state.outcome(group).map(Missing::Outcome));
-        }
+        };
         drop(state);
-        if let Some(sharers) = sharers {
-            let mut behind = next.clone();
-            let records = self.shared_entries(&sharers, &mut behind, bytes_max)?;
-            if behind != *next {
-                return Ok(Some(Missing::Entries { records: records.into(), next: behind }));
-            }
-            let (log, last) = sharers.first_chunk();
-            wanted.push((log, Range { first: next.of(log), last }, None));
+        let mut piece = Piece { records: Vec::new(), next: next.clone() };
+        if next.series && next.until_deaths == 0 {
+            piece.records = self.deaths(group, next);
+            let share = DEATHS_SHARE * piece.records.len() as u64;
+            piece.next.until_deaths = self.shared().options.wal_file_bytes.max(share);
         }
-        self.whole_entries(wanted, next.clone(), bytes_max).map(Some)
+        // Each piece waits for a turn of the leader, however small it is.
+        let (deaths, mut room) = (piece.records.len(), bytes_max);
+        for _ in 0..PORTIONS_MAX {
+            match portion {
+                Portion::Whole(wanted) => self.add_whole(&mut piece, wanted, room)?,
+                Portion::Shared(sharers) => self.add_shared(&mut piece, &sharers, room)?,
+            }
+            room = bytes_max.saturating_sub(piece.records.len() - deaths);
+            let more = || self.shared().state.lock().index.portion(group, &piece.next, room);
+            let Some(more) = (room > bytes_max / 2).then(more).flatten() else { break };
+            portion = more;
+        }
+        let Piece { records, mut next } = piece;
+        next.until_deaths = next.until_deaths.saturating_sub(records.len() as u64);
+        Ok(Some(Missing::Entries { records: records.into(), next }))
+    }
+
+    /// Reads entries side by side; the first chunk by itself if they cannot be read so.
+    fn add_shared(&self, piece: &mut Piece, sharers: &Sharers, bytes_max: usize) -> Result<(), LogError> {
+        let before = piece.next.clone();
+        self.shared_entries(sharers, piece, bytes_max)?;
+        if piece.next != before {
+            return Ok(());
+        }
+        let (log, last) = sharers.first_chunk();
+        self.add_whole(piece, vec![(log, Range { first: before.of(log), last }, None)], bytes_max)
     }
 
     /// Reads entries log after log, each with its payload.
-    fn whole_entries(&self, wanted: Vec<Wanted>, mut next: NextEntries, bytes_max: usize) -> Result<Missing, LogError> {
-        let mut records = Vec::new();
+    fn add_whole(&self, piece: &mut Piece, wanted: Vec<Wanted>, bytes_max: usize) -> Result<(), LogError> {
+        let Piece { records, next } = piece;
         for (log, Range { first, mut last }, file) in wanted {
             let mut read = match file {
                 Some(file) => {
@@ -139,15 +177,16 @@ impl Log {
             };
             read.entries.retain(|entry| is_live(entry.head.index));
             drop(state);
+            records.reserve(read.entries.iter().map(|entry| HEADER_LENGTH + entry.payload.len()).sum());
             for Stored { head, payload } in &read.entries {
-                put_record(&mut records, RecordKind::Entry, 0, head, payload);
+                put_record(records, RecordKind::Entry, 0, head, payload);
             }
             next.set(log, last + 1);
             if file.is_some_and(|file| last < file.last) {
                 break;
             }
         }
-        Ok(Missing::Entries { records: records.into(), next })
+        Ok(())
     }
 
     /// Has the WAL file flushed soon if an outcome was installed in it: until then there is nothing to bring others as far.
@@ -262,6 +301,12 @@ impl Log {
 }
 
 impl Index {
+    /// What somebody is to get next, about so many bytes; none if he has all that is in segments.
+    fn portion(&self, group: LogId, next: &NextEntries, bytes_max: usize) -> Option<Portion> {
+        let wanted = self.entries_from(group, next, bytes_max as u64);
+        if wanted.is_empty() { self.sharers(group, next).map(Portion::Shared) } else { Some(Portion::Whole(wanted)) }
+    }
+
     /// Entries of a group's logs that are in segments and that somebody lacks, `bytes_max` of them or a little more; or the next files of
     /// a stream. For whoever shares payloads, those before the first chunk of each log that does.
     fn entries_from(&self, group: LogId, next: &NextEntries, bytes_max: u64) -> Vec<Wanted> {

@@ -10,6 +10,10 @@ use super::message::{Joint, Message};
 use super::work::{Asks, Question, Work};
 use crate::log::{NextEntries, Outcome};
 
+/// Each time a member says what it has, the pieces begin with a multiple of this. The leader sends some before they are asked for: one that comes
+/// late, behind one that was lost, must not pass for the first of the next series.
+const SERIES: u64 = 1 << 32;
+
 impl Group {
     pub(super) fn on_entries(&mut self, from: Member, joint: Joint, piece: u64, records: &Bytes, work: &mut Work) {
         if !self.joins(from, joint, work) {
@@ -19,7 +23,7 @@ impl Group {
             Some(wanted) if piece > 0 => {
                 if wanted == piece && work.batch.stage(self.log, records).is_ok() {
                     self.note_unwritten(work);
-                    self.ask_for_next(from, Bytes::new(), work);
+                    self.ask_for(from, piece + 1, Bytes::new(), work);
                 }
             }
             Some(_) | None => {
@@ -34,14 +38,14 @@ impl Group {
 
     pub(super) fn on_next(&mut self, next: &NextEntries, work: &mut Work) {
         if let Some(leader) = self.leader.filter(|leader| *leader != self.me) {
-            self.ask_for_next(leader, next.bytes().into(), work);
+            let first = (self.last_piece | (SERIES - 1)).wrapping_add(1);
+            self.ask_for(leader, first, next.bytes().into(), work);
         }
     }
 
-    fn ask_for_next(&mut self, leader: Member, next: Bytes, work: &mut Work) {
-        self.last_piece += 1;
-        self.wanted = Some(self.last_piece);
-        self.answer(leader, Message::Wanted { piece: self.last_piece, next }, work);
+    fn ask_for(&mut self, leader: Member, piece: u64, next: Bytes, work: &mut Work) {
+        (self.last_piece, self.wanted) = (self.last_piece.max(piece), Some(piece));
+        self.answer(leader, Message::Wanted { piece, next }, work);
     }
 
     pub(super) fn on_outcome(&mut self, from: Member, joint: Joint, piece: u64, outcome: &Bytes, work: &mut Work) {

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::filling::Filling;
 use super::group::{Group, Part};
 use super::member::{Member, Members, Node, Role};
 use super::message::{Joint, Message};
@@ -17,8 +18,10 @@ use crate::log::{Batch, Missing, NextEntries, Position, Proposal};
 pub(super) const FLYING_MAX: u64 = 12 << 20;
 /// Beats after which a letter or its answer is taken to be lost.
 const LOST: u64 = 4;
-/// The same where a large piece is read, or on its way.
+/// The same of a piece that has had the time to cross.
 const PIECE_LOST: u64 = 20;
+/// The same of a question to the log. A disk that is slow is not helped by another one, and each takes a thread.
+const READ_LOST: u64 = 600;
 /// A learner has caught up when it has what was committed once to twice so many beats ago. Under load it never has all.
 const ROUND: u64 = 5;
 
@@ -61,9 +64,8 @@ struct Progress {
     flying: VecDeque<(u64, u64)>,
     /// Bytes of all proposals that it was sent.
     flown: u64,
-    /// While it gets entries without their proposals: what it lacks, and the last piece.
-    next_entries: Option<NextEntries>,
-    piece: u64,
+    /// While it gets entries without their proposals.
+    filling: Option<Filling>,
     /// The highest piece that it was ever sent. None is sent twice: the second would have what there is by then, the member might take the
     /// first, and what lies between would never be sent.
     sent: u64,
@@ -95,8 +97,7 @@ impl Progress {
             heard_at: 0,
             flying: VecDeque::new(),
             flown: 0,
-            next_entries: None,
-            piece: 0,
+            filling: None,
             sent: 0,
             read_at_bytes: 0,
         }
@@ -105,7 +106,11 @@ impl Progress {
     fn ask_again(&mut self) {
         self.state = State::New;
         self.flying.clear();
-        (self.next_entries, self.piece) = (None, 0);
+        self.filling = None;
+    }
+
+    fn next_entries(&self) -> Option<&NextEntries> {
+        self.filling.as_ref().map(Filling::next)
     }
 }
 
@@ -230,6 +235,7 @@ impl Group {
                 }
                 State::Streaming if self.is_stranger(other, work) => {}
                 State::Streaming if other.next <= self.last => self.stream(other, work),
+                State::Filling if other.filling.as_ref().is_some_and(Filling::has_room) => self.look_up(other, work),
                 State::Streaming | State::Asked | State::Reading | State::Filling => {}
             }
         }
@@ -273,7 +279,7 @@ impl Group {
         let Part::Leader(leading) = &self.part else { return };
         (other.state, other.heard_at) = (State::Reading, work.beat);
         let proposed = leading.proposed_bytes - std::mem::replace(&mut other.read_at_bytes, leading.proposed_bytes);
-        let (member, after, next) = (other.member, other.next - 1, other.next_entries.clone());
+        let (member, after, next) = (other.member, other.next - 1, other.next_entries().cloned());
         let asks = Asks::Missing { member, after, next, proposed };
         work.questions.push(Question { log: self.log, term: self.promise.term, asks });
     }
@@ -326,7 +332,7 @@ impl Group {
         if is_asked || (matches!(other.state, State::Reading | State::Filling) && matched >= other.next) {
             (other.state, other.next) = (State::Streaming, other.matched + 1);
             // It may never have taken the last piece: if it has to be filled again, it says anew what it has.
-            (other.next_entries, other.piece) = (None, 0);
+            other.filling = None;
         }
         other.next = other.next.max(other.matched + 1);
         work.busy.insert(self.log);
@@ -345,60 +351,62 @@ impl Group {
 
     /// The member has all pieces before this one; before the first it says what it has.
     pub(super) fn on_wanted(&mut self, from: Member, piece: u64, next: &Bytes, work: &mut Work) {
-        let Some(mut other) = self.other(from).cloned().filter(|other| other.state == State::Filling) else { return };
-        if !next.is_empty() {
-            if piece <= other.sent {
-                return;
-            }
-            (other.next_entries, other.piece) = (NextEntries::read(next), piece.saturating_sub(1));
+        let is_filled = |other: &&mut Progress| other.state == State::Filling || other.filling.is_some();
+        let Some(other) = self.other(from).filter(is_filled) else { return };
+        if let Some(next) = NextEntries::read(next).filter(|_| piece > other.sent) {
+            (other.state, other.filling) = (State::Filling, Some(Filling::new(next, piece)));
+        } else if next.is_empty() && other.filling.as_mut().is_some_and(|filling| filling.note_wanted(piece)) {
+            other.heard_at = work.beat;
         }
-        if other.next_entries.is_none() || piece != other.piece + 1 {
-            return;
-        }
-        self.look_up(&mut other, work);
-        if let Some(place) = self.other(from) {
-            *place = other;
-        }
+        work.busy.insert(self.log);
     }
 
-    /// The log has told what a member lacks.
+    /// The log has told what a member lacks; nothing if it could not be read.
     pub(super) fn on_missing(&mut self, asks: Asks, missing: Option<Missing>, work: &mut Work) {
         let Asks::Missing { member, after, next, .. } = asks else { return };
         // The answer to an earlier question may begin behind what the member lacks.
-        let is_due =
-            |other: &Progress| other.state == State::Reading && other.next == after + 1 && other.next_entries == next;
+        let is_due = |other: &Progress| {
+            other.state == State::Reading && other.next == after + 1 && other.next_entries() == next.as_ref()
+        };
         let Some(mut other) = self.other(member).cloned().filter(is_due) else { return };
         let joint = Joint { after, next_term: self.term_of(after + 1).unwrap_or(u64::MAX) };
-        (other.state, other.next_entries) = (State::Filling, None);
-        match missing {
-            Some(Missing::Proposals(proposals)) if !proposals.is_empty() => {
+        other.state = State::Filling;
+        match (missing, other.filling.take()) {
+            (Some(Missing::Proposals(proposals)), _) if !proposals.is_empty() => {
                 other.state = State::Streaming;
                 self.send(&mut other, &proposals, work);
-                work.busy.insert(self.log);
             }
             // Who is filled takes all it has up to there for committed. If what was sent last is lost, that may be of an earlier leader.
-            Some(_) if other.matched < after => other.state = State::Asked,
-            Some(Missing::Question) => {
+            (Some(_), _) if other.matched < after => other.state = State::Asked,
+            (Some(Missing::Question), _) => {
                 let records = Bytes::copy_from_slice(&other.sent.to_le_bytes());
                 self.tell(&mut other, Message::Entries { joint, piece: 0, records }, work);
             }
-            Some(Missing::Entries { records, next }) => {
-                let piece = other.piece + 1;
-                (other.next_entries, other.piece, other.sent) = (Some(next), piece, piece);
+            (Some(Missing::Entries { records, next }), Some(mut filling)) => {
+                let piece = filling.piece();
+                filling.note_sent(records.len(), next);
+                (other.filling, other.sent) = (Some(filling), piece);
                 self.tell(&mut other, Message::Entries { joint, piece, records }, work);
             }
             // This node was filled itself, and has nothing to give before that is flushed. A flush begins with a write, and nobody else
             // may write anything: perhaps the leader needs this very member to get ready.
-            Some(Missing::Outcome(outcome)) if outcome.base().index <= after => {
+            (Some(Missing::Outcome(outcome)), _) if outcome.base().index <= after => {
                 self.make_promise(self.promise, work);
                 other.state = State::Asked;
             }
-            Some(Missing::Outcome(outcome)) => {
-                let (piece, outcome) = (other.piece + 1, outcome.bytes().into());
+            (Some(Missing::Outcome(outcome)), Some(filling)) => {
+                // Proposals follow at once: by the time it has answered, the WAL may not have them any more.
+                (other.state, other.next) = (State::Streaming, outcome.base().index + 1);
+                let (piece, outcome) = (filling.piece(), outcome.bytes().into());
                 self.tell(&mut other, Message::Outcome { joint, piece, outcome }, work);
             }
-            Some(Missing::Proposals(_)) | None => other.state = State::Asked,
+            (Some(Missing::Proposals(_) | Missing::Entries { .. } | Missing::Outcome(_)), _) => {
+                other.state = State::Asked;
+            }
+            // It is read again when a piece would count as lost.
+            (None, _) => {}
         }
+        work.busy.insert(self.log);
         if let Some(place) = self.other(member) {
             *place = other;
         }
@@ -521,7 +529,8 @@ impl Group {
             let patience = match other.state {
                 _ if has_all => 1,
                 State::New | State::Asked | State::Streaming => LOST,
-                State::Reading | State::Filling => PIECE_LOST,
+                State::Filling => PIECE_LOST + other.filling.as_ref().map_or(0, Filling::crossing),
+                State::Reading => READ_LOST,
             };
             if beat < other.heard_at + patience {
                 continue;

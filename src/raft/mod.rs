@@ -16,6 +16,7 @@
 
 mod catching_up;
 mod election;
+mod filling;
 mod group;
 mod history;
 mod leader;

@@ -9,7 +9,7 @@ const PIECE: u64 = 1 << 20;
 /// A member gets so many times what was added meanwhile, on top of the usual piece: or it would never gain.
 const GAIN: u64 = 3;
 /// Beside busy clients a piece is followed by so many times as long a rest as it took to read.
-const REST: f64 = 3.0;
+const REST: f64 = 6.0;
 /// Far less than what it takes for a piece to count as lost.
 const REST_MAX: Duration = Duration::from_millis(50);
 
@@ -36,8 +36,8 @@ mod tests {
     fn only_a_usual_piece_rests_and_only_as_far_as_clients_are_busy() {
         for (bytes, took_ms, proposed, rest_ms) in [
             (PIECE, 4, 0, 0),
-            (PIECE, 4, PIECE / 4, 6),
-            (PIECE, 4, 100 * PIECE, 12),
+            (PIECE, 4, PIECE / 4, 12),
+            (PIECE, 4, 100 * PIECE, 24),
             (PIECE, 4000, PIECE, 50),
             (PIECE / 4, 4, PIECE, 0),
             (piece_bytes(PIECE) as u64, 4, PIECE, 0),

@@ -110,7 +110,14 @@ impl Question {
         self.ask_for(log, bytes_max)
     }
 
-    /// The same for about so many bytes.
+    /// What the group is to be told if the log cannot answer.
+    #[must_use]
+    pub fn unanswered(self) -> Answer {
+        assert_ne!(self.asks, Asks::Next, "the index knows that");
+        Answer { question: self, missing: None, next: NextEntries::default() }
+    }
+
+    /// [`Self::ask`] for about so many bytes.
     pub(crate) fn ask_for(self, log: &Log, bytes_max: usize) -> Result<Answer, LogError> {
         let (missing, next) = match &self.asks {
             Asks::Missing { after, next, .. } => {

@@ -187,6 +187,61 @@ fn an_entry_with_the_payload_of_none_is_refused() {
         has_entry
             .then(|| put_record(&mut records, crate::log::entry::RecordKind::Entry, 0, &head(GROUP.0, 1), &[0; 10]));
         put_again(&mut records, 0, &head(GROUP.0 + 1, 1), back);
-        assert_eq!(Batch::default().stage(GROUP, &records), Err(RecordError::Kind(2)));
+        assert_eq!(Batch::default().stage(GROUP, &records.into()), Err(RecordError::Kind(2)));
     }
+}
+
+/// A queue that has a length, and one that is deleted.
+#[test]
+fn a_member_that_is_filled_keeps_little_of_what_has_died() {
+    const LENGTH: u64 = 100;
+    let (mut from, mut to, mut indexes) = (Member::new(KEPT), Member::new(KEPT), 1..);
+    let mut publish = |from: &mut Member, logs: &[u64]| {
+        let (mut records, index) = (Batch::default(), indexes.next().unwrap());
+        for log in logs.iter().map(|log| GROUP.0 + log) {
+            records.append(&head(log, index), &[&[0; PIECE]], &[]);
+            // The first one is never acknowledged.
+            records.settle(
+                LogId(log),
+                &[Range { first: 2, last: index.saturating_sub(LENGTH) }][..usize::from(index > LENGTH + 1)],
+            );
+        }
+        from.propose(&records);
+    };
+    (0..LENGTH).for_each(|_| publish(&mut from, &[1, 2]));
+    to.fill_from(&from.log, usize::MAX);
+    let mut records = Batch::default();
+    records.drop_log(LogId(GROUP.0 + 2));
+    from.propose(&records);
+    (0..LENGTH).for_each(|_| publish(&mut from, &[1]));
+    let mut next = to.log.next_entries(GROUP);
+    for _ in 0..LENGTH {
+        let missing = from.log.missing(GROUP, 0, Some(&next), PIECE).unwrap();
+        let Some(Missing::Entries { records, next: behind }) = missing else { panic!("it does not gain") };
+        let mut batch = Batch::default();
+        batch.stage(GROUP, &records).unwrap();
+        commit(&mut to.writer, &batch);
+        maintain(&to.log);
+        next = behind;
+        (0..records.len() / PIECE).for_each(|_| publish(&mut from, &[1]));
+        assert!(to.log.usage().segments < from.log.usage().segments, "{:?} {:?}", to.log.usage(), from.log.usage());
+    }
+    to.restart();
+    flush(&from.log, &mut from.writer);
+    to.fill_from(&from.log, usize::MAX);
+    assert_eq!(to.log.live(GROUP).unwrap().0, from.log.live(GROUP).unwrap().0);
+}
+
+/// The leader before has filled the member with it.
+#[test]
+fn a_log_that_a_new_leader_has_not_committed_yet_is_not_told_dead() {
+    let (mut leader, mut member, mut records) = (Member::new(KEPT), Member::new(KEPT), Batch::default());
+    records.append(&head(GROUP.0 + 1, 1), &[b"body"], &[]);
+    member.propose(&records);
+    let next = member.log.next_entries(GROUP);
+    assert!(!leader.log.deaths(GROUP, &next).is_empty());
+    let mut batch = Batch::default();
+    batch.propose(GROUP, &Proposal::new(GROUP, Position { term: 1, index: 1 }, 0, &[&records]));
+    commit(&mut leader.writer, &batch);
+    assert!(leader.log.deaths(GROUP, &next).is_empty());
 }

@@ -30,6 +30,7 @@ fn groups_keep_what_is_committed() {
         let rare = [
             sum(|seen| seen.cut),
             sum(|seen| seen.staged),
+            sum(|seen| seen.deaths),
             sum(|seen| seen.installed),
             sum(|seen| seen.lost_disks),
             sum(|seen| seen.reassigned),

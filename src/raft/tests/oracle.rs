@@ -42,6 +42,7 @@ pub(super) struct Seen {
     pub(super) committed: u64,
     pub(super) cut: u64,
     pub(super) staged: u64,
+    pub(super) deaths: u64,
     pub(super) installed: u64,
     pub(super) members: u64,
     pub(super) lost_disks: u64,
@@ -65,7 +66,10 @@ impl Oracle {
             self.seen.cut += u64::from(matches!(change, LogChange::Cut { .. }));
             self.seen.staged += u64::from(matches!(change, LogChange::Appended { .. }));
             self.seen.installed += u64::from(matches!(change, LogChange::Installed { .. }));
-            if let LogChange::Appended { log, .. } | LogChange::Installed { log, .. } = change {
+            self.seen.deaths += u64::from(matches!(change, LogChange::Settled { .. }));
+            if let LogChange::Appended { log, .. } | LogChange::Settled { log, .. } | LogChange::Installed { log, .. } =
+                change
+            {
                 let group = log.group();
                 self.ahead.insert((node, group), self.committed(group));
             }

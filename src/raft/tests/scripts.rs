@@ -491,6 +491,7 @@ impl Filling {
     /// The member wants a piece, and says what it has. What the log is asked then, if anything.
     fn wants(&mut self, piece: u64) -> Option<Asks> {
         self.group.on_wanted(self.other, piece, &NextEntries::default().bytes().into(), &mut self.work);
+        self.group.serve(&mut self.work);
         self.work.questions.pop().map(|question| question.asks)
     }
 
@@ -514,6 +515,8 @@ fn a_piece_that_was_not_answered_does_not_count_as_had() {
     for matched in 1..=2 {
         let asks = filling.has(matched);
         assert!(matches!(asks, Asks::Missing { next: None, .. }), "the member has to say what it has");
+        filling.answer(asks, Missing::Question);
+        let asks = filling.wants(matched).unwrap();
         filling.answer(asks, piece());
     }
 }
@@ -802,4 +805,68 @@ fn slow_disks_make_an_election_late_and_no_more() {
         });
         assert!(leads, "{syncs:?}");
     }
+}
+
+/// The last node was away for so many messages of 20 kB, and gets about one with each piece.
+fn with_one_behind(messages: u64) -> Cluster {
+    let mut cluster = led(3, 3, OPTIONS);
+    cluster.0[0].piece_bytes = 1;
+    cluster.0[0].groups.gone(Node(3));
+    for index in 1..=messages {
+        cluster.propose(index, 20_000);
+        cluster.beat_without_last();
+    }
+    cluster.0[0].groups.back(Node(3), 1);
+    cluster
+}
+
+/// More than a WAL file is written in the time that a letter takes.
+#[test]
+fn a_member_that_is_far_away_is_filled_while_the_load_goes_on() {
+    let (mut cluster, mut way) = (with_one_behind(60), VecDeque::from(vec![vec![]; 6]));
+    for index in 61..=240 {
+        cluster.propose(index, 20_000);
+        way.push_back(cluster.beat_without_last());
+        way.pop_front().into_iter().flatten().for_each(|frame| cluster.0[2].groups.receive(frame).unwrap());
+    }
+    let lasts = cluster.lasts();
+    assert_eq!(lasts[0] - lasts[2], way.len() as u64);
+}
+
+#[test]
+fn a_piece_behind_a_lost_one_does_not_pass_for_the_first_of_another_series() {
+    let (mut cluster, mut frames) = (with_one_behind(60), Vec::<Bytes>::new());
+    while frames.iter().all(|frame| frame.len() < 20_000) {
+        frames.into_iter().for_each(|frame| cluster.0[2].groups.receive(frame).unwrap());
+        frames = cluster.beat_without_last();
+    }
+    frames.extend((0..10).flat_map(|_| cluster.beat_without_last()));
+    frames.retain(|frame| frame.len() >= 20_000);
+    assert_eq!(frames.len(), 16, "so many are sent without an answer");
+    // As a question does that comes twice.
+    let Member { groups: Groups { groups, work, .. }, log, .. } = &mut cluster.0[2];
+    groups.get_mut(&LOADED).unwrap().on_next(&log.next_entries(LOADED), work);
+    cluster.0[2].groups.receive(frames.remove(1)).unwrap();
+    cluster.beats(60);
+    assert_eq!(cluster.0[2].log.live(LOADED), cluster.0[0].log.live(LOADED));
+}
+
+#[test]
+fn a_member_of_an_earlier_release_gets_one_piece_at_a_time() {
+    let mut filling = Filling::new();
+    let asks = filling.has(1);
+    filling.answer(asks, Missing::Question);
+    let asks = filling.wants(1).unwrap();
+    filling.answer(asks, piece());
+    filling.group.serve(&mut filling.work);
+    assert_eq!(filling.work.questions, []);
+}
+
+#[test]
+fn what_a_slow_disk_has_read_is_sent() {
+    let mut filling = Filling::new();
+    let asks = filling.has(1);
+    filling.work.beat += 100;
+    filling.group.on_leaders_beat(&mut filling.work);
+    assert!(filling.answer(asks, Missing::Question));
 }

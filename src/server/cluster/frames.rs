@@ -27,10 +27,12 @@ pub(super) const LOST: u8 = 4;
 pub(super) const SAMPLES: u8 = 5;
 /// Bytes of a part: a twentieth of a second at 10 Mbit/s.
 const PART_BYTES: usize = 64 * 1024;
-/// Frames of each sort that wait for a connection. What is more is lost, and sent again later.
+/// Beats and reports, and parts of samples, that wait for a connection. What is more is lost, and sent again later.
 const WAITING_MAX: usize = 256;
-/// The same in bytes, of which no frame counts for more than half. A leader sends its window anew each time that a slow node is heard again.
+/// The same in bytes of the frames of groups, of which none counts for more than half. A leader sends its window anew each time that a slow node is heard again.
 const WAITING_BYTES: u32 = 64 << 20;
+/// Nor for less than this. Thousands of small ones may wait behind a window of large ones.
+const FRAME_COST: u32 = 1024;
 /// The longest frame, with its parts: one message, or a few MiB of them.
 const FRAME_MAX: usize = 1 << 30;
 /// Bytes of memory made ready for a frame before its bytes have come.
@@ -57,7 +59,8 @@ pub(super) struct Waiting {
 
 /// `written` counts the bytes of frames, without their fronts.
 pub(super) fn queue(written: Counter) -> (Outgoing, Waiting) {
-    let (frames, ahead, samples) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
+    let frames = mpsc::channel((WAITING_BYTES / FRAME_COST) as usize);
+    let (ahead, samples) = (mpsc::channel(WAITING_MAX), mpsc::channel(WAITING_MAX));
     let room = Arc::new(Semaphore::new(WAITING_BYTES as usize));
     (
         Outgoing { frames: frames.0, room, ahead: ahead.0, samples: samples.0 },
@@ -69,7 +72,7 @@ impl Outgoing {
     /// Sends what groups have for the node, or loses it.
     pub(super) fn send(&self, pieces: Vec<Bytes>) {
         let bytes = u32::try_from(pieces.iter().map(Bytes::len).sum::<usize>()).unwrap_or(u32::MAX);
-        if let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes.min(WAITING_BYTES / 2)) {
+        if let Ok(room) = Arc::clone(&self.room).try_acquire_many_owned(bytes.clamp(FRAME_COST, WAITING_BYTES / 2)) {
             let _ = self.frames.try_send((pieces, room));
         }
     }
@@ -305,8 +308,8 @@ mod tests {
     #[test]
     fn frames_wait_up_to_so_many_bytes_and_none_is_too_long_for_that() {
         let ((outgoing, mut waiting), mebibyte) = (queue(Counter::default()), Bytes::from(vec![0; 1 << 20]));
-        for (mebibytes, kept) in [(4, 16), (100, 2), (0, WAITING_MAX)] {
-            (0..300).for_each(|_| outgoing.send(vec![mebibyte.clone(); mebibytes]));
+        for (mebibytes, kept) in [(4, 16), (100, 2), (0, 65_536)] {
+            (0..2 * kept).for_each(|_| outgoing.send(vec![mebibyte.clone(); mebibytes]));
             assert_eq!(waiting.len(), kept);
             waiting.clear();
         }

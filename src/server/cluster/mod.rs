@@ -292,13 +292,13 @@ impl Cluster {
     fn answer(&self, question: Question) {
         warren_allocator::reclaim();
         let begun = Instant::now();
-        match question.ask(&self.log) {
+        match question.clone().ask(&self.log) {
             Ok(answer) => {
                 std::thread::sleep(answer.rest(begun.elapsed()));
                 self.journal.tell(Letter::Answer(answer));
             }
-            // Whoever asked asks again.
             Err(error) => {
+                self.journal.tell(Letter::Answer(question.unanswered()));
                 tracing::error!(%error, "the log cannot be read for another node");
                 self.replace_lost(&error);
             }

@@ -409,8 +409,9 @@ impl World {
                 Errand::Send(frame) => self.send(at, &frame),
                 Errand::Ask(question) => {
                     let Process { log, journal, view, .. } = self.process(at);
-                    let asked =
-                        question.ask_for(log, self.piece_bytes).map(|answer| journal.tell(Letter::Answer(answer)));
+                    let tell = |answer| journal.tell(Letter::Answer(answer));
+                    let asked = question.clone().ask_for(log, self.piece_bytes);
+                    let asked = asked.map(tell).inspect_err(|_| tell(question.unanswered()));
                     outcome = outcome.and(asked);
                     if view.leader != Some(node(at)) {
                         self.machines[at].drive.filling = log.group(ALL).map(|group| group.last);
