@@ -15,6 +15,7 @@
 //!   again was gone. A frame names the process that it was made for, and is to reach that one or nobody. A process has one disk.
 
 mod catching_up;
+mod detector;
 mod election;
 mod filling;
 mod group;
@@ -32,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+pub use detector::{Change, Detector, LEADS};
 pub use history::History;
 pub use member::{Member, Members, Node, Role};
 pub use replica::{ALL, Errand, Past, Replica, Standing, View, check_peers};

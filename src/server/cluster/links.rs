@@ -29,11 +29,10 @@ use crate::broker::Letter;
 use crate::management::{LinkFacts, NodeReport};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
-use crate::raft::{Frame, Past};
+use crate::raft::{Frame, LEADS, Past};
 
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
-use super::detector::LEADS;
 use super::frames::{self, BEAT, GROUPS, Incoming, LOST, Outgoing, REPORT, SAMPLES, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
 use super::meter::{Counter, Meter};

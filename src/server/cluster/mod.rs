@@ -14,7 +14,6 @@
 mod client;
 mod clients;
 mod data;
-mod detector;
 mod discovery;
 mod divergence;
 mod doors;
@@ -69,7 +68,7 @@ use crate::log::{self, Copies, Log, LogError};
 use crate::management::{ClusterNode, Listener, NodeReport, Part};
 use crate::model::ids::ConnectionNumbers;
 use crate::model::tls::ServerCertificate;
-use crate::raft::{ALL, Errand, Members, Node, Past, Question, Replica, Role, Standing, View};
+use crate::raft::{ALL, Change, Detector, Errand, Members, Node, Past, Question, Replica, Role, Standing, View};
 
 use super::admission::Admission;
 use super::clock::Clock;
@@ -77,7 +76,6 @@ use super::{Ended, ServerError, failed_log, settings};
 use clients::Clients;
 use data::open_log;
 pub(super) use data::{note_damage, note_departure};
-use detector::{Change, Detector};
 use guests::Guests;
 pub(super) use guests::Stay;
 pub(super) use hello::Guest;

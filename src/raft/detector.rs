@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::raft::{Node, Past};
+use super::{Node, Past};
 
 /// A node that says nothing for so long is gone.
 const SILENCE_MS: u64 = 1_500;
@@ -11,7 +11,7 @@ const SILENCE_MS: u64 = 1_500;
 const LEASE_MS: u64 = 1_000;
 
 /// In a beat, beside the node's past.
-pub(super) const LEADS: u8 = 0x80;
+pub const LEADS: u8 = 0x80;
 
 /// What is known of another node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,7 +37,7 @@ struct Peer {
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub(super) struct Detector {
+pub struct Detector {
     peers: BTreeMap<u16, Peer>,
     /// The last look at which this node did not lead.
     followed_until_ms: u64,
@@ -45,7 +45,7 @@ pub(super) struct Detector {
 
 /// What became of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub enum Change {
     Gone(Node),
     /// As this process.
     Back(Node, u64),
@@ -53,23 +53,23 @@ pub(super) enum Change {
 
 impl Detector {
     /// Forgets a node that nothing is heard of.
-    pub(super) fn remove(&mut self, node: u16) {
+    pub fn remove(&mut self, node: u16) {
         self.peers.remove(&node);
     }
 
     /// Whether another process of a node is connected than this one.
-    pub(super) fn has_other(&self, node: u16, process: u64) -> bool {
+    pub fn has_other(&self, node: u16, process: u64) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.is_connected && peer.process != process)
     }
 
     /// Whether another process of a node has connected since this one, even if that was the late greeting of an earlier one; or
     /// the node was forgotten.
-    pub(super) fn is_replaced(&self, node: u16, process: u64) -> bool {
+    pub fn is_replaced(&self, node: u16, process: u64) -> bool {
         self.peers.get(&node).is_none_or(|peer| peer.process != process)
     }
 
     /// A process of a node has connected. What was told to the one before is lost.
-    pub(super) fn connected(&mut self, node: u16, process: u64, now_ms: u64) -> Vec<Change> {
+    pub fn connected(&mut self, node: u16, process: u64, now_ms: u64) -> Vec<Change> {
         let peer = self.peers.entry(node).or_default();
         let was_there = peer.is_there;
         if was_there && peer.process == process {
@@ -90,21 +90,21 @@ impl Detector {
     }
 
     /// Its connection has ended. It may make another one.
-    pub(super) fn disconnected(&mut self, node: u16, process: u64) {
+    pub fn disconnected(&mut self, node: u16, process: u64) {
         if let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.process == process) {
             peer.is_connected = false;
         }
     }
 
     /// The process has ended.
-    pub(super) fn ended(&mut self, node: u16, process: u64) -> Option<Change> {
+    pub fn ended(&mut self, node: u16, process: u64) -> Option<Change> {
         let peer = self.peers.get_mut(&node).filter(|peer| peer.process == process && !peer.is_connected)?;
         peer.process = 0;
         std::mem::replace(&mut peer.is_there, false).then_some(Change::Gone(Node(node)))
     }
 
     /// `follows` says whether it follows this node.
-    pub(super) fn heard(&mut self, node: u16, (sent_ms, echoed_ms, state): (u64, u64, u8), follows: bool, now_ms: u64) {
+    pub fn heard(&mut self, node: u16, (sent_ms, echoed_ms, state): (u64, u64, u8), follows: bool, now_ms: u64) {
         if let Some(peer) = self.peers.get_mut(&node) {
             (peer.past, peer.leads) = (Some(state & !LEADS), state & LEADS != 0);
             // The end of an earlier connection may have been noticed after this one began.
@@ -119,47 +119,47 @@ impl Detector {
     }
 
     /// Notes whether a node says that none of its clients has spoken with a leader yet. Whether that is news.
-    pub(super) fn note_fresh(&mut self, node: u16, is_fresh: bool) -> bool {
+    pub fn note_fresh(&mut self, node: u16, is_fresh: bool) -> bool {
         self.peers.get_mut(&node).is_some_and(|peer| std::mem::replace(&mut peer.is_fresh, is_fresh) != is_fresh)
     }
 
     /// Who is there and may have clients that hold something. Those of a node that has led end with its process, unless it is among
     /// those whose clients are `staying`.
-    pub(super) fn claimants(&self, staying: &[u16]) -> impl Iterator<Item = u16> {
+    pub fn claimants(&self, staying: &[u16]) -> impl Iterator<Item = u16> {
         let has_clients = |node, peer: &Peer| !peer.is_fresh && (!peer.leads || staying.contains(&node));
         self.peers.iter().filter(move |(node, peer)| peer.is_there && has_clients(**node, peer)).map(|(node, _)| *node)
     }
 
     /// What to tell a node of its own beats.
-    pub(super) fn echo(&self, node: u16) -> u64 {
+    pub fn echo(&self, node: u16) -> u64 {
         self.peers.get(&node).map_or(0, |peer| peer.sent_ms)
     }
 
     /// The process of a node that is there.
-    pub(super) fn process_of(&self, node: u16) -> Option<u64> {
+    pub fn process_of(&self, node: u16) -> Option<u64> {
         self.peers.get(&node).filter(|peer| peer.is_there).map(|peer| peer.process)
     }
 
-    pub(super) fn note_leader(&mut self, node: u16, leader: u16) {
+    pub fn note_leader(&mut self, node: u16, leader: u16) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.leader = leader;
         }
     }
 
     /// A node that is not there for this one, `own`, and that one follows which is.
-    pub(super) fn unheard_leader(&self, own: u16) -> Option<u16> {
+    pub fn unheard_leader(&self, own: u16) -> Option<u16> {
         let mut leaders = self.peers.values().filter(|peer| peer.is_there).map(|peer| peer.leader);
         leaders.find(|leader| ![0, own].contains(leader) && self.process_of(*leader).is_none())
     }
 
     /// Who is there.
-    pub(super) fn alive(&self) -> impl Iterator<Item = u16> {
+    pub fn alive(&self) -> impl Iterator<Item = u16> {
         self.peers.iter().filter(|(_, peer)| peer.is_there).map(|(node, _)| *node)
     }
 
     /// Until when no other node leads than this one: so many others have heard it late enough, and followed it. That of the only
     /// voter ends as well: others may become voters before it looks again.
-    pub(super) fn lease(&self, others: usize, voters: impl Fn(u16) -> bool, now_ms: u64) -> u64 {
+    pub fn lease(&self, others: usize, voters: impl Fn(u16) -> bool, now_ms: u64) -> u64 {
         let Some(last) = others.checked_sub(1) else { return now_ms + LEASE_MS };
         let peers = self.peers.iter().filter(|(node, _)| voters(**node));
         let mut followed: Vec<u64> = peers.map(|(_, peer)| peer.followed_ms).collect();
@@ -168,24 +168,24 @@ impl Detector {
     }
 
     /// Whether some other node says that it leads.
-    pub(super) fn has_leader(&self) -> bool {
+    pub fn has_leader(&self) -> bool {
         self.peers.values().any(|peer| peer.is_there && peer.leads)
     }
 
     /// Whether a node is there and knows of no cluster.
-    pub(super) fn has_nothing(&self, node: u16) -> bool {
+    pub fn has_nothing(&self, node: u16) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.is_there && peer.past == Some(Past::Nothing as u8))
     }
 
     /// Whether a node is there and has said that it has data: one that is a voter by its name may have lost its disk.
-    pub(super) fn has_data(&self, node: u16) -> bool {
+    pub fn has_data(&self, node: u16) -> bool {
         self.peers
             .get(&node)
             .is_some_and(|peer| peer.is_there && peer.past.is_some_and(|past| past != Past::Nothing as u8))
     }
 
     /// Looks at the time.
-    pub(super) fn tick(&mut self, is_leading: bool, now_ms: u64) -> Vec<Change> {
+    pub fn tick(&mut self, is_leading: bool, now_ms: u64) -> Vec<Change> {
         let mut changes = Vec::new();
         if !is_leading {
             self.followed_until_ms = now_ms;
