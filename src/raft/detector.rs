@@ -1,17 +1,26 @@
 //! Whether the other nodes are there: each sends a beat every 100 ms, which says when it was sent, which one of this node it heard
 //! last, whom it follows, and what it knows of the cluster. Time is an argument.
+//!
+//! To tell a node that it is followed is a *grant*, and those of most voters are its *lease*. A node has one grant at a time, counting that to
+//! itself, so no two nodes have a lease, however they were elected. A grant ends with its time, with the process that has it, or when that says
+//! that it does not lead.
 
 use std::collections::BTreeMap;
 
-use super::{Node, Past};
+use super::{Beat, Members, Node, Past, Status};
 
 /// A node that says nothing for so long is gone.
 const SILENCE_MS: u64 = 1_500;
 /// Whoever leads does so only as long as most others have heard it within this time: before they look for another leader.
 const LEASE_MS: u64 = 1_000;
 
-/// In a beat, beside the node's past.
-pub const LEADS: u8 = 0x80;
+/// The last one that was given to a node.
+#[derive(Clone, Copy, Debug, Default)]
+struct Grant {
+    /// For this beat of the node, by its clock.
+    echo_ms: u64,
+    until_ms: u64,
+}
 
 /// What is known of another node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -27,17 +36,19 @@ struct Peer {
     sent_ms: u64,
     is_there: bool,
     /// Since it is there.
-    past: Option<u8>,
-    leads: bool,
-    /// Whom it follows; 0 is nobody.
-    leader: u16,
-    /// The clients of this process have nothing to claim: none has spoken with a leader yet, or they end with it.
-    is_fresh: bool,
+    status: Option<Status>,
+    grant: Grant,
 }
 
 /// See the module's documentation.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Detector {
+    own: u16,
+    begun_ms: u64,
+    /// The last beat that said that this node does not lead: grants for earlier ones are void.
+    renounced_ms: u64,
+    /// Until then a grant lasts to a process that is not listened to any more, and may still run.
+    abandoned_until_ms: u64,
     peers: BTreeMap<u16, Peer>,
     /// The last look at which this node did not lead.
     followed_until_ms: u64,
@@ -52,25 +63,60 @@ pub enum Change {
 }
 
 impl Detector {
+    /// For a process of that node. The one before it has ended.
+    #[must_use]
+    pub fn new(own: u16, now_ms: u64) -> Self {
+        Self {
+            own,
+            begun_ms: now_ms,
+            renounced_ms: now_ms,
+            abandoned_until_ms: 0,
+            peers: BTreeMap::new(),
+            followed_until_ms: 0,
+        }
+    }
+
+    /// There is such a node.
+    pub fn meet(&mut self, node: u16) {
+        self.peer(node);
+    }
+
+    fn peer(&mut self, node: u16) -> &mut Peer {
+        // It may have a grant of the process before.
+        let grant = Grant { echo_ms: 0, until_ms: self.begun_ms + LEASE_MS };
+        self.peers.entry(node).or_insert_with(|| Peer { grant, ..Peer::default() })
+    }
+
     /// Forgets a node that nothing is heard of.
     pub fn remove(&mut self, node: u16) {
+        self.abandon_grant(node);
         self.peers.remove(&node);
     }
 
+    fn abandon_grant(&mut self, node: u16) {
+        let grant = std::mem::take(&mut self.peer(node).grant);
+        self.abandoned_until_ms = self.abandoned_until_ms.max(grant.until_ms);
+    }
+
     /// Whether another process of a node is connected than this one.
+    #[must_use]
     pub fn has_other(&self, node: u16, process: u64) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.is_connected && peer.process != process)
     }
 
     /// Whether another process of a node has connected since this one, even if that was the late greeting of an earlier one; or
     /// the node was forgotten.
+    #[must_use]
     pub fn is_replaced(&self, node: u16, process: u64) -> bool {
         self.peers.get(&node).is_none_or(|peer| peer.process != process)
     }
 
     /// A process of a node has connected. What was told to the one before is lost.
     pub fn connected(&mut self, node: u16, process: u64, now_ms: u64) -> Vec<Change> {
-        let peer = self.peers.entry(node).or_default();
+        if ![0, process].contains(&self.peer(node).process) {
+            self.abandon_grant(node);
+        }
+        let peer = self.peer(node);
         let was_there = peer.is_there;
         if was_there && peer.process == process {
             // Only its connection is another one: if it counted as gone for a moment, a leader that needs it would step back.
@@ -83,6 +129,7 @@ impl Detector {
             heard_ms: now_ms,
             echoed_ms: now_ms,
             is_there: true,
+            grant: peer.grant,
             ..Peer::default()
         };
         let gone = was_there.then_some(Change::Gone(Node(node)));
@@ -99,57 +146,81 @@ impl Detector {
     /// The process has ended.
     pub fn ended(&mut self, node: u16, process: u64) -> Option<Change> {
         let peer = self.peers.get_mut(&node).filter(|peer| peer.process == process && !peer.is_connected)?;
-        peer.process = 0;
+        (peer.process, peer.grant) = (0, Grant::default());
         std::mem::replace(&mut peer.is_there, false).then_some(Change::Gone(Node(node)))
     }
 
-    /// `follows` says whether it follows this node.
-    pub fn heard(&mut self, node: u16, (sent_ms, echoed_ms, state): (u64, u64, u8), follows: bool, now_ms: u64) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            (peer.past, peer.leads) = (Some(state & !LEADS), state & LEADS != 0);
-            // The end of an earlier connection may have been noticed after this one began.
-            (peer.heard_ms, peer.is_connected) = (now_ms, true);
-            peer.sent_ms = peer.sent_ms.max(sent_ms);
-            peer.echoed_ms = peer.echoed_ms.max(echoed_ms.min(now_ms));
-            if follows {
-                // What it has said itself: the time of its connection is none that it has heard of.
-                peer.followed_ms = peer.followed_ms.max(echoed_ms.min(now_ms));
-            }
+    /// A beat of a node has come. Whether it is news what that says of being fresh.
+    pub fn hear(&mut self, node: u16, Beat { sent_ms, echo_ms, status }: Beat, now_ms: u64) -> bool {
+        let Some(peer) = self.peers.get_mut(&node) else { return false };
+        // The end of an earlier connection may have been noticed after this one began.
+        (peer.heard_ms, peer.is_connected) = (now_ms, true);
+        peer.sent_ms = peer.sent_ms.max(sent_ms);
+        peer.echoed_ms = peer.echoed_ms.max(echo_ms.min(now_ms));
+        // One from the future is that of a process with another clock.
+        if status.leader == self.own && echo_ms <= now_ms {
+            // What it has said itself: the time of its connection is none that it has heard of.
+            peer.followed_ms = peer.followed_ms.max(echo_ms);
         }
+        if status.leader != node && sent_ms > peer.grant.echo_ms {
+            peer.grant.until_ms = 0;
+        }
+        peer.status.replace(status).is_some_and(|before| before.is_fresh) != status.is_fresh
     }
 
-    /// Notes whether a node says that none of its clients has spoken with a leader yet. Whether that is news.
-    pub fn note_fresh(&mut self, node: u16, is_fresh: bool) -> bool {
-        self.peers.get_mut(&node).is_some_and(|peer| std::mem::replace(&mut peer.is_fresh, is_fresh) != is_fresh)
+    /// What each other node is to be told. [`Self::lease`] has to be asked again before any of it is sent.
+    pub fn beats(&mut self, status: Status, now_ms: u64) -> Vec<(u16, Beat)> {
+        let is_known = self.peers.get(&status.leader).is_some_and(|peer| peer.process != 0);
+        let may_grant = is_known && self.may_grant(status.leader, now_ms);
+        if status.leader != self.own {
+            self.renounced_ms = now_ms;
+        }
+        if let Some(peer) = self.peers.get_mut(&status.leader).filter(|_| may_grant) {
+            peer.grant.echo_ms = peer.grant.echo_ms.max(peer.sent_ms);
+            // It was heard after it was sent, so it counts for longer here than there.
+            peer.grant.until_ms = peer.grant.until_ms.max(peer.heard_ms + LEASE_MS);
+        }
+        let beat = |(&node, peer): (&u16, &Peer)| {
+            let leader = if node == status.leader && !may_grant { 0 } else { status.leader };
+            (node, Beat { sent_ms: now_ms, echo_ms: peer.sent_ms, status: Status { leader, ..status } })
+        };
+        self.peers.iter().map(beat).collect()
+    }
+
+    fn may_grant(&self, to: u16, now_ms: u64) -> bool {
+        self.abandoned_until_ms <= now_ms
+            && self.peers.iter().all(|(node, peer)| *node == to || peer.grant.until_ms <= now_ms)
+    }
+
+    /// A fault for simulations to find.
+    #[cfg(test)]
+    pub(super) fn forget_grants(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.grant = Grant::default());
+    }
+
+    /// What a node has said of itself, if it is there.
+    fn status_of(&self, node: u16) -> Option<Status> {
+        self.peers.get(&node).filter(|peer| peer.is_there)?.status
     }
 
     /// Who is there and may have clients that hold something. Those of a node that has led end with its process, unless it is among
     /// those whose clients are `staying`.
     pub fn claimants(&self, staying: &[u16]) -> impl Iterator<Item = u16> {
-        let has_clients = |node, peer: &Peer| !peer.is_fresh && (!peer.leads || staying.contains(&node));
-        self.peers.iter().filter(move |(node, peer)| peer.is_there && has_clients(**node, peer)).map(|(node, _)| *node)
-    }
-
-    /// What to tell a node of its own beats.
-    pub fn echo(&self, node: u16) -> u64 {
-        self.peers.get(&node).map_or(0, |peer| peer.sent_ms)
+        let has_clients = |node, status: Status| !status.is_fresh && (!status.leads || staying.contains(&node));
+        self.alive().filter(move |node| self.status_of(*node).is_none_or(|status| has_clients(*node, status)))
     }
 
     /// The process of a node that is there.
+    #[must_use]
     pub fn process_of(&self, node: u16) -> Option<u64> {
         self.peers.get(&node).filter(|peer| peer.is_there).map(|peer| peer.process)
     }
 
-    pub fn note_leader(&mut self, node: u16, leader: u16) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.leader = leader;
-        }
-    }
-
-    /// A node that is not there for this one, `own`, and that one follows which is.
-    pub fn unheard_leader(&self, own: u16) -> Option<u16> {
-        let mut leaders = self.peers.values().filter(|peer| peer.is_there).map(|peer| peer.leader);
-        leaders.find(|leader| ![0, own].contains(leader) && self.process_of(*leader).is_none())
+    /// A node that is not there for this one, and that one follows which is.
+    #[must_use]
+    pub fn unheard_leader(&self) -> Option<u16> {
+        let mut leaders = self.alive().filter_map(|node| Some(self.status_of(node)?.leader));
+        leaders.find(|leader| ![0, self.own].contains(leader) && self.process_of(*leader).is_none())
     }
 
     /// Who is there.
@@ -157,31 +228,32 @@ impl Detector {
         self.peers.iter().filter(|(_, peer)| peer.is_there).map(|(node, _)| *node)
     }
 
-    /// Until when no other node leads than this one: so many others have heard it late enough, and followed it. That of the only
-    /// voter ends as well: others may become voters before it looks again.
-    pub fn lease(&self, others: usize, voters: impl Fn(u16) -> bool, now_ms: u64) -> u64 {
-        let Some(last) = others.checked_sub(1) else { return now_ms + LEASE_MS };
-        let peers = self.peers.iter().filter(|(node, _)| voters(**node));
-        let mut followed: Vec<u64> = peers.map(|(_, peer)| peer.followed_ms).collect();
+    /// Until when no other node has a lease than this one. That of the only voter ends as well: others may become voters before it looks again.
+    #[must_use]
+    pub fn lease(&self, members: &Members, now_ms: u64) -> u64 {
+        let Some(last) = (members.voters().count() / 2).checked_sub(1) else { return now_ms + LEASE_MS };
+        let peers = members.voters().filter_map(|voter| self.peers.get(&voter.node.0));
+        let mut followed: Vec<u64> = peers.map(|peer| peer.followed_ms).filter(|it| *it >= self.renounced_ms).collect();
         followed.sort_unstable_by(|a, b| b.cmp(a));
-        followed.get(last).map_or(0, |followed| followed + LEASE_MS)
+        followed.get(last).filter(|_| self.may_grant(self.own, now_ms)).map_or(0, |followed| followed + LEASE_MS)
     }
 
     /// Whether some other node says that it leads.
+    #[must_use]
     pub fn has_leader(&self) -> bool {
-        self.peers.values().any(|peer| peer.is_there && peer.leads)
+        self.alive().any(|node| self.status_of(node).is_some_and(|status| status.leads))
     }
 
     /// Whether a node is there and knows of no cluster.
+    #[must_use]
     pub fn has_nothing(&self, node: u16) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.is_there && peer.past == Some(Past::Nothing as u8))
+        self.status_of(node).is_some_and(|status| status.past == Past::Nothing)
     }
 
     /// Whether a node is there and has said that it has data: one that is a voter by its name may have lost its disk.
+    #[must_use]
     pub fn has_data(&self, node: u16) -> bool {
-        self.peers
-            .get(&node)
-            .is_some_and(|peer| peer.is_there && peer.past.is_some_and(|past| past != Past::Nothing as u8))
+        self.status_of(node).is_some_and(|status| status.past != Past::Nothing)
     }
 
     /// Looks at the time.
@@ -212,16 +284,30 @@ impl Detector {
 mod tests {
     use super::*;
 
+    const IDLE: Status = Status { past: Past::Nothing, leads: false, leader: 0, is_fresh: false };
+    const FOLLOWS: Status = Status { leader: 1, ..IDLE };
+
+    fn beat(sent_ms: u64, echo_ms: u64, status: Status) -> Beat {
+        Beat { sent_ms, echo_ms, status }
+    }
+
+    fn voters(nodes: &[u16]) -> Members {
+        Members::founding(1, &nodes.iter().map(|node| (Node(*node), "")).collect::<Vec<_>>())
+    }
+
     #[test]
     fn a_node_is_gone_when_it_is_silent_or_its_connection_ends() {
-        let mut detector = Detector::default();
+        let mut detector = Detector::new(1, 0);
         assert_eq!(detector.tick(false, 0), []);
         assert_eq!(detector.connected(2, 9, 100), [Change::Back(Node(2), 9)]);
         assert_eq!(detector.tick(false, 1_599), []);
         assert_eq!(detector.tick(false, 1_600), [Change::Gone(Node(2))]);
-        detector.heard(2, (5, 1_500, Past::Founded as u8), false, 1_700);
+        detector.hear(2, beat(5, 1_500, Status { past: Past::Founded, ..IDLE }), 1_700);
         assert!(!detector.has_nothing(2) && !detector.has_nothing(3), "3 has not been there");
-        assert_eq!((detector.tick(false, 1_700), detector.echo(2)), (vec![Change::Back(Node(2), 9)], 5));
+        assert_eq!(
+            (detector.tick(false, 1_700), detector.beats(IDLE, 1_700)[0].1.echo_ms),
+            (vec![Change::Back(Node(2), 9)], 5)
+        );
         assert_eq!(detector.ended(2, 9), None, "it is connected");
         detector.disconnected(2, 9);
         assert_eq!(detector.ended(2, 8), None, "another process");
@@ -236,42 +322,59 @@ mod tests {
 
     #[test]
     fn claims_are_awaited_of_nodes_whose_clients_have_had_a_leader_and_stay() {
-        let mut detector = Detector::default();
+        let mut detector = Detector::new(1, 0);
         (2..6).for_each(|node| _ = detector.connected(node, 9, 0));
-        detector.heard(2, (1, 0, LEADS), false, 0);
-        assert!(detector.note_fresh(3, true) && !detector.note_fresh(3, true) && !detector.note_fresh(4, false));
+        detector.hear(2, beat(1, 0, Status { leads: true, ..IDLE }), 0);
+        let fresh = beat(1, 0, Status { is_fresh: true, ..IDLE });
+        assert!(detector.hear(3, fresh, 0) && !detector.hear(3, fresh, 0) && !detector.hear(4, beat(1, 0, IDLE), 0));
         assert!(detector.claimants(&[]).eq([4, 5]));
         assert!(detector.claimants(&[2, 3]).eq([2, 4, 5]));
-        detector.note_fresh(3, false);
+        detector.hear(3, beat(2, 0, IDLE), 0);
         detector.connected(2, 10, 0);
         assert!(detector.claimants(&[]).eq(2..6));
     }
 
     #[test]
     fn a_lease_is_what_most_have_heard() {
-        let mut detector = Detector::default();
+        let mut detector = Detector::new(1, 0);
         for (node, echoed) in [(2, 300), (3, 100), (4, 500)] {
             detector.connected(node, 9, 0);
-            detector.heard(node, (1, echoed, 0), true, 1_000);
-            detector.heard(node, (2, 900, 0), false, 1_000);
+            detector.hear(node, beat(1, echoed, FOLLOWS), 1_000);
+            detector.hear(node, beat(2, 900, IDLE), 1_000);
         }
-        assert_eq!(detector.lease(0, |_| true, 1_000), 1_000 + LEASE_MS, "alone");
-        assert_eq!(detector.lease(1, |node| node != 4, 1_000), 300 + LEASE_MS);
-        assert_eq!(detector.lease(2, |_| true, 1_000), 300 + LEASE_MS);
-        assert_eq!(detector.lease(2, |node| node == 2, 1_000), 0, "too few");
+        assert_eq!(detector.lease(&voters(&[1]), 1_000), 1_000 + LEASE_MS, "alone");
+        assert_eq!(detector.lease(&voters(&[1, 2, 3]), 1_000), 300 + LEASE_MS);
+        assert_eq!(detector.lease(&voters(&[1, 2, 3, 4]), 1_000), 300 + LEASE_MS);
+        assert_eq!(detector.lease(&voters(&[1, 2, 7, 8, 9]), 1_000), 0, "too few");
         detector.connected(5, 9, 900);
-        detector.heard(5, (1, 200, 0), true, 1_000);
-        assert_eq!(detector.lease(1, |node| node == 5, 1_000), 200 + LEASE_MS, "to connect is not to have heard");
+        detector.hear(5, beat(1, 200, FOLLOWS), 1_000);
+        assert_eq!(detector.lease(&voters(&[1, 5]), 1_000), 200 + LEASE_MS, "to connect is not to have heard");
+    }
+
+    #[test]
+    fn a_grant_outlasts_a_node_that_is_forgotten_and_a_second_process_with_its_name() {
+        let replace = |detector: &mut Detector| {
+            detector.connected(2, 10, 5_100);
+            detector.hear(2, beat(99, 0, IDLE), 5_100);
+        };
+        for lose in [replace, |detector: &mut Detector| detector.remove(2)] {
+            let mut detector = Detector::new(1, 0);
+            (2..4).for_each(|node| _ = detector.connected(node, 9, 5_000));
+            detector.beats(Status { leader: 2, ..IDLE }, 5_000);
+            lose(&mut detector);
+            let told = |now| detector.beats(Status { leader: 3, ..IDLE }, now).pop().unwrap().1.status.leader;
+            assert_eq!([5_999, 6_000].map(told), [0, 3]);
+        }
     }
 
     #[test]
     fn a_leader_that_nobody_hears_knows_it_first() {
-        let mut detector = Detector::default();
+        let mut detector = Detector::new(1, 0);
         detector.connected(2, 9, 0);
-        (0..20).for_each(|beat| detector.heard(2, (beat, 0, 0), true, beat * 100));
+        (0..20).for_each(|at| _ = detector.hear(2, beat(at, 0, FOLLOWS), at * 100));
         assert!(detector.tick(false, 1_900).is_empty() && detector.has_nothing(2));
         assert_eq!(detector.tick(true, 2_000), [], "it has just been elected");
-        assert!(detector.lease(1, |_| true, 2_000) < 2_000);
+        assert!(detector.lease(&voters(&[1, 2]), 2_000) < 2_000);
         assert_eq!(detector.tick(true, 1_900 + LEASE_MS), [Change::Gone(Node(2))]);
     }
 }

@@ -14,6 +14,7 @@
 //! - Nobody finds out by himself that a node is gone, or back: whoever watches over nodes says so. A node that was started
 //!   again was gone. A frame names the process that it was made for, and is to reach that one or nobody. A process has one disk.
 
+mod beat;
 mod catching_up;
 mod detector;
 mod election;
@@ -33,7 +34,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-pub use detector::{Change, Detector, LEADS};
+pub use beat::{Beat, Status};
+pub use detector::{Change, Detector};
 pub use history::History;
 pub use member::{Member, Members, Node, Role};
 pub use replica::{ALL, Errand, Past, Replica, Standing, View, check_peers};

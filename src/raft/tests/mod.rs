@@ -4,6 +4,7 @@
 //!
 //! `WARREN_SEED=10000 WARREN_SEEDS=100000 cargo test --lib groups_keep_what_is_committed` runs other seeds.
 
+mod leases;
 mod mutations;
 mod node;
 mod oracle;
@@ -16,15 +17,19 @@ use mutations::Mutation;
 use oracle::Seen;
 use world::World;
 
-#[test]
-fn groups_keep_what_is_committed() {
+/// What comes of each seed that is asked for.
+fn run_seeds<T>(run: fn(u64) -> T) -> Vec<T> {
     let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let first = variable("WARREN_SEED").unwrap_or(0);
-    let mut seen = Vec::new();
-    for seed in first..first + variable("WARREN_SEEDS").unwrap_or(2_000) {
-        let run = panic::catch_unwind(|| World::new(seed, Mutation::None).run());
-        seen.push(run.unwrap_or_else(|_| panic!("failed with WARREN_SEED={seed} WARREN_SEEDS=1")));
-    }
+    let run = |seed| {
+        panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("failed with WARREN_SEED={seed} WARREN_SEEDS=1"))
+    };
+    (first..first + variable("WARREN_SEEDS").unwrap_or(2_000)).map(run).collect()
+}
+
+#[test]
+fn groups_keep_what_is_committed() {
+    let seen = run_seeds(|seed| World::new(seed, Mutation::None).run());
     if seen.len() >= 500 {
         let sum = |what: fn(&Seen) -> u64| seen.iter().map(what).sum::<u64>();
         let rare = [

@@ -17,6 +17,10 @@ pub(super) enum Mutation {
     CommitsEarly,
     /// Answers leave before the disk has what they say.
     AnswersEarly,
+    /// A node says at once that it follows a new leader.
+    ForgetsGrants,
+    /// The same, only when its process is new.
+    ForgetsGrantsAtStart,
 }
 
 fn is_found(mutation: Mutation) {

@@ -29,7 +29,7 @@ use crate::broker::Letter;
 use crate::management::{LinkFacts, NodeReport};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
-use crate::raft::{Frame, LEADS, Past};
+use crate::raft::{Beat, Frame};
 
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
@@ -65,16 +65,6 @@ const A_MOMENT: Duration = Duration::from_secs(8);
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
 const PROBES: u32 = 6;
-
-/// What a node says of itself in its beats.
-#[derive(Clone, Copy)]
-pub(super) struct Beat {
-    pub(super) past: Past,
-    pub(super) leads: bool,
-    /// Whom it follows; 0 is nobody.
-    pub(super) leader: u16,
-    pub(super) is_fresh: bool,
-}
 
 /// The other nodes, and what goes out to them.
 #[derive(Clone, Default)]
@@ -231,12 +221,8 @@ impl Links {
         }
     }
 
-    pub(super) fn beat(&self, node: u16, (now_ms, echo_ms): (u64, u64), Beat { past, leads, leader, is_fresh }: Beat) {
-        let mut beat = [now_ms.to_le_bytes(), echo_ms.to_le_bytes()].concat();
-        beat.push(past as u8 | if leads { LEADS } else { 0 });
-        beat.extend_from_slice(&leader.to_le_bytes());
-        beat.push(u8::from(is_fresh));
-        self.put(node, BEAT, beat);
+    pub(super) fn beat(&self, node: u16, beat: &Beat) {
+        self.put(node, BEAT, beat.bytes());
     }
 
     pub(super) fn report(&self, node: u16, text: &[u8]) {
@@ -509,9 +495,11 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                 );
                 break;
             }
-            BEAT if body.len() >= 19 => {
+            BEAT => {
+                let Some(beat) = Beat::read(&body) else { break };
                 astray = if cluster.links.reaches_other(node, other.process) { astray + 1 } else { 0 };
-                by_now.has_leader = hear_beat(cluster, node, &body);
+                by_now.has_leader = beat.status.leader != 0;
+                hear_beat(cluster, node, beat);
             }
             GROUPS => {
                 heeded = heeded.or_else(|| cluster.heed(&by_now));
@@ -571,19 +559,12 @@ fn hear_report(cluster: &Cluster, greeting: &Greeting, body: &[u8]) -> ControlFl
     ControlFlow::Continue(())
 }
 
-/// Of 19 bytes at least. Whether the node leads, or follows one that does.
-fn hear_beat(cluster: &Cluster, node: u16, body: &[u8]) -> bool {
-    let number = |from: usize| body[from..from + 8].try_into().map_or(0, u64::from_le_bytes);
-    let leader = u16::from_le_bytes([body[17], body[18]]);
-    cluster.detector.lock().note_leader(node, leader);
-    let follows = leader == number_of(&cluster.own.0);
-    let now = cluster.now_ms();
-    cluster.detector.lock().heard(node, (number(0), number(8), body[16]), follows, now);
+fn hear_beat(cluster: &Cluster, node: u16, beat: Beat) {
+    let has_other_claims = cluster.detector.lock().hear(node, beat, cluster.now_ms());
     cluster.renew_lease();
-    if cluster.detector.lock().note_fresh(node, body.get(19) == Some(&1)) {
+    if has_other_claims {
         cluster.hearing.claimed.notify_one();
     }
-    leader != 0
 }
 
 /// Whether nobody listens at an address any more. Of a process that ends, the system closes connections and listeners one after the

@@ -68,7 +68,9 @@ use crate::log::{self, Copies, Log, LogError};
 use crate::management::{ClusterNode, Listener, NodeReport, Part};
 use crate::model::ids::ConnectionNumbers;
 use crate::model::tls::ServerCertificate;
-use crate::raft::{ALL, Change, Detector, Errand, Members, Node, Past, Question, Replica, Role, Standing, View};
+use crate::raft::{
+    ALL, Change, Detector, Errand, Members, Node, Past, Question, Replica, Role, Standing, Status, View,
+};
 
 use super::admission::Admission;
 use super::clock::Clock;
@@ -83,7 +85,7 @@ use hello::{Greeting, Introduction, Purpose, STEPS_DOWN};
 pub(super) use house::House;
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
-use links::{Beat, IS_THERE, Links};
+use links::{IS_THERE, Links};
 pub(super) use observer::Observer;
 pub(super) use orders::target;
 pub(super) use relief::OtherAlarms;
@@ -235,7 +237,7 @@ impl Cluster {
                 acquaintances,
                 allegiance: divergence::Allegiance::default(),
                 diverged,
-                detector: Mutex::default(),
+                detector: Mutex::new(Detector::new(node.0, observer.clock().now().0)),
                 journal: Arc::new(Journal::shared(replica, run)),
                 log,
                 unasked: excerpts::Unasked::default(),
@@ -381,6 +383,7 @@ impl Cluster {
         }
         if let (Some(frames), Some(itself)) = (self.links.add(name, address), self.itself.upgrade()) {
             let node = number_of(name);
+            self.detector.lock().meet(node);
             // Nobody has heard of it yet.
             self.journal.tell(Letter::Gone(Node(node)));
             self.runtime.spawn(links::connect(itself, node, frames));
@@ -546,7 +549,6 @@ impl Cluster {
             }
             self.look_after_guests(count);
             self.beat(&stall);
-            self.renew_lease();
             self.look_at_copies();
             if self.log.group(ALL).is_none() && self.is_first(count) {
                 tracing::info!("all nodes are there, and none has anything: the cluster begins");
@@ -621,8 +623,7 @@ impl Cluster {
         let refused = |(node, why): (&u16, &String)| format!("; {} refuses it: {why}", self.name_of(Node(*node)));
         let refusals: String = self.refusals.lock().iter().map(refused).collect();
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
-        let unheard =
-            self.detector.lock().unheard_leader(number_of(&self.own.0)).and_then(|node| self.links.name_of(node));
+        let unheard = self.detector.lock().unheard_leader().and_then(|node| self.links.name_of(node));
         let why = if self.is_damaged() {
             "no node leads, and this one has not got all that the others had: it waits for them".to_owned()
         } else if let Some(awaited) = self.awaited() {
@@ -664,20 +665,18 @@ impl Cluster {
         }
         let (now, past) = (self.now_ms(), Past::of(&self.log));
         let leader = self.leader().map_or(0, |leader| leader.0);
-        let beat = Beat { past, leads: self.house().is_some(), leader, is_fresh: self.clients.claim_nothing() };
-        for node in self.links.nodes() {
-            let echo = self.detector.lock().echo(node);
-            self.links.beat(node, (now, echo), beat);
-        }
+        let status = Status { past, leads: self.house().is_some(), leader, is_fresh: self.clients.claim_nothing() };
+        let beats = self.detector.lock().beats(status, now);
+        self.renew_lease();
+        beats.iter().for_each(|(node, beat)| self.links.beat(*node, beat));
     }
 
     fn renew_lease(&self) {
         // Before the members are looked at: the process may stand still in between.
         let now = self.now_ms();
         let members = self.journal.members().borrow().clone();
-        let is_voter = |node: u16| members.of(Node(node)).is_some_and(|(_, role)| role == Role::Voter);
-        let lease = self.detector.lock().lease(members.voters().count() / 2, is_voter, now);
-        self.lease.store(lease, Ordering::Relaxed);
+        let detector = self.detector.lock();
+        self.lease.store(detector.lease(&members, now), Ordering::Relaxed);
     }
 
     /// Removes what this node has: all of it is with the others, one of whom leads.

@@ -244,7 +244,7 @@ impl World {
             absent = house.broker.awaited();
             house.broker.await_no_more(now);
         }
-        for mut hosted in house.hosted.extract_if(.., |hosted| process.peers[hosted.at].silence >= FORGETTING) {
+        for mut hosted in house.hosted.extract_if(.., |hosted| process.absences[hosted.at] >= FORGETTING) {
             hosted.line.replace(Line { is_cut: true, ..Line::default() });
             hosted.connection.session.lose_node(now);
             absent.push(hosted.connection.session.connection());

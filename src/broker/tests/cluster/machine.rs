@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::guest::{Door, Guest};
 use super::house::House;
-use super::network::{Neighbours, Peer};
+use super::network::Neighbours;
 use super::stand_in::StandIn;
 use super::tally::Seen;
 use super::{BEAT_MS, World, node, place, watch};
@@ -17,7 +17,7 @@ use crate::log::memory::MemoryDisk;
 use crate::log::{Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Writer};
 use crate::model::claim::Claim;
 use crate::model::ids::{ConnectionNumbers, Timestamp};
-use crate::raft::{ALL, Errand, Members, Past, Replica, Standing, View, check_peers};
+use crate::raft::{ALL, Detector, Errand, Members, Past, Replica, Standing, View, check_peers};
 
 #[derive(Default)]
 pub(super) struct Machine {
@@ -63,7 +63,9 @@ pub(super) struct Process {
     pub(super) journal: Arc<Journal>,
     errands: Arc<Mutex<Vec<Errand>>>,
     pub(super) view: View,
-    pub(super) peers: Vec<Peer>,
+    pub(super) detector: Detector,
+    /// For how many beats each other node has been gone.
+    pub(super) absences: Vec<u64>,
     pub(super) numbers: ConnectionNumbers,
     /// It gives up its data as soon as another one leads.
     pub(super) is_damaged: bool,
@@ -122,7 +124,7 @@ impl Process {
     }
 
     /// Whether its broker lets clients in.
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.house.as_ref().is_some_and(|house| house.age.is_some())
     }
 
@@ -191,6 +193,7 @@ impl World {
     pub(super) fn end(&mut self, at: usize, end: End) {
         watch(0, &(self.beat, at, end));
         let machine = &mut self.machines[at];
+        let life = machine.process.as_ref().map_or(0, |process| process.life);
         if let Some(Process { guest, stream_guest, house, log, .. }) = machine.process.take() {
             machine.drive.members = log.group(ALL).as_ref().map(Members::of_group).unwrap_or_default();
             stream_guest.into_iter().chain([guest]).for_each(|guest| guest.leave(&mut self.oracle));
@@ -204,7 +207,7 @@ impl World {
         machine.drive.disk.kill();
         for other in 0..self.machines.len() {
             if self.is_awake(other) && self.is_open(at, other) {
-                self.note_peer(other, at, None);
+                self.note_end(other, at, life);
             }
         }
     }
@@ -311,8 +314,9 @@ impl World {
 
     /// The processes that a node knows to be there.
     pub(super) fn others(&self, at: usize) -> impl Iterator<Item = (usize, &Process)> {
-        let all = self.process(at).peers.iter().zip(&self.machines).enumerate();
-        all.filter_map(|(at, (peer, it))| Some((at, it.process.as_ref().filter(|it| Some(it.life) == peer.life)?)))
+        let is_there = move |other, it: &Process| self.process(at).detector.process_of(node(other).0) == Some(it.life);
+        let all = self.machines.iter().enumerate();
+        all.filter_map(move |(other, it)| Some((other, it.process.as_ref().filter(|it| is_there(other, it))?)))
     }
 
     fn is_disk_busy(&mut self, at: usize) -> bool {
@@ -339,7 +343,11 @@ impl World {
         let errands = Arc::new(Mutex::new(Vec::new()));
         let (list, replica) = (Arc::clone(&errands), Replica::open(node(at), life, log.clone(), writer));
         let journal = Arc::new(Journal::shared(replica, move |errand| list.lock().push(errand)));
-        (0..self.machines.len()).filter(|other| *other != at).for_each(|other| journal.tell(Letter::Gone(node(other))));
+        let mut detector = Detector::new(node(at).0, self.detector_ms());
+        for other in (0..self.machines.len()).filter(|other| *other != at).map(node) {
+            detector.meet(other.0);
+            journal.tell(Letter::Gone(other));
+        }
         let numbers = ConnectionNumbers::of_node(node(at).0, Timestamp(life));
         let neighbours = Neighbours::default();
         log.set_replicas(Box::new(neighbours.clone()));
@@ -352,7 +360,8 @@ impl World {
             journal,
             errands,
             view: View::default(),
-            peers: vec![Peer::default(); self.machines.len()],
+            detector,
+            absences: vec![0; self.machines.len()],
             guest: Guest::new(numbers.next(), Door::Amqp),
             stream_guest: self.doors.contains(&Door::Streams).then(|| Guest::new(numbers.next(), Door::Streams)),
             numbers,
@@ -371,8 +380,8 @@ impl World {
     }
 
     fn copies(&self, at: usize) -> Copies {
-        let (members, peers) = (&self.machines[at].drive.members, &self.process(at).peers);
-        let there = members.voters().filter(|voter| peers[place(voter.node)].life.is_some()).count();
+        let (members, detector) = (&self.machines[at].drive.members, &self.process(at).detector);
+        let there = members.voters().filter(|voter| detector.has_data(voter.node.0)).count();
         match members.iter().count() {
             0 | 1 => Copies::None,
             _ if members.voters().map(|voter| voter.node).eq([node(at)]) => Copies::None,

@@ -11,10 +11,10 @@ use super::tally::Seen;
 use super::{World, node, place};
 use crate::broker::Letter;
 use crate::log::{Log, LogId, Replicas};
-use crate::raft::Frame;
+use crate::raft::{Beat, Change, Frame, Past, Status};
 
-/// Beats of silence until a node is gone. Like all patience here it is shorter than a server's, so that short histories reach it.
-const SILENCE: u64 = 3;
+/// So much time passes for the detector in a beat. Like all patience here its own is shorter than a server's, so that short histories reach it.
+const DETECTOR_BEAT_MS: u64 = 400;
 
 #[derive(Default)]
 pub(super) struct Network {
@@ -55,14 +55,6 @@ pub(super) struct Barrier {
     pub(super) until: u64,
     /// It is closed for so many beats, and open for as many, in turns.
     pub(super) period: u64,
-}
-
-/// What a process knows of another node.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Peer {
-    /// Of the process that is there.
-    pub(super) life: Option<u64>,
-    pub(super) silence: u64,
 }
 
 impl Network {
@@ -111,26 +103,48 @@ impl World {
         due.take(1 + self.dice.below(12)).for_each(|flying| process.journal.tell(Letter::Frame(flying.bytes)));
     }
 
-    /// A node looks who is there. One that leads has to be heard as well.
+    pub(super) fn detector_ms(&self) -> u64 {
+        self.beat * DETECTOR_BEAT_MS
+    }
+
+    /// A node looks who is there, and tells the others that it is.
     pub(super) fn detect(&mut self, at: usize) {
-        let leads = self.process(at).term().is_some();
-        for other in (0..self.machines.len()).filter(|other| *other != at) {
-            let is_heard = self.is_awake(other) && self.is_open(other, at) && (!leads || self.is_open(at, other));
-            let life = is_heard.then(|| self.process(other).life);
-            let peer = &mut self.process_mut(at).peers[other];
-            peer.silence = if is_heard { 0 } else { peer.silence + 1 };
-            if is_heard || peer.silence >= SILENCE {
-                self.note_peer(at, other, life);
+        let (now, process) = (self.detector_ms(), self.process_mut(at));
+        let changes = process.detector.tick(process.term().is_some(), now);
+        self.note_changes(at, changes);
+        let process = self.process_mut(at);
+        for (other, absence) in process.absences.iter_mut().enumerate().filter(|(other, _)| *other != at) {
+            *absence = process.detector.process_of(node(other).0).map_or(*absence + 1, |_| 0);
+        }
+        let (life, leader) = (process.life, process.view.leader.map_or(0, |leader| leader.0));
+        let status = Status { past: Past::of(&process.log), leads: process.is_open(), leader, is_fresh: false };
+        for (to, beat) in process.detector.beats(status, now) {
+            let to = place(crate::raft::Node(to));
+            if !self.is_awake(to) || !self.is_open(at, to) {
+                continue;
             }
+            let (from, detector) = (node(at).0, &mut self.process_mut(to).detector);
+            let changes =
+                if detector.is_replaced(from, life) { detector.connected(from, life, now) } else { Vec::new() };
+            detector.hear(from, Beat::read(&beat.bytes()).unwrap(), now);
+            self.note_changes(to, changes);
         }
     }
 
-    pub(super) fn note_peer(&mut self, at: usize, other: usize, life: Option<u64>) {
-        let process = self.process_mut(at);
-        let before = std::mem::replace(&mut process.peers[other].life, life);
-        if before != life {
-            let letters = [before.map(|_| Letter::Gone(node(other))), life.map(|life| Letter::Back(node(other), life))];
-            letters.into_iter().flatten().for_each(|letter| process.journal.tell(letter));
+    /// A node finds that nobody listens any more where a process of another one was.
+    pub(super) fn note_end(&mut self, at: usize, other: usize, life: u64) {
+        let detector = &mut self.process_mut(at).detector;
+        detector.disconnected(node(other).0, life);
+        let change = detector.ended(node(other).0, life);
+        self.note_changes(at, change);
+    }
+
+    fn note_changes(&self, at: usize, changes: impl IntoIterator<Item = Change>) {
+        for change in changes {
+            self.process(at).journal.tell(match change {
+                Change::Gone(node) => Letter::Gone(node),
+                Change::Back(node, life) => Letter::Back(node, life),
+            });
         }
     }
 

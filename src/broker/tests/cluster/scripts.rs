@@ -242,7 +242,8 @@ fn a_node_with_a_damaged_footer_gets_everything_anew() {
         let drive = &mut world.machines[1].drive;
         let path = drive.disk.paths().into_iter().find(|path| path.ends_with(".seg")).unwrap();
         drive.is_rotten = drive.disk.flip_bit(&path, drive.disk.bytes(&path).unwrap().len() as u64 - 40, 0);
-        world.tick(1);
+        // It begins, hears who leads, and goes by that.
+        [1, 0, 1].into_iter().for_each(|at| world.tick(at));
         assert_eq!(world.oracle.tally.count(Seen::GaveUpData), 1);
     });
 }
