@@ -17,7 +17,7 @@ const fn verb(name: &'static str, usage: &'static str, about: &'static str, run:
 }
 
 /// Entries of the log that a learner gets in a moment.
-const NEAR: u64 = 100;
+pub(super) const NEAR: u64 = 100;
 const DIAGNOSTICS_TOO: &[Tool] = &[Tool::Queues, Tool::Diagnostics];
 
 pub(crate) const VERBS: &[Verb] = &[

@@ -247,7 +247,8 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     page.begin("Disk Nodes");
     page.list(&nodes.iter().map(|node| plain(&node["name"])).collect::<Vec<_>>());
     page.begin("Running Nodes");
-    page.list(&lines(&running_line));
+    let leader = nodes.iter().find(|node| node["cluster_part"] == "leader");
+    page.list(&lines(&|name, node| running_line(name, node, leader)));
     page.begin("Versions");
     let product = plain(&overview["product_name"]);
     page.list(&lines(&|name, node| match erlang(&node["erlang_version"]) {
@@ -277,11 +278,17 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
 }
 
 /// A node that runs: what it is in its cluster, what it lacks, and why it takes no clients.
-fn running_line(name: &str, node: &Value) -> String {
+fn running_line(name: &str, node: &Value, leader: Option<&Value>) -> String {
     let Some(part) = node["cluster_part"].as_str() else { return name.to_owned() };
     let mut line = format!("{name}: {part}");
     if let Some(behind @ 1..) = node["entries_behind"].as_u64() {
         let _ = write!(line, ", {behind} entries behind");
+        // That number does not fall before it has all messages.
+        let megabytes = |node: &Value| node["log_live_bytes"].as_u64().map(|bytes| bytes / 1_000_000);
+        let both = megabytes(node).zip(leader.and_then(megabytes));
+        if let Some((has, all)) = both.filter(|(has, all)| behind >= super::quorum::NEAR && has < all) {
+            let _ = write!(line, " (has about {has} of {all} MB)");
+        }
     }
     let commands: Vec<String> = node["closed_by"].as_array().into_iter().flatten().map(plain).collect();
     if !commands.is_empty() {
@@ -327,6 +334,15 @@ mod tests {
         assert_eq!(UNITS[1].text(50_000_000.0), "50.0 mb");
         let memory = json!({"code": 25, "plugins": 75, "strategy": "rss", "total": {"rss": 100}});
         assert_eq!(memory_lines(&memory, UNITS[4], "%"), ["plugins: 75.0 bytes (75.0%)", "code: 25.0 bytes (25.0%)"]);
+    }
+
+    #[test]
+    fn a_node_that_is_far_behind_is_told_with_what_it_has() {
+        let leader = json!({"log_live_bytes": 400_000_000});
+        for (behind, more) in [(5, ""), (500, " (has about 120 of 400 MB)")] {
+            let node = json!({"cluster_part": "voter", "entries_behind": behind, "log_live_bytes": 120_000_000});
+            assert_eq!(running_line("b", &node, Some(&leader)), format!("b: voter, {behind} entries behind{more}"));
+        }
     }
 
     #[test]

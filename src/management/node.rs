@@ -201,6 +201,16 @@ pub struct NodeReport {
     pub voters: Option<Vec<u16>>,
     /// Whether it has the latest samples for the charts, so that what has changed since will do. Earlier releases take none.
     pub has_samples: Option<bool>,
+    /// It has a disk alarm since its disk does not answer. Earlier releases do not tell.
+    pub has_stalled: bool,
+}
+
+impl NodeReport {
+    /// What the node is if it has a disk alarm, in words.
+    #[must_use]
+    pub fn disk_trouble(&self) -> Option<&'static str> {
+        self.facts.disk_alarm.then_some(if self.has_stalled { "waiting for its disk" } else { "low on disk" })
+    }
 }
 
 /// What a node is in its cluster.

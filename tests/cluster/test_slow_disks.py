@@ -7,7 +7,7 @@ import pytest
 from nodes import Cluster, Node, fetch
 from test_cluster import patiently
 from test_disks import body, with_small_files
-from test_operation import check, eventually, one_that
+from test_operation import check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
 FOR_EVER = 120
@@ -44,6 +44,7 @@ def test_nobody_counts_on_a_node_that_follows_while_its_disk_hangs(cluster: Clus
     with slow(follower, FOR_EVER), connect(follower.amqp) as connection:
         connection.channel().queue_declare("before", durable=True)
         eventually(lambda: check(leader, "node-is-quorum-critical"), 503, seconds=40)
+        assert f"rabbit@{follower.name} is waiting for its disk" in ctl(leader, "check_if_node_is_quorum_critical").stderr
         connection.channel().queue_declare("meanwhile", durable=True)
     eventually(lambda: check(leader, "node-is-quorum-critical"), 200)
 

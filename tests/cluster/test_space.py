@@ -160,6 +160,21 @@ def test_a_node_that_had_no_room_for_being_filled_begins_again():
         cluster.wait_for_voters(3, seconds=40)
 
 
+def test_a_node_that_comes_back_needs_no_room_for_old_and_new_messages_at_once():
+    with on_small_disks("abc", "--set", "storage.disk_free_limit=1MB") as cluster:
+        leader, away = cluster.leader(), one_that(cluster, "follows")
+        fill = perf(leader, "--size 64KiB --consumers 0 --confirms 10 --messages 2000 --queue-argument x-max-length=2000")
+        subprocess.run(fill, check=True, capture_output=True, timeout=60)
+        members.wait_until_whole(cluster)
+        away.end()
+        subprocess.run(fill, check=True, capture_output=True, timeout=60)
+        cluster.start(away.name)
+        members.wait_until_whole(cluster)
+        eventually(lambda: get(leader, f"nodes/rabbit@{away.name}")["entries_behind"], 0, seconds=60)
+        assert "no room for what" not in cluster.says(away.name)
+        assert get(leader, f"nodes/rabbit@{away.name}")["log_live_bytes"] > 80 << 20
+
+
 def test_first_messages_wait_for_space_and_acknowledgements_overtake_them():
     """An alarm blocks a connection once it has published."""
     with on_small_disks("a") as cluster:

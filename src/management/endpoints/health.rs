@@ -75,13 +75,11 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let nodes = call.management.node.cluster();
     let voters = nodes.iter().filter(|node| node.part.is_voter());
-    // The one that is asked may go with its full disk.
-    let is_full = |node: &ClusterNode| {
-        node.name != *call.target.name && node.report.as_ref().is_some_and(|report| report.facts.disk_alarm)
-    };
     let want = |node: &ClusterNode| {
-        let wants = [("away", !node.is_running), ("low on disk", is_full(node)), ("behind", node.behind >= BEHIND_MAX)];
-        wants.into_iter().find_map(|(what, holds)| holds.then(|| format!("{} is {what}", node.name)))
+        // The one that is asked may go with its full disk.
+        let report = node.report.as_ref().filter(|_| node.name != *call.target.name);
+        let (away, behind) = ((!node.is_running).then_some("away"), (node.behind >= BEHIND_MAX).then_some("behind"));
+        away.or_else(|| report?.disk_trouble()).or(behind).map(|what| format!("{} is {what}", node.name))
     };
     let wants: Vec<String> = voters.clone().filter_map(want).collect();
     let (all, running) = (voters.clone().count(), voters.clone().filter(|node| node.is_running).count());

@@ -70,6 +70,7 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     let nodes = management.node.cluster();
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
         put_part(&mut map, own, management.node.service());
+        map.insert("log_live_bytes".into(), facts.log.live_bytes.into());
     }
     let broker = management.leaderless.is_none().then_some(&*management.broker);
     put_figures(&mut map, call, &management.settings.node_name, &node_row(&facts, broker))?;
@@ -93,6 +94,7 @@ fn render_other(call: &Call, node: &ClusterNode) -> Result<Map<String, Value>, F
     }
     if let Some(NodeReport { facts, listeners, service, .. }) = report {
         put_facts(&mut map, call, facts);
+        map.insert("log_live_bytes".into(), facts.log.live_bytes.into());
         map.insert("contexts".into(), contexts_of(listeners, None));
         map.insert("being_drained".into(), service.drained.into());
     } else {

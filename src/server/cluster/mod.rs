@@ -616,8 +616,9 @@ impl Cluster {
     /// For the log, and for whoever asks this node anything meanwhile.
     fn why_nobody_leads(&self) -> String {
         let named = |node: ClusterNode| {
-            let is_short = node.report.map_or_else(|| self.log.is_short(), |report| report.facts.disk_alarm);
-            node.name + if is_short { " (low on disk)" } else { "" }
+            let own = || self.log.is_short().then_some("low on disk");
+            let trouble = node.report.as_ref().map_or_else(own, NodeReport::disk_trouble);
+            node.name + &trouble.map(|trouble| format!(" ({trouble})")).unwrap_or_default()
         };
         let there: Vec<String> = self.nodes().into_iter().filter(|node| node.is_running).map(named).collect();
         let refused = |(node, why): (&u16, &String)| format!("; {} refuses it: {why}", self.name_of(Node(*node)));
@@ -751,7 +752,8 @@ impl Cluster {
         self.note_names(cluster.as_ref());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
-        report.facts.disk_alarm |= self.has_stalled.load(Ordering::Relaxed);
+        report.has_stalled = self.has_stalled.load(Ordering::Relaxed);
+        report.facts.disk_alarm |= report.has_stalled;
         // A broker knows how much of what is resident is free.
         report.facts.memory_alarm = self.house().map_or(report.facts.memory_alarm, |it| it.shared.alarms.are_set().0);
         let live = report.facts.log.live_bytes;

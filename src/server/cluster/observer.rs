@@ -150,6 +150,7 @@ impl Observer {
             filling_bytes: None,
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
+            has_stalled: false,
         }
     }
 

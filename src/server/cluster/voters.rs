@@ -221,15 +221,15 @@ impl Cluster {
         let uptime = |node: &ClusterNode| node.report.as_ref().map(|report| report.facts.uptime_ms);
         let objection = |node: &ClusterNode| match &node.report {
             _ if node.part == Part::Leads => None,
-            Some(report) if node.is_running && report.facts.disk_alarm => Some("is low on disk"),
-            _ if before.iter().any(|old| old.name == node.name && uptime(old) == uptime(node)) => Some("says nothing"),
+            Some(report) if node.is_running && report.facts.disk_alarm => report.disk_trouble(),
+            _ if before.iter().any(|old| old.name == node.name && uptime(old) == uptime(node)) => Some("silent"),
             Some(report) if report.position >= position => None,
-            Some(_) | None => Some("is behind"),
+            Some(_) | None => Some("behind"),
         };
         loop {
             let nodes = self.nodes();
             let unable =
-                remaining(&nodes, &name).filter_map(|node| Some(format!("{} {}", node.name, objection(node)?)));
+                remaining(&nodes, &name).filter_map(|node| Some(format!("{} is {}", node.name, objection(node)?)));
             let unable: Vec<String> = unable.collect();
             if 2 * unable.len() < remaining(&nodes, &name).count() {
                 return Ok(());
