@@ -55,21 +55,31 @@ impl Kind {
 
 /// Files that are listed and not there.
 #[derive(Debug)]
-pub(super) struct Absent(Numbers);
+pub(super) struct Absent {
+    numbers: Numbers,
+    /// There is a manifest, and it cannot be told what it lists.
+    is_unknown: bool,
+}
 
 impl Absent {
     pub(super) fn of(disk: &dyn Storage) -> Result<Self, LogError> {
-        let (listed, there) = (load(disk)?.unwrap_or_default().listed, present(disk)?);
-        Ok(Self([0, 1].map(|kind| &listed[kind] - &there[kind])))
+        let (lists, there) = (load(disk)?, present(disk)?);
+        let is_unknown = lists.as_ref().is_none_or(|lists| lists.was_damaged);
+        let listed = lists.unwrap_or_default().listed;
+        Ok(Self { numbers: [0, 1].map(|kind| &listed[kind] - &there[kind]), is_unknown })
     }
 
     /// What is to be told, if WAL files up to `flushed` are not needed.
     pub(super) fn reports(&self, flushed: u64) -> impl Iterator<Item = Report> {
-        let [segments, wal] = &self.0;
+        let [segments, wal] = &self.numbers;
         let segments = segments.iter().map(|number| (segment::path(number), "missing"));
         let wal = wal.iter().filter(move |it| *it > flushed).map(|it| (wal::path(it), "missing or empty"));
         let text = |(path, how)| format!("{path}: the file is {how}, and whatever it had is lost");
-        segments.chain(wal).map(text).map(|text| Report { severity: Severity::Loss, text })
+        let losses = segments.chain(wal).map(text).map(|text| Report { severity: Severity::Loss, text });
+        let unknown = self.is_unknown.then(|| {
+            format!("{MANIFEST}: unreadable, as a power failure may leave it: that a file is gone may not be noticed this time")
+        });
+        losses.chain(unknown.map(|text| Report { severity: Severity::Notice, text }))
     }
 }
 
@@ -88,6 +98,8 @@ struct Lists {
     listed: Numbers,
     /// Their names are not durable yet.
     new: Numbers,
+    /// When it was read.
+    was_damaged: bool,
 }
 
 impl Manifest {
@@ -227,7 +239,10 @@ fn present(disk: &dyn Storage) -> Result<Numbers, LogError> {
 fn load(disk: &dyn Storage) -> Result<Option<Lists>, LogError> {
     let loaded = disk.open(MANIFEST).and_then(|file| {
         let bytes = file.read_at(0, file.length()?.min(LENGTH_MAX) as usize)?;
-        Ok(Lists { file: Some(file), listed: read(&bytes).unwrap_or_default(), new: Numbers::default() })
+        let listed = read(&bytes);
+        // One that is empty has never been written.
+        let was_damaged = listed.is_none() && !bytes.is_empty();
+        Ok(Lists { file: Some(file), listed: listed.unwrap_or_default(), new: Numbers::default(), was_damaged })
     });
     match loaded {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Some(Lists::default())),

@@ -253,12 +253,12 @@ def test_the_header_of_a_wal_file_is_damaged(killed):
     assert_tells(log(), file, "header")
 
 
-@pytest.mark.parametrize(("which", "offset"), [(20, 0), (20, 100), (39, 10), (39, 500), (0, None)])
+@pytest.mark.parametrize(("which", "offset"), [(20, 0), (20, 100), (39, 10), (39, 500)])
 def test_a_wal_file_that_is_cut_short_is_named(killed, which, offset):
     """As by a copy that was not finished: the end was confirmed, and no batch is left that says so."""
     broker, sent = killed
     batch = damage.batch_with(broker.data, sent[which])
-    os.truncate(batch.file, 0 if offset is None else batch.start + offset)
+    os.truncate(batch.file, batch.start + offset)
     assert_verify_finds(broker, batch.file)
     log = restart_with_log(broker)
     assert numbers(drain(broker)) == list(range(which))
@@ -267,6 +267,14 @@ def test_a_wal_file_that_is_cut_short_is_named(killed, which, offset):
     broker.kill()
     broker.start()
     assert numbers(drain(broker)) == [0, 1, 2]
+
+
+def test_a_wal_file_is_empty(killed):
+    broker, sent = killed
+    file = damage.batch_with(broker.data, sent[-1]).file
+    os.truncate(file, 0)
+    assert_verify_finds(broker, file)
+    assert_tells(restart_with_log(broker)(), file, "missing or empty")
 
 
 def test_a_wal_file_is_missing(broker):

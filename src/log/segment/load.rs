@@ -81,7 +81,7 @@ pub(in crate::log) fn load(disk: &dyn Storage, name: impl Into<Name>) -> Result<
     let length = length + footer.wal_length;
     let entries: u64 = footer.logs.iter().flat_map(|log| &log.chunks).map(|chunk| u64::from(chunk.place.count)).sum();
     let text = format!(
-        "{path}: the footer is damaged: {entries} entries were found in the {length} bytes; entries that were settled may \
+        "{path}: the footer is damaged: {entries} entries were found in the {length} bytes, any others are lost; entries that were settled may \
          come back"
     );
     reports.push(Report { severity: Severity::Loss, text });

@@ -151,6 +151,16 @@ fn every_truncation_is_survived() {
 }
 
 #[test]
+fn a_damaged_manifest_is_told_once() {
+    let (disk, _) = written();
+    assert!(disk.flip_bit(MANIFEST, 10, 0));
+    for count in [1, 0] {
+        let reports = Log::open(Arc::new(disk.clone()), KEEPING).unwrap().reports;
+        assert!(reports.len() == count && reports.iter().all(|it| it.text.starts_with(MANIFEST)), "{reports:?}");
+    }
+}
+
+#[test]
 fn files_that_are_missing_are_told() {
     // In the second one payloads are long enough to be shared.
     for (disk, live) in [written(), filled(KEEPING, 400)] {
