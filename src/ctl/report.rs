@@ -277,6 +277,9 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     page.text()
 }
 
+/// What a node has in its WAL is not among its live bytes yet.
+const UNCOUNTED_MB: u64 = 32;
+
 /// A node that runs: what it is in its cluster, what it lacks, and why it takes no clients.
 fn running_line(name: &str, node: &Value, leader: Option<&Value>) -> String {
     let Some(part) = node["cluster_part"].as_str() else { return name.to_owned() };
@@ -286,7 +289,7 @@ fn running_line(name: &str, node: &Value, leader: Option<&Value>) -> String {
         // That number does not fall before it has all messages.
         let megabytes = |node: &Value| node["log_live_bytes"].as_u64().map(|bytes| bytes / 1_000_000);
         let both = megabytes(node).zip(leader.and_then(megabytes));
-        if let Some((has, all)) = both.filter(|(has, all)| behind >= super::quorum::NEAR && has < all) {
+        if let Some((has, all)) = both.filter(|(has, all)| behind >= super::quorum::NEAR && has + UNCOUNTED_MB < *all) {
             let _ = write!(line, " (has about {has} of {all} MB)");
         }
     }

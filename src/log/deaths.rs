@@ -17,8 +17,17 @@ use super::outcome::NextEntries;
 
 /// Ranges that are told at once: the longest of each log, and two at least. The outcome tells the rest.
 const RANGES_MAX: usize = 16 * 1024;
+/// A member that has room hears of no deaths for so many bytes, or for one of so many parts of its free space.
+const ROOM_MAX: u64 = 256 << 20;
+const ROOM_SHARE: u64 = 16;
 
 impl Log {
+    /// Bytes that this member takes before it wants to drop anything. Should it have to go on alone meanwhile, a message that has
+    /// left its queue is better than a dead letter that has not come yet.
+    pub(super) fn room_for_dead(&self) -> u64 {
+        self.shared().disk.free_bytes().map_or(0, |free| (free / ROOM_SHARE).min(ROOM_MAX))
+    }
+
     /// Records that settle what is dead here of the entries before `next`. To be asked of a leader.
     pub(super) fn deaths(&self, group: LogId, next: &NextEntries) -> Vec<u8> {
         let mut records = Batch::default();

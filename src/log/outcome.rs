@@ -5,7 +5,7 @@
 //! admission: only if the flags say so: 0 u64, 8 u32, index u64. Who does not know the flag takes it for members of the past.
 //! outcome: base term u64, base index u64, settled u64, terms, members, logs
 //! logs:    count u32, that many: log u64, through u64, delivered u64, length u32, live set in Roaring's 64-bit format
-//! next:    count u32, that many: log u64, index u64; then flags u8, which earlier releases neither write nor read
+//! next:    count u32, that many: log u64, index u64; then flags u8 and bytes until deaths u64, which earlier releases neither write nor read
 //! terms:   count u32, that many: term u64, index u64
 //! members: index u64, length u32, that many bytes
 //! ```
@@ -62,7 +62,7 @@ pub struct NextEntries {
     pub(super) shares: bool,
     /// See [`Self::takes_series`].
     pub(super) series: bool,
-    /// Bytes that it is to get before it is told again what has died. Only whoever fills it knows.
+    /// Bytes that it is to get before it is told what has died.
     pub(super) until_deaths: u64,
 }
 
@@ -70,13 +70,14 @@ impl NextEntries {
     /// For another member.
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(5 + self.logs.len() * 16);
+        let mut out = Vec::with_capacity(13 + self.logs.len() * 16);
         put_length(&mut out, self.logs.len());
         for (log, next) in &self.logs {
             put(&mut out, log.0);
             put(&mut out, *next);
         }
         out.push((u8::from(self.shares) * SHARES) | (u8::from(self.series) * SERIES));
+        put(&mut out, self.until_deaths);
         out
     }
 
@@ -86,8 +87,8 @@ impl NextEntries {
         let rest = &mut bytes;
         let count = take_length(rest)?;
         let logs = (0..count).map(|_| Some((LogId(take(rest)?), take(rest)?))).collect::<Option<_>>()?;
-        let flags = rest.first().copied().unwrap_or(0);
-        Some(Self { logs, shares: flags & SHARES != 0, series: flags & SERIES != 0, until_deaths: 0 })
+        let (flags, until_deaths) = (rest.split_off_first().copied().unwrap_or(0), take(rest).unwrap_or(0));
+        Some(Self { logs, shares: flags & SHARES != 0, series: flags & SERIES != 0, until_deaths })
     }
 
     /// Whether the member takes pieces that it has not asked for yet, and deaths among them. Earlier releases do not.

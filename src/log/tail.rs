@@ -74,10 +74,11 @@ impl Log {
     /// Of each log of a group, the first entry that it does not have.
     #[must_use]
     pub fn next_entries(&self, group: LogId) -> NextEntries {
+        let until_deaths = self.room_for_dead();
         let state = self.shared().state.lock();
         let next = |log| (log, state.index.logs.get(&log).map_or(1, |state| state.next_index.max(1)));
         let logs = state.index.logs_of_group(group).into_iter().map(next).collect();
-        NextEntries { logs, shares: true, series: true, until_deaths: 0 }
+        NextEntries { logs, shares: true, series: true, until_deaths }
     }
 
     /// How many of so many bytes that are written now will get into segments, going by the last flush.

@@ -245,3 +245,19 @@ fn a_log_that_a_new_leader_has_not_committed_yet_is_not_told_dead() {
     commit(&mut leader.writer, &batch);
     assert!(leader.log.deaths(GROUP, &next).is_empty());
 }
+
+#[test]
+fn a_member_with_room_keeps_what_it_had_until_the_outcome() {
+    for (capacity, keeps) in [(1 << 30, true), (4 << 20, false)] {
+        let ((from, _), mut to, mut records) =
+            (Member::with_messages(KEPT, 1, false), Member::new(KEPT), Batch::default());
+        let gone = LogId(GROUP.0 + LOGS + 1);
+        records.append(&head(gone.0, 1), &[b"body"], &[]);
+        to.propose(&records);
+        to.disk.set_capacity(Some(capacity));
+        let next = to.log.next_entries(GROUP);
+        assert_eq!(crate::log::NextEntries::read(&next.bytes()), Some(next));
+        assert_eq!(to.fill_from(&from.log, 12).len(), 12);
+        assert_eq!(to.log.live(GROUP).unwrap().0.contains(&(gone, 1)), keeps);
+    }
+}
