@@ -100,7 +100,7 @@ impl Log {
     }
 
     /// What a member of a group needs that has all proposals up to `after`, and all entries before `next` if that is known: about
-    /// `bytes_max` of it, and at least one piece.
+    /// `bytes_max` of it, and at least one proposal or chunk.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! A member that was away for so long that the proposals it lacks are gone. It keeps what it has, and says so. First it gets the
+//! A member that was away for so long that the proposals it lacks are gone. It says what it has, and keeps that unless told that it has died. First it gets the
 //! entries that live and that it never had, in pieces, then what else became of the logs: one record, which makes them what they
 //! are elsewhere. If another leads meanwhile, it goes on from where it is.
 

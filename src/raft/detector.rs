@@ -3,7 +3,7 @@
 //!
 //! To tell a node that it is followed is a *grant*, and those of most voters are its *lease*. A node has one grant at a time, counting that to
 //! itself, so no two nodes have a lease, however they were elected. A grant ends with its time, with the process that has it, or when that says
-//! that it does not lead.
+//! that it does not lead. The only voter asks for none, and waits for none to end.
 
 use std::collections::BTreeMap;
 

@@ -206,7 +206,8 @@ def test_a_client_whose_message_is_stranded_behind_its_blocked_publishes_is_clos
             threading.Thread(target=flood, args=[channel], daemon=True).start()
         eventually(lambda: cluster.says(node.name).count("and no more of it"), 1, 20)
         time.sleep(2)
-        assert cluster.says(node.name).count("and no more of it") == 1
+        [held] = re.findall(r"(\d+) bytes of a message have come", cluster.says(node.name))
+        assert int(held) >= 1_500_000
 
 
 @pytest.mark.parametrize("part", ["is alone", "follows"])

@@ -172,7 +172,7 @@ def test_a_node_that_comes_back_needs_no_room_for_old_and_new_messages_at_once()
         members.wait_until_whole(cluster)
         eventually(lambda: get(leader, f"nodes/rabbit@{away.name}")["entries_behind"], 0, seconds=60)
         assert "no room for what" not in cluster.says(away.name)
-        assert get(leader, f"nodes/rabbit@{away.name}")["log_live_bytes"] > 80 << 20
+        eventually(lambda: 80 << 20 < get(leader, f"nodes/rabbit@{away.name}")["log_live_bytes"] < 140 << 20, True)
 
 
 def test_first_messages_wait_for_space_and_acknowledgements_overtake_them():
