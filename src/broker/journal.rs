@@ -570,7 +570,8 @@ impl Pending {
 
     /// There is enough to write although nobody waits for it.
     fn is_enough(&self) -> bool {
-        self.bytes >= LAZY_BYTES || self.weight >= BEHIND_BYTES / 2
+        // What waits for other nodes has its weight as well, and no write helps it.
+        !self.submissions.is_empty() && (self.bytes >= LAZY_BYTES || self.weight >= BEHIND_BYTES / 2)
     }
 
     fn is_behind(&self) -> bool {

@@ -115,6 +115,11 @@ def test_a_leader_stops_whose_followers_are_there_and_cannot_write(monkeypatch):
     assert any(stops_with_full_followers() for _ in range(4))
 
 
+def processor_seconds(pid: int) -> float:
+    with open(f"/proc/{pid}/stat") as file:
+        return sum(map(int, file.read().split()[13:15])) / os.sysconf("SC_CLK_TCK")
+
+
 def stops_with_full_followers() -> bool:
     """False if the leader has heard of their disks before the message came: then it sends them nothing."""
     with network.remote_cluster("abc") as cluster:
@@ -132,7 +137,9 @@ def stops_with_full_followers() -> bool:
             if not are_full():
                 return False
             declare = [leader.binary, "ctl", "--data-dir", leader.data, "--timeout", "1", "add_vhost", "late"]
+            before = processor_seconds(leader.process.pid)
             assert subprocess.run(declare, capture_output=True, timeout=30).returncode != 0
+            assert processor_seconds(leader.process.pid) - before < 0.5, "it is busy while it waits for them"
             leader.signal(signal.SIGTERM)
             assert leader.process.wait(40) == 0
         assert "have not written the last of this one's work" in cluster.says(leader.name)
