@@ -235,11 +235,11 @@ impl Log {
         no_space.map_or_else(|| Ok(Maintained::default()), Err)
     }
 
-    /// Whether the WAL or the reserve lacks space on the disk: from the first step of maintenance that finds none until both are whole.
+    /// Whether the WAL or the reserve lacks space on the disk: from the first write or step of maintenance that finds none until both have it.
     /// Meanwhile no new entries are to be let in: what room there is, is for those that are on their way, and for their deaths.
     #[must_use]
     pub fn is_short(&self) -> bool {
-        self.shared.state.lock().wal.is_short
+        self.shared.state.lock().wal.lacks_space()
     }
 
     /// Says whether other nodes have all that this log has.
@@ -596,7 +596,7 @@ impl Shared {
         }
         let chosen = merge::choose(&candidates, self.options.segment_bytes);
         let merged = if chosen.is_empty() { Ok(None) } else { self.merge_these(maintenance, &chosen, 0) };
-        let is_full = finds_no_room(&merged) || chosen.is_empty() && self.state.lock().wal.is_short;
+        let is_full = finds_no_room(&merged) || chosen.is_empty() && self.state.lock().wal.lacks_space();
         let file_bytes = self.options.wal_file_bytes;
         // Or one message that lives would keep a whole segment of a deleted queue on a disk that is full.
         match is_full.then(|| merge::choose_for_space(&candidates, file_bytes, file_bytes)).flatten() {

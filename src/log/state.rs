@@ -104,8 +104,10 @@ pub(super) struct WalFiles {
     pub(super) dropped_percent: u64,
     /// The writer waits for a file, or for a flush.
     pub(super) is_starved: bool,
-    /// See `Log::is_short`.
+    /// Maintenance has found no space for the WAL or the reserve.
     pub(super) is_short: bool,
+    /// The last write has found none for its file to grow. All files may be there, and maintenance have nothing to do.
+    pub(super) cannot_grow: bool,
     pub(super) is_sealed: bool,
     /// The oldest full file waits for commits.
     pub(super) is_blocked: bool,
@@ -129,6 +131,11 @@ impl WalFiles {
     pub(super) fn begin(&mut self, current: WalFile) {
         self.current = Some(current);
         self.is_sealed = false;
+    }
+
+    /// See `Log::is_short`.
+    pub(super) fn lacks_space(&self) -> bool {
+        self.is_short || self.cannot_grow
     }
 
     pub(super) fn has_prepared(&mut self) -> bool {

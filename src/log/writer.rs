@@ -100,6 +100,9 @@ impl Writer {
         if growth > 0 && finds_no_room(&written) && self.borrow(bytes as u64) {
             written = self.wal.write(batches);
         }
+        if finds_no_room(&written) {
+            self.shared.state.lock().wal.cannot_grow = true;
+        }
         if let Err(error) = written {
             self.has_failed |= matches!(error, CommitError::Failed(_));
             return Err(error);
@@ -113,7 +116,7 @@ impl Writer {
         }
         let mut state = self.shared.state.lock();
         state.wal.grow(self.wal.offset());
-        state.wal.is_starved = false;
+        (state.wal.is_starved, state.wal.cannot_grow) = (false, false);
         let place = Place { file: self.wal.sequence(), batch: place };
         let (moved, new) = batches.split_at(again);
         moved.iter().for_each(|batch| state.index.move_proposals(&batch.changes, place));

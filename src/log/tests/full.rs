@@ -104,6 +104,20 @@ fn deaths_make_room_on_a_full_disk() {
     }
 }
 
+#[test]
+fn a_log_is_short_when_only_its_writer_finds_no_space() {
+    let (mut life, mut batch) = (Life::new(0), Batch::default());
+    life.maintain(10);
+    life.disk.set_capacity(Some(life.files().iter().map(|(bytes, _)| bytes).sum()));
+    batch.append(&head(1, 1), &[&payload(1, 1, 200 * ENTRY)], &[]);
+    assert!(matches!(life.opened.writer.commit(&[&batch]), Err(CommitError::NoSpace { .. })));
+    assert!(!life.opened.log.maintain().unwrap().worked);
+    assert!(life.opened.log.is_short());
+    life.disk.set_capacity(None);
+    life.commit(&batch);
+    assert!(!life.opened.log.is_short());
+}
+
 /// As a queue whose messages are rejected, wait in another one and come back: each file has both, and a little more than half of it lives for long.
 #[test]
 fn entries_that_go_round_between_two_logs_do_not_fill_the_disk() {
