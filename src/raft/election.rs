@@ -30,6 +30,15 @@ impl Group {
         }
     }
 
+    /// The node is gone that has its vote: the time that was left to that for counting is over.
+    pub(super) fn lose_candidate(&mut self, work: &mut Work) {
+        let before = self.campaign_at;
+        if before > 0 {
+            self.campaign_later(work);
+            self.campaign_at = self.campaign_at.min(before);
+        }
+    }
+
     /// Leads at once: nobody else belongs to the group, so nobody has seen of it what this disk does not have.
     pub(super) fn lead_alone(&mut self, work: &mut Work) {
         self.vote_for_itself(work);
@@ -137,7 +146,7 @@ impl Group {
         let granted = is_free && last >= self.last();
         if granted && self.promise.candidate == 0 {
             self.make_promise(Promise { candidate: from.number(), ..self.promise }, work);
-            if self.campaign_at > 0 {
+            if self.campaign_at > 0 && !work.gone.contains(&from.node) {
                 // Its own turn may be the next beat, before the candidate has counted the votes.
                 self.campaign_in(STEP + (AGAIN << self.doublings()) - AGAIN, work);
             }

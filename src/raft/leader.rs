@@ -498,14 +498,19 @@ impl Group {
         let Some(leading) = self.leading().filter(|_| is_voter) else { return false };
         leading.heir = Some((to, until));
         work.restless.insert(self.log);
-        self.hand_over(work);
+        // It has to say so anew. One that stands still would be told all the same, and depose this leader whenever it woke.
+        let last = self.last;
+        if self.other(to).is_some_and(|other| other.matched == last) {
+            self.greet(to, work);
+        }
         true
     }
 
     fn hand_over(&mut self, work: &mut Work) {
         let Part::Leader(leading) = &self.part else { return };
         let Some((heir, _)) = leading.heir else { return };
-        if leading.others.iter().any(|other| other.member == heir && other.matched == self.last) {
+        let mut answering = leading.others.iter().filter(|other| other.state == State::Streaming);
+        if answering.any(|other| other.member == heir && other.matched == self.last) {
             work.send_later(&self.letter(heir, Message::Campaign));
         }
     }

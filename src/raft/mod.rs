@@ -185,6 +185,8 @@ impl Groups {
             {
                 // It can commit nothing; perhaps others can.
                 group.step_down(&mut self.work);
+            } else if Member::from_number(group.promise.candidate).is_some_and(|candidate| candidate.node == node) {
+                group.lose_candidate(&mut self.work);
             }
         }
     }

@@ -625,6 +625,12 @@ impl Cluster {
         held
     }
 
+    fn deliver(&mut self, frames: Vec<Frame>) {
+        for Frame { to, pieces, .. } in frames {
+            self.0[usize::from(to.0) - 1].groups.receive(Bytes::from(pieces.concat())).unwrap();
+        }
+    }
+
     fn lasts(&self) -> Vec<u64> {
         self.0.iter().map(|member| member.groups.groups[&LOADED].last).collect()
     }
@@ -739,23 +745,50 @@ fn who_has_voted_leaves_the_candidate_time_to_lead() {
     cluster.0.iter_mut().for_each(|member| member.groups.found(log, &members));
     cluster.beats(20);
     assert!(cluster.0[0].groups.transfer(log, Node(2)));
-    let deliver = |cluster: &mut Cluster, frames: Vec<Frame>| {
-        for Frame { to, pieces, .. } in frames {
-            cluster.0[usize::from(to.0) - 1].groups.receive(Bytes::from(pieces.concat())).unwrap();
-        }
-    };
-    for at in [0, 1] {
+    for at in [0, 1, 0, 1] {
         let frames = cluster.0[at].turn();
-        deliver(&mut cluster, frames);
+        cluster.deliver(frames);
     }
     assert_eq!(cluster.0[0].groups.leader(log), None, "it was asked for its vote");
     cluster.run_only(&[1, 3]);
     let votes = cluster.awake().flat_map(Member::turn).collect();
     cluster.beats(2);
     cluster.run_only(&[1, 2, 3]);
-    deliver(&mut cluster, votes);
+    cluster.deliver(votes);
     cluster.beats(20);
     assert_eq!(cluster.0[2].groups.leader(log), Some(Node(2)));
+}
+
+#[test]
+fn an_heir_that_has_stood_still_deposes_nobody_when_it_wakes() {
+    let mut cluster = led(3, 3, OPTIONS);
+    assert!(cluster.0[0].groups.transfer(LOADED, Node(3)));
+    for frame in (0..10).flat_map(|_| cluster.beat_without_last()).collect::<Vec<_>>() {
+        cluster.0[2].groups.receive(frame).unwrap();
+    }
+    cluster.beats(20);
+    assert!(cluster.0.iter().all(|member| member.groups.leader(LOADED) == Some(Node(1))));
+}
+
+#[test]
+fn nobody_waits_for_a_candidate_that_is_gone() {
+    for is_gone_first in [false, true] {
+        let mut cluster = led(3, 3, OPTIONS);
+        let Groups { groups, work, .. } = &mut cluster.0[2].groups;
+        let candidate = groups.get_mut(&LOADED).unwrap();
+        // As after elections that have come to nothing.
+        candidate.promise.term += 4;
+        candidate.take_over(work);
+        let mut asked = cluster.0[2].turn();
+        cluster.run_only(&[1, 2]);
+        if !is_gone_first {
+            cluster.deliver(std::mem::take(&mut asked));
+        }
+        cluster.awake().for_each(|member| member.groups.gone(Node(3)));
+        cluster.deliver(asked);
+        cluster.beats(10);
+        assert!(cluster.0[0].groups.leader(LOADED).is_some(), "{is_gone_first}");
+    }
 }
 
 /// A member that does nothing else while it syncs, for so many beats.

@@ -123,7 +123,9 @@ impl Cluster {
             } else if self.give_way(heir, || true).await {
                 return;
             }
-            tokio::time::sleep(RELIEF).await;
+            if tokio::time::timeout(RELIEF, self.wait_until_gone(heir)).await.is_ok() {
+                continue;
+            }
             // To hand over is to write, too.
             if was_stuck && self.journal.is_stuck() && others_can_elect(&self.nodes()) {
                 tracing::error!("nothing can be written here: this node begins anew, and the others choose who leads");
@@ -161,7 +163,19 @@ impl Cluster {
         } else {
             broker.resume();
         }
-        is_wanted && self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)).await
+        is_wanted
+            && tokio::select! {
+                biased;
+                is_deposed = self.is_deposed_within(HAND_OVER.saturating_sub(TRANSFER)) => is_deposed,
+                () = self.wait_until_gone(heir) => false,
+            }
+    }
+
+    /// Nothing more is to be expected of an heir then, and another one can be chosen.
+    async fn wait_until_gone(&self, heir: Node) {
+        while self.detector.lock().alive().any(|node| node == heir.0) {
+            tokio::time::sleep(super::BEAT).await;
+        }
     }
 
     /// Logs who leads after this node, which may also have been deposed for want of a majority.
