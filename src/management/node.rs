@@ -203,6 +203,8 @@ pub struct NodeReport {
     pub has_samples: Option<bool>,
     /// It has a disk alarm since its disk does not answer. Earlier releases do not tell.
     pub has_stalled: bool,
+    /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
+    pub is_broken: bool,
 }
 
 impl NodeReport {

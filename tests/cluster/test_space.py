@@ -15,6 +15,7 @@ import pytest
 import members
 import network
 from nodes import BINARY, Cluster, Node, get
+from test_disks import megabytes, metric
 from test_operation import ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
@@ -142,6 +143,25 @@ def test_a_full_node_that_has_not_heard_of_its_replacement_is_back_as_well():
         lost.end()
         eventually(lambda: "gets everything anew" in cluster.says(small.name), True, seconds=40)
         eventually(lambda: get(leader, f"nodes/rabbit@{small.name}").get("disk_free_alarm"), False)
+
+
+def test_a_damaged_node_keeps_what_only_the_leader_has_besides():
+    with on_small_disks("abc") as cluster:
+        leader = cluster.leader()
+        small, damaged = (node for node in cluster.running() if node is not leader)
+        resize(small, 80)
+        subprocess.run(perf(leader, "--size 64KiB --consumers 0 --confirms 10 --messages 1500"), check=True, capture_output=True)
+        eventually(lambda: "no room for what" in cluster.says(small.name), True)
+        damaged.end()
+        shutil.rmtree(damaged.data / "wal")
+        cluster.start(damaged.name)
+        eventually(lambda: metric(damaged, "log_repairs_total") is None, False)
+        time.sleep(3)
+        assert metric(damaged, "log_repairs_total") == "0" and megabytes(damaged) > 50
+        resize(small, 250)
+        eventually(lambda: metric(damaged, "log_repairs_total"), "1", seconds=40)
+        cluster.wait_for_voters(3, seconds=40)
+        eventually(lambda: messages(damaged), 1500)
 
 
 def test_a_node_that_had_no_room_for_being_filled_begins_again():

@@ -10,6 +10,7 @@ use crate::model::claim::Claims;
 use crate::raft::ALL;
 
 use super::super::{ServerError, failed_log, settings, signals, wal_writer};
+use super::custody::Custody;
 use super::space::Clog;
 use super::upkeep::Upkeep;
 use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
@@ -58,10 +59,9 @@ impl Cluster {
             Upkeep::start(self.log.clone(), move || cluster.look_at_disk())
         };
         let mut upkeep = upkeep.map_err(ServerError::Thread)?;
-        let (mut clog, mut claiming) = (Clog::default(), Claiming::default());
+        let (mut clog, mut custody, mut claiming) = (Clog::default(), Custody::default(), Claiming::default());
         while !claiming.is_over(self) && !upkeep.has_failed() {
-            // One that was only unfinished may have got the rest since, and count.
-            let needs_repair = self.is_damaged() && !data::is_whole(&self.log) && self.detector.lock().has_leader();
+            let needs_repair = custody.has_ended(self);
             if needs_repair || clog.has_lasted(self) {
                 drop(upkeep);
                 self.begin_with_nothing()?;

@@ -13,6 +13,7 @@
 
 mod client;
 mod clients;
+mod custody;
 mod data;
 mod discovery;
 mod divergence;
@@ -355,9 +356,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether this node takes no part: what it has is not what it should have. One that was only unfinished may have led since.
+    /// Whether this node takes no part: what it has is not what it should have. One that was only unfinished may have got the rest since.
     fn is_damaged(&self) -> bool {
-        self.began_damaged && !self.has_led.load(Ordering::Relaxed)
+        self.began_damaged && !self.has_led.load(Ordering::Relaxed) && !data::is_whole(&self.log)
     }
 
     fn now_ms(&self) -> u64 {
@@ -752,6 +753,7 @@ impl Cluster {
         self.note_names(cluster.as_ref());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
+        report.is_broken = self.log.is_broken(ALL);
         report.has_stalled = self.has_stalled.load(Ordering::Relaxed);
         report.facts.disk_alarm |= report.has_stalled;
         // A broker knows how much of what is resident is free.

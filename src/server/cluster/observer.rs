@@ -148,6 +148,7 @@ impl Observer {
             since: None,
             live_bytes: None,
             filling_bytes: None,
+            is_broken: false,
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,

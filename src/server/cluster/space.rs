@@ -84,13 +84,23 @@ fn told_voters(nodes: &[ClusterNode]) -> Option<&[u16]> {
     heard.filter_map(|report| Some((report.position, report.voters.as_deref()?))).max().map(|(_, voters)| voters)
 }
 
+/// Those, or else the ones that this node's log names.
+pub(super) fn latest_voters(nodes: &[ClusterNode]) -> Vec<u16> {
+    told_voters(nodes).map_or_else(|| voters(nodes).map(number).collect(), <[u16]>::to_vec)
+}
+
+fn number(node: &ClusterNode) -> u16 {
+    number_of(short_name(&node.name))
+}
+
 /// Whether most voters are well and ahead of a node, and it would get a quarter less than it has, at least.
 fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
-    let number = |node: &ClusterNode| number_of(short_name(&node.name));
-    let voters = told_voters(nodes).map_or_else(|| voters(nodes).map(number).collect(), <[u16]>::to_vec);
+    let voters = latest_voters(nodes);
     let heard =
         nodes.iter().filter(|node| node.is_running && voters.contains(&number(node))).flat_map(|node| &node.report);
-    let well: Vec<_> = heard.filter(|report| !report.facts.disk_alarm && report.position > own.position).collect();
+    let well: Vec<_> = heard
+        .filter(|report| !report.facts.disk_alarm && !report.is_broken && report.position > own.position)
+        .collect();
     let Some((needed, kept)) = well.iter().find_map(|report| report.filling_bytes).zip(own.live_bytes) else {
         return false;
     };
@@ -119,6 +129,7 @@ mod tests {
             ("well well", 1000, 0, false),
             ("leader away", 1000, 0, false),
             ("leader full", 1000, 0, false),
+            ("leader broken", 1000, 0, false),
             ("leader behind", 1000, 0, false),
             ("leader learner", 1000, 0, false),
             ("leader well well full", 1000, 0, true),
@@ -127,6 +138,7 @@ mod tests {
             let node = |word: &str| {
                 let mut report = report(if word == "behind" { 9 } else { 11 }, 0);
                 report.facts.disk_alarm = word == "full";
+                report.is_broken = word == "broken";
                 report.filling_bytes = (word == "leader").then_some(needed << 20);
                 ClusterNode {
                     name: word.to_owned(),
