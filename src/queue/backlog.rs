@@ -127,6 +127,8 @@ pub(super) use browse::Stretch;
 pub(super) use paging::{Requested, Totals, Window};
 
 impl Backlog {
+    pub(super) const EMPTY: Self = Self { blocks: VecDeque::new(), cold: 0, spare: None, latest: Timestamp(0) };
+
     pub(super) fn is_empty(&self) -> bool {
         match self.blocks.front() {
             Some(Block::Hot(block)) => block.slots.is_empty(),
@@ -149,7 +151,9 @@ impl Backlog {
                 block.push(index, entry, self.latest);
             }
             None => {
-                let mut block = HotBlock { recorded, ..HotBlock::default() };
+                // Most never have a second one, and many no second message.
+                self.blocks.reserve_exact(1);
+                let mut block = HotBlock { recorded, slots: VecDeque::with_capacity(1), ..HotBlock::default() };
                 block.push(index, entry, self.latest);
                 self.blocks.push_back(Block::Hot(block));
             }

@@ -9,6 +9,7 @@
 //! nor those behind it that expire later are announced.
 
 mod browse;
+mod lanes;
 mod loads;
 mod look;
 mod moving;
@@ -44,8 +45,7 @@ const FIRST_RETURN: u64 = 1 << 52;
 
 #[derive(Debug)]
 pub(super) struct Ready {
-    /// Lanes by priority, created when first used.
-    lanes: Vec<Lane>,
+    lanes: lanes::Lanes,
     /// One bit per lane that holds messages.
     occupied: [u64; 4],
     /// Messages of a quorum queue that came back, by the order in which they did; served before all lanes.
@@ -83,7 +83,7 @@ struct Lane {
 impl Ready {
     pub(super) fn new(rules: ReadyRules, durability: Durability) -> Self {
         Self {
-            lanes: Vec::new(),
+            lanes: lanes::Lanes::default(),
             occupied: [0; 4],
             returns: BTreeMap::new(),
             return_places: FIRST_RETURN..FIRST_RETURN,
@@ -124,7 +124,7 @@ impl Ready {
     /// long as it is here.
     pub(super) fn push(&mut self, index: u64, entry: Entry, recorded: bool) {
         let number = self.rules.priorities.lane_of(&entry.message);
-        self.make_lane(number);
+        self.occupy(number);
         self.admit(&entry);
         let expires = entry.expires;
         let order = self.lanes[usize::from(number)].backlog.push_back(index, entry, recorded);
@@ -156,7 +156,7 @@ impl Ready {
             (RETURNS, place)
         } else {
             let number = self.rules.priorities.lane_of(&entry.message);
-            self.make_lane(number);
+            self.occupy(number);
             self.lanes[usize::from(number)].returned.insert(index, entry);
             (number, index)
         };
@@ -315,13 +315,10 @@ impl Ready {
         self.next_expiry = self.next_expiry.min(entry.expires);
     }
 
-    /// Makes sure that there is such a lane, and that it counts as occupied.
+    /// The lane is about to get a message.
     #[inline]
-    fn make_lane(&mut self, number: u8) {
+    fn occupy(&mut self, number: u8) {
         let at = usize::from(number);
-        if self.lanes.len() <= at {
-            self.lanes.resize_with(at + 1, Lane::default);
-        }
         self.occupied[at / 64] |= 1 << (at % 64);
     }
 
@@ -337,8 +334,8 @@ impl Ready {
     #[inline]
     fn fewer(&mut self, number: u8) {
         let at = usize::from(number);
-        let lane = &self.lanes[at];
-        if lane.backlog.is_empty() && lane.returned.is_empty() {
+        if self.lanes[at].is_empty() {
+            self.lanes.note_emptied(at);
             self.occupied[at / 64] &= !(1 << (at % 64));
         }
     }
@@ -491,6 +488,10 @@ impl Ready {
 }
 
 impl Lane {
+    fn is_empty(&self) -> bool {
+        self.backlog.is_empty() && self.returned.is_empty()
+    }
+
     /// The oldest message, if it is one that was requeued.
     #[inline]
     fn returned_head(&self) -> Option<(u64, &Entry)> {

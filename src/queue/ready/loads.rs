@@ -11,7 +11,6 @@ use super::super::record::{ColdChunk, IndexRange, Loaded, Reach, Records};
 use super::{Lane, Ready, recovered};
 use crate::model::browse::Spot;
 use crate::model::ids::Timestamp;
-use crate::model::narrow::narrow;
 
 /// Loads under way, at most.
 const LOADS_MAX: usize = 4;
@@ -120,7 +119,7 @@ impl Ready {
     fn cool(&mut self, window: Window, bytes_max: u64, may: impl Fn(&HotBlock) -> bool + Copy) -> u64 {
         let Self { lanes, notes, cold, rules, .. } = self;
         let mut freed = 0;
-        for (number, lane) in (0..=u8::MAX).zip(lanes) {
+        for (number, lane) in lanes.present() {
             if freed >= bytes_max {
                 break;
             }
@@ -137,7 +136,7 @@ impl Ready {
 
     /// Lets messages up to this index turn cold without those that came after them.
     pub(in crate::queue) fn split_behind(&mut self, index: u64) {
-        self.lanes.iter_mut().for_each(|lane| lane.backlog.split_behind(index));
+        self.lanes.present().for_each(|(_, lane)| lane.backlog.split_behind(index));
     }
 
     /// Whether messages were given back since the last `rejoin_returned`.
@@ -160,7 +159,7 @@ impl Ready {
             }
         }
         for lane in 0..self.lanes.len() {
-            while let Some((index, entry)) = self.lanes[lane].returned.pop_last() {
+            while let Some((index, entry)) = self.lanes.get_mut(lane).and_then(|lane| lane.returned.pop_last()) {
                 if let Some(entry) = self.rejoin(index, entry) {
                     self.lanes[lane].returned.insert(index, entry);
                     break;
@@ -180,7 +179,7 @@ impl Ready {
             return Some(entry);
         }
         self.came_back.remove(&entry);
-        self.make_lane(number);
+        self.occupy(number);
         self.lanes[usize::from(number)].backlog.push_front(index, entry);
         let delivered = self.delivered_before(number).max(index);
         if number == self.rules.priorities.usual {
@@ -198,10 +197,10 @@ impl Ready {
         let Self { lanes, loads, .. } = self;
         while for_head == ForHead::Needed && loads.under_way.len() < LOADS_MAX {
             let mut window = Window::of(reach);
-            let requested = lanes.iter_mut().enumerate().rev().find_map(|(number, lane)| {
-                let requested = lane.backlog.request_ahead(&mut window)?;
-                Some((narrow(number, "a lane has the number of a priority, which is a byte"), requested))
-            });
+            let requested = lanes
+                .present()
+                .rev()
+                .find_map(|(number, lane)| Some((number, lane.backlog.request_ahead(&mut window)?)));
             let Some((number, requested)) = requested else { break };
             loads.under_way.push((number, requested.range));
             load(requested);
@@ -288,7 +287,7 @@ impl Ready {
         let mut highest = 0;
         for (number, block) in recovered::blocks(chunks, self.rules.priorities.highest) {
             highest = highest.max(block.last);
-            self.make_lane(number);
+            self.occupy(number);
             self.len += u64::from(block.count);
             self.weight += block.weight;
             self.cold += Totals::of(&block);
@@ -304,7 +303,7 @@ impl Ready {
     /// The block with this message is to be loaded.
     pub(in crate::queue) fn want_message(&mut self, index: u64) {
         let resting = |lane: &Lane| lane.backlog.resting_with(index);
-        let found = (0..=u8::MAX).zip(&self.lanes).find_map(|(number, lane)| Some((number, resting(lane)?)));
+        let found = (0..=u8::MAX).zip(self.lanes.iter()).find_map(|(number, lane)| Some((number, resting(lane)?)));
         if let Some((number, first)) = found {
             self.want(number, first);
         }

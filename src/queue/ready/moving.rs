@@ -61,7 +61,7 @@ impl Ready {
             (RETURNS, home.spot.at)
         } else {
             let number = self.rules.priorities.lane_of(&entry.message);
-            self.make_lane(number);
+            self.occupy(number);
             let came_back = home.redelivered && !self.rules.returns_first && index > self.delivered_before(number);
             let lane = &mut self.lanes[usize::from(number)];
             if came_back {

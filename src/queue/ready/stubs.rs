@@ -21,7 +21,7 @@ impl Ready {
     /// Makes stubs of those that `may` be, by a look at each. As many of the first as take `ahead` bytes stay as they are.
     pub(in crate::queue) fn shed(&mut self, mut ahead: u64, may: impl Fn(u64, &Entry) -> bool) {
         let before = self.came_back.weight;
-        let of_lanes = self.lanes.iter_mut().rev().flat_map(|lane| &mut lane.returned);
+        let of_lanes = self.lanes.present().rev().flat_map(|(_, lane)| &mut lane.returned);
         for (index, entry) in self.returns.values_mut().map(|(index, entry)| (&*index, entry)).chain(of_lanes) {
             if ahead == 0 && may(*index, entry) {
                 self.came_back.shed(entry);
