@@ -66,8 +66,24 @@ impl Session {
         }
     }
 
+    /// The user as it is by now. A client may take its time between its login and a vhost, and is closed for no user's deletion until then.
+    fn renew_user(&mut self, vhost: &VhostName) -> Result<Arc<User>, Exception> {
+        let user = self.user.as_mut().ok_or_else(|| Exception::not_allowed("not logged in"))?;
+        if matches!(self.authority, Authority::Internal) {
+            let same = self.topology.user(&user.name).filter(|known| known.password == user.password);
+            let same = same.ok_or_else(|| vhost_refusal(&user.name, vhost))?;
+            *user = if self.broker.asks_others() && same.tags != user.tags {
+                // The backend that has said who it is may have added some.
+                Arc::new(User { tags: user.tags.clone(), ..User::clone(same) })
+            } else {
+                Arc::clone(same)
+            };
+        }
+        Ok(Arc::clone(user))
+    }
+
     fn try_open_vhost(&mut self, name: VhostName) -> Result<(), Exception> {
-        let Some(user) = self.user.clone() else { return Err(Exception::not_allowed("not logged in")) };
+        let user = self.renew_user(&name)?;
         let vhost = self
             .topology
             .vhost(&name)
