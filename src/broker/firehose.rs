@@ -101,8 +101,8 @@ fn properties_of(message: &Message) -> FieldTable {
     };
     push("content_type", properties.content_type.map(text));
     push("content_encoding", properties.content_encoding.map(text));
-    // They were decoded when the message came, as far as anybody had to look at them.
-    push("headers", properties.headers.and_then(|raw| FieldTable::decode(raw).ok()).map(FieldValue::Table));
+    // Those that nest too deep for two more levels are left out: with them none of the copy's could be read.
+    push("headers", properties.headers.and_then(|raw| FieldTable::decode_at(raw, 2).ok()).map(FieldValue::Table));
     push("delivery_mode", properties.delivery_mode.map(|mode| FieldValue::I32(mode.into())));
     push("priority", properties.priority.map(|priority| FieldValue::I32(priority.into())));
     push("correlation_id", properties.correlation_id.map(text));

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value};
 
 use crate::model::message::{Message, Properties};
-use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue};
+use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue, check_table};
 
 use super::answer::Failure;
 
@@ -36,8 +36,9 @@ fn value_to_json(value: &FieldValue) -> Value {
     }
 }
 
+/// One that JSON has no number for is a text: an export with a null could not be imported.
 fn float(value: f64) -> Value {
-    Number::from_f64(value).map_or(Value::Null, Value::Number)
+    Number::from_f64(value).map_or_else(|| value.to_string().into(), Value::Number)
 }
 
 /// Text, or what stands for bytes that are none.
@@ -72,8 +73,15 @@ fn count_values(value: &Value) -> usize {
     }
 }
 
-/// A JSON object as a table. Nulls are refused; the error is RabbitMQ's reason.
+/// A JSON object as a table. Nulls are refused, with RabbitMQ's reason; and so is whatever could be written to the log and not read again.
 pub(crate) fn json_to_table(map: &Map<String, Value>) -> Result<FieldTable, Failure> {
+    let (table, mut encoded) = (json_to_pairs(map)?, Vec::new());
+    table.encode(&mut encoded);
+    check_table(&encoded[4..]).map_err(|error| Failure::bad_request(error.to_string()))?;
+    Ok(table)
+}
+
+fn json_to_pairs(map: &Map<String, Value>) -> Result<FieldTable, Failure> {
     let mut table = FieldTable::default();
     for (key, value) in map {
         if key.len() > 255 {
@@ -90,7 +98,7 @@ fn json_to_value(value: &Value) -> Result<FieldValue, Failure> {
         Value::Bool(value) => FieldValue::Bool(*value),
         Value::String(text) => FieldValue::string(text),
         Value::Array(values) => FieldValue::Array(values.iter().map(json_to_value).collect::<Result<_, _>>()?),
-        Value::Object(map) => FieldValue::Table(json_to_table(map)?),
+        Value::Object(map) => FieldValue::Table(json_to_pairs(map)?),
         Value::Number(number) => match (number.as_i64(), number.as_f64()) {
             (Some(integer), _) => FieldValue::I64(integer),
             (None, Some(float)) => FieldValue::F64(float),
@@ -183,6 +191,13 @@ mod tests {
 
     use super::*;
     use crate::model::message::Envelope;
+
+    #[test]
+    fn numbers_that_json_lacks_do_not_spoil_an_export() {
+        let table =
+            FieldTable(vec![("a".into(), FieldValue::F64(f64::NAN)), ("b".into(), FieldValue::F32(f32::INFINITY))]);
+        assert!(json_to_table(table_to_json(&table).as_object().unwrap()).is_ok());
+    }
 
     #[test]
     fn properties_come_back_as_they_were() {

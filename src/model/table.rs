@@ -104,7 +104,8 @@ impl FieldTable {
         Ok(Self(pairs))
     }
 
-    fn decode_at(content: &[u8], depth: usize) -> Result<Self, TableError> {
+    /// As [`Self::decode`], for a table that is to lie within so many others.
+    pub fn decode_at(content: &[u8], depth: usize) -> Result<Self, TableError> {
         if depth > DEPTH_MAX {
             return Err(TableError::TooDeep);
         }

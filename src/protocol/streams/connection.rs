@@ -611,6 +611,7 @@ impl Connection {
                 let (streams, keys) = (fields.array(Fields::string)?, fields.array(Fields::string)?);
                 let distinct: BTreeSet<&str> = streams.iter().copied().collect();
                 let is_possible = streams.len() == keys.len()
+                    && keys.iter().all(|key| key.len() <= NAME_MAX)
                     && distinct.len() == streams.len()
                     && streams.len() <= self.settings.partitions_max;
                 let Some(arguments) = arguments(&fields.map()?).filter(|_| is_possible) else {
@@ -967,6 +968,8 @@ fn arguments(pairs: &[(&str, &str)]) -> Option<FieldTable> {
     Some(arguments)
 }
 
+/// Without those whose names are too long for a table; none of them means anything.
 fn table_of(properties: &[(&str, &str)]) -> Arc<FieldTable> {
-    Arc::new(FieldTable(properties.iter().map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect()))
+    let fitting = properties.iter().filter(|(name, _)| name.len() <= NAME_MAX);
+    Arc::new(FieldTable(fitting.map(|(name, value)| ((*name).into(), FieldValue::string(value))).collect()))
 }

@@ -149,6 +149,13 @@ def test_of_those_that_make_a_super_stream_at_once_one_does(broker, name):
         assert wire.code_of(stranger.ask, wire.PARTITIONS, wire.texts(partitions[0])) == 16
 
 
+def test_the_keys_of_a_super_stream_are_no_longer_than_other_routing_keys(broker, name):
+    with broker.client() as client:
+        for length, code in ((256, 17), (255, 1)):
+            lists = b"".join(struct.pack(">i", 1) + wire.texts(only) for only in (name, "k" * length))
+            assert wire.code_of(client.ask, wire.CREATE_SUPER, wire.texts(name) + lists + wire.table({})) == code
+
+
 def test_a_stream_has_only_so_many_arguments(broker, name):
     with broker.client() as client:
         for count, code in ((1025, 17), (1024, 1)):
