@@ -160,11 +160,12 @@ impl Walk<'_> {
             } else {
                 missed_total += 1;
                 if missed.len() < TOLD_MAX {
-                    let why = why_not(&exchange, &binding, self.key, &self.facts);
-                    missed.push(Judged { binding, why });
+                    missed.push(binding);
                 }
             }
         }
+        let reasons = why_not(exchange.kind, &missed, self.key, &self.facts);
+        let missed = missed.into_iter().zip(reasons).map(|(binding, why)| Judged { binding, why }).collect();
         let alternate_used = !led && exchange.alternate.is_some();
         if let (true, Some(alternate)) = (alternate_used, &exchange.alternate) {
             self.enter(alternate, Reached::Alternate(exchange.name.clone()), way);

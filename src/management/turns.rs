@@ -26,7 +26,7 @@ pub(super) enum Extent {
     Followed,
     /// Messages that are taken from a queue, as long as they are few bytes.
     Messages,
-    /// Messages that may be megabytes. Their text is in memory until it is sent.
+    /// Messages, or the bindings on a route, that may be megabytes. Their text is in memory until it is sent.
     Payloads,
 }
 

@@ -1,13 +1,19 @@
 //! Which bindings of an exchange a message follows, and why it does not follow the others, for people who ask. Routing itself
 //! decides: it is given a table that has this exchange alone, so that the answer cannot differ from what happens.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::header_table::{Index, read_pairs};
+use super::headers::first_unmet;
 use super::{Facts, QueueTarget, RoutingTable, Targets};
 use crate::model::entity::{Binding, Destination, Exchange, ExchangeKind, render};
 use crate::model::ids::QueueId;
 use crate::model::names::QueueName;
 use crate::model::table::{FieldTable, FieldValue};
+
+/// Characters of a value that a reason has: there is one for each binding.
+const SHOWN_MAX: usize = 100;
 
 /// Whether the way depends on what else is bound: one binding of all is followed.
 #[must_use]
@@ -82,22 +88,26 @@ pub fn why(kind: ExchangeKind, binding: &Binding, key: &[u8]) -> String {
     }
 }
 
-/// Why a message does not follow a binding.
+/// Why a message does not follow each of these bindings.
 #[must_use]
-pub fn why_not(exchange: &Exchange, binding: &Binding, key: &[u8], facts: &Facts<'_>) -> String {
-    match exchange.kind {
+pub fn why_not(kind: ExchangeKind, bindings: &[Arc<Binding>], key: &[u8], facts: &Facts<'_>) -> Vec<String> {
+    let content = facts.headers.filter(|_| kind == ExchangeKind::Headers).unwrap_or_default();
+    let (pairs, headers) = (read_pairs(content), FieldTable::decode(content).unwrap_or_default());
+    let (index, texts) = (Index::new(&pairs), headers.0.iter().map(|(name, value)| (&**name, text(value))).collect());
+    let why_not = |binding: &Arc<Binding>| match kind {
         ExchangeKind::Direct => {
             format!("the routing key is {}, not {}", shown(key), shown(binding.key.as_bytes()))
         }
         ExchangeKind::Topic => why_no_topic(binding.key.as_bytes(), key),
-        ExchangeKind::Headers => why_no_headers(exchange, binding, facts),
+        ExchangeKind::Headers => why_no_headers(binding, &index, &texts),
         ExchangeKind::ConsistentHash | ExchangeKind::ModulusHash => {
             "the hash of the message leads elsewhere".to_owned()
         }
         ExchangeKind::Random | ExchangeKind::LocalRandom => "another one was drawn by lot this time".to_owned(),
         // They follow every binding.
         ExchangeKind::Fanout | ExchangeKind::RecentHistory => "it leads nowhere".to_owned(),
-    }
+    };
+    bindings.iter().map(why_not).collect()
 }
 
 /// A key as text that is safe to read, empty ones by name.
@@ -124,25 +134,24 @@ fn why_no_topic(pattern: &[u8], key: &[u8]) -> String {
     format!("what follows the # of {} is not in {}", shown(pattern), shown(key))
 }
 
-fn why_no_headers(exchange: &Exchange, binding: &Binding, facts: &Facts<'_>) -> String {
+fn why_no_headers(binding: &Binding, headers: &Index<'_, '_>, texts: &BTreeMap<&str, String>) -> String {
     let quantifier = binding.arguments.find("x-match").and_then(FieldValue::as_str).unwrap_or("all");
     if quantifier.starts_with("any") {
         return "no header is as it asks, and it asks for any of them".to_owned();
     }
-    let headers = facts.headers.and_then(|content| FieldTable::decode(content).ok()).unwrap_or_default();
-    for (name, value) in binding.arguments.0.iter().filter(|(name, _)| &**name != "x-match") {
-        let mut alone = FieldTable::default();
-        alone.push("x-match", FieldValue::string(quantifier));
-        alone.push(name, value.clone());
-        let alone = Arc::new(Binding { arguments: alone, ..binding.clone() });
-        if followed(exchange, &[alone], b"", facts) == [true] {
-            continue;
-        }
-        let text = |value: &FieldValue| value.as_str().map_or_else(|| render(value), str::to_owned);
-        return match headers.find(name) {
-            None => format!("there is no header {name}"),
-            Some(found) => format!("the header {name} is {}, not {}", text(found), text(value)),
-        };
+    let Some(name) = first_unmet(&binding.arguments, headers) else {
+        return "the headers are not as it asks".to_owned();
+    };
+    match texts.get(&*name).zip(binding.arguments.find(&name)) {
+        None => format!("there is no header {name}"),
+        Some((found, wanted)) => format!("the header {name} is {found}, not {}", text(wanted)),
     }
-    "the headers are not as it asks".to_owned()
+}
+
+fn text(value: &FieldValue) -> String {
+    let text = value.as_str().map_or_else(|| render(value), str::to_owned);
+    match text.char_indices().nth(SHOWN_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
 }

@@ -177,6 +177,15 @@ impl Headers {
     }
 }
 
+/// The name of the first argument of a binding that headers do not meet.
+pub(super) fn first_unmet(arguments: &FieldTable, headers: &Index<'_, '_>) -> Option<Box<str>> {
+    Condition::new(arguments).wanted.into_iter().find(|wanted| !is_met(wanted, headers)).map(|(key, _)| key)
+}
+
+fn is_met((key, wanted): &(Box<str>, Wanted), headers: &Index<'_, '_>) -> bool {
+    headers.find(key.as_bytes()).is_some_and(|value| wanted.is_met_by(value))
+}
+
 fn identity(binding: &Binding, arguments: &ArgumentBytes) -> Identity {
     (binding.destination.clone(), binding.key.clone(), Arc::clone(arguments))
 }
@@ -202,9 +211,7 @@ impl Condition {
     }
 
     fn holds(&self, pairs: &Index<'_, '_>) -> bool {
-        let holds = |(key, wanted): &(Box<str>, Wanted)| {
-            pairs.find(key.as_bytes()).is_some_and(|value| wanted.is_met_by(value))
-        };
+        let holds = |wanted| is_met(wanted, pairs);
         match self.quantifier {
             Quantifier::All => self.wanted.iter().all(holds),
             Quantifier::Any => self.wanted.iter().any(holds),

@@ -11,9 +11,11 @@ use crate::model::names::ExchangeName;
 use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, map_of};
 use super::super::fields::{json_to_table, table_to_json};
+use super::super::turns::Extent;
 use super::exchanges::{check_name, exchange_name};
 
-pub(crate) async fn trace(call: Call) -> Result<Answer, Failure> {
+pub(crate) async fn trace(mut call: Call) -> Result<Answer, Failure> {
+    call.take_turn(Extent::Payloads).await?;
     let (vhost, _) = call.own_vhost(0)?;
     let object = call.object_with(&["exchange"])?;
     let text = |key: &str| match object.get(key) {
@@ -28,8 +30,12 @@ pub(crate) async fn trace(call: Call) -> Result<Answer, Failure> {
     let (broker, place) = (Arc::clone(&call.management.broker), Arc::clone(&found));
     let internal =
         call.topology.vhost(&vhost).and_then(|vhost| vhost.exchanges.get(&exchange)).is_some_and(|it| it.internal);
-    // Thousands of bindings take a while.
-    let walk = move || _ = place.set(broker.trace_route(&vhost, &exchange, key.as_bytes(), &headers));
+    // Thousands of bindings take a while, and the turn lasts as long if the caller goes.
+    let turns = call.turns.clone();
+    let walk = move || {
+        let _ = place.set(broker.trace_route(&vhost, &exchange, key.as_bytes(), &headers));
+        drop(turns);
+    };
     call.management.node.work(Box::new(walk)).await.map_err(Failure::unavailable)?;
     let traced = Arc::into_inner(found).and_then(OnceLock::into_inner).flatten().ok_or_else(Failure::not_found)?;
     Ok(Answer::json(render(&traced, internal)))

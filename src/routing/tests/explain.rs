@@ -11,7 +11,7 @@ fn reason(kind: ExchangeKind, binding: &Binding, key: &str, headers: &FieldTable
     let binding = Arc::new(binding.clone());
     match followed(&exchange, &[Arc::clone(&binding)], key.as_bytes(), &facts)[..] {
         [true] => why(kind, &binding, key.as_bytes()),
-        _ => why_not(&exchange, &binding, key.as_bytes(), &facts),
+        _ => why_not(exchange.kind, &[binding], key.as_bytes(), &facts).remove(0),
     }
 }
 
