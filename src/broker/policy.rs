@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use crate::model::entity::{
     DeadLetterTarget, EXPIRY_MAX_MS, Overflow, QueueOptions, QueueType, StreamOptions, age_ms, is_argument_known_to,
 };
-use crate::model::expression::PatternFault;
+use crate::model::expression::{self, PatternFault};
 use crate::model::names::RoutingKey;
 use crate::model::policy::AppliedPolicy;
 
@@ -120,6 +120,9 @@ impl Policy {
     /// Reads and checks what a policy is stored as: an object with pattern, definition, priority and apply-to. The error is
     /// RabbitMQ's text.
     pub fn parse(kind: PolicyKind, name: &str, value: &Value) -> Result<Self, String> {
+        if let Some(pattern) = value["pattern"].as_str() {
+            expression::memory_of(pattern, expression::MEMORY_MAX).map_err(invalid_pattern)?;
+        }
         let policy = Self::of_stored(name, value)?;
         check_definition(kind, &policy.definition)?;
         Ok(policy)
@@ -132,11 +135,7 @@ impl Policy {
             Some(other) => return Err(format!("pattern should be a binary, actually was {}", erlang(other))),
             None => return Err("Key \"pattern\" not found in value".to_owned()),
         };
-        let regex = Regex::new(&pattern).map_err(|error| {
-            let PatternFault { reason, place } = PatternFault::of(&pattern, &error);
-            let indent = " ".repeat(54);
-            format!("pattern should be regular expression but is invalid: {{\"{reason}\",\n{indent}{place}}}")
-        })?;
+        let regex = Regex::new(&pattern).map_err(|error| invalid_pattern(PatternFault::of(&pattern, &error)))?;
         let priority = match value.get("priority") {
             None => 0,
             Some(Value::Number(number)) => number.as_i64().unwrap_or_default(),
@@ -202,6 +201,11 @@ impl Policy {
     fn means(&self, target: Target, name: &str) -> bool {
         self.apply_to.is_for(target) && self.regex.is_match(name).unwrap_or(false)
     }
+}
+
+fn invalid_pattern(PatternFault { reason, place }: PatternFault) -> String {
+    let indent = " ".repeat(54);
+    format!("pattern should be regular expression but is invalid: {{\"{reason}\",\n{indent}{place}}}")
 }
 
 /// The policies of a vhost, of both kinds, the most important first.

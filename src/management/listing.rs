@@ -6,8 +6,10 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use fancy_regex::RegexBuilder;
 use serde_json::{Map, Value, json};
+use tokio::sync::Semaphore;
+
+use crate::model::expression::{self, MEMORY_MAX};
 
 use super::answer::{Answer, Failure};
 use super::call::{Call, Query};
@@ -17,8 +19,6 @@ use super::turns::InTurn;
 
 const PAGE_SIZE_DEFAULT: u64 = 100;
 const PAGE_SIZE_MAX: u64 = 500;
-/// Steps that a name's regular expression may take before it counts as no match.
-const BACKTRACKS_MAX: usize = 10_000;
 /// Columns that a list may be asked for: each is work for each of its things.
 const COLUMNS_MAX: usize = 256;
 /// Bytes of a text that count for its place in the order: as many as a name has.
@@ -26,6 +26,9 @@ const KEY_MAX: usize = 255;
 /// Work for filters and orders after which others get their turn; to look at a thing is 1, to render it [`RENDERING`].
 const WORK_MAX: usize = 2048;
 const RENDERING: usize = 64;
+/// Bytes of memory above which regular expressions take turns, those of all users: each is kept while other requests go on.
+const SMALL_FILTER_MAX: u64 = 256 << 10;
+static LARGE_FILTERS: Semaphore = Semaphore::const_new(2);
 
 /// A page that was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +73,7 @@ impl<T: Send + Sync + 'static> Listing<T> {
             field: &|at, path| field(&items[at], path),
             plain: &|at| plain(&items[at]),
         };
-        let (total, chosen) = (items.len(), things.choose(query, page).await);
+        let (total, chosen) = (items.len(), things.choose(query, page).await?);
         let filtered = chosen.len();
         let shown = chosen[range_of(page, filtered)?].to_vec();
         let counts = [total, filtered, shown.len()];
@@ -102,8 +105,12 @@ struct Things<'a> {
 
 impl Things<'_> {
     /// Those that fit, in their order. Filters act on pages only.
-    async fn choose(&self, query: &Query, page: Option<Page>) -> Vec<usize> {
-        let filter = page.and_then(|_| Filter::of(query));
+    async fn choose(&self, query: &Query, page: Option<Page>) -> Result<Vec<usize>, Failure> {
+        let name = query.get("name").filter(|name| page.is_some() && !name.is_empty());
+        let pattern = name.filter(|_| query.is_true("use_regex"));
+        let is_large = pattern.is_some_and(|pattern| expression::memory_of(pattern, SMALL_FILTER_MAX).is_err());
+        let _turn = if is_large { LARGE_FILTERS.acquire().await.ok() } else { None };
+        let filter = name.map(|name| Filter::of(name, query)).transpose()?;
         let conditions = query.get("where").and(page).map(|_| Conditions::of(query));
         let sort = query.get("sort").filter(|sort| !sort.is_empty());
         let (mut chosen, mut keyed, mut work) = (Vec::new(), Vec::new(), 0);
@@ -133,7 +140,7 @@ impl Things<'_> {
         if query.is_true("sort_reverse") {
             chosen.reverse();
         }
-        chosen
+        Ok(chosen)
     }
 }
 
@@ -217,13 +224,16 @@ enum Filter {
 }
 
 impl Filter {
-    fn of(query: &Query) -> Option<Self> {
-        let name = query.get("name").filter(|name| !name.is_empty())?;
+    fn of(name: &str, query: &Query) -> Result<Self, Failure> {
         if !query.is_true("use_regex") {
-            return Some(Self::Contains(name.to_lowercase()));
+            return Ok(Self::Contains(name.to_lowercase()));
         }
-        let regex = RegexBuilder::new(&format!("(?i){name}")).backtrack_limit(BACKTRACKS_MAX).build();
-        Some(regex.map_or(Self::Nothing, |regex| Self::Regex(Box::new(regex))))
+        match expression::filter(&format!("(?i){name}"), &mut { MEMORY_MAX }) {
+            Ok(regex) => Ok(Self::Regex(Box::new(regex))),
+            Err(fault) if fault.is_of_cost() => Err(Failure::bad_request(format!("name: {}", fault.reason))),
+            // It may be half typed.
+            Err(_) => Ok(Self::Nothing),
+        }
     }
 
     fn matches(&self, name: &str) -> bool {

@@ -253,7 +253,7 @@ impl Writer {
                     Part::Queues(..) | Part::QueueInfo | Part::Raft(_) | Part::Streams(..) | Part::QueueDurations(..)
                 )
             }) {
-                scrape.list_queues(&chosen);
+                scrape.list_queues(&chosen)?;
             }
             if any(|part| matches!(part, Part::Exchanges(_) | Part::ExchangeNames | Part::ExchangeBindings)) {
                 scrape.list_exchanges(&chosen);

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fancy_regex::{Regex, RegexBuilder};
+use fancy_regex::Regex;
 
 use crate::broker::Topology;
 use crate::model::entity::{ExchangeKind, Queue};
-use crate::model::expression::PatternFault;
+use crate::model::expression::{self, MEMORY_MAX};
 use crate::model::names::{ExchangeName, VhostName};
 use crate::model::statistics::{
     ChannelNumber, ChannelRecord, ConnectionRecord, ConnectionState, ExchangeStatistics, QueueNumber, QueueSum, add_all,
@@ -20,8 +20,8 @@ use super::super::call::Query;
 use super::Own;
 use super::rows::{ChannelRow, ConnectionRow, ExchangeRow, QueueRow};
 
-/// Steps that a pattern may take to find out whether it matches a name: anybody may send patterns.
-const BACKTRACKS_MAX: usize = 10_000;
+/// Milliseconds that patterns may take for all names together: anybody may send them, and other requests wait meanwhile.
+const MATCHING_MS: u64 = 1_000;
 /// Bytes of a pattern.
 const PATTERN_MAX: usize = 1_000;
 
@@ -122,14 +122,13 @@ impl Chosen {
 
     /// What `vhost=` and `queue=` ask for; 400 for a pattern that is none.
     pub(super) fn read(query: &Query) -> Result<Self, Failure> {
-        let mut queues = Vec::new();
+        let (mut queues, mut left) = (Vec::new(), MEMORY_MAX);
         for pattern in query.all("queue") {
             let refuse = |why: &str| Failure::bad_request(format!("invalid regular expression: {pattern}: {why}"));
             if pattern.len() > PATTERN_MAX {
                 return Err(refuse(&format!("more than {PATTERN_MAX} bytes")));
             }
-            let regex = RegexBuilder::new(pattern).backtrack_limit(BACKTRACKS_MAX).build();
-            queues.push(regex.map_err(|error| refuse(&PatternFault::of(pattern, &error).to_string()))?);
+            queues.push(expression::filter(pattern, &mut left).map_err(|fault| refuse(&fault.to_string()))?);
         }
         Ok(Self { vhosts: query.all("vhost").to_vec(), queues })
     }
@@ -169,13 +168,20 @@ impl Scrape {
         }
     }
 
-    /// Notes which queues there are.
-    pub(super) fn list_queues(&mut self, chosen: &Chosen) {
+    /// Notes which queues there are; 400 if patterns take too long for that.
+    pub(super) fn list_queues(&mut self, chosen: &Chosen) -> Result<(), Failure> {
+        let until_ms = self.management.now().0 + MATCHING_MS;
         for (_, vhost) in self.topology.vhosts().into_iter().filter(|(name, _)| chosen.has_vhost(name.as_str())) {
             let first = self.queues.len();
-            self.queues.extend(vhost.queues.values().filter(|queue| chosen.has_queue(queue)).cloned());
+            for queue in vhost.queues.values() {
+                if !chosen.queues.is_empty() && self.management.now().0 > until_ms {
+                    return Err(Failure::bad_request(format!("the patterns take more than {MATCHING_MS} ms")));
+                }
+                self.queues.extend(chosen.has_queue(queue).then(|| Arc::clone(queue)));
+            }
             self.queues[first..].sort_unstable_by(|a, b| a.name.cmp(&b.name));
         }
+        Ok(())
     }
 
     /// Notes which exchanges there are.
