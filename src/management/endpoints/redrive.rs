@@ -171,14 +171,19 @@ impl Rooms {
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let jobs = call.management.redrives.list().into_iter();
-    let own = jobs.filter(|job| call.identity.has_vhost(&job.vhost));
+    let own = jobs.filter(|job| is_shown(&call, job));
     Ok(Answer::json(own.map(|job| job.to_json()).collect()))
 }
 
-/// The job that the path names, if it is of one of the caller's vhosts.
+/// Administrators see all jobs, and may end them: the places for those are the same for all vhosts.
+fn is_shown(call: &Call, job: &Job) -> bool {
+    call.identity.is_administrator() || call.identity.has_vhost(&job.vhost)
+}
+
+/// The job that the path names, if the caller may see it.
 fn find(call: &Call) -> Result<Job, Failure> {
     let job = call.name(0).parse().ok().and_then(|id| call.management.redrives.get(id));
-    job.filter(|job| call.identity.has_vhost(&job.vhost)).ok_or_else(Failure::not_found)
+    job.filter(|job| is_shown(call, job)).ok_or_else(Failure::not_found)
 }
 
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
@@ -194,7 +199,9 @@ pub(crate) async fn change(call: Call) -> Result<Answer, Failure> {
         Some(Some(state @ (State::Running | State::Paused | State::Cancelled))) => Some(state),
         Some(_) => return Err(Failure::bad_request("state has to be running, paused or cancelled")),
     };
-    check(&call, &job.vhost, &job.queue, &job.to).await?;
+    if !(call.identity.is_administrator() && state == Some(State::Cancelled)) {
+        check(&call, &job.vhost, &job.queue, &job.to).await?;
+    }
     let (now_ms, user) = (call.management.now().0, call.identity.acting_user());
     let changed = call.management.change_redrive(job.id, |job| {
         job.rate = rate.unwrap_or(job.rate);

@@ -286,6 +286,9 @@ impl To {
             return Some(Self::Origin);
         }
         let text = |key: &str| value.get(key).and_then(Value::as_str).filter(|text| text.len() <= 255);
+        if ["queue", "exchange", "routing_key"].into_iter().any(|key| !value[key].is_null() && text(key).is_none()) {
+            return None;
+        }
         match (text("queue"), text("exchange")) {
             (Some(queue), None) => Some(Self::Queue(QueueName::new(queue))),
             (None, Some(exchange)) => Some(Self::Exchange(exchange.into(), text("routing_key").map(str::to_owned))),
@@ -365,6 +368,7 @@ mod tests {
 
     #[test]
     fn targets_are_one_of_three() {
+        assert_eq!(To::parse(&json!({"exchange": "a", "routing_key": "k".repeat(256)})), None);
         for bad in
             [json!(null), json!("elsewhere"), json!({}), json!({"queue": "a", "exchange": "b"}), json!({"queue": 5})]
         {
