@@ -77,6 +77,8 @@ pub struct ManagementSettings {
     pub node_name: String,
     /// Bytes that a request's body may have.
     pub body_max: usize,
+    /// Bytes of messages behind which one request takes or shows no more, however many it asks for.
+    pub messages_max: usize,
     /// Queues' types that are made when a declaration names none.
     pub default_queue_type: &'static str,
     /// Milliseconds after which an unacknowledged delivery closes its channel.

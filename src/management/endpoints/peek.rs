@@ -38,6 +38,8 @@ struct Wanted {
     skip: u64,
     count: u64,
     payload: usize,
+    /// Bytes of text behind which it gets no more.
+    text_max: usize,
     filter: Filter,
     /// Of a stream: what came then or later.
     since: Option<Timestamp>,
@@ -45,10 +47,10 @@ struct Wanted {
 
 impl Wanted {
     fn is_met(&self, shown: &JsonList) -> bool {
-        shown.count() >= self.count || shown.bytes() >= 2 * BYTES_MAX
+        shown.count() >= self.count || shown.bytes() >= self.text_max
     }
 
-    fn read(object: &Map<String, Value>, now: Timestamp) -> Result<Self, Failure> {
+    fn read(object: &Map<String, Value>, now: Timestamp, messages_max: usize) -> Result<Self, Failure> {
         let number = |key: &str, default: u64, least: u64, most: u64| match object.get(key) {
             None | Some(Value::Null) => Ok(default),
             Some(value) => value
@@ -79,6 +81,7 @@ impl Wanted {
             skip: if cursor.is_some() { 0 } else { offset },
             count: number("count", COUNT, 1, COUNT_MAX)?,
             payload: usize::try_from(number("payload_bytes", PAYLOAD, 0, PAYLOAD_MAX)?).unwrap_or(usize::MAX),
+            text_max: 2 * messages_max.min(BYTES_MAX),
             filter: Filter::parse(object.get("filter"))?,
             since: since.transpose()?,
         })
@@ -90,7 +93,7 @@ pub(crate) async fn peek(mut call: Call) -> Result<Answer, Failure> {
     call.take_turn(Extent::Payloads).await?;
     let (name, vhost) = call.own_vhost(0)?;
     let queue = Arc::clone(vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?);
-    let wanted = Wanted::read(&call.object()?, call.management.now())?;
+    let wanted = Wanted::read(&call.object()?, call.management.now(), call.management.settings.messages_max)?;
     let ask = Ask::CheckAccess { reads: queue.name.clone(), writes: None };
     begin(&call, &name)?.ask(ask).await.map_err(|exception| Failure::not_authorised(exception.reply_text()))?;
     let _look = call.management.looks.turn().await;
@@ -225,7 +228,7 @@ mod tests {
 
     #[test]
     fn what_cannot_be_shown_is_refused() {
-        let read = |value: Value| Wanted::read(value.as_object().unwrap(), Timestamp(0));
+        let read = |value: Value| Wanted::read(value.as_object().unwrap(), Timestamp(0), BYTES_MAX);
         for bad in [
             json!({"count": 0}),
             json!({"count": 501}),

@@ -38,9 +38,7 @@ enum Detail {
     Full,
 }
 
-/// Messages that one request may take, however many it asks for, so that its answer fits into memory.
-const GET_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Bytes of them behind which it ends while its user is being sent other large answers.
+/// Bytes of messages behind which a `get` ends while its user is being sent other large answers.
 const GET_BYTES_FEW: usize = 1024 * 1024;
 /// A queue that did nothing for so long is idle.
 const IDLE_MS: u64 = 10_000;
@@ -426,7 +424,7 @@ pub(crate) async fn take(mut call: Call) -> Result<Answer, Failure> {
     call.take_turn(Extent::Messages).await?;
     let mut operation = begin(&call, &vhost)?;
     let (mut taken, mut shown, mut bytes) = (Vec::new(), JsonList::default(), 0);
-    while shown.count() < wanted.count && bytes.max(shown.bytes() / 2) < GET_BYTES_MAX {
+    while shown.count() < wanted.count && bytes.max(shown.bytes() / 2) < call.management.settings.messages_max {
         let Some(got) = operation.get(&queue).await.map_err(refused)? else { break };
         let were_few = bytes <= GET_BYTES_FEW;
         bytes += got.message.cost();
