@@ -238,8 +238,20 @@ impl Broker {
 
     /// Sets a runtime parameter of a vhost or, without one, of the cluster. Policies and limits are checked by the caller.
     pub fn set_parameter(&self, vhost: Option<&VhostName>, component: &str, name: &str, value: Value) -> Outcome {
+        self.set_parameter_within(0, vhost, component, name, value)
+    }
+
+    /// The same, unless parameters would grow to more than `memory_max` bytes; 0 is no limit.
+    pub fn set_parameter_within(
+        &self,
+        memory_max: u64,
+        vhost: Option<&VhostName>,
+        component: &str,
+        name: &str,
+        value: Value,
+    ) -> Outcome {
         let (vhost, component, name) = (vhost.cloned(), component.into(), name.into());
-        self.apply(Operation::SetParameter { vhost, component, name, value })
+        self.apply(Operation::SetParameter { vhost, component, name, value, memory_max })
     }
 
     /// Removes a runtime parameter. Whether there was one.

@@ -121,7 +121,10 @@ impl Metadata {
                 self.set_topic_permission(&user, (vhost, exchange), permission)
             }
             Operation::SetUserLimit { user, name, limit } => self.set_user_limit(&user, &name, limit),
-            Operation::SetParameter { vhost, component, name, value } => {
+            Operation::SetParameter { vhost, component, name, value, memory_max } => {
+                let before = self.cost_of_parameter(vhost.as_ref(), &component, &name);
+                let after = administration::cost_in(vhost.as_ref(), &component, &name, &value);
+                cost::check_parameters(&self.topology, before, after, memory_max)?;
                 self.set_parameter(vhost.as_ref(), component, name, value)
             }
             Operation::RemoveParameter { vhost, component, name } => {

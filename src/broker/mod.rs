@@ -170,6 +170,12 @@ pub struct Limits {
 }
 
 impl Limits {
+    /// Bytes of memory for all policies and parameters.
+    #[must_use]
+    pub fn parameter_bytes(&self) -> u64 {
+        if self.definition_bytes == 0 { 0 } else { (self.definition_bytes / 4).max(32 << 20) }
+    }
+
     fn of_queues(&self) -> Bounds {
         Bounds { all: self.queues, vhost: self.queues_per_vhost, memory: self.definition_bytes }
     }

@@ -29,6 +29,8 @@ pub struct Topology {
     pub removed: Arc<RemovedSum>,
     /// About how many bytes all queues, exchanges and bindings take, without messages.
     pub memory: u64,
+    /// Likewise all policies and other parameters.
+    pub(super) parameter_memory: u64,
     /// Some vhost's tracing is on.
     pub(super) has_tracing: bool,
     /// The same in all snapshots.

@@ -615,6 +615,7 @@ schema! {
 
         /// The memory that all queues, exchanges and bindings may take, without messages; those of one of several virtual hosts
         /// three quarters of it. Beyond that new ones are refused. 0: half of memory.high_watermark, 32 MiB at least.
+        /// Policies and parameters may take a quarter as much besides, 32 MiB at least.
         definitions_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
 
         /// The memory that the consumers of a node may take. Beyond that a connection gets no more than some 25 plain

@@ -16,7 +16,7 @@ use super::super::described::{self, Became};
 use super::super::envelope::Envelope;
 use super::super::policy::{OPERATOR_POLICY, POLICY, Policy, PolicyKind, Target, options_of};
 use super::super::topology::VhostTopology;
-use super::{Beginnings, Existed, Kept, Metadata, Outcome, Refusal};
+use super::{Beginnings, Existed, Kept, Metadata, Outcome, Refusal, cost};
 
 impl Metadata {
     /// Makes a vhost, or changes what is said of one.
@@ -271,6 +271,11 @@ impl Metadata {
         }
     }
 
+    /// Bytes of memory; 0 if there is no such parameter.
+    pub(super) fn cost_of_parameter(&self, vhost: Option<&VhostName>, component: &str, name: &str) -> u64 {
+        self.parameter(vhost, component, name).map_or(0, |value| cost_in(vhost, component, name, value))
+    }
+
     /// What makes vhosts, users and parameters from nothing.
     pub(super) fn administration(&self) -> Vec<Change> {
         let mut changes = Vec::new();
@@ -300,6 +305,7 @@ impl Metadata {
     pub(super) fn take_vhost(&mut self, name: &VhostName) {
         if let Some(vhost) = self.vhost(name).cloned() {
             self.refund(name, vhost.memory);
+            self.topology.parameter_memory -= cost::of_parameters(&vhost);
             let removed = Arc::make_mut(&mut self.topology.removed);
             vhost.queues.values().for_each(|queue| removed.add_queue(queue.queue_type(), &queue.statistics));
             vhost.exchange_statistics.values().for_each(|statistics| removed.add_exchange(statistics));
@@ -326,7 +332,10 @@ impl Metadata {
         name: Arc<str>,
         value: Arc<Value>,
     ) -> Result<Vec<Arc<Queue>>, ReplayError> {
+        let others = self.topology.parameter_memory - self.cost_of_parameter(vhost, &component, &name);
+        let memory = others + cost_in(vhost, &component, &name, &value);
         let Some(vhost) = vhost else {
+            self.topology.parameter_memory = memory;
             self.topology.globals.insert_mut(name, value);
             return Ok(Vec::new());
         };
@@ -342,6 +351,7 @@ impl Metadata {
                 })?,
             )),
         };
+        self.topology.parameter_memory = memory;
         self.change(vhost, |snapshot| {
             if &*component == VhostLimits::COMPONENT {
                 snapshot.limits = VhostLimits::from_value(Some(&value));
@@ -359,6 +369,7 @@ impl Metadata {
         component: &Arc<str>,
         name: &Arc<str>,
     ) -> Vec<Arc<Queue>> {
+        self.topology.parameter_memory -= self.cost_of_parameter(vhost, component, name);
         let Some(vhost) = vhost else {
             self.topology.globals.remove_mut(&**name);
             return Vec::new();
@@ -433,6 +444,11 @@ impl VhostTopology {
             alternate.map(ExchangeName::new)
         })
     }
+}
+
+/// Bytes of memory of a parameter. Those of the cluster keep no component.
+pub(super) fn cost_in(vhost: Option<&VhostName>, component: &str, name: &str, value: &Value) -> u64 {
+    cost::of_parameter(vhost.map_or("", |_| component), name, value)
 }
 
 fn policy_kind(component: &str) -> Option<PolicyKind> {

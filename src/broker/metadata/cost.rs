@@ -1,11 +1,15 @@
-//! What queues, exchanges and bindings take of memory, in bytes, and whether there is room for more. They cannot be paged out, and no
+//! What queues, exchanges, bindings and parameters take of memory, in bytes, and whether there is room for more. They cannot be paged out, and no
 //! alarm holds up those who make them. The numbers are measured: `tests/amqp/hoarding.rs` holds them to what the process grows by.
 
+use serde_json::Value;
+
 use crate::model::entity::{Binding, Destination, ExchangeKind};
+use crate::model::expression::{self, MEMORY_MAX};
 use crate::model::names::{ExchangeName, QueueName, VhostName};
 use crate::model::table::{FieldTable, FieldValue};
 
-use super::super::topology::Topology;
+use super::super::policy::{OPERATOR_POLICY, POLICY};
+use super::super::topology::{Topology, VhostTopology};
 use super::{Metadata, PREDECLARED, Refusal};
 
 /// With its machine, its numbers and its places in maps.
@@ -19,6 +23,9 @@ const BINDING: u64 = 1024;
 const WORD: u64 = 160;
 /// An argument in the index of a headers exchange.
 const HEADER: u64 = 256;
+const PARAMETER: u64 = 512;
+/// A JSON value, with the room that its list or object has to spare.
+const VALUE: u64 = 160;
 
 #[must_use]
 pub fn of_queue(name: &QueueName, arguments: &FieldTable) -> u64 {
@@ -53,6 +60,42 @@ pub fn of_binding(kind: ExchangeKind, binding: &Binding) -> u64 {
     let identity = key.as_bytes().len() as u64 + arguments.memory();
     let names = (source.as_str().len() + destination.len()) as u64;
     BINDING + names + 4 * identity + WORD * words as u64 + HEADER * headers as u64
+}
+
+/// Parameters have a sum of their own: where queues have taken all room, a policy or a limit may be the remedy.
+#[must_use]
+pub fn of_parameter(component: &str, name: &str, value: &Value) -> u64 {
+    let stored = PARAMETER + name.len() as u64 + of_json(value);
+    match value["pattern"].as_str().filter(|_| [POLICY, OPERATOR_POLICY].contains(&component)) {
+        // As it is stored, read and applied. An earlier release may have taken any pattern.
+        Some(pattern) => 3 * stored + expression::memory_of(pattern, MEMORY_MAX).unwrap_or(MEMORY_MAX),
+        None => stored,
+    }
+}
+
+pub(super) fn of_parameters(vhost: &VhostTopology) -> u64 {
+    vhost.parameters.iter().map(|((component, name), value)| of_parameter(component, name, value)).sum()
+}
+
+fn of_json(value: &Value) -> u64 {
+    let inner = match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        Value::String(text) => text.len() as u64,
+        Value::Array(list) => VALUE + list.iter().map(of_json).sum::<u64>(),
+        Value::Object(map) => {
+            2 * VALUE + map.iter().map(|(key, it)| VALUE + key.len() as u64 + of_json(it)).sum::<u64>()
+        }
+    };
+    VALUE + inner
+}
+
+/// Whether parameters that cost `after` may take the place of some that cost `before`, where all may take `memory_max`; 0 is no limit.
+///
+/// # Errors
+/// The limit that would be exceeded.
+pub fn check_parameters(topology: &Topology, before: u64, after: u64, memory_max: u64) -> Result<(), Refusal> {
+    let fits = memory_max == 0 || after <= before || topology.parameter_memory + (after - before) <= memory_max;
+    if fits { Ok(()) } else { Err(Refusal::MemoryOfParameters(memory_max)) }
 }
 
 /// Whether vhosts, which may be yet to come, may each have so much more, where all may take `memory_max`; 0 is no limit. One of
@@ -106,6 +149,9 @@ impl Metadata {
             let exchanges = vhost.exchanges.values().map(|exchange| of_exchange(&exchange.name, &exchange.arguments));
             assert_eq!(vhost.memory, queues.chain(bindings).chain(exchanges).sum::<u64>());
         }
+        let globals = self.topology.globals.iter().map(|(name, value)| of_parameter("", name, value));
+        let parameters = self.topology.vhosts.values().map(|vhost| of_parameters(vhost)).chain(globals);
+        assert_eq!(self.topology.parameter_memory, parameters.sum::<u64>());
         assert_eq!(self.topology.memory, self.topology.vhosts.values().map(|vhost| vhost.memory).sum::<u64>());
     }
 }

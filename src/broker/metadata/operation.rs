@@ -63,6 +63,8 @@ pub(in crate::broker) enum Operation {
         component: Arc<str>,
         name: Arc<str>,
         value: Value,
+        /// Bytes that all parameters may take with it; 0 is no limit.
+        memory_max: u64,
     },
     RemoveParameter {
         vhost: Option<VhostName>,
@@ -160,6 +162,8 @@ pub enum Refusal {
     MemoryOfAll(u64),
     #[error("queues, exchanges and bindings of one vhost may take {0} bytes (3/4 of memory.definitions_limit)")]
     MemoryOfVhost(u64),
+    #[error("policies and parameters may take {0} bytes (a share of memory.definitions_limit)")]
+    MemoryOfParameters(u64),
 }
 
 /// What a user keeps who is set again.

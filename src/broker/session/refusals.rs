@@ -23,7 +23,9 @@ pub(super) fn refused(refusal: Refusal, kind: ResourceKind, name: &str, vhost: &
             }
         },
         // A long name would leave no room for the reason.
-        Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_) => format!("{refusal}: cannot declare {thing} '{name}'"),
+        Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_) | Refusal::MemoryOfParameters(_) => {
+            format!("{refusal}: cannot declare {thing} '{name}'")
+        }
         Refusal::InUse | Refusal::Protected => format!("{thing} '{name}' in vhost '{vhost}' in use"),
         // With the vhost, it is gone as well.
         Refusal::NoVhost | Refusal::NoUser | Refusal::NoExchange | Refusal::NoEnd | Refusal::NoLimit => {

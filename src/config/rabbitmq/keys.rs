@@ -65,7 +65,7 @@ const NO_MECHANISM_OFF: &str =
     "logins with name and password cannot be turned off for the API: put auth_backends.1 = oauth2 alone";
 const ONLY_CODES: &str = "the page logs in with an authorization code alone: write code, or take the key away";
 const NO_METRICS_LOGIN: &str = "metrics are not protected by a login: write prometheus.tcp.ip = 127.0.0.1, or let a proxy ask for \
-     the login, and take the key away";
+     the login (the management port serves /metrics too), and take the key away";
 
 const OF_RESOURCE_SERVERS: Meaning = Together(&["management.oauth_resource_servers"]);
 

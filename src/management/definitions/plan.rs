@@ -150,6 +150,7 @@ impl Plan {
     /// # Errors
     /// How much it needs, and the limit.
     pub(super) fn check_room(&self, broker: &Broker, now: &View) -> Result<(), Failure> {
+        self.check_room_for_parameters(broker, now)?;
         let (topology, mut costs) = (broker.topology(), BTreeMap::new());
         for item in self.items.iter().filter(|item| item.current(now).is_none()) {
             let (vhost, cost) = match item {
@@ -170,6 +171,24 @@ impl Plan {
         cost::check(&topology, &Vec::from_iter(costs), broker.limits().definition_bytes).map_err(|refusal| {
             Failure::bad_request(format!("{refusal}: all take {taken} now, and the import needs {needed} more"))
         })
+    }
+
+    fn check_room_for_parameters(&self, broker: &Broker, now: &View) -> Result<(), Failure> {
+        let (mut before, mut after) = (0, 0);
+        for item in &self.items {
+            let (component, name) = match item {
+                Item::Global(name, _) => ("", name),
+                Item::Policy(_, kind, policy) => (kind.component(), &policy.name),
+                Item::Parameter(_, component, name, _) => (component.as_str(), name),
+                Item::Vhost(..) | Item::User(..) | Item::Permission(..) | Item::TopicPermission(..) => continue,
+                Item::Exchange(..) | Item::Queue(..) | Item::Binding(..) => continue,
+            };
+            let cost = |value: Option<Value>| value.map_or(0, |value| cost::of_parameter(component, name, &value));
+            before += cost(item.current(now));
+            after += cost(item.wanted(now));
+        }
+        cost::check_parameters(&broker.topology(), before, after, broker.limits().parameter_bytes())
+            .map_err(|refusal| Failure::bad_request(format!("{refusal}: the import needs {} more", after - before)))
     }
 
     /// Reads the objects of a list one by one. What is wrong with one is noted, and the others are read.

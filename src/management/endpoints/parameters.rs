@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::broker::Existed;
 use crate::broker::policy::{OPERATOR_POLICY, POLICY};
+use crate::broker::{Existed, Refusal};
 use crate::model::names::VhostName;
+use crate::model::table::DEPTH_MAX;
 use crate::model::vhost::VhostLimits;
 
 use super::super::answer::{Answer, Failure};
@@ -69,10 +70,38 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     let mut object = call.object_with(&["value"])?;
     let value = object.shift_remove("value").unwrap_or_default();
     check(call.name(0), call.name(2), &value)?;
-    let existed = call.management.broker.set_parameter(Some(&vhost), call.name(0), call.name(2), value);
-    let existed = existed.map_err(|_| Failure::missing("vhost_not_found"))?;
-    call.management.broker.wait_until_durable().await;
+    set(&call, Some(&vhost), call.name(0), call.name(2), value).await
+}
+
+/// Sets a parameter that was checked, if there is room. Others leave half of that to administrators.
+pub(super) async fn set(
+    call: &Call,
+    vhost: Option<&VhostName>,
+    component: &str,
+    name: &str,
+    value: Value,
+) -> Result<Answer, Failure> {
+    // In an export it lies deeper than in this request, and is to be parsed there as well.
+    if depth_of(&value) > DEPTH_MAX {
+        return Err(Failure::bad_request(format!("the value nests deeper than {DEPTH_MAX} levels")));
+    }
+    let broker = &call.management.broker;
+    let memory_max = broker.limits().parameter_bytes() / if call.identity.is_administrator() { 1 } else { 2 };
+    let existed = match broker.set_parameter_within(memory_max, vhost, component, name, value) {
+        Ok(existed) => existed,
+        Err(Refusal::NoVhost) => return Err(Failure::missing("vhost_not_found")),
+        Err(refusal) => return Err(Failure::bad_request(refusal.to_string())),
+    };
+    broker.wait_until_durable().await;
     Ok(Answer::put(existed == Existed::Yes))
+}
+
+fn depth_of(value: &Value) -> usize {
+    match value {
+        Value::Array(values) => 1 + values.iter().map(depth_of).max().unwrap_or(0),
+        Value::Object(map) => 1 + map.values().map(depth_of).max().unwrap_or(0),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
 }
 
 /// Whether the caller may change parameters of a component here. Regular policies have their own address alone, as in
@@ -144,9 +173,7 @@ pub(crate) async fn put_global(call: Call) -> Result<Answer, Failure> {
 }
 
 async fn set_global(call: &Call, name: &str, value: Value) -> Result<Answer, Failure> {
-    let existed = call.management.broker.set_parameter(None, "", name, value).map_err(|_| Failure::not_found())?;
-    call.management.broker.wait_until_durable().await;
-    Ok(Answer::put(existed == Existed::Yes))
+    set(call, None, "", name, value).await
 }
 
 pub(crate) async fn delete_global(call: Call) -> Result<Answer, Failure> {

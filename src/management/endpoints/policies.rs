@@ -2,7 +2,6 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::broker::Existed;
 use crate::broker::policy::{Policy, PolicyKind};
 use crate::model::names::VhostName;
 
@@ -85,15 +84,13 @@ async fn put_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
     }
     let object = call.object_with(&["pattern", "definition"])?;
     let policy = read(kind, call.name(1), &object)?;
-    let existed = call.management.broker.set_policy(&vhost, kind, &policy);
-    let existed = existed.map_err(|_| Failure::missing("vhost_not_found"))?;
-    call.management.broker.wait_until_durable().await;
+    let answer = super::parameters::set(call, Some(&vhost), kind.component(), &policy.name, policy.value()).await?;
     let topology = call.management.broker.topology();
     let there = topology.vhost(&vhost).map(|vhost| &**vhost);
     if let Some(remark) = policy_remark(&policy, there, std::iter::empty()) {
         tracing::warn!("policy '{}' in vhost '{vhost}': {remark}", policy.name);
     }
-    Ok(Answer::put(existed == Existed::Yes))
+    Ok(answer)
 }
 
 /// Reads and checks a policy; keys it need not have get their defaults.

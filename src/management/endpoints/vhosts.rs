@@ -166,6 +166,7 @@ pub(crate) fn refused(name: &VhostName, refusal: Refusal) -> String {
         | Refusal::NoLimit
         | Refusal::InUse
         | Refusal::MemoryOfAll(_)
+        | Refusal::MemoryOfParameters(_)
         | Refusal::MemoryOfVhost(_)
         | Refusal::LimitOfVhost(_) => refusal.to_string(),
     }

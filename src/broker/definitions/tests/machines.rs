@@ -88,7 +88,7 @@ fn administration() -> impl Strategy<Value = Operation> {
         1 => (name(), select(vec!["max-channels", "max-cats"]), limit())
             .prop_map(|(user, name, limit)| Operation::SetUserLimit { user, name: name.to_owned(), limit }),
         4 => (proptest::option::weighted(0.9, vhost()), parameter()).prop_map(|(vhost, (component, name, value))| {
-            Operation::SetParameter { vhost, component: component.into(), name: name.into(), value }
+            Operation::SetParameter { vhost, component: component.into(), name: name.into(), value, memory_max: 0 }
         }),
         2 => (proptest::option::weighted(0.9, vhost()), parameter()).prop_map(|(vhost, (component, name, _))| {
             Operation::RemoveParameter { vhost, component: component.into(), name: name.into() }
