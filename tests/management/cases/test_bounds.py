@@ -5,6 +5,9 @@ import http.client
 import json
 import socket
 import tempfile
+import urllib.error
+import urllib.parse
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pika
@@ -35,6 +38,42 @@ class Callers(Case):
         connection = self.begin("PUT", "users/back", len(body))
         connection.send(body)
         self.assertEqual((connection.getresponse().status, self.call("GET", "users/back").status), (401, 404))
+
+    def test_who_has_lost_its_rights_since_its_login_opens_no_vhost(self):
+        methods, (host, port) = pika.spec.Connection, self.broker.listeners["amqp"].split(":")
+        changes = (
+            lambda name: self.delete(f"users/{name}"),
+            lambda name: self.delete(f"permissions/{self.vhost}/{name}"),
+            lambda name: self.put(f"users/{name}", {"password": "other", "tags": ""}),
+        )
+        for change in changes:
+            name = self.user("late")
+            with socket.create_connection((host, int(port)), timeout=10) as peer, peer.makefile("rb") as frames:
+
+                def ask(*asked) -> object:
+                    peer.sendall(b"".join(pika.frame.Method(0, method).marshal() for method in asked))
+                    head = frames.read(7)
+                    return pika.frame.decode_frame(head + frames.read(int.from_bytes(head[3:]) + 1))[1].method
+
+                peer.sendall(pika.frame.ProtocolHeader().marshal())
+                ask()
+                self.assertIsInstance(ask(methods.StartOk({}, "PLAIN", f"\0{name}\0{name}")), methods.Tune)
+                change(name)
+                answer = ask(methods.TuneOk(9, 131072, 0), methods.Open(self.vhost))
+                self.assertEqual(getattr(answer, "reply_code", answer.NAME), 530)
+
+    def test_an_administrator_ends_a_redrive_in_any_vhost(self):
+        self.put(f"queues/{self.vhost}/to")
+        self.put(f"queues/{self.vhost}/from")
+        for _ in range(60):
+            self.publish("amq.default", "from")
+        name, own = self.user("admin"), self.broker.client
+        self.put(f"users/{name}", {"password": name, "tags": "administrator"})
+        self.delete(f"permissions/{self.vhost}/{name}")
+        job = self.post(f"queues/{self.vhost}/from/redrive", {"to": {"queue": "to"}, "rate": 1}).body["id"]
+        other = type(own)(f"http://{name}:{name}@{own.host}:{own.port}")
+        statuses = [other.call("PUT", f"/api/redrives/{job}", body).status for body in ({"rate": 9}, {"state": "cancelled"})]
+        self.assertEqual(statuses, [401, 204])
 
     def test_who_is_deleted_hears_no_more_events(self):
         events = self.begin("GET", "warren/events").getresponse()
@@ -226,6 +265,8 @@ class Definitions(Case):
 
 
 class Policies(Case):
+    OPTIONS = ("--set", "memory.definitions_limit=128MiB")
+
     def test_a_long_policy_is_in_memory_once(self):
         channel = self.connect().channel()
         for name in map(str, range(200)):
@@ -234,6 +275,137 @@ class Policies(Case):
         before, text = self.broker.memory(), "x" * 500_000
         self.put(f"policies/{self.vhost}/p", {"pattern": "", "definition": {"dead-letter-exchange": text, "alternate-exchange": text}})
         self.assertLess(self.broker.memory() - before, 40 << 20)
+
+    def hoard(self, path: str, body: dict, client) -> int:
+        """How many of these are taken. The process grows by about what they may take."""
+        before = self.broker.memory()
+        for count in range(5000):
+            if (answer := client.call("PUT", f"/api/{path}/{count}", body)).status == 400:
+                self.assertIn("policies and parameters may take", answer.body["reason"])
+                return count
+            self.assertLess(self.broker.memory() - before, 64 << 20, count)
+        self.fail("none is refused")
+
+    def test_they_take_about_what_they_may_and_give_it_back(self):
+        for pattern in (r"\w{20}", r"\d{99}", ".{999}", "(?i)" + "ks" * 999, "".join(f"(?=a+{it}+)b+" for it in range(20))):
+            with self.subTest(pattern=pattern[:20]):
+                body = {"pattern": pattern, "definition": {"alternate-exchange": "x"}}
+                self.assertGreater(self.hoard(f"policies/{self.vhost}", body, self.broker.client), 15)
+                self.put(f"policies/{self.vhost}/0", body | {"priority": 1})
+                self.assertEqual(self.call("POST", f"definitions/{self.vhost}", {"policies": [body | {"name": "more"}]}).status, 400)
+                self.post(f"definitions/{self.vhost}", self.get(f"definitions/{self.vhost}"))
+            self.delete(f"vhosts/{self.vhost}")
+            self.put(f"vhosts/{self.vhost}")
+
+    def test_others_leave_room_to_administrators(self):
+        name, own = self.user("maker"), self.broker.client
+        self.put(f"users/{name}", {"password": name, "tags": "policymaker"})
+        maker, body = type(own)(f"http://{name}:{name}@{own.host}:{own.port}"), {"value": [{"a": [0]}] * 999}
+        counts = [self.hoard("global-parameters", body, client) for client in (maker, own)]
+        self.assertTrue(10 < counts[0] < counts[1] * 0.6, counts)
+        for number in range(counts[1]):
+            self.delete(f"global-parameters/{number}")
+
+
+class LittleInput(Case):
+    OPTIONS = ("--prometheus-port", "0")
+    BOMBS = (
+        "(a)" + "".join(rf"(\g<{it}>\g<{it}>)" for it in range(1, 22)),
+        "^(?:(?:(?:(?=a)a{0}){9999}){9999}){9999}b",
+        "(?:(?=" * 4 + "()" * 30 + "." + ").)*" * 4 + "b",
+        r"(a{999})(\1{25})(\2{25})(\3{25})(\4{25})(?<=\5+)",
+        "".join(rf"(?=\w{{{it}}})" for it in range(100, 150)),
+    )
+
+    def tearDown(self):
+        self.assertLess(self.broker.memory("VmHWM"), 200 << 20)
+
+    def scrape(self, *patterns: str) -> int:
+        query = urllib.parse.urlencode({"family": "queue_metrics", "queue": patterns}, doseq=True)
+        try:
+            answer = urllib.request.urlopen(f"http://{self.broker.listeners['prometheus']}/metrics/detailed?{query}", timeout=20)
+        except urllib.error.HTTPError as error:
+            answer = error
+        with answer:
+            return answer.status
+
+    def test_costly_patterns_are_refused(self):
+        self.put(f"queues/{self.vhost}/a")
+        for pattern in self.BOMBS:
+            listed = self.call("GET", f"queues?page=1&use_regex=true&name={urllib.parse.quote(pattern)}")
+            policy = self.call("PUT", f"policies/{self.vhost}/p", {"pattern": pattern, "definition": {"max-length": 1}})
+            self.assertEqual((self.scrape(pattern), listed.status, policy.status), (400, 400, 400), pattern)
+        self.assertEqual([self.scrape(*[r"\w{50}"] * count) for count in (1, 150)], [200, 400])
+
+    def test_a_scrape_gives_up_on_slow_patterns(self):
+        channel = self.connect().channel()
+        for number in range(2000):
+            channel.queue_declare("a" * 200 + str(number), exclusive=True)
+        self.assertEqual(self.scrape(*[r"(a|aa)*\1$"] * 50), 400)
+
+    def test_a_route_has_no_copy_of_a_header_for_each_binding(self):
+        channel = self.connect().channel()
+        channel.queue_declare("q")
+        for number in range(200):
+            channel.queue_bind("q", "amq.headers", "", {"a": str(number)})
+        told = self.post(f"vhosts/{self.vhost}/route", {"exchange": "amq.headers", "headers": {"a": "é" * 100_000}}).body
+        self.assertIn(f"the header a is {'é' * 100}…, not 7", [it["why"][:200] for it in told["exchanges"][0]["missed"]])
+
+
+class Nesting(Case):
+    def test_what_is_taken_is_read_at_the_next_start(self):
+        for depth, status in ((64, 201), (65, 400)):
+            arguments = {"a": json.loads("[" * depth + "]" * depth)}
+            body = {"durable": True, "type": "direct", "arguments": arguments}
+            for kind in ("queues", "exchanges"):
+                self.assertEqual(self.call("PUT", f"{kind}/{self.vhost}/{depth}", body).status, status)
+            self.assertEqual(self.call("POST", f"bindings/{self.vhost}/e/64/q/64", body).status, status)
+        self.assertEqual(self.call("POST", f"definitions/{self.vhost}", {"queues": [body | {"name": "q"}]}).status, 400)
+        self.broker.kill()
+        self.broker.start()
+        self.assertEqual([queue["name"] for queue in self.get(f"queues/{self.vhost}")], ["64"])
+
+    def test_a_parameter_that_is_taken_is_exported_and_imported_as_it_was(self):
+        values = [json.loads("[" * depth + "905136476563.4275" + "]" * depth) for depth in (64, 125)]
+        self.assertEqual([self.call("PUT", "global-parameters/deep", {"value": value}).status for value in values], [201, 400])
+        self.post("definitions", self.get("definitions"))
+        self.assertEqual(self.get("global-parameters/deep")["value"], values[0])
+
+    def test_the_trace_of_deep_headers_can_be_read(self):
+        self.put(f"vhosts/{self.vhost}", {"tracing": True})
+        self.put(f"queues/{self.vhost}/q")
+        self.post(f"bindings/{self.vhost}/e/amq.rabbitmq.trace/q/q", {"routing_key": "publish.#"})
+        self.publish("amq.direct", "", headers={"a": json.loads("[" * 63 + "]" * 63)})
+        self.wait_until("it is traced", lambda: self.depth("q") == 1)
+        (trace,) = self.post(f"queues/{self.vhost}/q/get", {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}).body
+        self.assertEqual(trace["properties"]["headers"]["exchange_name"], "amq.direct")
+
+
+class SmallNode(Case):
+    OPTIONS = ("--set", "memory.high_watermark=256MiB")
+
+    def test_one_request_takes_a_small_part_of_its_memory(self):
+        channel = self.connect().channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        for _ in range(20):
+            channel.basic_publish("", "q", b"x" * (1 << 20))
+        self.assertEqual([len(self.take("q")) for _ in range(3)], [8, 8, 4])
+
+
+class Priorities(Case):
+    def test_those_that_are_not_used_any_more_take_no_memory(self):
+        channel = self.connect().channel()
+        channel.confirm_delivery()
+        for name in map(str, range(2000)):
+            channel.queue_declare(name, durable=True, arguments={"x-queue-type": "quorum", "x-max-length": 1})
+            channel.queue_bind(name, "amq.fanout")
+        sizes = []
+        for priorities in ([0] * 32, range(32)):
+            for priority in priorities:
+                channel.basic_publish("amq.fanout", "", b"", pika.BasicProperties(priority=priority))
+            sizes.append(self.broker.memory())
+        self.assertLess(sizes[1] - sizes[0], 25 << 20)
 
 
 class Recovered(Case):

@@ -41,7 +41,7 @@ class Warren:
         self.start()
 
     def start(self) -> None:
-        ports = ["--amqp-port", "0", "--management-port", "0", "--prometheus-port", "-1"]
+        ports = ["--amqp-port", "0", "--management-port", "0"] + ([] if "--prometheus-port" in self._options else ["--prometheus-port", "-1"])
         command = [self._binary, "serve", "--data-dir", self._directory / "data", *ports, *self._options]
         with open(self._directory / "log", "ab") as log:
             self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
@@ -57,6 +57,7 @@ class Warren:
             self.remove()
             raise RuntimeError(f"the broker did not become ready: {line!r}\n{log}")
         self.client = Client(f"http://guest:guest@{listeners['management']}")
+        self.listeners = listeners
         host, _, port = listeners["amqp"].rpartition(":")
         self._amqp = (host, int(port))
 
