@@ -10,7 +10,7 @@ import pika
 import pytest
 
 import network
-from nodes import Cluster, Node, fetch
+from nodes import Cluster, Node, fetch, get
 from test_joining import join, start_by_itself, wait_until_it_serves
 from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
@@ -92,6 +92,21 @@ def test_no_moment_of_beginning_anew_is_one_to_die_of_a_hangup():
             time.sleep(0.001)
         with pytest.raises(subprocess.TimeoutExpired):
             node.process.wait(0.3)
+
+
+def test_a_drain_does_not_wait_for_an_heir_that_stands_still():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        eventually(lambda: [node["entries_behind"] for node in get(leader, "nodes")], [0, 0, 0])
+        # Of equals the first is chosen.
+        heir, other = (node for node in cluster.running() if node is not leader)
+        with network.frozen(heir):
+            begun = time.monotonic()
+            assert ctl(leader, "drain").returncode == 0
+            eventually(lambda: "this node leads" in cluster.says(other.name), True)
+            # After one that is there and does not take over, the next attempt is eight seconds later.
+            assert time.monotonic() - begun < 8
 
 
 def test_all_nodes_stop_one_after_the_other():
