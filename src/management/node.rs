@@ -187,6 +187,8 @@ pub struct NodeReport {
     pub service: ServiceState,
     /// The last entry of the common log that it has.
     pub position: u64,
+    /// The term of that entry. Earlier releases do not tell: 0.
+    pub term: u64,
     /// The name of the cluster, and the one that stays when it is renamed; told by the node that leads.
     pub cluster: Option<(String, String)>,
     /// Its configuration names no other node: after a reset it stays alone.
@@ -208,6 +210,13 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
+    /// Whether its log is more up to date than another. A longer one may end with what a former leader never got committed.
+    #[must_use]
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        let by_term = self.term != other.term && self.term.min(other.term) != 0;
+        if by_term { self.term > other.term } else { self.position > other.position }
+    }
+
     /// What the node is if it has a disk alarm, in words.
     #[must_use]
     pub fn disk_trouble(&self) -> Option<&'static str> {

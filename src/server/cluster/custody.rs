@@ -5,11 +5,14 @@ use crate::raft::ALL;
 use super::space::latest_voters;
 use super::{Cluster, number_of};
 
+/// Term and index: a node that was deposed may have many entries, and none of those that count.
+type Entry = (u64, u64);
+
 /// See the module's documentation.
 #[derive(Default)]
 pub(super) struct Custody {
     /// No later entry of the common log was committed with this node's help. It cannot tell that by its own log.
-    goal: Option<u64>,
+    goal: Option<Entry>,
     was_told: bool,
 }
 
@@ -29,9 +32,10 @@ impl Custody {
             return true;
         }
         let there = voters.iter().filter(|node| cluster.detector.lock().has_data(**node));
-        let position =
-            |node| cluster.reports.lock().get(node).and_then(|(it, _)| (!it.is_broken).then_some(it.position));
-        let positions: Vec<u64> = there.filter_map(position).collect();
+        let position = |node| {
+            cluster.reports.lock().get(node).and_then(|(it, _)| (!it.is_broken).then_some((it.term, it.position)))
+        };
+        let positions: Vec<Entry> = there.filter_map(position).collect();
         let has_ended = self.is_reached(&positions, voters.len());
         if !has_ended && !std::mem::replace(&mut self.was_told, true) {
             tracing::info!("this node keeps what it has until it hears that most voters have everything without it");
@@ -40,7 +44,12 @@ impl Custody {
     }
 
     /// Whether most of so many other voters have reached the goal, by the last entries of those that are there and whole.
-    fn is_reached(&mut self, positions: &[u64], voters: usize) -> bool {
+    fn is_reached(&mut self, positions: &[Entry], voters: usize) -> bool {
+        // An earlier release tells no term: then all go by their indexes, and a goal of the other kind says nothing.
+        let is_blind = positions.iter().any(|(term, index)| *term == 0 && *index != 0);
+        self.goal.take_if(|(term, _)| (*term == 0) != is_blind);
+        let positions: Vec<Entry> =
+            positions.iter().map(|&(term, index)| (if is_blind { 0 } else { term }, index)).collect();
         // One of any majority has all that is committed. What else it has may be taken back, and then nobody would get that far.
         let Some(&last) = positions.iter().max().filter(|_| positions.len() > voters / 2) else { return false };
         let goal = *self.goal.insert(self.goal.unwrap_or(last).min(last));
@@ -65,8 +74,23 @@ mod tests {
         ];
         for (voters, looks) in cases {
             let mut custody = Custody::default();
-            let end = looks.iter().position(|positions| custody.is_reached(positions, voters));
+            let entries = |indexes: &[u64]| indexes.iter().map(|index| (1, *index)).collect::<Vec<_>>();
+            let end = looks.iter().position(|indexes| custody.is_reached(&entries(indexes), voters));
             assert_eq!(end, Some(looks.len() - 1), "{looks:?}");
         }
+    }
+
+    #[test]
+    fn the_long_log_of_a_former_leader_stands_for_nothing() {
+        let mut custody = Custody::default();
+        let looks = [[(2, 9), (1, 20)], [(2, 25), (1, 20)], [(2, 25), (2, 8)], [(2, 25), (2, 9)]];
+        assert_eq!(looks.map(|entries| custody.is_reached(&entries, 2)), [false, false, false, true]);
+    }
+
+    #[test]
+    fn an_upgrade_brings_no_voter_further() {
+        let mut custody = Custody::default();
+        let looks = [[(2, 99), (0, 10)], [(2, 99), (2, 10)], [(2, 99), (0, 99)]];
+        assert_eq!(looks.map(|entries| custody.is_reached(&entries, 2)), [false, false, true]);
     }
 }

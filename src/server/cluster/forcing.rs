@@ -58,7 +58,7 @@ impl Cluster {
         data::is_whole(&self.log).then(|| self.last_entry())
     }
 
-    fn last_entry(&self) -> (u64, u64) {
+    pub(super) fn last_entry(&self) -> (u64, u64) {
         let group = self.log.group(ALL).unwrap_or_default();
         (group.term_of(group.last).unwrap_or(0), group.last)
     }

@@ -748,7 +748,7 @@ impl Cluster {
     }
 
     fn own_report(&self) -> NodeReport {
-        let position = self.position();
+        let (term, position) = self.last_entry();
         let cluster = self.house().map(|house| house.management.cluster_names());
         self.note_names(cluster.as_ref());
         let mut report = self.observer.report(self);
@@ -761,7 +761,14 @@ impl Cluster {
         let live = report.facts.log.live_bytes;
         (report.live_bytes, report.filling_bytes) = (Some(live), cluster.is_some().then_some(live));
         report.voters = cluster.is_some().then(|| self.members().voters().map(|voter| voter.node.0).collect());
-        NodeReport { position, cluster, can_leave: self.acquaintances.names_nobody, since: self.since(), ..report }
+        NodeReport {
+            position,
+            term,
+            cluster,
+            can_leave: self.acquaintances.names_nobody,
+            since: self.since(),
+            ..report
+        }
     }
 
     /// Another process of a node is there: what the one before had may be gone.

@@ -143,6 +143,7 @@ impl Observer {
             certificates: process::shown(&self.certificates, Some(cluster)),
             service: self.service(),
             position: 0,
+            term: 0,
             cluster: None,
             can_leave: false,
             since: None,

@@ -98,9 +98,8 @@ fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
     let voters = latest_voters(nodes);
     let heard =
         nodes.iter().filter(|node| node.is_running && voters.contains(&number(node))).flat_map(|node| &node.report);
-    let well: Vec<_> = heard
-        .filter(|report| !report.facts.disk_alarm && !report.is_broken && report.position > own.position)
-        .collect();
+    let well: Vec<_> =
+        heard.filter(|report| !report.facts.disk_alarm && !report.is_broken && report.is_ahead_of(own)).collect();
     let Some((needed, kept)) = well.iter().find_map(|report| report.filling_bytes).zip(own.live_bytes) else {
         return false;
     };
@@ -117,7 +116,7 @@ mod tests {
     use crate::management::Part;
 
     fn report(position: u64, live_mib: u64) -> NodeReport {
-        NodeReport { position, live_bytes: Some(live_mib << 20), ..NodeReport::default() }
+        NodeReport { position, term: 2, live_bytes: Some(live_mib << 20), ..NodeReport::default() }
     }
 
     #[test]
@@ -131,6 +130,7 @@ mod tests {
             ("leader full", 1000, 0, false),
             ("leader broken", 1000, 0, false),
             ("leader behind", 1000, 0, false),
+            ("leader deposed", 1000, 0, false),
             ("leader learner", 1000, 0, false),
             ("leader well well full", 1000, 0, true),
             ("leader well away full", 1000, 0, false),
@@ -138,6 +138,7 @@ mod tests {
             let node = |word: &str| {
                 let mut report = report(if word == "behind" { 9 } else { 11 }, 0);
                 report.facts.disk_alarm = word == "full";
+                report.term = if word == "deposed" { 1 } else { 2 };
                 report.is_broken = word == "broken";
                 report.filling_bytes = (word == "leader").then_some(needed << 20);
                 ClusterNode {
