@@ -221,10 +221,10 @@ test('nodes that have said little, do not count or are in trouble', async () => 
   const [leads, follows, third] = await cluster.until('a', isWhole);
   const { name, running, cluster_part, cluster_address } = third;
   const nodes = [
-    leads,
-    { ...follows, disk_free_alarm: true },
+    { ...leads, log_live_bytes: 400 << 20 },
+    { ...follows, disk_free_alarm: true, entries_behind: 500, log_live_bytes: 100 << 20 },
     { name, running, cluster_part, cluster_address, entries_behind: 0 },
-    { ...follows, name: 'rabbit@d', cluster_part: 'learner', entries_behind: 12_345 },
+    { ...follows, name: 'rabbit@d', cluster_part: 'learner', entries_behind: 12_345, log_live_bytes: 400 << 20 },
     { name: 'rabbit@e', running: false, cluster_part: 'voter', cluster_address, entries_behind: 0 },
   ];
   const visited = await visit(browser, cluster.url('a'), { isRefused: true });
@@ -239,6 +239,8 @@ test('nodes that have said little, do not count or are in trouble', async () => 
   await rowOf(page, short(follows)).getByText('Short of disk').waitFor();
   await rowOf(page, 'd').getByText('Does not count').waitFor();
   await rowOf(page, 'd').getByRole('cell', { name: '12,345 entries' }).waitFor();
+  await rowOf(page, 'd').getByText('Catching up').waitFor();
+  await rowOf(page, short(follows)).getByRole('cell', { name: '≈ 300 MiB' }).waitFor();
   // It may lack anything: it has not told how far it was.
   await rowOf(page, 'e').getByRole('cell', { name: '–' }).first().waitFor();
   assert.equal(await rowOf(page, 'e').getByRole('cell', { name: '0', exact: true }).count(), 0);

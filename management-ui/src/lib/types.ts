@@ -159,6 +159,7 @@ export interface NodeState {
   has_other_data?: boolean;
   cluster_address?: string;
   entries_behind?: number;
+  log_live_bytes?: number;
 }
 
 /** Another node that one reaches and hears. */

@@ -10,6 +10,11 @@ import { ActionForm, ask, Guarded } from '../ui/actions';
 import { Box, Name, State } from '../ui/parts';
 import { type Column, List } from '../ui/table';
 
+/** Entries that a node may lack in passing, as `warren ctl` has it. */
+const NEAR = 100;
+
+const isCatchingUp = (node: NodeState) => node.running && (node.entries_behind ?? 0) >= NEAR;
+
 export function NodeStatus({ node }: { node: NodeState }) {
   if (node.has_other_data) return <State tone="bad">Other data</State>;
   if (!node.running) return <State tone="bad">Away</State>;
@@ -18,16 +23,20 @@ export function NodeStatus({ node }: { node: NodeState }) {
     if (node.mem_alarm) return <State tone="bad">Short of memory</State>;
     if (node.being_drained) return <State tone="warn">In maintenance</State>;
   }
+  if (isCatchingUp(node)) return <State tone="warn">Catching up</State>;
   return <State tone="good">Running</State>;
 }
 
 const partOf = (node: NodeState) => PARTS[node.cluster_part ?? 'outside'];
 
 /** A node that is away may never have told how far it was: then 0 says nothing. */
-function lack(node: NodeState): string {
+function lack(node: NodeState, nodes: NodeState[]): string {
   const behind = node.entries_behind ?? 0;
   if (behind === 0) return node.running ? '0' : '–';
-  return plural(behind, 'entry', 'entries');
+  // The number of entries does not fall before it has all messages.
+  const all = nodes.find((other) => other.cluster_part === 'leader')?.log_live_bytes ?? 0;
+  const missing = all - (node.log_live_bytes ?? all);
+  return isCatchingUp(node) && missing >= 1 << 20 ? `≈ ${bytes(missing)}` : plural(behind, 'entry', 'entries');
 }
 
 /** All nodes with their state, and `more` than that where there is room. */
@@ -40,7 +49,14 @@ export function NodeList({ nodes, current, more = false }: { nodes: NodeState[];
     },
     { id: 'part', title: 'Part', width: 116, onPhone: true, cell: (node) => partOf(node)[0] },
     { id: 'state', title: 'State', width: 142, onPhone: true, cell: (node) => <NodeStatus node={node} /> },
-    more && { id: 'behind', title: 'Behind', width: 108, isNumber: true, onPhone: true, cell: lack },
+    more && {
+      id: 'behind',
+      title: 'Behind',
+      width: 108,
+      isNumber: true,
+      onPhone: true,
+      cell: (node) => lack(node, nodes),
+    },
     more && {
       id: 'uptime',
       title: 'Up for',
