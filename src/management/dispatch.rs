@@ -22,6 +22,7 @@ use super::cors::{Asked, content_type};
 use super::identity::{Guard, Identity, RequestOrigin};
 use super::node::Target;
 use super::pieces::{Coding, Pieces};
+use super::prometheus::names_objects;
 use super::routes::{PORTAL_LOGIN, Route, allow, find};
 use super::turns::HeldTurns;
 
@@ -89,6 +90,19 @@ fn is_metrics(route: &Route) -> bool {
     route.path == "/metrics" || route.path.starts_with("/metrics/")
 }
 
+fn peer_of(origin: RequestOrigin) -> Option<IpAddr> {
+    match origin {
+        RequestOrigin::Network(peer) => Some(peer),
+        RequestOrigin::LocalSocket => None,
+    }
+}
+
+/// Whether the caller is on this machine, and does not say that it passes on the request of another.
+fn is_from_here(origin: RequestOrigin, headers: &HeaderMap) -> bool {
+    peer_of(origin).is_none_or(|peer| peer.to_canonical().is_loopback())
+        && !["forwarded", "x-forwarded-for", "x-real-ip", "via"].iter().any(|name| headers.contains_key(*name))
+}
+
 /// Answers a request.
 pub async fn serve(
     management: Arc<Management>,
@@ -110,7 +124,7 @@ pub async fn serve(
             "too many HTTP connections: limits.http_connections, limits.http_connections_per_source",
         ))
     } else {
-        dispatch((&management, target), route, names, request, origin, turns.clone()).await
+        dispatch((&management, target), route, names, request, (origin, scope), turns.clone()).await
     };
     let mut answer = match &management.leaderless {
         None if is_about_a_node(route) || !route.path.starts_with("/api/") => {
@@ -155,7 +169,7 @@ async fn dispatch(
     route: &'static Route,
     names: Vec<String>,
     request: Request,
-    origin: RequestOrigin,
+    (origin, scope): (RequestOrigin, Scope),
     turns: HeldTurns,
 ) -> Result<Answer, Failure> {
     let method = request.method().clone();
@@ -182,10 +196,12 @@ async fn dispatch(
         None => target,
     };
     let topology = management.broker.topology();
-    let is_stranger = endpoint.guard == Guard::Nobody;
+    let tells_names = scope != Scope::Metrics && is_metrics(route) && names_objects(management, &names);
+    let guard = if tells_names && !is_from_here(origin, &parts.headers) { Guard::Monitoring } else { endpoint.guard };
+    let is_stranger = guard == Guard::Nobody;
     let identity =
         if is_stranger { Identity::Anonymous } else { management.identify(&parts.headers, origin, &topology).await? };
-    endpoint.guard.check(&identity, &names, &topology)?;
+    guard.check(&identity, &names, &topology)?;
     if !is_acceptable(&parts.headers, route) {
         return Err(Failure::not_acceptable());
     }
@@ -202,22 +218,18 @@ async fn dispatch(
     // The caller decides when the body ends: what counts is who it is then.
     let topology = management.broker.topology();
     let identity = identity.as_of_now(&topology, management.now()).ok_or_else(Failure::wrong_credentials)?;
-    endpoint.guard.check(&identity, &names, &topology)?;
-    let peer = match origin {
-        RequestOrigin::Network(peer) => Some(peer),
-        RequestOrigin::LocalSocket => None,
-    };
+    guard.check(&identity, &names, &topology)?;
     let call = Call {
         management: Arc::clone(management),
         target,
         identity,
-        peer,
+        peer: peer_of(origin),
         names,
         query,
         headers: parts.headers,
         body,
         topology,
-        guard: endpoint.guard,
+        guard,
         is_followed: false,
         turns,
     };

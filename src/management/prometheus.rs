@@ -86,6 +86,12 @@ fn unknown_registry() -> Answer {
     Answer::with(StatusCode::NOT_FOUND, Content::Text("text/plain", "Unknown Registry".to_owned()))
 }
 
+/// Whether the metrics of a path with these `names` tell what vhosts, queues and clients are called.
+pub(super) fn names_objects(management: &super::Management, names: &[String]) -> bool {
+    let endpoint = Endpoint::named(names.first().map_or("", String::as_str), management.settings.metrics_per_object);
+    matches!(endpoint, Some(Endpoint::PerObject | Endpoint::Detailed))
+}
+
 /// The metrics of the kind that the path names.
 pub(super) fn answer(call: &Call) -> Result<Answer, Failure> {
     let Some(endpoint) = Endpoint::named(call.name(0), call.management.settings.metrics_per_object) else {

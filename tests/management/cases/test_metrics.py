@@ -2,8 +2,11 @@
 
 import re
 import time
+import urllib.request
 
 from warren import Case
+
+FROM_AFAR = {"x-forwarded-for": "192.0.2.1"}
 
 
 class PerObject(Case):
@@ -13,6 +16,31 @@ class PerObject(Case):
         self.put(f"queues/{self.vhost}/a-queue")
         text = self.broker.client.send("GET", "/metrics").body
         self.assertRegex(text, r'(?m)^rabbitmq_queue_messages_ready\{.*queue="a-queue"\} 0$')
+        self.assertEqual(self.broker.client.send("GET", "/metrics", headers=FROM_AFAR).status, 401)
+
+
+class Strangers(Case):
+    OPTIONS = ("--prometheus-port", "0")
+    WITH_NAMES = ("/metrics/per-object", "/metrics/per%2Dobject", "/metrics/detailed?family=queue_coarse_metrics")
+
+    def test_the_port_of_the_api_tells_names_only_to_who_may_monitor(self) -> None:
+        self.put(f"queues/{self.vhost}/q")
+        for tag in ("management", "monitoring"):
+            self.put(f"users/{tag}", {"password": tag, "tags": tag})
+        for path in self.WITH_NAMES:
+            logins = (None, ("management",) * 2, ("monitoring",) * 2)
+            answers = [self.broker.client.send("GET", path, login=login, headers=FROM_AFAR) for login in logins]
+            self.assertEqual([answer.status for answer in answers], [401, 401, 200], path)
+            self.assertIn(self.vhost, answers[2].body)
+        for path in ("/metrics", "/metrics/memory-breakdown"):
+            answer = self.broker.client.send("GET", path, headers=FROM_AFAR)
+            self.assertEqual((answer.status, self.vhost in answer.body), (200, False), path)
+
+    def test_the_port_of_the_metrics_asks_nobody(self) -> None:
+        for path in self.WITH_NAMES:
+            request = urllib.request.Request(f"http://{self.broker.listeners['prometheus']}{path}", headers=FROM_AFAR)
+            with urllib.request.urlopen(request, timeout=20) as answer:
+                self.assertEqual(answer.status, 200)
 
 
 class Aggregated(Case):
