@@ -241,6 +241,17 @@ pub enum Ended {
     Anew,
 }
 
+/// Wakes a sleeping thread of a runtime now and then. One thread watches all sockets and timers, and when it goes to work on a single task
+/// it wakes no other to watch in its place: while that task is long, nobody would be heard.
+async fn rouse(runtime: Handle) {
+    const PAUSE: Duration = Duration::from_millis(250);
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        // It fails only when the runtime ends.
+        let _ = runtime.spawn(async {}).await;
+    }
+}
+
 /// Runs the broker until a signal stops it, or the process has to begin anew. `adjustments` are those to begin with, and
 /// afterwards those that were in force.
 pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustments) -> Result<Ended, ServerError> {
@@ -256,6 +267,7 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     let between =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cluster").enable_all().build();
     let between = between.map_err(ServerError::Runtime)?;
+    between.spawn(rouse(runtime.handle().clone()));
     adjustments.set_level(logging);
     key_files::inherit(std::mem::take(&mut adjustments.key_files));
     let adjusted = Arc::new(Mutex::new(adjustments.clone()));
@@ -790,5 +802,26 @@ async fn close_connections(shared: &Shared, shard_tasks: &[AbortHandle], timeout
     };
     if tokio::time::timeout(timeout, gone).await.is_err() {
         tracing::warn!(left = shared.broker.registry.len(), "connections did not close in time");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_long_task_does_not_keep_the_others_from_being_woken() {
+        let build = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let (runtime, beside, (sender, receiver)) = (build(), build(), std::sync::mpsc::sync_channel(1));
+        beside.spawn(rouse(runtime.handle().clone()));
+        let long = runtime.spawn(async move {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            receiver.recv_timeout(Duration::from_secs(30))
+        });
+        runtime.spawn(async move {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            sender.send(())
+        });
+        assert_eq!(runtime.block_on(long).unwrap(), Ok(()));
     }
 }
