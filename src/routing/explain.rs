@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::header_table::{Index, read_pairs};
+use super::header_table::{Pairs, read_pairs};
 use super::headers::first_unmet;
 use super::{Facts, QueueTarget, RoutingTable, Targets};
 use crate::model::entity::{Binding, Destination, Exchange, ExchangeKind, render};
@@ -93,13 +93,13 @@ pub fn why(kind: ExchangeKind, binding: &Binding, key: &[u8]) -> String {
 pub fn why_not(kind: ExchangeKind, bindings: &[Arc<Binding>], key: &[u8], facts: &Facts<'_>) -> Vec<String> {
     let content = facts.headers.filter(|_| kind == ExchangeKind::Headers).unwrap_or_default();
     let (pairs, headers) = (read_pairs(content), FieldTable::decode(content).unwrap_or_default());
-    let (index, texts) = (Index::new(&pairs), headers.0.iter().map(|(name, value)| (&**name, text(value))).collect());
+    let texts = headers.0.iter().map(|(name, value)| (&**name, text(value))).collect();
     let why_not = |binding: &Arc<Binding>| match kind {
         ExchangeKind::Direct => {
             format!("the routing key is {}, not {}", shown(key), shown(binding.key.as_bytes()))
         }
         ExchangeKind::Topic => why_no_topic(binding.key.as_bytes(), key),
-        ExchangeKind::Headers => why_no_headers(binding, &index, &texts),
+        ExchangeKind::Headers => why_no_headers(binding, &pairs, &texts),
         ExchangeKind::ConsistentHash | ExchangeKind::ModulusHash => {
             "the hash of the message leads elsewhere".to_owned()
         }
@@ -134,7 +134,7 @@ fn why_no_topic(pattern: &[u8], key: &[u8]) -> String {
     format!("what follows the # of {} is not in {}", shown(pattern), shown(key))
 }
 
-fn why_no_headers(binding: &Binding, headers: &Index<'_, '_>, texts: &BTreeMap<&str, String>) -> String {
+fn why_no_headers(binding: &Binding, headers: &Pairs<'_>, texts: &BTreeMap<&str, String>) -> String {
     let quantifier = binding.arguments.find("x-match").and_then(FieldValue::as_str).unwrap_or("all");
     if quantifier.starts_with("any") {
         return "no header is as it asks, and it asks for any of them".to_owned();

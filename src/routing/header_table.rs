@@ -22,7 +22,7 @@ pub(super) enum Value<'a> {
     Array(&'a [u8]),
 }
 
-/// The top-level pairs of a table in wire order.
+/// The top-level pairs of a table: in wire order while they are few, else by name and each name once.
 pub(super) type Pairs<'a> = SmallVec<[(&'a [u8], Value<'a>); 12]>;
 
 /// Reads the pairs of a table's content. Tables are checked before messages are routed; of a malformed one the pairs
@@ -33,41 +33,25 @@ pub(super) fn read_pairs(content: &[u8]) -> Pairs<'_> {
     while let Some(pair) = read_pair(&mut rest) {
         pairs.push(pair);
     }
+    if pairs.len() > LINEAR_MAX {
+        // So that the last of a name stays.
+        pairs.reverse();
+        pairs.sort_by_key(|(name, _)| *name);
+        pairs.dedup_by_key(|(name, _)| *name);
+    }
     pairs
 }
 
 /// The value under `key`; of several the last, as RabbitMQ's map of headers has it.
-pub(super) fn find<'a>(pairs: &[(&'a [u8], Value<'a>)], key: &[u8]) -> Option<Value<'a>> {
+pub(super) fn find<'a>(pairs: &Pairs<'a>, key: &[u8]) -> Option<Value<'a>> {
+    if pairs.len() > LINEAR_MAX {
+        return pairs.binary_search_by_key(&key, |(name, _)| *name).ok().map(|at| pairs[at].1);
+    }
     pairs.iter().rfind(|(name, _)| *name == key).map(|(_, value)| *value)
 }
 
 /// Up to so many pairs are searched one by one.
 const LINEAR_MAX: usize = 16;
-
-/// Pairs in which many names are looked for.
-pub(super) struct Index<'p, 'a> {
-    pairs: &'p [(&'a [u8], Value<'a>)],
-    /// The pairs by name, and those of one name in wire order; empty when they are few.
-    sorted: Vec<(&'a [u8], Value<'a>)>,
-}
-
-impl<'p, 'a> Index<'p, 'a> {
-    pub(super) fn new(pairs: &'p [(&'a [u8], Value<'a>)]) -> Self {
-        let mut sorted = if pairs.len() > LINEAR_MAX { pairs.to_vec() } else { Vec::new() };
-        sorted.sort_by_key(|(name, _)| *name);
-        Self { pairs, sorted }
-    }
-
-    /// See the function `find`.
-    pub(super) fn find(&self, key: &[u8]) -> Option<Value<'a>> {
-        if self.sorted.is_empty() {
-            return find(self.pairs, key);
-        }
-        let end = self.sorted.partition_point(|(name, _)| *name <= key);
-        let (name, value) = self.sorted.get(end.checked_sub(1)?)?;
-        (*name == key).then_some(*value)
-    }
-}
 
 fn read_pair<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], Value<'a>)> {
     let [length] = read_array(rest)?;

@@ -5,18 +5,22 @@
 //! the bindings that nearly match, not the number of bindings.
 
 use std::hash::{BuildHasher, Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::destinations::{ArgumentBytes, Destinations, NewBinding, with_key};
-use super::header_table::{Index, Value};
-use super::map::{FixedState, Map, TrieMap, trie_map};
+use super::header_table::{Pairs, Value, find};
+use super::map::{Map, SeededState, TrieMap, trie_map};
 use super::targets::QueueTarget;
-use super::visit::Visit;
+use super::visit::{BYTES_OF_COMPARISON, Visit};
 use crate::model::entity::{Binding, Destination};
 use crate::model::names::RoutingKey;
 use crate::model::table::{FieldTable, FieldValue};
+
+/// Up to so many headers are looked up in the index, however small that is.
+const LOOKUPS_MIN: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) struct Headers {
@@ -37,6 +41,8 @@ type Bucket = Map<Identity, Candidate>;
 struct Candidate {
     queue: Option<QueueTarget>,
     condition: Arc<Condition>,
+    /// What of that is compared here. A binding that any of its arguments satisfies is in the index once for each.
+    part: Range<usize>,
 }
 
 /// What a binding asks of a message.
@@ -63,8 +69,9 @@ enum Wanted {
     Float(u64),
     Decimal(u8, u32),
     Bytes(Bytes),
-    Table(FieldTable),
-    Array(Vec<FieldValue>),
+    /// with the bytes of its content: a header of another length is not decoded
+    Table(FieldTable, usize),
+    Array(Vec<FieldValue>, usize),
     /// no value equals it
     Unmatchable,
 }
@@ -77,7 +84,7 @@ impl Default for Headers {
 
 impl Headers {
     pub(super) fn bind(&mut self, new: &NewBinding<'_>) -> bool {
-        let condition = Condition::new(&new.binding.arguments);
+        let mut condition = Condition::new(&new.binding.arguments);
         if condition.wanted.is_empty() {
             let arguments = with_key(new.binding, &new.arguments);
             return self.constant(&condition).bind(&NewBinding { arguments, ..*new });
@@ -91,13 +98,22 @@ impl Headers {
             (true, Quantifier::Any) => entries,
             (true, Quantifier::All) => self.rarest(entries),
         };
-        let candidate = Candidate { queue: new.queue, condition: Arc::new(condition) };
+        condition.wanted.sort_by_cached_key(|wanted| entry_of(wanted).hash);
+        let hashes: Vec<u64> = condition.wanted.iter().map(|wanted| entry_of(wanted).hash).collect();
+        let condition = Arc::new(condition);
         for place in places {
+            let part = match condition.quantifier {
+                Quantifier::All => 0..hashes.len(),
+                Quantifier::Any => {
+                    hashes.partition_point(|it| *it < place.hash)..hashes.partition_point(|it| *it <= place.hash)
+                }
+            };
+            let candidate = Candidate { queue: new.queue, condition: Arc::clone(&condition), part };
             if let Some(bucket) = self.index.get_mut(&place.hash) {
-                bucket.insert(identity.clone(), candidate.clone());
+                bucket.insert(identity.clone(), candidate);
             } else {
                 let mut bucket = Bucket::default();
-                bucket.insert(identity.clone(), candidate.clone());
+                bucket.insert(identity.clone(), candidate);
                 self.index.insert_mut(place.hash, bucket);
             }
             self.key_entries += usize::from(is_new && place.key_alone);
@@ -130,29 +146,23 @@ impl Headers {
             return;
         }
         let pairs = visit.take_headers();
-        let index = Index::new(&pairs);
-        for (key, value) in &pairs {
-            if let Some(hash) = pair_hash(key, value) {
-                self.candidates(hash, &index, visit);
-            }
-            if self.key_entries > 0 {
-                self.candidates(key_hash(key), &index, visit);
+        if pairs.len() > LOOKUPS_MIN.max(self.index.size()) {
+            // It may pass through thousands of exchanges.
+            self.index.values().for_each(|bucket| compare(bucket, &pairs, visit));
+        } else {
+            visit.count(visit.facts.headers.map_or(0, <[u8]>::len) / BYTES_OF_COMPARISON);
+            for (key, value) in &pairs {
+                if let Some(bucket) = pair_hash(key, value).and_then(|hash| self.index.get(&hash)) {
+                    compare(bucket, &pairs, visit);
+                }
+                if self.key_entries > 0
+                    && let Some(bucket) = self.index.get(&key_hash(key))
+                {
+                    compare(bucket, &pairs, visit);
+                }
             }
         }
-        drop(index);
         visit.put_headers(pairs);
-    }
-
-    fn candidates<'t>(&'t self, hash: u64, pairs: &Index<'_, '_>, visit: &mut Visit<'t, '_>) {
-        let Some(bucket) = self.index.get(&hash) else {
-            return;
-        };
-        bucket.for_each(|(destination, _, _), candidate| {
-            visit.count(candidate.condition.wanted.len());
-            if candidate.condition.holds(pairs) {
-                visit.lead(destination, candidate.queue);
-            }
-        });
     }
 
     /// The bindings that ask for nothing, as `condition` does.
@@ -177,13 +187,36 @@ impl Headers {
     }
 }
 
+/// Leads a message where the bindings of a bucket do that its headers satisfy.
+fn compare<'t>(bucket: &'t Bucket, pairs: &Pairs<'_>, visit: &mut Visit<'t, '_>) {
+    bucket.for_each(|(destination, _, _), Candidate { queue, condition, part }| {
+        let mut wanted = condition.wanted[part.clone()].iter().map(|(key, wanted)| {
+            let header = find(pairs, key.as_bytes());
+            visit.count(1 + header.map_or(0, |header| wanted.bytes_decoded(header)));
+            header.is_some_and(|header| wanted.is_met_by(header))
+        });
+        let holds = match condition.quantifier {
+            Quantifier::All => wanted.all(|is_met| is_met),
+            Quantifier::Any => wanted.any(|is_met| is_met),
+        };
+        if holds {
+            visit.lead(destination, *queue);
+        }
+    });
+}
+
+fn entry_of((key, wanted): &(Box<str>, Wanted)) -> IndexKey {
+    let pair = wanted.plain().and_then(|value| pair_hash(key.as_bytes(), &value));
+    IndexKey { hash: pair.unwrap_or_else(|| key_hash(key.as_bytes())), key_alone: pair.is_none() }
+}
+
 /// The name of the first argument of a binding that headers do not meet.
-pub(super) fn first_unmet(arguments: &FieldTable, headers: &Index<'_, '_>) -> Option<Box<str>> {
+pub(super) fn first_unmet(arguments: &FieldTable, headers: &Pairs<'_>) -> Option<Box<str>> {
     Condition::new(arguments).wanted.into_iter().find(|wanted| !is_met(wanted, headers)).map(|(key, _)| key)
 }
 
-fn is_met((key, wanted): &(Box<str>, Wanted), headers: &Index<'_, '_>) -> bool {
-    headers.find(key.as_bytes()).is_some_and(|value| wanted.is_met_by(value))
+fn is_met((key, wanted): &(Box<str>, Wanted), headers: &Pairs<'_>) -> bool {
+    find(headers, key.as_bytes()).is_some_and(|value| wanted.is_met_by(value))
 }
 
 fn identity(binding: &Binding, arguments: &ArgumentBytes) -> Identity {
@@ -210,22 +243,11 @@ impl Condition {
         Self { quantifier, wanted: wanted.map(|(key, value)| (key.clone(), Wanted::new(value))).collect() }
     }
 
-    fn holds(&self, pairs: &Index<'_, '_>) -> bool {
-        let holds = |wanted| is_met(wanted, pairs);
-        match self.quantifier {
-            Quantifier::All => self.wanted.iter().all(holds),
-            Quantifier::Any => self.wanted.iter().any(holds),
-        }
-    }
-
     /// The index entries of all that is wanted, each once.
     fn entries(&self) -> Vec<IndexKey> {
         let mut entries: Vec<IndexKey> = Vec::with_capacity(self.wanted.len());
-        for (key, wanted) in &self.wanted {
-            let pair = wanted.plain().and_then(|value| pair_hash(key.as_bytes(), &value));
-            let hash = pair.unwrap_or_else(|| key_hash(key.as_bytes()));
-            let entry = IndexKey { hash, key_alone: pair.is_none() };
-            if !entries.iter().any(|known| known.hash == hash) {
+        for entry in self.wanted.iter().map(entry_of) {
+            if !entries.iter().any(|known| known.hash == entry.hash) {
                 entries.push(entry);
             }
         }
@@ -243,8 +265,8 @@ impl Wanted {
             FieldValue::F64(value) => Self::Float(value.to_bits()),
             FieldValue::Decimal { scale, value } => Self::Decimal(*scale, *value),
             FieldValue::LongString(bytes) | FieldValue::Binary(bytes) => Self::Bytes(bytes.clone()),
-            FieldValue::Table(table) => Self::Table(table.clone()),
-            FieldValue::Array(values) => Self::Array(values.clone()),
+            FieldValue::Table(table) => Self::Table(table.clone(), content_length(value)),
+            FieldValue::Array(values) => Self::Array(values.clone(), content_length(value)),
             FieldValue::Timestamp(seconds) => i64::try_from(*seconds).map_or(Self::Unmatchable, Self::Integer),
             integer @ (FieldValue::I8(_)
             | FieldValue::U8(_)
@@ -264,18 +286,41 @@ impl Wanted {
             Self::Float(value) => Some(Value::Float(*value)),
             Self::Decimal(scale, value) => Some(Value::Decimal(*scale, *value)),
             Self::Bytes(bytes) => Some(Value::Bytes(bytes)),
-            Self::Present | Self::Table(_) | Self::Array(_) | Self::Unmatchable => None,
+            Self::Present | Self::Table(..) | Self::Array(..) | Self::Unmatchable => None,
+        }
+    }
+
+    /// For a comparison with a header; each may take as long as a plain comparison.
+    fn bytes_decoded(&self, header: Value<'_>) -> usize {
+        match (self, header) {
+            (Self::Table(_, length), Value::Table(content)) | (Self::Array(_, length), Value::Array(content))
+                if content.len() == *length =>
+            {
+                *length
+            }
+            _ => 0,
         }
     }
 
     fn is_met_by(&self, value: Value<'_>) -> bool {
         match (self, value) {
             (Self::Present, _) => true,
-            (Self::Table(wanted), Value::Table(content)) => FieldTable::decode(content).as_ref() == Ok(wanted),
-            (Self::Array(wanted), Value::Array(content)) => decode_array(content).is_some_and(|array| array == *wanted),
+            (Self::Table(wanted, length), Value::Table(content)) => {
+                content.len() == *length && FieldTable::decode(content).as_ref() == Ok(wanted)
+            }
+            (Self::Array(wanted, length), Value::Array(content)) => {
+                content.len() == *length && decode_array(content).is_some_and(|array| array == *wanted)
+            }
             (wanted, value) => wanted.plain() == Some(value),
         }
     }
+}
+
+/// Bytes of a table or an array behind its type and its length.
+fn content_length(value: &FieldValue) -> usize {
+    let mut encoded = Vec::new();
+    value.encode(&mut encoded);
+    encoded.len() - 1 - size_of::<u32>()
 }
 
 /// The values of an array's content, read as the only value of a table.
@@ -290,7 +335,7 @@ fn decode_array(content: &[u8]) -> Option<Vec<FieldValue>> {
 
 /// The hash of a header with a plain value; equal values hash alike.
 fn pair_hash(key: &[u8], value: &Value<'_>) -> Option<u64> {
-    let mut hasher = FixedState.build_hasher();
+    let mut hasher = SeededState.build_hasher();
     key.hash(&mut hasher);
     match value {
         Value::Bytes(bytes) => bytes.hash(&mut hasher),
@@ -304,5 +349,5 @@ fn pair_hash(key: &[u8], value: &Value<'_>) -> Option<u64> {
 }
 
 fn key_hash(key: &[u8]) -> u64 {
-    FixedState.hash_one(key)
+    SeededState.hash_one(key)
 }

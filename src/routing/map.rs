@@ -1,39 +1,48 @@
 //! Persistent maps: a clone shares everything with its origin, and a change copies only the path to what changed. So the
 //! metadata machine changes its own table while sessions route by older snapshots, whatever the tables' sizes.
 //!
-//! Hashes are fixed by this file: tables built from the same commands are equal on every node and in every run.
+//! Clients choose the keys, so hashes begin with a seed that they do not know. Where a message goes does not depend on it, only the order in
+//! which its queues are found. Simulations set none, and are the same in every run.
 
 use std::borrow::Borrow;
-
-use crate::model::narrow::narrow;
 use std::hash::{BuildHasher, Hash, Hasher};
+use std::sync::OnceLock;
 
 use rpds::HashTrieMapSync;
 
-/// A persistent hash map.
-pub(super) type TrieMap<K, V> = HashTrieMapSync<K, V, FixedState>;
+use crate::model::narrow::narrow;
 
-pub(super) fn trie_map<K: Eq + Hash, V>() -> TrieMap<K, V> {
-    TrieMap::new_with_hasher_and_ptr_kind(FixedState)
+static SEED: OnceLock<u64> = OnceLock::new();
+
+/// Gives the process its seed. Without effect once a key has been hashed.
+pub fn seed_hashes(seed: u64) {
+    SEED.get_or_init(|| seed);
 }
 
-/// Makes [`FixedHasher`]s.
+/// A persistent hash map.
+pub(super) type TrieMap<K, V> = HashTrieMapSync<K, V, SeededState>;
+
+pub(super) fn trie_map<K: Eq + Hash, V>() -> TrieMap<K, V> {
+    TrieMap::new_with_hasher_and_ptr_kind(SeededState)
+}
+
+/// Makes [`SeededHasher`]s.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct FixedState;
+pub(super) struct SeededState;
 
-impl BuildHasher for FixedState {
-    type Hasher = FixedHasher;
+impl BuildHasher for SeededState {
+    type Hasher = SeededHasher;
 
-    fn build_hasher(&self) -> FixedHasher {
-        FixedHasher(0x243f_6a88_85a3_08d3)
+    fn build_hasher(&self) -> SeededHasher {
+        SeededHasher(*SEED.get_or_init(|| 0x243f_6a88_85a3_08d3))
     }
 }
 
 /// A hash of names of a few bytes: eight bytes a step, each step a folded 64 by 64 bit multiplication.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FixedHasher(u64);
+pub(super) struct SeededHasher(u64);
 
-impl FixedHasher {
+impl SeededHasher {
     fn mix(&mut self, word: u64) {
         let product = u128::from(self.0 ^ word) * 0x9e37_79b9_7f4a_7c15;
         self.0 = fold(product) ^ word.rotate_left(32);
@@ -46,7 +55,7 @@ fn fold(product: u128) -> u64 {
     low ^ high
 }
 
-impl Hasher for FixedHasher {
+impl Hasher for SeededHasher {
     fn write(&mut self, bytes: &[u8]) {
         let (words, tail) = bytes.as_chunks::<8>();
         for word in words {

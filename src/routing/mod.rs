@@ -32,6 +32,7 @@ mod tests;
 use std::sync::Arc;
 
 pub use self::check::{check_binding, check_exchange_arguments};
+pub use self::map::seed_hashes;
 pub use self::targets::{QueueTarget, Targets};
 pub use self::visit::Facts;
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use super::map::FixedState;
+use super::map::SeededState;
 use crate::model::ids::QueueId;
 use crate::model::names::ExchangeName;
 
@@ -115,7 +115,7 @@ const LINEAR_MAX: usize = 16;
 /// when it is longer.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    set: HashSet<u64, FixedState>,
+    set: HashSet<u64, SeededState>,
     /// How many members of the list are in the set.
     covered: usize,
 }

@@ -77,3 +77,28 @@ fn encoded(headers: &FieldTable) -> Vec<u8> {
     headers.encode(&mut bytes);
     bytes.split_off(4)
 }
+
+#[test]
+fn headers_and_bindings_do_not_multiply() {
+    let numbered = |count| (0..count).map(|number: i32| (number.to_string().into(), FieldValue::Void));
+    let any = || FieldTable(numbered(500).chain([("x-match".into(), FieldValue::string("any"))]).collect());
+    let repeated =
+        |last| FieldTable([7; 5000].into_iter().chain([last]).map(|it| ("a".into(), FieldValue::I32(it))).collect());
+    for (arguments, headers, queues) in [
+        (table(&[("a", FieldValue::I32(7))]), repeated(7), 1),
+        (table(&[("a", FieldValue::I32(7))]), repeated(8), 0),
+        (any(), FieldTable(numbered(500).collect()), 1),
+        (any(), FieldTable(numbered(5000).skip(499).collect()), 1),
+        (any(), FieldTable(numbered(5000).skip(500).collect()), 0),
+    ] {
+        let (mut routing, mut targets, headers) = (all_kinds(), Targets::default(), encoded(&headers));
+        for key in 0..20 {
+            routing.bind(&binding("headers", Destination::Queue("q1".into()), &key.to_string(), arguments.clone()));
+        }
+        routing
+            .route(b"headers", &[b""], &Facts { headers: Some(&headers), ..Facts::default() }, &mut targets)
+            .unwrap();
+        assert_eq!(targets.queues().len(), queues);
+        assert!(targets.comparisons < 30_000, "{}", targets.comparisons);
+    }
+}

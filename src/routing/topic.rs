@@ -11,7 +11,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::destinations::{ArgumentBytes, Destinations, NewBinding};
-use super::map::{FixedState, Map};
+use super::map::{Map, SeededState};
 use super::visit::Visit;
 use crate::model::entity::{Binding, Destination};
 
@@ -111,7 +111,7 @@ impl Node {
 struct Walk<'t, 'w, 'm, 'v> {
     words: &'w [&'w [u8]],
     /// Per `#` node below another `#`: the lowest position at which it was reached.
-    lowest: HashMap<*const Node, usize, FixedState>,
+    lowest: HashMap<*const Node, usize, SeededState>,
     visit: &'v mut Visit<'t, 'm>,
 }
 

@@ -11,7 +11,7 @@ use crate::model::message::Properties;
 use crate::model::names::ExchangeName;
 
 /// Bytes of a key that are read in the time of a comparison.
-const BYTES_OF_COMPARISON: usize = 8;
+pub(super) const BYTES_OF_COMPARISON: usize = 8;
 
 /// What routing may need of a message besides its keys.
 #[derive(Clone, Copy, Debug, Default)]

@@ -255,6 +255,7 @@ async fn rouse(runtime: Handle) {
 /// Runs the broker until a signal stops it, or the process has to begin anew. `adjustments` are those to begin with, and
 /// afterwards those that were in force.
 pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustments) -> Result<Ended, ServerError> {
+    crate::routing::seed_hashes(getrandom::u64().map_err(ServerError::Random)?);
     // One thread more than processors: the log's task blocks one while the disk is at work.
     let workers = std::thread::available_parallelism().map_or(1, NonZero::get) + 1;
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
