@@ -10,9 +10,10 @@
 //! ```
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::rings::Rings;
 use super::{Gate, Refusal, Subscription};
 use crate::model::consumer::ConsumerView;
 use crate::model::entity::QueueOptions;
@@ -53,8 +54,7 @@ pub(super) struct Consumers {
     slots: Vec<Option<Holder>>,
     free: Vec<u32>,
     by_id: IdMap<ConsumerId, u32>,
-    /// The ready consumers of each priority, highest first; the front of a ring is served next.
-    rings: Vec<Ring>,
+    rings: Rings,
     /// Consumers the gate refused, in that order.
     blocked: Vec<u32>,
     /// Some of those only because nothing could be read for them.
@@ -108,16 +108,9 @@ enum State {
     Left,
 }
 
-#[derive(Debug)]
-struct Ring {
-    priority: i64,
-    ready: VecDeque<u32>,
-}
-
 /// The consumer to serve: the front of a ring.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Turn {
-    ring: usize,
     pub slot: u32,
 }
 
@@ -127,7 +120,7 @@ impl Consumers {
             slots: Vec::new(),
             free: Vec::new(),
             by_id: IdMap::default(),
-            rings: Vec::new(),
+            rings: Rings::default(),
             blocked: Vec::new(),
             are_passed_over: false,
             consumers: 0,
@@ -279,7 +272,7 @@ impl Consumers {
         let state = std::mem::replace(&mut holder.state, State::Left);
         match state {
             State::Left => return false,
-            State::Ready => self.rings.iter_mut().for_each(|ring| ring.ready.retain(|other| *other != slot)),
+            State::Ready => self.rings.remove(holder.priority, slot),
             State::Blocked => self.blocked.retain(|other| *other != slot),
             State::Waiting => _ = self.waiting.remove(&(Reverse(holder.priority), holder.order, slot)),
             State::Full | State::Yielding => {}
@@ -287,7 +280,6 @@ impl Consumers {
         // Nobody counts their memory from here on.
         holder.arguments = Arc::default();
         self.exclusive -= usize::from(holder.exclusive);
-        self.rings.retain(|ring| !ring.ready.is_empty());
         self.consumers = self.consumers.checked_sub(1).expect("a consumer leaves once");
         if self.active == Some(slot) {
             self.active = None;
@@ -312,7 +304,7 @@ impl Consumers {
 
     fn set_full_aside(&mut self) {
         let stays = |slot: &u32| self.slots[*slot as usize].as_ref().expect(HELD).state != State::Full;
-        self.rings.iter_mut().for_each(|ring| ring.ready.retain(stays));
+        self.rings.retain(stays);
         self.blocked.retain(stays);
     }
 
@@ -358,11 +350,10 @@ impl Consumers {
             return;
         }
         match state {
-            State::Ready => self.rings.iter_mut().for_each(|ring| ring.ready.retain(|other| *other != active)),
+            State::Ready => self.rings.remove(priority, active),
             State::Blocked => self.blocked.retain(|other| *other != active),
             State::Full | State::Waiting | State::Yielding | State::Left => {}
         }
-        self.rings.retain(|ring| !ring.ready.is_empty());
         self.slots[active as usize].as_mut().expect(HELD).state = State::Yielding;
         if unacked == 0 {
             self.line_up(active);
@@ -402,16 +393,14 @@ impl Consumers {
 
     #[inline]
     fn first_that(&mut self, mut is_admitted: impl FnMut(ConsumerId) -> bool) -> Option<Turn> {
-        for (at, ring) in self.rings.iter_mut().enumerate() {
-            while let Some(&slot) = ring.ready.front() {
-                let holder = self.slots[slot as usize].as_mut().expect(HELD);
-                if is_admitted(holder.id) {
-                    return Some(Turn { ring: at, slot });
-                }
-                ring.ready.pop_front();
-                holder.state = State::Blocked;
-                self.blocked.push(slot);
+        while let Some(slot) = self.rings.front() {
+            let holder = self.slots[slot as usize].as_mut().expect(HELD);
+            if is_admitted(holder.id) {
+                return Some(Turn { slot });
             }
+            self.rings.pop_front();
+            holder.state = State::Blocked;
+            self.blocked.push(slot);
         }
         None
     }
@@ -419,20 +408,18 @@ impl Consumers {
     /// Whether a consumer waits for a message, unless the gate refuses it.
     #[inline]
     pub(super) fn is_waiting(&self) -> bool {
-        self.rings.iter().any(|ring| !ring.ready.is_empty())
+        self.rings.front().is_some()
     }
 
     /// Moves the consumer that was served out of the way of the next.
     #[inline]
     pub(super) fn served(&mut self, turn: Turn) {
-        let ring = &mut self.rings[turn.ring].ready;
+        debug_assert_eq!(self.rings.front(), Some(turn.slot), "nobody gets ready during a turn");
         let holder = self.slots[turn.slot as usize].as_mut().expect(HELD);
         if holder.has_room(self.ration) {
-            if ring.len() > 1 {
-                ring.rotate_left(1);
-            }
+            self.rings.rotate();
         } else {
-            ring.pop_front();
+            self.rings.pop_front();
             holder.state = State::Full;
         }
     }
@@ -508,12 +495,11 @@ impl Consumers {
         assert_eq!(holders().filter(|(_, holder)| holder.state != State::Left).count(), self.consumers, "consumers");
         assert_eq!(holders().count(), self.by_id.len(), "each holder is found by its id");
         assert_eq!(self.slots.len(), self.by_id.len() + self.free.len(), "slots are used or free");
-        let in_rings: usize = self.rings.iter().map(|ring| ring.ready.len()).sum();
+        let in_rings = self.rings.iter().count();
         assert_eq!(holders().filter(|(_, holder)| holder.state == State::Ready).count(), in_rings, "ready consumers");
         for (slot, holder) in holders() {
             assert_eq!(self.find(holder.id), Some(slot));
-            let ring = self.rings.iter().find(|ring| ring.priority == holder.priority);
-            let ready = ring.is_some_and(|ring| ring.ready.contains(&slot));
+            let ready = self.rings.iter().any(|ready| ready == (holder.priority, slot));
             assert_eq!(ready, holder.state == State::Ready, "ready consumers are in their ring");
             assert_eq!(self.blocked.contains(&slot), holder.state == State::Blocked, "blocked consumers are listed");
             match holder.state {
@@ -528,7 +514,8 @@ impl Consumers {
         assert_eq!(waiting, self.waiting.len(), "waiting consumers are in line");
         let exclusive = holders().filter(|(_, holder)| holder.exclusive && holder.state != State::Left).count();
         assert_eq!(exclusive, self.exclusive, "exclusive consumers");
-        assert!(self.rings.windows(2).all(|pair| pair[0].priority > pair[1].priority), "highest priority first");
+        assert!(self.rings.iter().is_sorted_by_key(|(priority, _)| Reverse(priority)), "highest priority first");
+        assert_eq!(self.is_waiting(), in_rings > 0, "somebody is next");
         let is_single = self.serving.activity == Activity::Single;
         let is_awaited = self.returning.is_some() && self.active.is_none();
         assert_eq!(
@@ -587,12 +574,7 @@ impl Consumers {
     fn make_ready(&mut self, slot: u32) {
         let holder = self.slots[slot as usize].as_mut().expect(HELD);
         holder.state = State::Ready;
-        let priority = holder.priority;
-        let at = self.rings.partition_point(|ring| ring.priority > priority);
-        if self.rings.get(at).is_none_or(|ring| ring.priority != priority) {
-            self.rings.insert(at, Ring { priority, ready: VecDeque::new() });
-        }
-        self.rings[at].ready.push_back(slot);
+        self.rings.push(holder.priority, slot);
     }
 }
 

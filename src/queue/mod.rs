@@ -19,6 +19,7 @@ mod memos;
 mod parked;
 mod ready;
 mod record;
+mod rings;
 pub mod stream;
 mod tally;
 mod unacked;
