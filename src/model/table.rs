@@ -286,6 +286,16 @@ pub fn check_table(content: &[u8]) -> Result<(), TableError> {
     check_pairs(content, 0).map(drop)
 }
 
+/// The first value under `key` in the content of a table, if it is a long string; decodes nothing.
+#[must_use]
+pub fn find_string<'a>(content: &'a [u8], key: &str) -> Option<&'a [u8]> {
+    let mut reader = Reader(content);
+    while reader.key().ok()? != key {
+        reader.pass_over().ok()?;
+    }
+    (reader.array().ok()? == [b'S']).then(|| reader.long().ok())?
+}
+
 /// The number of values, nested ones included.
 fn check_pairs(content: &[u8], depth: usize) -> Result<usize, TableError> {
     if depth > DEPTH_MAX {

@@ -5,10 +5,12 @@ use bytes::Bytes;
 use super::chunk::{Chunk, Content};
 use crate::model::message::Message;
 use crate::model::stream::FilterValues;
-use crate::model::table::{FieldTable, FieldValue};
+use crate::model::table::{FieldTable, FieldValue, find_string};
 
 /// The header with a message's value.
 const VALUE: &str = "x-stream-filter-value";
+/// To pass so many bytes of small headers is about as much work as a delivery.
+const HEADER_BYTES_AS_ONE: usize = 256;
 
 /// See the module's documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,24 +73,20 @@ impl Filter {
 
     fn wants(&self, message: &Message) -> bool {
         match value_of(message) {
-            Some(value) if !value.is_empty() => self.values.binary_search(&value).is_ok(),
+            Some(value) if !value.is_empty() => self.values.binary_search_by(|wanted| wanted[..].cmp(value)).is_ok(),
             _ => self.hashed.has_unfiltered,
         }
     }
 }
 
 /// The value that a message's publisher gave it.
-fn value_of(message: &Message) -> Option<Bytes> {
-    let properties = message.properties();
-    let headers = properties.headers?;
-    // Most have none, and a table is not decoded for that.
-    if !headers.windows(VALUE.len()).any(|window| window == VALUE.as_bytes()) {
-        return None;
-    }
-    match FieldTable::decode(headers).ok()?.find(VALUE)? {
-        FieldValue::LongString(value) => Some(value.clone()),
-        _ => None,
-    }
+fn value_of(message: &Message) -> Option<&[u8]> {
+    find_string(message.properties().headers?, VALUE)
+}
+
+/// How much work it is at most to find that, in deliveries.
+pub(super) fn effort_of(message: &Message) -> usize {
+    message.properties().headers.map_or(0, <[u8]>::len) / HEADER_BYTES_AS_ONE
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Readers get what follows for them. All that takes time here is counted as work, in deliveries, and moves a reader on: so a round
 //! can be cut short anywhere, and one in which nobody can take anything costs nothing and ends.
 
-use super::chunk::BYTES_AS_ONE;
+use super::chunk::{BYTES_AS_ONE, Content};
+use super::filter::effort_of;
 use super::reader::{Pace, Place, Reader};
 use super::{AckMode, Chunk, Effect, Gate, Stream};
 use crate::model::ids::MessageIndex;
@@ -96,7 +97,7 @@ impl Stream {
         let start = reader.offset().unwrap_or_else(|| chunk.first());
         for (offset, message, making) in chunk.made_from(self.name.as_str(), start) {
             let cost = message.cost();
-            work += making;
+            work += making + reader.filter.as_ref().map_or(0, |_| effort_of(&message));
             if reader.filter.as_ref().is_none_or(|filter| filter.wants_of(chunk, &message)) {
                 if !gate.admits_copy(consumer, cost) {
                     (reader.place, reader.refused) = (Place::At(offset), (offset, cost));
@@ -132,6 +133,10 @@ impl Stream {
     fn hand_over(&mut self, place: usize, chunk: &Chunk, gate: &mut impl Gate) -> Visit {
         let (last_chunk, is_recent) = (self.last_chunk(), chunk.first() >= self.recent_first());
         let reader = &mut self.readers[place];
+        let work = match (&reader.filter, chunk.content()) {
+            (Some(_), Content::Messages(messages)) => messages.iter().map(effort_of).sum(),
+            _ => 0,
+        };
         let Pace::Chunks { subscription, credit, .. } = &mut reader.pace else { unreachable!("it takes chunks") };
         if reader.filter.as_ref().is_none_or(|filter| filter.may_want(chunk)) {
             let before = chunk.memory();
@@ -140,7 +145,7 @@ impl Stream {
             *(if is_recent { &mut self.recent_memory } else { &mut self.loaded_memory }) += chunk.memory() - before;
             if !gate.admits_copy(reader.id, delivery.cost()) {
                 reader.refused = (reader.offset().unwrap_or_else(|| chunk.first()), delivery.cost());
-                return Visit { work: 0, is_done: false };
+                return Visit { work, is_done: false };
             }
             gate.spend(reader.id, delivery.cost(), AckMode::Automatic);
             *credit -= 1;
@@ -148,7 +153,7 @@ impl Stream {
             let event = StreamEvent::Chunk { subscription: *subscription, cost: delivery.cost(), chunk: delivery };
             self.told.push((reader.id.connection, event));
         }
-        Visit { work: 0, is_done: true }
+        Visit { work, is_done: true }
     }
 }
 
