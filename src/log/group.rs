@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::batch::{Batch, LogChange, Range};
 use super::entry::{Header, LogId, RecordKind};
 use super::index::Index;
+use super::inherited::Inherited;
 use super::outcome::Outcome;
 use super::proposal::Proposal;
 use super::wal::BatchPlace;
@@ -141,6 +142,7 @@ pub(super) struct Group {
     pub(super) tail: VecDeque<Placed>,
     /// Entries that came without proposals.
     pub(super) staged: Vec<(Place, LogId, Range)>,
+    pub(super) inherited: Option<Box<Inherited>>,
     /// Proposals are missing that a cut will make good.
     has_gap: bool,
     /// Committed, as is known once the WAL has been read.
@@ -166,7 +168,7 @@ impl Group {
         let lists = self.known.terms.capacity() * size_of::<Position>() + self.staged.capacity() * 64;
         let entries: usize = self.tail.iter().map(|placed| placed.entries.len()).sum();
         let tail = self.tail.capacity() * size_of::<Placed>() + entries * size_of::<(LogId, Range)>();
-        size_of::<Self>() + lists + tail
+        size_of::<Self>() + lists + tail + self.inherited.as_ref().map_or(0, |inherited| inherited.memory())
     }
 
     /// Whether proposals in a file, or in one before it, wait for their commit.
@@ -205,6 +207,7 @@ impl Group {
             self.known.base = last.position;
         }
         self.staged.retain(|(place, ..)| place.file > file);
+        self.inherited.take_if(|inherited| inherited.last_file <= file);
         let current = self.known.members.partition_point(|(index, _)| *index <= self.known.base.index);
         self.known.members.drain(..current.saturating_sub(1));
         let old = self.known.terms.partition_point(|start| start.index <= self.known.base.index).saturating_sub(1);
@@ -227,6 +230,15 @@ impl Index {
     /// What is known of a group, by its own log.
     pub(super) fn group(&self, log: LogId) -> Option<&Group> {
         self.logs.get(&log)?.group.as_deref()
+    }
+
+    /// Keeps what was read of a group's part of the WAL, which has not been flushed since.
+    pub(super) fn inherit(&mut self, log: LogId, mut inherited: Inherited) {
+        let Some(group) = self.logs.get_mut(&log).and_then(|state| state.group.as_mut()) else { return };
+        let last =
+            group.tail.back().map(|placed| placed.place.file).max(group.staged.last().map(|(place, ..)| place.file));
+        inherited.last_file = last.unwrap_or_default();
+        group.inherited = Some(Box::new(inherited));
     }
 
     /// Whether several nodes keep a log alike.

@@ -24,6 +24,7 @@ mod gathered;
 mod group;
 mod handles;
 mod index;
+mod inherited;
 mod manifest;
 pub mod memory;
 mod merge;

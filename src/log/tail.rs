@@ -12,6 +12,7 @@ use super::entry::{HEADER_LENGTH, Head, Header, LogId, RecordKind, Stored, put_r
 use super::facade::Log;
 use super::group::{GroupState, Place, Position, Promise};
 use super::index::{Extent, Index};
+use super::inherited::Inherited;
 use super::outcome::{LogOutcome, NextEntries, Outcome};
 use super::proposal::{Assembled, Assembly, Proposal};
 use super::segment::{self, StreamFile};
@@ -285,12 +286,17 @@ impl Log {
         let mut recovered = chunks::recovered(shared, &logs, summaries, &mut reports)?;
         shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
+        let mut inherited = Inherited::default();
         unflushed(shared, (group, Proposals::Committed), &|log, _| is_wanted(log), &mut |header, payload| {
             let Head { log, index, .. } = header.head;
             let length = HEADER_LENGTH + payload.len();
             entries.entry(log).or_default().entry(index).or_insert((header.head, length));
+            if is_wanted(log) {
+                inherited.add(header.head, payload);
+            }
         })?;
-        let state = shared.state.lock();
+        let mut state = shared.state.lock();
+        state.index.inherit(group, inherited);
         for log in &mut recovered {
             let Some(known) = state.index.logs.get(&log.log) else { continue };
             let entries = entries.remove(&log.log).unwrap_or_default().into_values();
@@ -302,6 +308,13 @@ impl Log {
 }
 
 impl Index {
+    /// Entries that are in no segment yet, if memory has all of them.
+    fn inherited(&self, log: LogId, Range { first, last }: Range) -> Option<Vec<Stored>> {
+        let known = self.logs.get(&log).filter(|known| known.through < first)?;
+        let last = last.min(known.next_index.saturating_sub(1));
+        self.group(log.group())?.inherited.as_ref()?.get(log, Range { first, last })
+    }
+
     /// What somebody is to get next, about so many bytes; none if he has all that is in segments.
     fn portion(&self, group: LogId, next: &NextEntries, bytes_max: usize) -> Option<Portion> {
         let wanted = self.entries_from(group, next, bytes_max as u64);
@@ -412,6 +425,9 @@ pub(super) fn proposals(
 /// Entries of a log that are in no segment yet, ascending; none when they were flushed meanwhile. Of groups only: what else is
 /// in the WAL alone its owner has in memory.
 pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<Option<Vec<Stored>>, LogError> {
+    if let Some(entries) = shared.state.lock().index.inherited(log, range) {
+        return Ok(Some(entries));
+    }
     let (group, first) = (log.group(), range.first);
     let mut entries = BTreeMap::new();
     let overlaps = |other: LogId, entries: Range| other == log && entries.first <= range.last && entries.last >= first;

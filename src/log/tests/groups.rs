@@ -351,3 +351,24 @@ fn a_group_that_goes_on_without_what_is_lost_is_whole_again() {
     flush(&log, &mut writer);
     assert_eq!(terms(&log), [(1, 1), (2, 1), (3, 1), (4, 1)]);
 }
+
+#[test]
+fn a_new_owner_reads_the_wal_once() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    propose(&mut writer, position(1, 1), 1, 1..3);
+    propose(&mut writer, position(1, 2), 1, 3..5);
+    log.recover(GROUP).unwrap();
+    let before = disk.counts();
+    assert_eq!(terms(&log), [(1, 1), (2, 1)]);
+    assert_eq!(disk.counts(), before);
+
+    let mut batch = Batch::default();
+    batch.cut(GROUP, 2);
+    batch.propose(GROUP, &proposal(position(2, 2), 2, 3..4));
+    commit(&mut writer, &batch);
+    assert_eq!(terms(&log), [(1, 1), (2, 1), (3, 2)]);
+    assert_ne!(disk.counts(), before);
+    flush(&log, &mut writer);
+    assert!(log.shared().state.lock().index.group(GROUP).unwrap().inherited.is_none());
+}
