@@ -517,12 +517,7 @@ impl Session {
                 Ok(None)
             }
             Ask::Proceed => Ok(Some(Answer::Done)),
-            Ask::Rollback => {
-                if let Some(state) = self.channels.get_mut(&channel.serial) {
-                    state.transaction = None;
-                }
-                Ok(Some(Answer::Done))
-            }
+            Ask::Rollback => Ok(Some(self.roll_back(channel))),
         };
         match outcome {
             Ok(None) => {}

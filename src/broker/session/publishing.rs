@@ -503,7 +503,17 @@ impl Session {
         self.committing = Some(commit);
     }
 
-    /// Sends the rest of it at once: nobody is there any more to wait for.
+    pub(super) fn roll_back(&mut self, channel: ChannelRef) -> Answer {
+        /// The front end may have put back all deliveries of the channel, and a client can ask for that again and again.
+        const COMPARISONS: usize = 2048;
+        if let Some(state) = self.channels.get_mut(&channel.serial) {
+            state.transaction = None;
+        }
+        self.count_comparisons(COMPARISONS);
+        Answer::Done
+    }
+
+    /// Sends the rest of a commit at once: nobody is there any more to wait for.
     pub(super) fn commit_all(&mut self) {
         let Some(commit) = self.committing.take() else { return };
         let mut events = Vec::new();

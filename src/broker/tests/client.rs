@@ -211,6 +211,9 @@ impl Client {
         loop {
             any |= !self.requests.is_empty() || !events.is_empty();
             self.session.submit(&mut self.requests, &mut immediate, NOW);
+            while let Some(crate::broker::Pending::Turn(turn)) = self.session.take_pending() {
+                self.session.resume(turn, &mut immediate, NOW);
+            }
             immediate.drain(..).for_each(|event| self.handle(event, oracle));
             for event in events.drain(..) {
                 match event {

@@ -76,12 +76,24 @@ impl UnackedWindow {
     }
 
     /// Puts deliveries back under the tags they had, for a transaction that is rolled back.
-    pub(super) fn restore(&mut self, deliveries: impl IntoIterator<Item = (u64, Unacked)>) {
-        // Holes are dropped and everything is sorted anew: inserting one by one would take quadratic time.
-        self.window.retain(|(_, delivery)| delivery.is_some());
-        self.window.extend(deliveries.into_iter().map(|(tag, delivery)| (tag, Some(delivery))));
-        self.window.make_contiguous().sort_unstable_by_key(|(tag, _)| *tag);
-        self.outstanding = self.window.len();
+    pub(super) fn restore(&mut self, mut deliveries: Vec<(u64, Unacked)>) {
+        self.outstanding += deliveries.len();
+        deliveries.sort_unstable_by_key(|(tag, _)| *tag);
+        let mut squeezed_out = Vec::new();
+        for (tag, delivery) in deliveries.into_iter().rev() {
+            if self.window.front().is_none_or(|(front, _)| tag < *front) {
+                self.window.push_front((tag, Some(delivery)));
+            } else if let Ok(hole) = self.window.binary_search_by_key(&tag, |(tag, _)| *tag) {
+                self.window[hole].1 = Some(delivery);
+            } else {
+                squeezed_out.push((tag, Some(delivery)));
+            }
+        }
+        if !squeezed_out.is_empty() {
+            // Inserting them one by one would take quadratic time.
+            self.window.extend(squeezed_out);
+            self.window.make_contiguous().sort_unstable_by_key(|(tag, _)| *tag);
+        }
     }
 
     /// Deliveries that are not settled.
@@ -217,5 +229,16 @@ mod tests {
         }
         assert!(window.window.len() <= 1024, "{}", window.window.len());
         assert_eq!(settled(&mut window, 1, false), Ok(vec![1]));
+    }
+
+    #[test]
+    fn a_rollback_finds_the_places_of_holes_that_were_squeezed_out() {
+        let (mut window, mut taken) = (window(3000), Vec::new());
+        for tag in (1..=3000).filter(|tag| tag % 10 != 5) {
+            window.settle(tag, false, |tag, delivery| taken.push((tag, delivery))).unwrap();
+        }
+        window.restore(taken);
+        assert!(window.all().map(|delivery| delivery.index.0).eq(1..=3000));
+        assert_eq!((window.outstanding(), window.position(1500)), (3000, Some(1499)));
     }
 }

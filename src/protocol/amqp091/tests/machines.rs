@@ -133,7 +133,7 @@ proptest! {
                 }
                 10 => {
                     model.extend(transaction.iter().map(|(tag, delivery)| (*tag, delivery.index.0)));
-                    window.restore(transaction.drain(..));
+                    window.restore(std::mem::take(&mut transaction));
                 }
                 _ => {
                     let all: Vec<u64> = window.take_all().iter().map(|delivery| delivery.index.0).collect();
