@@ -279,7 +279,8 @@ impl Metadata {
         if !has_both_ends(snapshot, &binding) {
             return Err(Refusal::NoEnd);
         }
-        if let Err(refusal) = self.check_room(vhost, self.cost_of(vhost, &binding), memory_max)
+        let room = self.check_room(vhost, self.cost_of(vhost, &binding), memory_max);
+        if let Err(refusal) = room.and_then(|()| self.check_weights(vhost, &binding))
             && !self.has_binding(vhost, &binding)
         {
             return Err(refusal);

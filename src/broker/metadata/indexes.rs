@@ -125,19 +125,34 @@ impl Metadata {
         true
     }
 
+    /// Refuses one more binding of a consistent hash exchange to a destination that has many: each change goes through all of them.
+    pub(super) fn check_weights(&self, vhost: &VhostName, binding: &Binding) -> Result<(), super::Refusal> {
+        const WEIGHTS_MAX: usize = 256;
+        let of_source = self.indexes.get(vhost).and_then(|indexes| indexes.by_source.get(&binding.source));
+        let Some(of_source) = of_source.filter(|_| self.is_weighted(vhost, binding)) else { return Ok(()) };
+        let others = of_source.range(BindingKey::first_like(binding)..);
+        match others.take_while(|(key, _)| key.destination == binding.destination).nth(WEIGHTS_MAX - 1) {
+            Some(_) => Err(super::Refusal::LimitOfDestination(WEIGHTS_MAX)),
+            None => Ok(()),
+        }
+    }
+
+    fn is_weighted(&self, vhost: &VhostName, binding: &Binding) -> bool {
+        let exchange = self.vhost(vhost).and_then(|snapshot| snapshot.exchanges.get(&binding.source));
+        exchange.is_some_and(|exchange| exchange.kind == ExchangeKind::ConsistentHash)
+    }
+
     /// A destination keeps its place in a consistent hash exchange as long as it has any binding there: the next one gets
     /// the place of the one that was taken.
     fn hand_on(&mut self, vhost: &VhostName, taken: &Placed) {
-        let Binding { source, destination, .. } = &*taken.binding;
-        let exchange = self.vhost(vhost).and_then(|snapshot| snapshot.exchanges.get(source));
-        if exchange.is_none_or(|exchange| exchange.kind != ExchangeKind::ConsistentHash) {
+        if !self.is_weighted(vhost, &taken.binding) {
             return;
         }
         let indexes = self.indexes.get_mut(vhost);
-        let Some(of_source) = indexes.and_then(|indexes| indexes.by_source.get_mut(source)) else { return };
-        let (source, destination) = (source.clone(), destination.clone());
-        let first = BindingKey { source, destination, key: Vec::new(), arguments: Vec::new() };
-        let others = of_source.range_mut(first..).map(|(_, placed)| placed);
+        let Some(of_source) = indexes.and_then(|indexes| indexes.by_source.get_mut(&taken.binding.source)) else {
+            return;
+        };
+        let others = of_source.range_mut(BindingKey::first_like(&taken.binding)..).map(|(_, placed)| placed);
         let others = others.take_while(|placed| placed.binding.destination == taken.binding.destination);
         if let Some(next) = others.min_by_key(|placed| placed.place) {
             next.place = next.place.min(taken.place);
@@ -146,6 +161,11 @@ impl Metadata {
 }
 
 impl BindingKey {
+    /// The lowest with the same ends.
+    fn first_like(Binding { source, destination, .. }: &Binding) -> Self {
+        Self { source: source.clone(), destination: destination.clone(), key: Vec::new(), arguments: Vec::new() }
+    }
+
     fn of(binding: &Binding) -> Self {
         let mut arguments = Vec::new();
         binding.arguments.encode(&mut arguments);

@@ -164,6 +164,8 @@ pub enum Refusal {
     MemoryOfVhost(u64),
     #[error("policies and parameters may take {0} bytes (a share of memory.definitions_limit)")]
     MemoryOfParameters(u64),
+    #[error("a consistent hash exchange takes {0} bindings to one destination, and only the first has a weight")]
+    LimitOfDestination(usize),
 }
 
 /// What a user keeps who is set again.

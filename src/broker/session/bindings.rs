@@ -40,7 +40,9 @@ impl Session {
         let replay = (source.kind == ExchangeKind::RecentHistory).then(|| binding.clone());
         let memory_max = self.limits().definition_bytes;
         let outcome = self.broker.apply(Operation::Bind { vhost: vhost.clone(), binding, memory_max });
-        if let Err(refusal @ (Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_))) = outcome {
+        if let Err(refusal @ (Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_) | Refusal::LimitOfDestination(_))) =
+            outcome
+        {
             return Err(Exception::precondition_failed(format!(
                 "{refusal}: cannot bind to exchange '{}'",
                 source.name

@@ -23,7 +23,10 @@ pub(super) fn refused(refusal: Refusal, kind: ResourceKind, name: &str, vhost: &
             }
         },
         // A long name would leave no room for the reason.
-        Refusal::MemoryOfAll(_) | Refusal::MemoryOfVhost(_) | Refusal::MemoryOfParameters(_) => {
+        Refusal::MemoryOfAll(_)
+        | Refusal::MemoryOfVhost(_)
+        | Refusal::MemoryOfParameters(_)
+        | Refusal::LimitOfDestination(_) => {
             format!("{refusal}: cannot declare {thing} '{name}'")
         }
         Refusal::InUse | Refusal::Protected => format!("{thing} '{name}' in vhost '{vhost}' in use"),

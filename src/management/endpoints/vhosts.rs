@@ -164,6 +164,7 @@ pub(crate) fn refused(name: &VhostName, refusal: Refusal) -> String {
         | Refusal::NoExchange
         | Refusal::NoEnd
         | Refusal::NoLimit
+        | Refusal::LimitOfDestination(_)
         | Refusal::InUse
         | Refusal::MemoryOfAll(_)
         | Refusal::MemoryOfParameters(_)
