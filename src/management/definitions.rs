@@ -119,10 +119,15 @@ fn foretell(plan: Plan, now: &View) -> Report {
 
 /// Applies everything, in RabbitMQ's order. What exists is kept as it is, as far as it is topology.
 async fn carry_out(management: &Management, plan: Plan, before: View) -> Report {
+    /// So many are not waited for one by one, and no more wait in memory for the disk.
+    const ITEMS_OF_WRITE: usize = 128;
     let mut operations = Operations::default();
     let mut refusals = Vec::with_capacity(plan.items.len());
     for item in &plan.items {
         refusals.push(item.apply(management, &before, &mut operations).await.err());
+        if refusals.len() % ITEMS_OF_WRITE == 0 {
+            management.broker.wait_until_durable().await;
+        }
     }
     management.broker.wait_until_durable().await;
     let after = View::of(management, &plan.vhosts_of_bindings());

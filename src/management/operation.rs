@@ -66,9 +66,9 @@ impl Operation {
         Ok(Self { broker: Arc::clone(broker), session, outbox, channel, events: Vec::new(), now })
     }
 
-    /// See [`Session::grant_room`].
-    pub(crate) fn with_room(mut self) -> Self {
-        self.session.grant_room();
+    /// See [`Session::begin_import`].
+    pub(crate) fn of_import(mut self) -> Self {
+        self.session.begin_import();
         self
     }
 

@@ -142,8 +142,8 @@ pub struct Session {
     resumes: bool,
     /// It says again what it had there. Limits refuse what is new, and none of that is.
     is_returning: bool,
-    /// What it declares is not held to the memory for definitions.
-    has_room: bool,
+    /// See [`Self::begin_import`].
+    imports: bool,
     /// What it brings back was told of as new by the broker before, and not as ended.
     was_announced: bool,
     /// Shards that have not ended this connection yet.
@@ -193,7 +193,7 @@ impl Session {
             syncing: None,
             resumes: false,
             is_returning: false,
-            has_room: false,
+            imports: false,
             was_announced: false,
             closing: None,
             counted: None,
@@ -203,14 +203,14 @@ impl Session {
         }
     }
 
-    /// Whoever uses this session has seen to the memory for all that it declares.
-    pub fn grant_room(&mut self) {
-        self.has_room = true;
+    /// Whoever uses this session has seen to the memory for all that it declares, and waits for the disk by itself: for many at once.
+    pub fn begin_import(&mut self) {
+        self.imports = true;
     }
 
     fn limits(&self) -> super::Limits {
         let limits = self.broker.limits();
-        super::Limits { definition_bytes: if self.has_room { 0 } else { limits.definition_bytes }, ..limits }
+        super::Limits { definition_bytes: if self.imports { 0 } else { limits.definition_bytes }, ..limits }
     }
 
     /// A session of the broker itself: for a user who has shown who he is, or for an administrator who needs no name. It
@@ -654,7 +654,7 @@ impl Session {
 
     /// The answer to a change of definitions, now or through the outbox once the change is durable.
     fn done(&self, channel: ChannelRef, answers: Answers) -> Option<Answer> {
-        if answers == Answers::Now && !self.broker.common.is_shared {
+        if self.imports || answers == Answers::Now && !self.broker.common.is_shared {
             return Some(Answer::Done);
         }
         self.broker.tell_durably(&self.outbox, Event::Answer { channel, answer: Answer::Done });

@@ -203,12 +203,13 @@ impl Session {
         self.flush(self.now);
         let queue = self.new_queue(&declare, &vhost);
         let bounds = limits.of_queues();
-        let outcome = self.broker.apply(Operation::AddQueue { queue, asker: Some(channel), bounds });
+        let outcome =
+            self.broker.apply(Operation::AddQueue { queue, asker: (!self.imports).then_some(channel), bounds });
         self.refresh();
         match outcome {
             Ok(Existed::No) => {
                 self.count_created(1);
-                Ok(None)
+                Ok(self.imports.then_some(Answer::QueueDeclared { queue: declare.queue, ready: 0, consumers: 0 }))
             }
             // Somebody has declared it since the snapshot was taken.
             Ok(Existed::Yes) => self.declare_queue(channel, declare),

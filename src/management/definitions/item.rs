@@ -362,7 +362,7 @@ impl Operations {
             None => {
                 let identity = Identity::LocalAdministrator;
                 let operation = Operation::begin(&management.broker, &identity, vhost, management.now());
-                (vhost.clone(), operation.map_err(|exception| exception.text)?.with_room())
+                (vhost.clone(), operation.map_err(|exception| exception.text)?.of_import())
             }
         };
         operation.ask(ask).await.map_err(|exception| exception.text)?;
