@@ -100,6 +100,11 @@ async fn finish(call: &Call, document: &Map<String, Value>, vhost: Option<VhostN
     let is_told = call.query.is_true("dry_run") || call.query.is_true("report");
     let plan = Plan::make(&Ground::of(call), document, vhost.as_ref());
     let plan = plan.map_err(|failure| if is_told { failure.telling() } else { failure })?;
+    for item in &plan.items {
+        if let Item::Policy(vhost, _, policy) = item {
+            super::endpoints::policies::try_pattern(call, vhost, policy).await?;
+        }
+    }
     let now = View::of(&call.management, &plan.vhosts_of_bindings());
     plan.check_room(&call.management.broker, &now)?;
     if call.query.is_true("dry_run") {

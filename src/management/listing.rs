@@ -108,7 +108,9 @@ impl Things<'_> {
     async fn choose(&self, query: &Query, page: Option<Page>) -> Result<Vec<usize>, Failure> {
         let name = query.get("name").filter(|name| page.is_some() && !name.is_empty());
         let pattern = name.filter(|_| query.is_true("use_regex"));
-        let is_large = pattern.is_some_and(|pattern| expression::memory_of(pattern, SMALL_FILTER_MAX).is_err());
+        let is_large = pattern.is_some_and(|pattern| {
+            expression::memory_of(pattern, SMALL_FILTER_MAX).is_err_and(|fault| fault.is_of_cost())
+        });
         let _turn = if is_large { LARGE_FILTERS.acquire().await.ok() } else { None };
         let filter = name.map(|name| Filter::of(name, query)).transpose()?;
         let conditions = query.get("where").and(page).map(|_| Conditions::of(query));

@@ -359,8 +359,8 @@ impl Metadata {
             snapshot.parameters.insert_mut((component, name), value);
         });
         let Some((kind, policy)) = policy else { return Ok(Vec::new()) };
-        self.change(vhost, |snapshot| Arc::make_mut(&mut snapshot.policies).set(kind, policy));
-        Ok(self.apply_policies(vhost))
+        let name = policy.name.clone();
+        Ok(self.change_policy(vhost, kind, &name, Some(policy)))
     }
 
     pub(super) fn take_parameter(
@@ -381,8 +381,25 @@ impl Metadata {
             }
         });
         let Some(kind) = policy_kind(component) else { return Vec::new() };
-        self.change(vhost, |snapshot| Arc::make_mut(&mut snapshot.policies).remove(kind, name));
-        self.apply_policies(vhost)
+        self.change_policy(vhost, kind, name, None)
+    }
+
+    /// Sets or removes a policy; the queues that do something else now.
+    fn change_policy(
+        &mut self,
+        vhost: &VhostName,
+        kind: PolicyKind,
+        name: &str,
+        new: Option<Policy>,
+    ) -> Vec<Arc<Queue>> {
+        let current = |metadata: &Self| metadata.vhost(vhost)?.policies.get(kind, name).cloned();
+        let old = current(self);
+        self.change(vhost, |snapshot| match new {
+            Some(policy) => Arc::make_mut(&mut snapshot.policies).set(kind, policy),
+            None => Arc::make_mut(&mut snapshot.policies).remove(kind, name),
+        });
+        let versions = [old, current(self)];
+        self.apply_policies(vhost, |target, name| versions.iter().flatten().any(|it| it.matches(target, name)))
     }
 
     /// A queue with what the policies of its vhost say of it.
@@ -394,17 +411,18 @@ impl Metadata {
         Queue { policy, options, ..queue }
     }
 
-    /// Looks at all queues and exchanges of a vhost after its policies changed; the queues that do something else now.
-    fn apply_policies(&mut self, vhost: &VhostName) -> Vec<Arc<Queue>> {
+    /// Looks at the queues and exchanges that a change of policies concerns; the queues that do something else now. Not at all of them:
+    /// with a policy for each queue, that would be as many matches as their square for each policy.
+    fn apply_policies(&mut self, vhost: &VhostName, concerns: impl Fn(Target, &str) -> bool) -> Vec<Arc<Queue>> {
         let Some(snapshot) = self.vhost(vhost) else { return Vec::new() };
         let mut changed = Vec::new();
-        for queue in snapshot.queues.values() {
+        for queue in snapshot.queues.values().filter(|it| concerns(Target::Queue(it.queue_type()), it.name.as_str())) {
             let new = self.with_policies((**queue).clone());
             if new.policy != queue.policy {
                 changed.push((Arc::new(new), queue.options.clone()));
             }
         }
-        let exchanges = snapshot.exchanges.values();
+        let exchanges = snapshot.exchanges.values().filter(|it| concerns(Target::Exchange, it.name.as_str()));
         let exchanges: Vec<Arc<Exchange>> = exchanges
             .filter_map(|exchange| {
                 let alternate = snapshot.alternate_of(exchange);

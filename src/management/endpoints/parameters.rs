@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::broker::policy::{OPERATOR_POLICY, POLICY};
+use crate::broker::policy::{OPERATOR_POLICY, POLICY, Policy, PolicyKind};
 use crate::broker::{Existed, Refusal};
 use crate::model::names::VhostName;
 use crate::model::table::DEPTH_MAX;
@@ -70,6 +70,9 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     let mut object = call.object_with(&["value"])?;
     let value = object.shift_remove("value").unwrap_or_default();
     check(call.name(0), call.name(2), &value)?;
+    if let (OPERATOR_POLICY, Value::Object(object)) = (call.name(0), &value) {
+        policies::try_pattern(&call, &vhost, &policies::read(PolicyKind::Operator, call.name(2), object)?).await?;
+    }
     set(&call, Some(&vhost), call.name(0), call.name(2), value).await
 }
 
@@ -123,7 +126,6 @@ fn may_change_global(identity: &Identity, name: &str) -> Result<(), Failure> {
 
 /// Whether the broker has such a component, and whether it takes the value.
 pub(crate) fn check(component: &str, name: &str, value: &Value) -> Result<(), Failure> {
-    use crate::broker::policy::{Policy, PolicyKind};
     match component {
         VhostLimits::COMPONENT if name == VhostLimits::NAME => limits::check_vhost_limits(value),
         OPERATOR_POLICY => {

@@ -2,13 +2,17 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::broker::policy::{Policy, PolicyKind};
+use crate::broker::policy::{Policy, PolicyKind, Target};
 use crate::model::names::VhostName;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::definitions::policy_remark;
 use super::super::listing;
+
+/// Milliseconds that the pattern of a new policy may take for all names of its vhost, and after which others have a turn meanwhile.
+const MATCHING_MS: u64 = 2000;
+const TURN_MS: u64 = 2;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     list_of(&call, PolicyKind::Regular).await
@@ -84,6 +88,7 @@ async fn put_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
     }
     let object = call.object_with(&["pattern", "definition"])?;
     let policy = read(kind, call.name(1), &object)?;
+    try_pattern(call, &vhost, &policy).await?;
     let answer = super::parameters::set(call, Some(&vhost), kind.component(), &policy.name, policy.value()).await?;
     let topology = call.management.broker.topology();
     let there = topology.vhost(&vhost).map(|vhost| &**vhost);
@@ -91,6 +96,32 @@ async fn put_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
         tracing::warn!("policy '{}' in vhost '{vhost}': {remark}", policy.name);
     }
     Ok(answer)
+}
+
+/// Refuses a pattern that is slow with the names that there are. Once it is set, it takes that time while no definition can change, and
+/// again at each start and each change of leader.
+pub(crate) async fn try_pattern(call: &Call, name: &VhostName, policy: &Policy) -> Result<(), Failure> {
+    let Some(vhost) = call.topology.vhost(name) else { return Ok(()) };
+    let queues = vhost.queues.values().map(|queue| (Target::Queue(queue.queue_type()), queue.name.as_str()));
+    let things: Vec<_> = queues.chain(vhost.exchanges.keys().map(|it| (Target::Exchange, it.as_str()))).collect();
+    let (mut spent_ms, mut since) = (0, call.management.now());
+    for (target, thing) in things {
+        std::hint::black_box(policy.matches(target, thing));
+        let turn_ms = call.management.now().0.saturating_sub(since.0);
+        if turn_ms < TURN_MS {
+            continue;
+        }
+        spent_ms += turn_ms;
+        if spent_ms > MATCHING_MS {
+            let policy = &policy.name;
+            return Err(invalid(&format!(
+                "the pattern of policy '{policy}' takes more than {MATCHING_MS} ms for the names in vhost '{name}'"
+            )));
+        }
+        tokio::task::yield_now().await;
+        since = call.management.now();
+    }
+    Ok(())
 }
 
 /// Reads and checks a policy; keys it need not have get their defaults.

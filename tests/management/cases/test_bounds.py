@@ -343,6 +343,17 @@ class LittleInput(Case):
             channel.queue_declare("a" * 200 + str(number), exclusive=True)
         self.assertEqual(self.scrape(*[r"(a|aa)*\1$"] * 50), 400)
 
+    def test_a_policy_is_refused_whose_pattern_is_slow_with_the_names_that_there_are(self):
+        channel = self.connect().channel()
+        for number in range(2000):
+            channel.queue_declare("a" * 200 + str(number), exclusive=True)
+        policy = {"name": "p", "pattern": r"(a|aa)*\1$", "definition": {"max-length": 1}}
+        reason = f"Validation failed\n\nthe pattern of policy 'p' takes more than 2000 ms for the names in vhost '{self.vhost}'\n"
+        self.refused("PUT", f"policies/{self.vhost}/p", policy, 400, reason)
+        self.refused("PUT", f"parameters/operator_policy/{self.vhost}/p", {"value": policy}, 400, reason)
+        self.refused("POST", f"definitions/{self.vhost}", {"policies": [policy]}, 400, reason)
+        self.assertEqual(self.get(f"policies/{self.vhost}"), [])
+
     def test_a_route_has_no_copy_of_a_header_for_each_binding(self):
         channel = self.connect().channel()
         channel.queue_declare("q")
