@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use fancy_regex::Regex;
 use md5::Md5;
@@ -73,7 +73,8 @@ enum Matcher {
     Nothing,
     /// `.*` and its like, which most users have.
     Everything,
-    Regex(Arc<Regex>),
+    /// Compiled at its first use: that takes up to milliseconds, and a node that begins to lead reads those of all users.
+    Regex(Arc<OnceLock<Option<Regex>>>),
 }
 
 /// A permission pattern that is not a regular expression.
@@ -85,16 +86,31 @@ pub struct PatternError {
 }
 
 impl Pattern {
-    fn parse(pattern: &str) -> Result<Self, PatternError> {
+    fn new(pattern: &str) -> Self {
         let matcher = match pattern {
             "" | "^$" => Matcher::Nothing,
             ".*" | "^.*$" | "^.*" | ".*$" => Matcher::Everything,
-            _ => Regex::new(pattern).map(|regex| Matcher::Regex(Arc::new(regex))).map_err(|error| PatternError {
-                pattern: pattern.to_owned(),
-                fault: PatternFault::of(pattern, &error),
-            })?,
+            _ => Matcher::Regex(Arc::default()),
         };
-        Ok(Self { text: pattern.into(), matcher })
+        Self { text: pattern.into(), matcher }
+    }
+
+    /// Whether all are regular expressions.
+    fn check(patterns: &[&str]) -> Result<(), PatternError> {
+        for (at, &pattern) in patterns.iter().enumerate() {
+            if !patterns[..at].contains(&pattern)
+                && matches!(Self::new(pattern).matcher, Matcher::Regex(_))
+                && let Err(error) = Regex::new(pattern)
+            {
+                return Err(PatternError { pattern: pattern.to_owned(), fault: PatternFault::of(pattern, &error) });
+            }
+        }
+        Ok(())
+    }
+
+    fn compile(&self) -> Option<Regex> {
+        let tell = |error: &_| tracing::warn!(pattern = &*self.text, %error, "a permission allows nothing: it is no regular expression");
+        Regex::new(&self.text).inspect_err(tell).ok()
     }
 
     /// A pattern that fails to run (it backtracks too much) denies.
@@ -102,7 +118,9 @@ impl Pattern {
         match &self.matcher {
             Matcher::Nothing => false,
             Matcher::Everything => true,
-            Matcher::Regex(regex) => regex.is_match(name).unwrap_or(false),
+            Matcher::Regex(regex) => {
+                regex.get_or_init(|| self.compile()).as_ref().is_some_and(|regex| regex.is_match(name).unwrap_or(false))
+            }
         }
     }
 }
@@ -123,7 +141,15 @@ impl Eq for Pattern {}
 
 impl Permission {
     pub fn parse(configure: &str, write: &str, read: &str) -> Result<Self, PatternError> {
-        Ok(Self { configure: Pattern::parse(configure)?, write: Pattern::parse(write)?, read: Pattern::parse(read)? })
+        Pattern::check(&[configure, write, read]).map(|()| Self::of_stored(configure, write, read))
+    }
+
+    /// Of patterns that were checked when they were set. Those that are equal are compiled once.
+    pub(super) fn of_stored(configure: &str, write: &str, read: &str) -> Self {
+        let all = [configure, write, read].map(Pattern::new);
+        let first = |own: &Pattern| all.iter().find(|other| *other == own).unwrap_or(own).clone();
+        let [configure, write, read] = all.each_ref().map(first);
+        Self { configure, write, read }
     }
 
     /// The patterns as they were given: configure, write, read.
@@ -297,17 +323,36 @@ impl PasswordHash {
 
 /// Patterns for routing keys of one topic exchange. `{username}` and `{vhost}` in them stand for the user's and the
 /// vhost's names.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct TopicPermission {
     write: Box<str>,
     read: Box<str>,
+    /// Both with the names in them, from their first use on: to compile one takes as long as thousands of matches.
+    compiled: [OnceLock<Pattern>; 2],
 }
+
+impl std::fmt::Debug for TopicPermission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Debug::fmt(&self.patterns(), f)
+    }
+}
+
+impl PartialEq for TopicPermission {
+    fn eq(&self, other: &Self) -> bool {
+        self.patterns() == other.patterns()
+    }
+}
+
+impl Eq for TopicPermission {}
 
 impl TopicPermission {
     pub fn parse(write: &str, read: &str) -> Result<Self, PatternError> {
-        Pattern::parse(write)?;
-        Pattern::parse(read)?;
-        Ok(Self { write: write.into(), read: read.into() })
+        Pattern::check(&[write, read]).map(|()| Self::of_stored(write, read))
+    }
+
+    /// Of patterns that were checked when they were set.
+    pub(super) fn of_stored(write: &str, read: &str) -> Self {
+        Self { write: write.into(), read: read.into(), compiled: Default::default() }
     }
 
     /// The patterns as they were given: write, read.
@@ -317,7 +362,11 @@ impl TopicPermission {
     }
 
     fn allows(&self, access: Access, key: &str, vhost: &VhostName, user: &UserName) -> bool {
-        Pattern::parse(&self.expanded(access, vhost, user)).is_ok_and(|pattern| pattern.matches(key))
+        let text = self.expanded(access, vhost, user);
+        let compile = || Pattern::new(&text);
+        let kept = self.compiled[usize::from(access != Access::Write)].get_or_init(compile);
+        // A copy may have been given to somebody else.
+        if *kept.text == *text { kept.matches(key) } else { compile().matches(key) }
     }
 
     fn expanded(&self, access: Access, vhost: &VhostName, user: &UserName) -> Cow<'_, str> {
@@ -456,6 +505,16 @@ mod tests {
     }
 
     #[test]
+    fn stored_patterns_are_compiled_when_they_are_used() {
+        let permission = Permission::of_stored("(", "^a", "^a");
+        let is_compiled =
+            |pattern: &Pattern| matches!(&pattern.matcher, Matcher::Regex(regex) if regex.get().is_some());
+        assert!(permission.allows(Access::Write, "a"));
+        assert_eq!([&permission.configure, &permission.read].map(is_compiled), [false, true]);
+        assert!(!permission.allows(Access::Configure, "("));
+    }
+
+    #[test]
     fn the_hash_is_rabbitmqs() {
         let hash = PasswordHash::new([0x90, 0x8D, 0xC6, 0x0A], b"test12");
         assert_eq!(hash.as_bytes()[4..8], [0xA5, 0xB9, 0x24, 0xB3]);
@@ -492,5 +551,10 @@ mod tests {
         assert!(!user.allows_topic(Access::Write, &vhost, &exchange, "bob.v.1"));
         assert!(!user.allows_topic(Access::Read, &vhost, &exchange, "ann.v.1"));
         assert!(user.allows_topic(Access::Read, &vhost, &"other".into(), "x"));
+        let other = User { name: "bob".into(), ..user };
+        assert_eq!(
+            ["ann.v", "bob.v"].map(|key| other.allows_topic(Access::Write, &vhost, &exchange, key)),
+            [false, true]
+        );
     }
 }

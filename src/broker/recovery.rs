@@ -49,6 +49,8 @@ use super::{Broker, BrokerSettings, ShardCell, tell};
 
 /// Changes in the log after which the next snapshot is due, at least; it is more when there is much to write.
 const SNAPSHOT_CHANGES_MIN: u64 = 1000;
+/// So many bytes count as one more change: each that concerns a user has all of the user's permissions.
+const BYTES_AS_CHANGE: usize = 1024;
 /// Entries of the definitions' log read at once.
 const READ_ENTRIES: u64 = 4096;
 /// Of a log that nothing is written to.
@@ -335,7 +337,7 @@ impl Broker {
             change.encode(&mut encoded);
             batch.append(&head(log.next_index, encoded.len()), &[&encoded], &[]);
             log.next_index += 1;
-            log.since_snapshot += 1;
+            log.since_snapshot += weight(1, &encoded);
         }
         batch.set_urgent();
         self.submit(Submission {
@@ -367,8 +369,8 @@ impl Broker {
         let mut log = self.definitions.lock();
         let through = log.next_index - 1;
         let changes = metadata.durable();
-        log.snapshot_changes = changes.len() as u64;
         let snapshot = definitions::encode_snapshot(&changes, through);
+        log.snapshot_changes = weight(changes.len(), &snapshot);
         if log.is_shared {
             self.share_definitions(&mut log, &snapshot);
             return Ok(());
@@ -530,18 +532,24 @@ fn read_shared_changes(
             if let Ok(snapshot) = definitions::decode_snapshot(&entry.payload) {
                 metadata = Metadata::shared(settings);
                 (definitions.dead_through, definitions.has_snapshot) = (index - 1, true);
-                (definitions.since_snapshot, definitions.snapshot_changes) = (0, snapshot.changes.len() as u64);
+                (definitions.since_snapshot, definitions.snapshot_changes) =
+                    (0, weight(snapshot.changes.len(), &entry.payload));
                 replay(&mut metadata, snapshot.changes);
                 continue;
             }
             let change = Change::decode(&entry.payload).map_err(|error| OpenError::Change { index, error })?;
             replay(&mut metadata, vec![change]);
-            definitions.since_snapshot += 1;
+            definitions.since_snapshot += weight(1, &entry.payload);
         }
         is_complete &= !report_gap(expected, last + 1);
         expected = last + 1;
     }
     Ok((metadata, definitions, is_complete))
+}
+
+/// What it takes to read so many changes again, in small ones.
+fn weight(changes: usize, encoded: &[u8]) -> u64 {
+    (changes + encoded.len() / BYTES_AS_CHANGE) as u64
 }
 
 /// Whether changes are missing.

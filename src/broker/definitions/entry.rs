@@ -20,7 +20,7 @@ use crate::model::table::{FieldTable, TableError};
 use crate::model::vhost::{Protection, VhostMetadata};
 
 use super::super::arguments::alternate_exchange;
-use super::super::auth::{PasswordHash, PatternError, Permission, TopicPermission, User, UserLimits};
+use super::super::auth::{PasswordHash, Permission, TopicPermission, User, UserLimits};
 use super::{Change, QueueDefinition};
 
 /// The version of changes this code writes, and the newest it reads.
@@ -53,8 +53,6 @@ pub enum DecodeError {
     ExchangeKind(String),
     #[error("this broker does not know password hashes of kind {0}")]
     PasswordHash(u8),
-    #[error(transparent)]
-    Pattern(#[from] PatternError),
 }
 
 /// A field: its tag, and its name in errors. A tag means the same in every kind of change.
@@ -424,7 +422,7 @@ impl<'a> Fields<'a> {
         let mut permissions = BTreeMap::new();
         for permission in self.all(&PERMISSION) {
             let fields = Fields::check(permission)?;
-            let patterns = Permission::parse(fields.text(&CONFIGURE)?, fields.text(&WRITE)?, fields.text(&READ)?)?;
+            let patterns = Permission::of_stored(fields.text(&CONFIGURE)?, fields.text(&WRITE)?, fields.text(&READ)?);
             permissions.insert(VhostName::new(fields.text(&VHOST)?), patterns);
         }
         Ok(User {
@@ -445,7 +443,7 @@ impl<'a> Fields<'a> {
         let permission = |bytes| {
             let fields = Fields::check(bytes)?;
             let key = (VhostName::new(fields.text(&VHOST)?), ExchangeName::new(fields.text(&SOURCE)?));
-            Ok((key, TopicPermission::parse(fields.text(&WRITE)?, fields.text(&READ)?)?))
+            Ok((key, TopicPermission::of_stored(fields.text(&WRITE)?, fields.text(&READ)?)))
         };
         self.all(&TOPIC_PERMISSION).map(permission).collect()
     }

@@ -148,9 +148,9 @@ impl Metadata {
         if !claims.continues {
             self.end_tracing();
         }
-        let is_there = |owner| claims.connections.iter().any(|claim| claim.connection == owner);
+        let claimants = claims.claimants();
         let ends = |queue: &&Arc<Queue>| match queue.exclusive {
-            Some(owner) => !claims.continues || !is_there(owner),
+            Some(owner) => !claims.continues || !claimants.contains(&owner),
             None => !claims.continues && !queue.durable,
         };
         let vhosts: Vec<_> =

@@ -85,6 +85,11 @@ class Warren:
         status = Path(f"/proc/{self._process.pid}/status").read_text()
         return int(re.search(rf"^{field}:\s+(\d+) kB$", status, re.MULTILINE)[1]) * 1024
 
+    def seconds(self) -> float:
+        """Of a processor, that it has taken so far."""
+        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
     def fill(self, vhost: str, name: str, count: int, size: int) -> str:
         """Publishes persistent messages fast. The name of their queue."""
         host, port = self._amqp

@@ -1,0 +1,88 @@
+"""What a client cannot make dear. Each is held against a harmless twin, in the broker's time of a processor: the machine does not count."""
+
+import itertools
+import random
+from collections.abc import Callable
+
+import pika
+from warren import Case
+
+
+def colliding_keys(count: int) -> list[str]:
+    """Keys with one hash in src/routing/map.rs, as long as that has no seed: of three words, the third undoes the first."""
+    chance, not_ascii = random.Random(1), 0x8080808080808080
+
+    def mix(state: int, word: int) -> int:
+        product = (state ^ word) * 0x9E3779B97F4A7C15
+        return (product ^ product >> 64 ^ word << 32 ^ word >> 32) % 2**64
+
+    state, pieces = mix(0x243F6A8885A308D3, 144), []
+    for _ in range(6):
+        alike = []
+        while len(alike) < 5:
+            if not alike:
+                middle = chance.getrandbits(64)
+            first = chance.getrandbits(64) & ~not_ascii
+            second = mix(state, first) ^ middle
+            if not second & not_ascii and not (third := (after := mix(second ^ middle, second)) ^ state ^ first) & not_ascii:
+                alike.append(b"".join(word.to_bytes(8, "little") for word in (first, second, third)).decode())
+        state = mix(after, third)
+        pieces.append(alike)
+    return ["".join(key) for key in itertools.islice(itertools.product(*pieces), count)]
+
+
+class Twins(Case):
+    def cost(self, action: Callable, *arguments) -> float:
+        before = self.broker.seconds()
+        action(*arguments)
+        return self.broker.seconds() - before
+
+    def are_alike(self, cost: Callable[[object], float], harmless: object, hostile: object) -> None:
+        most = 5 * cost(harmless) + 0.5
+        self.assertLess(cost(hostile), most)
+
+    def test_keys_that_a_topic_permission_is_asked_about(self):
+        user = self.user("u")
+        channel = self.connect(user).channel()
+        channel.confirm_delivery()
+
+        def cost(pattern: str) -> float:
+            self.put(f"topic-permissions/{self.vhost}/{user}", {"exchange": "amq.topic", "write": pattern, "read": ""})
+            return self.cost(channel.basic_publish, "amq.topic", "a.b", b"", pika.BasicProperties(headers={"CC": ["a.b"] * 10_000}))
+
+        self.are_alike(cost, ".*", r"^({username}|a)\.\w+$")
+
+    def test_keys_that_were_made_to_collide(self):
+        channel = self.connect().channel()
+
+        def cost(keys: list[str]) -> float:
+            channel.queue_declare("q", exclusive=True)
+            for key in keys:
+                channel.queue_bind("q", "amq.direct", key)
+            return self.cost(channel.queue_delete, "q")
+
+        self.are_alike(cost, [f"{number:0144}" for number in range(7000)], colliding_keys(7000))
+
+    def test_a_long_header_that_short_ones_are_compared_with(self):
+        channel = self.connect().channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", exclusive=True)
+        for number in range(1000):
+            channel.queue_bind("q", "amq.headers", "", {"a": [number]})
+
+        def cost(name: str) -> float:
+            return self.cost(channel.basic_publish, "amq.headers", "", b"", pika.BasicProperties(headers={name: [None] * 100_000}))
+
+        self.are_alike(cost, "b", "a")
+
+
+class Weights(Case):
+    def test_a_destination_has_only_so_many(self):
+        channel = self.connect().channel()
+        channel.exchange_declare("x", "x-consistent-hash")
+        for queue in "ba":
+            channel.queue_declare(queue, exclusive=True)
+            for weight in [*range(1, 257), 1]:
+                channel.queue_bind(queue, "x", str(weight))
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "406.* takes 256 bindings to one destination"):
+            channel.queue_bind("a", "x", "257")
