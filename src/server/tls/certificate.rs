@@ -126,9 +126,11 @@ fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<AlternativeName> 
 }
 
 /// The text in the value of an otherName, which may be wrapped in its explicit tag.
-fn other_name(bytes: &[u8]) -> String {
+fn other_name(mut bytes: &[u8]) -> String {
+    while let Some((_, wrapper)) = Any::from_der(bytes).ok().filter(|(_, any)| any.tag() == Tag(0)) {
+        bytes = wrapper.data;
+    }
     match Any::from_der(bytes) {
-        Ok((_, any)) if any.tag() == Tag(0) => other_name(any.data),
         Ok((_, any)) => lossy(&text(&any)),
         Err(_) => String::from_utf8_lossy(bytes).into_owned(),
     }
