@@ -401,6 +401,9 @@ impl UserLimits {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     pub name: UserName,
+    /// Tells it from those that had its name before: chosen by chance, and kept until it is deleted. 0 for users that come from the
+    /// configuration or from an earlier release.
+    pub incarnation: u64,
     pub password: PasswordHash,
     pub tags: Vec<String>,
     /// May only log in from this host.
@@ -417,6 +420,7 @@ impl User {
     pub fn new(name: UserName, password: PasswordHash, tags: Vec<String>) -> Self {
         Self {
             name,
+            incarnation: 0,
             password,
             tags,
             loopback_only: false,
@@ -432,6 +436,12 @@ impl User {
             return Err("invalid credentials");
         }
         self.check_origin(peer)
+    }
+
+    /// Whether a login still holds that was checked against the user as it was `earlier`.
+    #[must_use]
+    pub fn takes_login_of(&self, earlier: &Self) -> bool {
+        self.incarnation == earlier.incarnation && self.password == earlier.password
     }
 
     pub fn check_origin(&self, peer: IpAddr) -> Result<(), &'static str> {
@@ -493,6 +503,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn stored_patterns_are_compiled_when_they_are_used() {
+        let permission = Permission::of_stored("(", "^a", "^a");
+        let is_compiled =
+            |pattern: &Pattern| matches!(&pattern.matcher, Matcher::Regex(regex) if regex.get().is_some());
+        assert!(permission.allows(Access::Write, "a"));
+        assert_eq!([&permission.configure, &permission.read].map(is_compiled), [false, true]);
+        assert!(!permission.allows(Access::Configure, "("));
+    }
+
+    #[test]
     fn patterns_are_unanchored_and_empty_denies() {
         let permission = Permission::parse("^orders\\.", "", "pay|^(?!amq\\.)").unwrap();
         assert!(permission.allows(Access::Configure, "orders.new"));
@@ -502,16 +522,6 @@ mod tests {
         assert!(Permission::parse("(", "", "").is_err());
         let default_only = Permission::parse("", "^amq\\.default$", "").unwrap();
         assert!(default_only.allows(Access::Write, ""));
-    }
-
-    #[test]
-    fn stored_patterns_are_compiled_when_they_are_used() {
-        let permission = Permission::of_stored("(", "^a", "^a");
-        let is_compiled =
-            |pattern: &Pattern| matches!(&pattern.matcher, Matcher::Regex(regex) if regex.get().is_some());
-        assert!(permission.allows(Access::Write, "a"));
-        assert_eq!([&permission.configure, &permission.read].map(is_compiled), [false, true]);
-        assert!(!permission.allows(Access::Configure, "("));
     }
 
     #[test]

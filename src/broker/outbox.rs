@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 
 use crate::model::ids::QueueId;
 use crate::model::narrow::narrow;
-use crate::model::request::{Delivery, Event};
+use crate::model::request::{Delivery, Event, Incarnations};
 
 use super::headroom::Headroom;
 
@@ -157,6 +157,8 @@ pub struct Relay {
     pub has_replica: bool,
     /// It acknowledges what the client takes without acknowledging, as soon as it has that.
     pub sends_receipts: bool,
+    /// What it was told last, if it keeps them.
+    pub incarnations: Option<Incarnations>,
 }
 
 impl Outbox {

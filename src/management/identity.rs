@@ -143,7 +143,7 @@ impl Identity {
         }
         let user = topology.user(&member.identity.user.name)?;
         let identity = broker::Identity { user: Arc::clone(user), ..member.identity.clone() };
-        let is_same = user.password == member.identity.user.password;
+        let is_same = user.takes_login_of(&member.identity.user);
         is_same.then(|| Self::User(Member { identity, vhosts: member.vhosts.clone() }))
     }
 

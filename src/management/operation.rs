@@ -87,6 +87,7 @@ impl Operation {
                     | Event::PublishRefused { .. }
                     | Event::LoggedIn
                     | Event::KnownByName
+                    | Event::Incarnations(_)
                     | Event::Reads { .. }
                     | Event::LoginRefused
                     | Event::VhostOpened
@@ -138,6 +139,7 @@ impl Operation {
                     Event::Answer { .. }
                     | Event::LoggedIn
                     | Event::KnownByName
+                    | Event::Incarnations(_)
                     | Event::Reads { .. }
                     | Event::LoginRefused
                     | Event::VhostOpened

@@ -339,9 +339,20 @@ pub enum Event {
         /// If it has said how long ago it begins: by then that would be another time.
         since: Option<Timestamp>,
     },
+    /// For the node of a client, if it has said that it takes them: before `LoggedIn`, and whenever they change.
+    Incarnations(Incarnations),
     /// For the session itself, never for a front end.
     #[serde(skip)]
     Internal(Internal),
+}
+
+/// What tells the things of a client from others that get their names while its node is out of reach. Its node passes that on from broker to broker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incarnations {
+    /// That of its user, if it is known by name.
+    pub user: Option<u64>,
+    /// The last one made of the queues that it has consumed from. Ids rise, so none of its consumers belongs to a later one.
+    pub newest_queue: Option<QueueId>,
 }
 
 /// What shards tell a session.

@@ -61,6 +61,16 @@ impl Channel {
             .filter(move |request| !(self.is_closing || gives_way(request)) || request.queue.as_str() == REPLY_TO)
     }
 
+    /// Keeps `before_removal` up to date with what it asks.
+    pub(super) fn note_removal(&mut self, ask: &Ask) {
+        if matches!(ask, Ask::PurgeQueue { .. }) && self.publishes.are_transactional() {
+            // Those of an open transaction are routed, but in no queue yet.
+            self.before_removal[1] = self.unasked.last();
+        } else if removal_of(ask).is_some() {
+            self.before_removal = [self.publishes.last(), self.unasked.last()];
+        }
+    }
+
     /// What the node that led may or may not have done, and the next one cannot do in its place.
     pub(super) fn doubt(&self) -> Option<String> {
         let mut all = [&self.publishes, &self.unasked].into_iter().zip(self.before_removal);

@@ -230,6 +230,7 @@ impl FrontEnd for RemoteClient {
             Event::LoggedIn
             | Event::LoginRefused
             | Event::KnownByName
+            | Event::Incarnations(_)
             | Event::Reads { .. }
             | Event::VhostOpened
             | Event::SecretUpdated

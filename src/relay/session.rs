@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::channel::{Channel, removal_of};
+use super::channel::Channel;
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
 use super::receipts::Receipts;
@@ -20,7 +20,8 @@ use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timesta
 use crate::model::names::{UserName, VhostName};
 use crate::model::output::Output;
 use crate::model::request::{
-    Answer, Ask, ConsumeRequest, Delivery, Event, Mechanism, RESUMED, Request, SettleOutcome, Settlement, UNASKED,
+    Answer, Ask, ConsumeRequest, Delivery, Event, Incarnations, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
+    UNASKED,
 };
 use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::model::stream::{ChunkDelivery, Progress, Referred, StreamAnswer, StreamEvent, StreamOrder};
@@ -92,6 +93,9 @@ pub struct RemoteSession {
     /// It knows all, and hears what comes.
     is_current: bool,
     login: Option<Mechanism>,
+    incarnations: Incarnations,
+    /// This broker keeps them up to date. One of an earlier release does not.
+    hears_incarnations: bool,
     is_logged_in: bool,
     vhost: Option<VhostName>,
     is_open: bool,
@@ -139,6 +143,8 @@ impl RemoteSession {
             resumes: false,
             is_current: false,
             login: None,
+            incarnations: Incarnations::default(),
+            hears_incarnations: false,
             is_logged_in: false,
             vhost: None,
             is_open: false,
@@ -199,6 +205,12 @@ impl RemoteSession {
             Mechanism::External { user } => user.as_ref().ok(),
             Mechanism::Anonymous => None,
         }
+    }
+
+    /// What the next broker is to be given with the client.
+    #[must_use]
+    pub fn incarnations(&self) -> Incarnations {
+        self.incarnations
     }
 
     /// Bytes for the other node.
@@ -530,6 +542,7 @@ impl RemoteSession {
     /// There is a node that leads: tells it all that it has to know.
     pub fn meet(&mut self, now: Timestamp, events: &mut Vec<Event>) {
         (self.is_linked, self.has_heard, self.standing_in.refusal) = (true, false, None);
+        self.hears_incarnations = false;
         if self.resumes {
             self.record.count_anew();
         }
@@ -675,11 +688,7 @@ impl RemoteSession {
                     channel.publishes.note_sent(now);
                 }
                 self.may_own_queues |= matches!(ask, Ask::DeclareQueue(queue) if queue.exclusive && !queue.passive);
-                if removal_of(ask).is_some() {
-                    // Those of an open transaction come behind it.
-                    let confirmed = channel.publishes.last().filter(|_| !channel.publishes.are_transactional());
-                    channel.before_removal = [confirmed, channel.unasked.last()];
-                }
+                channel.note_removal(ask);
                 channel.asked = Some(ask.clone());
             }
             Request::CloseChannel(reference) => {
@@ -729,15 +738,17 @@ impl RemoteSession {
         if !mem::replace(&mut self.has_heard, true) && !matches!(event, Event::Blocked { .. }) {
             events.push(Event::Unblocked);
         }
+        if matches!(event, Event::LoggedIn) && !self.hears_incarnations {
+            self.incarnations = Incarnations::default();
+        }
         if self.is_awaited(&event) {
             return self.hear_awaited(event, now, events);
         }
         match &event {
             Event::LoggedIn => self.is_logged_in = true,
-            Event::KnownByName => {
-                if let Some(Mechanism::Password { user, .. }) = &self.login {
-                    self.login = Some(Mechanism::Known { user: user.clone() });
-                }
+            Event::KnownByName => return self.forget_password(),
+            Event::Incarnations(told) => {
+                (self.incarnations, self.hears_incarnations) = (*told, true);
                 return;
             }
             Event::Reads { consumer, stream, since } => return self.note_reader(*consumer, *stream, *since),
@@ -785,6 +796,12 @@ impl RemoteSession {
             | Event::Internal(_) => {}
         }
         events.push(event);
+    }
+
+    fn forget_password(&mut self) {
+        if let Some(Mechanism::Password { user, .. }) = &self.login {
+            self.login = Some(Mechanism::Known { user: user.clone() });
+        }
     }
 
     /// Whether an event is the answer to what was asked last on behalf of nobody.

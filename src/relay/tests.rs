@@ -286,6 +286,34 @@ mod transactions {
     }
 
     #[test]
+    fn it_is_not_routed_anew_without_what_its_channel_has_removed_since() {
+        let (deletion, purge) =
+            (Ask::DeleteExchange { exchange: "x".into(), if_unused: false }, Ask::PurgeQueue { queue: "q".into() });
+        for (asks, expected) in
+            [(vec![&purge], Some((true, false))), (vec![&deletion], None), (vec![&deletion, &purge], None)]
+        {
+            let mut session = session();
+            for ask in asks.into_iter().cloned() {
+                session.submit(&mut vec![Request::Ask { channel: CHANNEL, ask }], Timestamp(0));
+                hear(&mut session, &Event::Answer { channel: CHANNEL, answer: Answer::Done });
+            }
+            assert_eq!(told_again(&mut session, 1), expected);
+        }
+    }
+
+    #[test]
+    fn a_broker_that_tells_no_incarnations_voids_those_from_before() {
+        let mut session = session();
+        let told = crate::model::request::Incarnations { user: Some(7), newest_queue: None };
+        hear(&mut session, &Event::Incarnations(told));
+        hear(&mut session, &Event::LoggedIn);
+        told_again(&mut session, 1);
+        assert_eq!(session.incarnations(), told);
+        hear(&mut session, &Event::LoggedIn);
+        assert_eq!(session.incarnations().user, None);
+    }
+
+    #[test]
     fn what_is_committed_and_not_confirmed_waits_for_no_other_commit() {
         let mut session = session();
         commit(&mut session, 0);

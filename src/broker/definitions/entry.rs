@@ -92,6 +92,7 @@ const CHANNELS_MAX: Field = Field(27, "limit of channels");
 const TRANSIENT: Field = Field(28, "transient flag");
 const OWNER: Field = Field(29, "owner");
 const TRACING: Field = Field(30, "tracing flag");
+const INCARNATION: Field = Field(31, "incarnation");
 
 const SET_VHOST: u8 = 1;
 const SET_USER: u8 = 2;
@@ -231,6 +232,9 @@ fn put_user(out: &mut Vec<u8>, user: &User) {
         put(out, &USER_TAG, tag.as_bytes());
     }
     put_flag(out, &LOOPBACK_ONLY, user.loopback_only);
+    if user.incarnation != 0 {
+        put(out, &INCARNATION, &user.incarnation.to_le_bytes());
+    }
     for (vhost, permission) in &user.permissions {
         put_nested(out, &PERMISSION, |out| {
             let [configure, write, read] = permission.patterns();
@@ -427,6 +431,7 @@ impl<'a> Fields<'a> {
         }
         Ok(User {
             name: UserName::new(self.text(&NAME)?),
+            incarnation: self.find(&INCARNATION).map_or(Ok(0), |_| self.number(&INCARNATION))?,
             password,
             tags: tags.collect::<Result<_, _>>()?,
             loopback_only: self.flag(&LOOPBACK_ONLY)?,

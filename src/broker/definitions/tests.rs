@@ -66,6 +66,7 @@ fn user(name: &str, patterns: &[(&str, [&str; 3])], tags: &[&str]) -> User {
     let permission = |[configure, write, read]: [&str; 3]| Permission::parse(configure, write, read).unwrap();
     User {
         name: name.into(),
+        incarnation: 0,
         password: PasswordHash::new([1, 2, 3, 4], name.as_bytes()),
         tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
         loopback_only: !tags.is_empty(),
@@ -79,6 +80,7 @@ fn user(name: &str, patterns: &[(&str, [&str; 3])], tags: &[&str]) -> User {
 fn limited_user() -> User {
     let topics = TopicPermission::parse("^{username}", "").unwrap();
     User {
+        incarnation: 7,
         password: PasswordHash::imported(HashAlgorithm::Sha512, &[7; 68]).unwrap(),
         topic_permissions: BTreeMap::from([(("/".into(), "amq.topic".into()), topics)]),
         limits: UserLimits { max_connections: Some(3), max_channels: Some(-1) },

@@ -110,6 +110,7 @@ impl Metadata {
     }
 
     pub(super) fn set_user(&mut self, mut user: User, kept: Kept) -> Existed {
+        user.incarnation = self.topology.user(&user.name).map_or(user.incarnation, |known| known.incarnation);
         if let Some(known) = self.topology.user(&user.name).filter(|_| kept != Kept::Nothing) {
             user.permissions.clone_from(&known.permissions);
             user.topic_permissions.clone_from(&known.topic_permissions);

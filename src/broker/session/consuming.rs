@@ -48,6 +48,10 @@ impl Session {
             let since = ago.map(|ms| Timestamp(self.now.0.saturating_sub(ms)));
             self.outbox.push_one(Event::Reads { consumer: request.consumer, stream: queue.id, since });
         }
+        if let Some(incarnations) = self.incarnations.as_mut().filter(|it| it.newest_queue < Some(queue.id)) {
+            incarnations.newest_queue = Some(queue.id);
+            self.outbox.push_one(Event::Incarnations(*incarnations));
+        }
         let subscription = Subscription {
             consumer: request.consumer,
             tag: request.tag,
@@ -70,7 +74,9 @@ impl Session {
     ) -> Result<Option<Answer>, Exception> {
         self.broker.consumer_returned();
         let (consumer, tag, name) = (request.consumer, request.tag.clone(), request.queue.clone());
-        if self.broker.common.known.as_ref().is_some_and(|known| known.is_cancelled(consumer)) {
+        let newest = self.outbox.relay().incarnations.and_then(|former| former.newest_queue);
+        let is_another = newest.is_some_and(|newest| self.usable_queue(&name).is_ok_and(|queue| queue.id > newest));
+        if is_another || self.broker.common.known.as_ref().is_some_and(|known| known.is_cancelled(consumer)) {
             events.push(Event::ConsumerCancelled { consumer, tag });
             return Ok(Some(Answer::Done));
         }

@@ -33,7 +33,12 @@ impl Session {
             Mechanism::Anonymous => (self.broker.settings.anonymous_user.as_ref(), None),
         };
         let user = name.and_then(|name| self.topology.user(name)).cloned();
+        let former = self.incarnations.and_then(|former| former.user);
         let outcome = match (&user, password) {
+            // A leader of an earlier release may have stored it without any.
+            (Some(user), _) if user.incarnation != 0 && former.is_some_and(|former| former != user.incarnation) => {
+                Err("the user was deleted, and another one has its name")
+            }
             (Some(user), Some(password)) => user.check_login(password, self.peer),
             (Some(user), None) => user.check_origin(self.peer),
             (None, _) => Err("no such user"),
@@ -43,11 +48,7 @@ impl Session {
             Ok(()) => {
                 self.count_login(&name, Outcome::Succeeded);
                 self.user = user;
-                events.push(Event::LoggedIn);
-                // A stand-in may go by a password that has been changed since: whoever leads next looks at it again.
-                if self.connection.is_relayed() && !self.broker.is_stand_in() {
-                    events.push(Event::KnownByName);
-                }
+                self.tell_login(events);
             }
             Err(reason) => {
                 self.count_login(&name, Outcome::Failed);
@@ -55,6 +56,21 @@ impl Session {
                 self.refuse_login(events);
             }
         }
+    }
+
+    /// Says that the login is taken. The node of a client hears as well whether it needs no password again.
+    pub(super) fn tell_login(&mut self, events: &mut Vec<Event>) {
+        // Where another backend has had a part the user is a copy, and that backend is to be asked again.
+        let is_own = |user: &&Arc<User>| self.topology.user(&user.name).is_some_and(|own| Arc::ptr_eq(own, user));
+        // A stand-in may go by a password that has been changed since: whoever leads next looks at it again.
+        let vouches = self.connection.is_relayed() && !self.broker.is_stand_in();
+        let known = self.user.as_ref().filter(|user| vouches && is_own(user)).map(|user| user.incarnation);
+        if let Some(incarnations) = &mut self.incarnations {
+            incarnations.user = known.or(incarnations.user);
+            events.push(Event::Incarnations(*incarnations));
+        }
+        events.push(Event::LoggedIn);
+        events.extend(known.map(|_| Event::KnownByName));
     }
 
     /// The checks of `connection.open`, in RabbitMQ's order. None when the answer comes later.
@@ -70,7 +86,7 @@ impl Session {
     fn renew_user(&mut self, vhost: &VhostName) -> Result<Arc<User>, Exception> {
         let user = self.user.as_mut().ok_or_else(|| Exception::not_allowed("not logged in"))?;
         if matches!(self.authority, Authority::Internal) {
-            let same = self.topology.user(&user.name).filter(|known| known.password == user.password);
+            let same = self.topology.user(&user.name).filter(|known| known.takes_login_of(user));
             let same = same.ok_or_else(|| vhost_refusal(&user.name, vhost))?;
             *user = if self.broker.asks_others() && same.tags != user.tags {
                 // The backend that has said who it is may have added some.

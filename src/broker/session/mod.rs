@@ -28,7 +28,7 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::{ExchangeName, QueueName, UserName, VhostName};
 use crate::model::random::Random;
-use crate::model::request::{Answer, Ask, Event, Internal, RESUMED, Request, Settlement};
+use crate::model::request::{Answer, Ask, Event, Incarnations, Internal, RESUMED, Request, Settlement};
 use crate::model::statistics::{ConnectionRecord, PublishRun};
 use crate::queue::Command;
 use crate::routing::Targets;
@@ -138,6 +138,8 @@ pub struct Session {
     scratch: Vec<u8>,
     /// Shards that have not done yet all that came before this `Sync`, and its number.
     syncing: Option<(usize, u64)>,
+    /// What the node of the client has been told, if it keeps them.
+    incarnations: Option<Incarnations>,
     /// It began when another node led.
     resumes: bool,
     /// It says again what it had there. Limits refuse what is new, and none of that is.
@@ -191,6 +193,7 @@ impl Session {
             targets: Targets::default(),
             scratch: Vec::new(),
             syncing: None,
+            incarnations: outbox.relay().incarnations,
             resumes: false,
             is_returning: false,
             imports: false,
@@ -730,7 +733,7 @@ impl Session {
         let is_own = matches!(self.authority, Authority::Internal);
         if let Some(login) = self.login.as_mut().filter(|login| is_own && !login.is_internal) {
             // What is taken away from a user is refused from the next request on; a user who is gone may do nothing more.
-            let user = self.topology.user(&login.user.name);
+            let user = self.topology.user(&login.user.name).filter(|user| user.incarnation == login.user.incarnation);
             if user.is_none_or(|user| !Arc::ptr_eq(user, &login.user)) {
                 login.permission =
                     user.and_then(|user| user.permissions.get(&login.vhost)).cloned().unwrap_or_default();

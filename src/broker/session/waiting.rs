@@ -108,7 +108,7 @@ impl Session {
                 self.user = Some(identity.user);
                 self.authority = identity.authority;
                 self.expires = identity.expires;
-                events.push(Event::LoggedIn);
+                self.tell_login(events);
             }
             VerdictKind::Login(Err(_)) => self.refuse_login(events),
             VerdictKind::Refused => events.push(Event::LoginRefused),

@@ -117,6 +117,8 @@ impl Wanted {
     #[must_use]
     pub(crate) fn over(&self, name: &UserName, current: Option<&User>, salt: [u8; 4]) -> User {
         let mut user = current.cloned().unwrap_or_else(|| User::new(name.clone(), PasswordHash::none(), Vec::new()));
+        // It counts only if nobody has this name by the time that the user is set.
+        user.incarnation = u64::from(u32::from_le_bytes(salt)) + 1;
         user.tags.clone_from(&self.tags);
         user.password = match &self.password {
             Password::Plain(password) if user.password.matches(password.as_bytes()) => user.password,

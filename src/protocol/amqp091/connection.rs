@@ -680,21 +680,11 @@ impl Connection {
             Event::ConsumerTimeout { consumer, ended: Some(tag), .. } if self.client.consumer_cancel_notify => {
                 self.on_consumer_cancelled(consumer, &tag);
             }
-            Event::ConsumerTimeout { consumer, timeout_ms, .. } => {
-                let text = format!(
-                    "delivery acknowledgement on channel {} timed out. Timeout value used: {timeout_ms} ms. This timeout \
-                     value can be configured, see consumers doc guide to learn more",
-                    consumer.channel
-                );
-                // Serials only grow: a smaller one is of an earlier channel of this number.
-                let channel = self.channels.get(&consumer.channel);
-                if channel.is_some_and(|open| open.phase == Phase::Open && open.reference.serial <= consumer.serial) {
-                    self.fail_channel(consumer.channel, Exception::precondition_failed(text), (0, 0), now, requests);
-                }
-            }
+            Event::ConsumerTimeout { consumer, timeout_ms, .. } => self.on_timeout(consumer, timeout_ms, now, requests),
             Event::Internal(_)
             | Event::Synced { .. }
             | Event::KnownByName
+            | Event::Incarnations(_)
             | Event::Reads { .. }
             | Event::Referred(_)
             | Event::Stream(_) => {}
@@ -707,6 +697,20 @@ impl Connection {
             Event::Shutdown { text } | Event::ForceClose { text } => {
                 self.fail(Exception::new(ReplyCode::ConnectionForced, text), (0, 0), now, requests);
             }
+        }
+    }
+
+    /// Closes the channel of a consumer that has held a delivery for too long.
+    fn on_timeout(&mut self, consumer: ConsumerId, timeout_ms: u64, now: Timestamp, requests: &mut Vec<Request>) {
+        let text = format!(
+            "delivery acknowledgement on channel {} timed out. Timeout value used: {timeout_ms} ms. This timeout \
+             value can be configured, see consumers doc guide to learn more",
+            consumer.channel
+        );
+        // Serials only grow: a smaller one is of an earlier channel of this number.
+        let channel = self.channels.get(&consumer.channel);
+        if channel.is_some_and(|open| open.phase == Phase::Open && open.reference.serial <= consumer.serial) {
+            self.fail_channel(consumer.channel, Exception::precondition_failed(text), (0, 0), now, requests);
         }
     }
 

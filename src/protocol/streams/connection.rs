@@ -882,6 +882,7 @@ impl Connection {
             }
             Event::LoggedIn
             | Event::KnownByName
+            | Event::Incarnations(_)
             | Event::Reads { .. }
             | Event::Deliver { .. }
             | Event::Confirm { .. }

@@ -266,6 +266,11 @@ impl<P: Relayed> Client<P> {
         tokio::join!(Box::pin(closed), Box::pin(within(Arc::clone(&cluster), era, told)));
     }
 
+    /// How it is introduced to a broker now.
+    fn as_guest(&self) -> Guest {
+        Guest { incarnations: Some(self.session.incarnations()), ..self.guest.clone() }
+    }
+
     async fn run(&mut self, ending: &mut watch::Receiver<Option<Ending>>) -> io::Result<()> {
         let mut era = self.cluster.clients.era.subscribe();
         let mut outage = self.cluster.clients.outage.subscribe();
@@ -529,7 +534,7 @@ impl<P: Relayed> Client<P> {
     fn break_off(&mut self) {
         self.part();
         let Era::Of(leader) = self.era else { return };
-        let (cluster, guest) = (Arc::clone(&self.cluster), self.guest.clone());
+        let (cluster, guest) = (Arc::clone(&self.cluster), self.as_guest());
         if self.session.is_detached() {
             self.finding = Some(Box::pin(find(cluster, leader, guest)));
             return;
@@ -583,7 +588,7 @@ impl<P: Relayed> Client<P> {
         if !is_waiting || !self.session.needs_no_leader(self.protocol.deliveries()) {
             return false;
         }
-        let Some(link) = self.cluster.stand_in.admit(&self.guest) else { return false };
+        let Some(link) = self.cluster.stand_in.admit(&self.as_guest()) else { return false };
         (self.finding, self.patience, self.renewals_left) = (None, None, RENEWALS);
         (self.is_with_stand_in, self.is_broken_off, self.has_pulses) = (true, false, false);
         // Its claim stays that of the last leader's term.
@@ -642,7 +647,7 @@ impl<P: Relayed> Client<P> {
                 }
                 let id = ConnectionId(self.guest.connection);
                 self.is_known = self.cluster.clients.is_known(id);
-                self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.guest.clone())));
+                self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.as_guest())));
             }
         }
         (self.era, self.is_broken_off) = (era, false);
@@ -696,7 +701,7 @@ impl<P: Relayed> Client<P> {
         }
         self.session.detach();
         (self.is_broken_off, self.guest.has_left, self.returns_left) = (false, true, self.returns_left - 1);
-        self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.guest.clone())));
+        self.finding = Some(Box::pin(find(Arc::clone(&self.cluster), leader, self.as_guest())));
         true
     }
 

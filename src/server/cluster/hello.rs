@@ -15,6 +15,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::broker::Relay;
 use crate::model::ids::{ConnectionId, Timestamp};
+use crate::model::request::Incarnations;
 use crate::model::stream::Address;
 use crate::model::tls::TlsFacts;
 use crate::raft::History;
@@ -141,6 +142,9 @@ pub(in crate::server) struct Guest {
     /// Likewise [`Relay::sends_receipts`].
     #[serde(default)]
     pub(in crate::server) sends_receipts: bool,
+    /// Likewise [`Relay::incarnations`].
+    #[serde(default)]
+    pub(in crate::server) incarnations: Option<Incarnations>,
     /// Of a client of the stream protocol, and of no other: the address that it is told of its node.
     #[serde(default)]
     pub(in crate::server) advertised: Option<Address>,
@@ -171,6 +175,7 @@ impl Guest {
             resumes: false,
             has_replica: false,
             sends_receipts: false,
+            incarnations: None,
             advertised: None,
             leader: None,
             term: None,
@@ -180,7 +185,7 @@ impl Guest {
     }
 
     pub(in crate::server) fn relay(&self) -> Relay {
-        Relay { has_replica: self.has_replica, sends_receipts: self.sends_receipts }
+        Relay { has_replica: self.has_replica, sends_receipts: self.sends_receipts, incarnations: self.incarnations }
     }
 }
 

@@ -305,7 +305,7 @@ impl World {
         if self.process(at).guest_at(door).host == host {
             self.oracle.tally.note(Seen::MetProcessAgain);
         }
-        let client = (id, former, self.mutation.relay());
+        let client = (id, former, self.mutation.relay(self.process(at).guest_at(door).session.incarnations()));
         self.process_mut(leader).house.as_mut().unwrap().host((at, door), client, Rc::clone(&line), there);
         let (guest, mut events) = (self.machines[at].process.as_mut().unwrap().guest_mut(door), Vec::new());
         (guest.line, guest.host, guest.patience, guest.client.term) = (Some(line), host, None, term);

@@ -55,8 +55,8 @@ impl Flaw {
 }
 
 impl Mutation {
-    pub(super) fn relay(self) -> Relay {
-        Relay { has_replica: true, sends_receipts: self != Self::AwaitsNoReceipts }
+    pub(super) fn relay(self, incarnations: crate::model::request::Incarnations) -> Relay {
+        Relay { has_replica: true, sends_receipts: self != Self::AwaitsNoReceipts, incarnations: Some(incarnations) }
     }
 
     pub(super) fn change_claims(self, claims: &mut Claims) {
