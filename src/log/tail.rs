@@ -287,16 +287,20 @@ impl Log {
         shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
         let mut inherited = Inherited::default();
-        unflushed(shared, (group, Proposals::Committed), &|log, _| is_wanted(log), &mut |header, payload| {
-            let Head { log, index, .. } = header.head;
-            let length = HEADER_LENGTH + payload.len();
-            entries.entry(log).or_default().entry(index).or_insert((header.head, length));
-            if is_wanted(log) {
-                inherited.add(header.head, payload);
-            }
-        })?;
+        let found =
+            unflushed(shared, (group, Proposals::Committed), &|log, _| is_wanted(log), &mut |header, payload| {
+                let Head { log, index, .. } = header.head;
+                let length = HEADER_LENGTH + payload.len();
+                entries.entry(log).or_default().entry(index).or_insert((header.head, length));
+                if is_wanted(log) {
+                    inherited.add(header.head, payload);
+                }
+            })?;
         let mut state = shared.state.lock();
-        state.index.inherit(group, inherited);
+        // Whoever reads next is to meet the damage: there may be copies by then.
+        if found == Found::All {
+            state.index.inherit(group, inherited);
+        }
         for log in &mut recovered {
             let Some(known) = state.index.logs.get(&log.log) else { continue };
             let entries = entries.remove(&log.log).unwrap_or_default().into_values();
@@ -431,13 +435,14 @@ pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<
     let (group, first) = (log.group(), range.first);
     let mut entries = BTreeMap::new();
     let overlaps = |other: LogId, entries: Range| other == log && entries.first <= range.last && entries.last >= first;
-    let is_there = unflushed(shared, (group, Proposals::Committed), &overlaps, &mut |header, payload| {
+    let found = unflushed(shared, (group, Proposals::Committed), &overlaps, &mut |header, payload| {
         let head = header.head;
         if head.log == log && (first..=range.last).contains(&head.index) {
             entries.entry(head.index).or_insert_with(|| Stored { head, payload: payload.clone() });
         }
     })?;
-    let is_there = is_there && shared.state.lock().index.logs.get(&log).is_none_or(|known| known.through < first);
+    let is_there =
+        found != Found::Flushed && shared.state.lock().index.logs.get(&log).is_none_or(|known| known.through < first);
     Ok(is_there.then(|| entries.into_values().collect()))
 }
 
@@ -459,17 +464,27 @@ enum Proposals {
     Uncommitted,
 }
 
-/// Reads entries of a group that are in the WAL; others may come with them. False when some were flushed meanwhile.
+/// What has come of reading the WAL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    All,
+    /// All but what is damaged, of which nobody has a copy.
+    Undamaged,
+    /// Some were flushed meanwhile.
+    Flushed,
+}
+
+/// Reads entries of a group that are in the WAL; others may come with them.
 fn unflushed(
     shared: &Shared,
     (group, which): (LogId, Proposals),
     is_wanted: &dyn Fn(LogId, Range) -> bool,
     take: &mut dyn FnMut(&Header, &Bytes),
-) -> Result<bool, LogError> {
+) -> Result<Found, LogError> {
     let mut places: Vec<(Place, Option<Position>, WalFile)> = Vec::new();
     {
         let state = shared.state.lock();
-        let Some(group) = state.index.group(group) else { return Ok(true) };
+        let Some(group) = state.index.group(group) else { return Ok(Found::All) };
         let are_committed = which == Proposals::Committed;
         let proposed =
             group.tail.iter().filter(|placed| (placed.position.index <= group.known.commit) == are_committed);
@@ -477,14 +492,15 @@ fn unflushed(
         let staged = group.staged.iter().filter(|(_, log, range)| are_committed && is_wanted(*log, *range));
         let staged = staged.map(|(place, ..)| (*place, None));
         for (place, position) in staged.chain(proposed.map(|placed| (placed.place, Some(placed.position)))) {
-            let Some(file) = state.wal_file(place.file) else { return Ok(false) };
+            let Some(file) = state.wal_file(place.file) else { return Ok(Found::Flushed) };
             places.push((place, position, file.clone()));
         }
     }
+    let mut is_whole = true;
     for same in places.chunk_by(|a, b| a.0 == b.0) {
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
-        visit(shared, file, *place, &mut |assembled, header, payload| match assembled {
+        is_whole &= visit(shared, file, *place, &mut |assembled, header, payload| match assembled {
             Assembled::Alone if is_entry(header.kind) && header.head.log.group() == group => {
                 take(header, payload);
             }
@@ -496,24 +512,26 @@ fn unflushed(
         })?;
     }
     let flushed = shared.state.lock().index.flushed;
-    Ok(places.iter().all(|(place, ..)| place.file > flushed))
+    let found = if is_whole { Found::All } else { Found::Undamaged };
+    Ok(if places.iter().all(|(place, ..)| place.file > flushed) { found } else { Found::Flushed })
 }
 
+/// Reads a batch. Whether it was whole.
 fn visit(
     shared: &Shared,
     file: &WalFile,
     place: Place,
     visit: &mut dyn FnMut(&Assembled, &Header, &Bytes),
-) -> Result<(), LogError> {
+) -> Result<bool, LogError> {
     let mut assembly = Assembly::default();
     let reports = wal::records_of(file, &[wal::Wanted { place: place.batch, length_max: u64::MAX }], &mut |record| {
         visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
     })?;
     // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.
-    if reports.is_empty() || place.file <= shared.state.lock().index.flushed {
-        return Ok(());
+    if !reports.is_empty() && place.file > shared.state.lock().index.flushed {
+        shared.check(&reports)?;
     }
-    shared.check(&reports)
+    Ok(reports.is_empty())
 }
 
 /// The uncommitted proposals of some groups, to be written again, so that the files that have them can be flushed. Whoever

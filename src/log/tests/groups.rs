@@ -372,3 +372,16 @@ fn a_new_owner_reads_the_wal_once() {
     flush(&log, &mut writer);
     assert!(log.shared().state.lock().index.group(GROUP).unwrap().inherited.is_none());
 }
+
+#[test]
+fn a_new_owner_keeps_no_holes_that_damage_has_left() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    (1..=2).for_each(|index| propose(&mut writer, position(1, index), index, index..index + 1));
+    let payload_in = |path: String| Some((disk.bytes(&path)?.windows(100).position(|it| it == [1; 100])?, path));
+    let (at, path) = disk.paths().into_iter().find_map(payload_in).unwrap();
+    disk.flip_bit(&path, at as u64, 0);
+    log.recover(GROUP).unwrap();
+    disk.flip_bit(&path, at as u64, 0);
+    assert_eq!(terms(&log), [(1, 1), (2, 1)]);
+}
