@@ -64,8 +64,20 @@ enum Step {
     Ask(Request),
 }
 
+impl Step {
+    fn awaited(&self) -> Option<Awaited> {
+        match self {
+            Self::Tell(_) => None,
+            Self::Ask(Request::Ask { channel, .. }) => Some(Awaited::Channel(channel.serial)),
+            Self::Ask(Request::OpenVhost(_)) => Some(Awaited::Vhost),
+            Self::Ask(Request::Sync { .. }) => Some(Awaited::Others),
+            Self::Ask(_) => Some(Awaited::Login),
+        }
+    }
+}
+
 /// Whose answer it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Awaited {
     Login,
     Vhost,
@@ -123,7 +135,8 @@ pub struct RemoteSession {
     /// What came while nobody heard it.
     waiting: Vec<Request>,
     steps: VecDeque<Step>,
-    awaited: Option<Awaited>,
+    /// One answer, or one for each of several channels.
+    awaited: BTreeSet<Awaited>,
     may_own_queues: bool,
     is_closing: bool,
 }
@@ -164,7 +177,7 @@ impl RemoteSession {
             last_sync: (0, Timestamp(0)),
             waiting: Vec::new(),
             steps: VecDeque::new(),
-            awaited: None,
+            awaited: BTreeSet::new(),
             may_own_queues: false,
             is_closing: false,
         }
@@ -465,7 +478,7 @@ impl RemoteSession {
     pub fn part(&mut self, events: &mut Vec<Event>) {
         self.frames.clear();
         self.output = Output::default();
-        (self.is_linked, self.is_current, self.awaited, self.syncing) = (false, false, None, None);
+        (self.is_linked, self.is_current, self.awaited, self.syncing) = (false, false, BTreeSet::new(), None);
         self.steps.clear();
         self.referrals.clear();
         self.resumes = true;
@@ -561,14 +574,18 @@ impl RemoteSession {
         let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
         self.steps.extend(opened);
         self.steps.extend(self.settled.iter().cloned().map(|settlement| Step::Tell(Request::Settle(settlement))));
+        let mut asks = Vec::new();
         for channel @ Channel { reference, prefetch, .. } in self.channels.values() {
             let ask = |ask| Request::Ask { channel: *reference, ask };
             let prefetch = prefetch.map(|limit| Step::Ask(ask(Ask::ChannelPrefetch { limit })));
             let (offsets, standing_in) = (&self.offsets, &self.standing_in);
             let consumers = channel.resumed().map(|request| resumed(request, offsets.get(&request.consumer.serial)));
             let consumers = consumers.map(|request| Step::Ask(ask(standing_in.ask_for(request))));
-            self.steps.extend(prefetch.into_iter().chain(consumers));
+            asks.extend(prefetch.into_iter().chain(consumers).enumerate());
         }
+        // The first of each channel, then the second: each round is one trip, and all clients of the cluster wait for the last.
+        asks.sort_by_key(|(round, _)| *round);
+        self.steps.extend(asks.into_iter().map(|(_, step)| step));
         self.steps.extend(self.streams.had().map(Step::Tell));
         self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
         self.steps.extend(wanted);
@@ -600,7 +617,11 @@ impl RemoteSession {
     /// Whether there is more to tell to a node that begins to lead, and room for it.
     #[must_use]
     pub fn can_go_on(&self) -> bool {
-        !self.steps.is_empty() && self.awaited.is_none() && self.has_room_in_output()
+        let may_follow = |step: &Step| match (self.awaited.first(), step.awaited()) {
+            (Some(Awaited::Channel(_)), Some(channel @ Awaited::Channel(_))) => !self.awaited.contains(&channel),
+            (first, _) => first.is_none(),
+        };
+        self.steps.front().is_some_and(may_follow) && self.has_room_in_output()
     }
 
     /// Tells the next of what has to be told, until an answer is awaited or much is on its way; at last what came meanwhile. To be
@@ -611,15 +632,9 @@ impl RemoteSession {
         {
             let (Step::Tell(request) | Step::Ask(request)) = &step;
             self.tell(request);
-            self.awaited = match &step {
-                Step::Tell(_) => None,
-                Step::Ask(Request::Ask { channel, .. }) => Some(Awaited::Channel(channel.serial)),
-                Step::Ask(Request::OpenVhost(_)) => Some(Awaited::Vhost),
-                Step::Ask(Request::Sync { .. }) => Some(Awaited::Others),
-                Step::Ask(_) => Some(Awaited::Login),
-            };
+            self.awaited.extend(step.awaited());
         }
-        if self.steps.is_empty() && self.awaited.is_none() && !self.is_current {
+        if self.steps.is_empty() && self.awaited.is_empty() && !self.is_current {
             self.is_current = true;
             let mut waiting = mem::take(&mut self.waiting);
             self.submit(&mut waiting, now);
@@ -713,7 +728,6 @@ impl RemoteSession {
     /// What the next leader says to something that it is told first.
     fn hear_awaited(&mut self, event: Event, now: Timestamp, events: &mut Vec<Event>) {
         self.send_receipts(now);
-        self.awaited = None;
         if matches!(event, Event::LoginRefused | Event::Exception { channel: None, .. }) {
             let why = if let Event::Exception { exception, .. } = event {
                 format!(": {}", exception.text)
@@ -741,7 +755,7 @@ impl RemoteSession {
         if matches!(event, Event::LoggedIn) && !self.hears_incarnations {
             self.incarnations = Incarnations::default();
         }
-        if self.is_awaited(&event) {
+        if self.take_awaited(&event) {
             return self.hear_awaited(event, now, events);
         }
         match &event {
@@ -804,19 +818,21 @@ impl RemoteSession {
         }
     }
 
-    /// Whether an event is the answer to what was asked last on behalf of nobody.
-    fn is_awaited(&self, event: &Event) -> bool {
+    /// Whether an event is the answer to what was asked on behalf of nobody. It is awaited no more then.
+    fn take_awaited(&mut self, event: &Event) -> bool {
         let of = match event {
             Event::LoggedIn | Event::LoginRefused => Some(Awaited::Login),
             Event::VhostOpened => Some(Awaited::Vhost),
             Event::Synced { number: RESUMED } => Some(Awaited::Others),
-            Event::Exception { channel: None, .. } => self.awaited.filter(|awaited| *awaited != Awaited::Others),
+            Event::Exception { channel: None, .. } => {
+                self.awaited.first().copied().filter(|awaited| *awaited != Awaited::Others)
+            }
             Event::Answer { channel, .. } | Event::Exception { channel: Some(channel), .. } => {
                 Some(Awaited::Channel(channel.serial))
             }
             _ => None,
         };
-        of.is_some() && of == self.awaited
+        of.is_some_and(|of| self.awaited.remove(&of))
     }
 
     /// Publishes are in their queues. Whether the client awaits to hear that.

@@ -233,7 +233,7 @@ fn nodes_of_two_releases_understand_each_other() {
     );
 }
 
-mod transactions {
+mod replays {
     use super::*;
     use crate::model::request::Answer;
 
@@ -299,6 +299,30 @@ mod transactions {
             }
             assert_eq!(told_again(&mut session, 1), expected);
         }
+    }
+
+    #[test]
+    fn channels_come_back_side_by_side() {
+        let mut session = RemoteSession::new(ConnectionId(1));
+        session.meet(Timestamp(0), &mut Vec::new());
+        let channels = [1, 2, 3].map(|number| ChannelRef { serial: number.into(), number, ..CHANNEL });
+        for channel in channels {
+            let ask = Ask::ChannelPrefetch { limit: 1 };
+            session.submit(&mut vec![Request::OpenChannel(channel), Request::Ask { channel, ask }], Timestamp(0));
+            hear(&mut session, &Event::Answer { channel, answer: Answer::Done });
+        }
+        session.part(&mut Vec::new());
+        session.meet(Timestamp(0), &mut Vec::new());
+        let (mut leader, mut requests) = (RemoteClient::new(&Arc::default()), Vec::new());
+        for channel in channels.into_iter().rev() {
+            while let Some(piece) = session.output().take_piece() {
+                leader.receive(&piece, Timestamp(0), &mut requests);
+            }
+            assert!(matches!(requests[..], [.., Request::Ask { .. }, Request::Ask { .. }, Request::Ask { .. }]));
+            hear(&mut session, &Event::Answer { channel, answer: Answer::Done });
+        }
+        hear(&mut session, &Event::Synced { number: RESUMED });
+        assert!(session.is_current());
     }
 
     #[test]
