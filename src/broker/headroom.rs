@@ -70,7 +70,10 @@ impl Headroom {
     }
 
     pub(super) fn spend(&self, bytes: u64) {
-        let before = self.spent.fetch_add(bytes, Relaxed);
+        self.note_spent(self.spent.fetch_add(bytes, Relaxed), bytes);
+    }
+
+    fn note_spent(&self, before: u64, bytes: u64) {
         if (before..before + bytes).contains(&self.mark.load(Relaxed)) {
             self.want_look();
         }
@@ -85,6 +88,16 @@ impl Headroom {
         Earmark(Arc::clone(self), bytes)
     }
 
+    /// Adds bytes to an earmark if they are left, in one step: of two who look at the same moment only one gets the last of them.
+    pub(super) fn try_earmark(self: &Arc<Self>, bytes: u64, earmark: &mut Option<Earmark>) -> bool {
+        let ceiling = self.ceiling.load(Relaxed);
+        let add = |spent: u64| spent.checked_add(bytes).filter(|spent| *spent <= ceiling);
+        let Ok(before) = self.spent.fetch_update(Relaxed, Relaxed, add) else { return false };
+        self.note_spent(before, bytes);
+        earmark.get_or_insert_with(|| Earmark(Arc::clone(self), 0)).1 += bytes;
+        true
+    }
+
     pub(super) fn wait(self: &Arc<Self>) -> Waiter {
         if self.waiting.fetch_add(1, Relaxed) == 0 {
             self.want_look();
@@ -95,6 +108,12 @@ impl Headroom {
 
 /// Bytes that nobody else gets until this is dropped: those of a transaction, which spends its credit little by little.
 pub(super) struct Earmark(Arc<Headroom>, u64);
+
+impl Earmark {
+    pub(super) fn bytes(&self) -> u64 {
+        self.1
+    }
+}
 
 impl Drop for Earmark {
     fn drop(&mut self) {

@@ -242,6 +242,12 @@ impl Log {
         self.shared.state.lock().wal.lacks_space()
     }
 
+    /// Bytes that are free on the disk only since the reserve has lent them, perhaps for a moment. They are not for new entries.
+    #[must_use]
+    pub fn reserve_debt(&self) -> u64 {
+        self.shared.reserve().debt()
+    }
+
     /// Says whether other nodes have all that this log has.
     pub fn set_copies(&self, copies: Copies) {
         *self.shared.copies.lock() = copies;

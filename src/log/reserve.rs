@@ -55,8 +55,16 @@ impl Reserve<'_> {
 
     /// Whether it can give so many bytes to the WAL, and still have what a start needs to flush them.
     pub(super) fn affords(self, bytes: u64) -> bool {
-        let kept = || self.disk.open(PATH).and_then(|file| file.length()).unwrap_or(0);
-        self.bytes > 0 && kept() >= bytes + flushed(bytes) + 2 * self.step()
+        self.bytes > 0 && self.kept() >= bytes + flushed(bytes) + 2 * self.step()
+    }
+
+    /// Bytes that it lacks.
+    pub(super) fn debt(self) -> u64 {
+        self.bytes.saturating_sub(self.kept())
+    }
+
+    fn kept(self) -> u64 {
+        self.disk.open(PATH).and_then(|file| file.length()).unwrap_or(0)
     }
 
     /// Gives so many bytes back to the disk, or what is left. Whether that was anything.

@@ -348,7 +348,11 @@ async fn watch_disk(shared: Arc<Shared>, cluster: Option<Arc<Cluster>>, data_dir
 fn measure_headroom(shared: &Shared, cluster: Option<&Cluster>, data_dir: &Path) -> Option<u64> {
     let mut least = None;
     shared.broker.headroom().measure(|| {
-        let own = check_disk(shared, data_dir).map(|free| if shared.broker.log().is_short() { 0 } else { free });
+        let log = shared.broker.log();
+        // Before and after: it may be lent or paid back in between.
+        let debt = log.reserve_debt();
+        let usable = |free: u64| if log.is_short() { 0 } else { free.saturating_sub(debt.max(log.reserve_debt())) };
+        let own = check_disk(shared, data_dir).map(usable);
         least = own.map(|own| own.min(cluster.map_or(u64::MAX, Cluster::others_space)));
         shared.alarms.is_fullest.store(least == own, Ordering::Relaxed);
         least.unwrap_or(u64::MAX)

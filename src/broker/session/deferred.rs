@@ -8,7 +8,7 @@ use crate::model::ids::Timestamp;
 use crate::model::request::{Ask, Event, PublishRequest, Request, Settlement};
 use crate::model::stream::StreamOrder;
 
-use super::super::headroom::Waiter;
+use super::super::headroom::{Earmark, Waiter};
 use super::super::topology::Topology;
 use super::{Pacing, Session, Transaction};
 
@@ -110,16 +110,26 @@ impl Session {
         self.deferred.as_ref().is_some_and(|deferred| deferred.has_end)
     }
 
-    /// Whether all of them can be handled, whichever transactions they commit.
+    /// Whether all of them can be handled, whichever transactions they commit. Then the space for their messages is this session's.
     #[inline]
-    pub(super) fn has_headroom_for(&self, requests: &[Request]) -> bool {
+    pub(super) fn take_headroom_for(&mut self, requests: &[Request]) -> bool {
         let (left, copies) = (self.headroom_left(), self.copies_max());
         let fits = |bytes: u64| bytes.saturating_mul(copies) <= left;
-        !self.defers() && (fits(PLENTY) || fits(requests.iter().map(published).sum::<u64>() + self.held_bytes.own()))
+        if self.defers() || fits(PLENTY) {
+            return !self.defers();
+        }
+        let bytes = requests.iter().map(published).sum();
+        fits(bytes + self.held_bytes.own()) && self.take_headroom(bytes)
+    }
+
+    /// Keeps bytes from other sessions until the next push, if they are left.
+    fn take_headroom(&mut self, bytes: u64) -> bool {
+        bytes == 0 || self.broker.headroom().try_earmark(bytes, &mut self.earmark)
     }
 
     fn headroom_left(&self) -> u64 {
-        self.broker.headroom().left().saturating_sub(self.gathered as u64)
+        let uncovered = (self.gathered as u64).saturating_sub(self.earmark.as_ref().map_or(0, Earmark::bytes));
+        self.broker.headroom().left().saturating_sub(uncovered)
     }
 
     /// Bytes that a request has the log write. While it is the turn of others no route is looked for: then a publish counts as one for
@@ -173,7 +183,7 @@ impl Session {
         if let Some(channel) = refused.filter(|_| needs > space) {
             let text = format!("low on disk: there is space for {space} bytes of messages, not for {needs}");
             self.refuse(channel, Exception::new(ReplyCode::ResourceError, text), events);
-        } else if can_wait && needs > self.headroom_left() {
+        } else if can_wait && (needs > self.headroom_left() || !self.take_headroom(published(&request).min(needs))) {
             return Some(request);
         } else if self.is_waiting() {
             self.hold_with(request, self.broker.headroom().earmark(needs));

@@ -125,6 +125,8 @@ pub struct Session {
     batches: Vec<ShardBatch>,
     /// Bytes of credit that all batches cost, which the next push spends.
     gathered: usize,
+    /// The space for their messages until then, where there is little.
+    earmark: Option<super::headroom::Earmark>,
     /// Bytes of orders for streams that have cost none yet.
     unpaid: usize,
     /// Comparisons made to find out where publishes go, since others had a turn.
@@ -185,6 +187,7 @@ impl Session {
             pacing: Pacing::ByCredit,
             batches: (0..shards).map(|_| ShardBatch::default()).collect(),
             gathered: 0,
+            earmark: None,
             unpaid: 0,
             comparisons: 0,
             costliest: 0,
@@ -314,7 +317,7 @@ impl Session {
         self.has_gathered = true;
         self.now = now;
         self.refresh();
-        if !self.has_headroom_for(requests) {
+        if !self.take_headroom_for(requests) {
             return requests.drain(..).for_each(|request| self.handle_or_defer(request, events));
         }
         let mut requests = requests.drain(..);
@@ -707,7 +710,7 @@ impl Session {
                 cell.mailbox.push(batch.finish(&self.outbox));
             }
         }
-        self.gathered = 0;
+        (self.gathered, self.earmark) = (0, None);
     }
 
     /// Pushes what was gathered and lets the shards work on it. What is gathered later is still to be flushed.

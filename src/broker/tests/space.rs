@@ -65,6 +65,19 @@ fn publishes_of_one_read_do_not_count_on_the_same_space() {
 }
 
 #[test]
+fn what_is_let_in_is_kept_from_other_connections_before_it_is_pushed() {
+    for mut bench in [Bench::new(1), with_streams()] {
+        bench.declare("kept", true, &[]);
+        let mut requests = vec![large(&mut bench, ("", "kept"), NO_PROPERTIES, 30_000)];
+        bench.broker.headroom().measure(|| 60_000);
+        bench.client.session.gather(&mut requests, &mut Vec::new(), NOW);
+        assert!((10_000..=15_000).contains(&bench.broker.headroom().left()));
+        bench.client.session.submit(&mut requests, &mut Vec::new(), NOW);
+        assert!((10_000..=15_000).contains(&bench.broker.headroom().left()), "and it counts once");
+    }
+}
+
+#[test]
 fn streams_in_cc_count() {
     let mut bench = with_streams();
     let (mut headers, mut raw) = (FieldTable::default(), vec![0x20, 0]);
