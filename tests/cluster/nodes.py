@@ -111,6 +111,10 @@ class Cluster:
             shutil.rmtree(self.folder)
         else:
             print(f"what they said is in {self.folder}")
+            # The folder is gone with a machine that was made for one run.
+            for node in self.nodes.values():
+                for line in node.log.read_text(errors="replace").splitlines()[-5:] if node.log.exists() else []:
+                    print(f"SAID {node.name}: {line}")
 
     def start(self, name: str) -> None:
         self.nodes[name].start(self.peers)
