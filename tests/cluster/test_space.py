@@ -78,6 +78,20 @@ def flood(node: Node, publishers: int, size: str = "16KiB") -> None:
         assert publishing.poll() is None, "the publishers have lost their connections"
 
 
+def wait_until_stuck(cluster: Cluster, node: Node) -> None:
+    """A node that has no room may get some more out of its WAL. If it hears of a deletion with that, it is back without getting anything anew."""
+
+    def told() -> list[str]:
+        return [line for line in cluster.says(node.name).splitlines() if "what other nodes send" in line]
+
+    def is_stuck() -> bool:
+        before = told()
+        time.sleep(3)
+        return bool(before) and "no room" in before[-1] and told() == before
+
+    eventually(is_stuck, True, seconds=30)
+
+
 def consume_all(node: Node) -> None:
     with running(perf(node, "--publishers 0 --ack-every 1 --prefetch 20 --duration 100")):
         eventually(lambda: messages(node), 0, seconds=60)
@@ -116,7 +130,7 @@ def test_the_node_with_the_smallest_disk_is_back_when_the_backlog_is_gone():
         fanout = "--name fan --exchange fanout --queues 10 --size 64KiB --consumers 0 --confirms 10 --messages 480"
         subprocess.run(perf(leader, fanout), check=True, capture_output=True)
         flood(leader, 1)
-        assert "no room for what" in cluster.says(small.name)
+        wait_until_stuck(cluster, small)
         # Ten copies of what is left would not fit.
         connect(leader.amqp).channel().queue_delete("perf-0")
         eventually(lambda: "gets everything anew" in cluster.says(small.name), True, seconds=40)
@@ -136,7 +150,7 @@ def test_a_full_node_that_has_not_heard_of_its_replacement_is_back_as_well():
             resize(node, 450)
         resize(small, 150)
         subprocess.run(perf(leader, "--size 64KiB --consumers 0 --confirms 10 --messages 3200"), check=True, capture_output=True)
-        eventually(lambda: "no room for what" in cluster.says(small.name), True)
+        wait_until_stuck(cluster, small)
         assert ctl(leader, "shrink", f"rabbit@{small.name}").returncode == 0
         members.wait_until_only([node for node in cluster.running() if node is not small])
         connect(leader.amqp).channel().queue_delete("perf-0")
