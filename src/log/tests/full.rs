@@ -118,6 +118,16 @@ fn a_log_is_short_when_only_its_writer_finds_no_space() {
     assert!(!life.opened.log.is_short());
 }
 
+#[test]
+fn what_the_reserve_has_lent_is_a_debt_until_it_is_back() {
+    let life = Life::new(0);
+    life.maintain(10);
+    assert!(life.opened.writer.shared().reserve().spend(5000));
+    assert_eq!(life.opened.log.reserve_debt(), 5000);
+    life.maintain(1);
+    assert_eq!(life.opened.log.reserve_debt(), 0);
+}
+
 /// As a queue whose messages are rejected, wait in another one and come back: each file has both, and a little more than half of it lives for long.
 #[test]
 fn entries_that_go_round_between_two_logs_do_not_fill_the_disk() {
