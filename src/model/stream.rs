@@ -15,8 +15,6 @@ use super::table::FieldTable;
 pub const PIECE_OVERHEAD: usize = 64;
 /// Likewise a chunk, or its delivery: what is said of it, and its place among others.
 pub const CHUNK_OVERHEAD: usize = 320;
-/// Up to so many hashes are put among others one by one.
-const INSERTED_MAX: usize = 8;
 
 /// Where in a stream somebody begins to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,20 +62,11 @@ pub struct FilterValues {
 }
 
 impl FilterValues {
-    /// Takes in those of more messages.
-    pub fn join(&mut self, others: &Self) {
-        self.has_unfiltered |= others.has_unfiltered;
-        if others.hashes.len() > INSERTED_MAX {
-            self.hashes.extend_from_slice(&others.hashes);
-            // This sort merges what is in order already.
-            self.hashes.sort();
-            return self.hashes.dedup();
-        }
-        for hash in &others.hashes {
-            if let Err(place) = self.hashes.binary_search(hash) {
-                self.hashes.insert(place, *hash);
-            }
-        }
+    /// Makes hashes that were gathered in any order what they have to be.
+    pub fn sort(&mut self) {
+        self.hashes.sort_unstable();
+        self.hashes.dedup();
+        self.hashes.shrink_to_fit();
     }
 
     /// Whether both may have one of the same values; to have none is one.
@@ -100,9 +89,7 @@ impl<'a> FromIterator<&'a [u8]> for FilterValues {
                 all.hashes.push(hash(value));
             }
         }
-        all.hashes.sort_unstable();
-        all.hashes.dedup();
-        all.hashes.shrink_to_fit();
+        all.sort();
         all
     }
 }

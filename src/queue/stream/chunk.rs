@@ -40,12 +40,13 @@ pub struct Packed {
 }
 
 impl Packed {
-    /// Takes more entries if there is room for them.
+    /// Takes more entries if there is room for them. Their values are to be sorted behind the last.
     pub(super) fn join(&mut self, entries: Entries) -> Result<(), Entries> {
         let Some(count) = self.count.checked_add(entries.count) else { return Err(entries) };
         self.count = count;
         self.messages += entries.messages;
-        self.values.join(&entries.values);
+        self.values.hashes.extend(entries.values.hashes);
+        self.values.has_unfiltered |= entries.values.has_unfiltered;
         self.pieces.push(entries.bytes);
         Ok(())
     }

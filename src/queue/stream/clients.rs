@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::entries::Entry;
 use super::reader::{Pace, Place, Reader};
-use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted, groups};
+use super::{Content, Gate, Kind, Packed, Sought, Stream, Tracked, Wanted};
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::stream::{
     Append, Attachment, ChunkStatistics, Entries, OffsetSpec, ReadRequest, StreamAnswer, StreamEvent, StreamOrder,
@@ -59,12 +59,12 @@ impl Stream {
             }
             StreamOrder::Acknowledged { consumer, from } => {
                 let Some(place) = self.readers.place_of(consumer) else { return 0 };
-                let Some(group) = groups::acknowledge(&mut self.readers[place]) else { return 0 };
+                let Some(group) = self.acknowledge(place) else { return 0 };
                 if let Some(from) = from {
                     self.readers[place].place = self.place_of_client(from, now);
                     self.told.push(placed(&self.readers[place]));
                 }
-                groups::resolve_conflict(&mut self.readers, place, now, &mut self.told);
+                self.resolve_conflict(place, now);
                 self.arrange(&group, now);
                 served = Some(place);
             }
@@ -80,6 +80,8 @@ impl Stream {
                 }
             },
         }
+        // What a filter turns down costs its client no credit, and other clients wait behind its orders.
+        let served = served.filter(|place| self.readers[*place].filter.is_none());
         served.map_or(0, |place| self.serve(place, AT_ONCE_MAX, gate, effects))
     }
 
@@ -145,10 +147,9 @@ impl Stream {
     fn read(&mut self, mut request: ReadRequest, now: Timestamp) -> usize {
         let place = self.place_of_client(request.from, now);
         if let Some(group) = &mut request.group {
-            group.joined = groups::joining(&self.readers, &group.name, now);
+            group.joined = self.readers.groups().joining(&group.name, now);
         }
-        self.readers.push(Reader::of_protocol(request.into(), place));
-        self.readers.len() - 1
+        self.readers.push(Reader::of_protocol(request.into(), place))
     }
 
     /// Arranges the group of a reader, if it has one. Nobody subscribes, or asks for this, before all are back.
@@ -161,9 +162,34 @@ impl Stream {
 
     /// Not while members come back, of whom the last may be the active one: each has its group arranged afterwards.
     pub(super) fn arrange(&mut self, group: &Arc<str>, now: Timestamp) {
-        if self.are_all_back {
-            groups::arrange(&mut self.readers, group, now, &mut self.told);
+        if self.are_all_back
+            && let Some((member, turn)) = self.readers.groups().next_change(group, now)
+        {
+            self.tell_turn(self.readers.place_by_arrival(member.id, member.arrival), turn);
         }
+    }
+
+    /// A member may take itself for the active one: it has answered so, or comes back so from another leader. It is told to end if it is late.
+    fn resolve_conflict(&mut self, place: usize, now: Timestamp) {
+        if self.readers.groups().has_rival(&self.readers[place]) {
+            self.tell_turn(place, Turn::Ending(now));
+        }
+    }
+
+    fn tell_turn(&mut self, place: usize, turn: Turn) {
+        self.readers.set_turn(place, turn);
+        let reader = &self.readers[place];
+        let Pace::Chunks { subscription, .. } = reader.pace else { unreachable!("members take chunks") };
+        let is_active = matches!(turn, Turn::Beginning(_));
+        self.told.push((reader.id.connection, StreamEvent::Activity { subscription, is_active }));
+    }
+
+    /// A reader has answered. Its group, if it is to be arranged anew.
+    fn acknowledge(&mut self, place: usize) -> Option<Arc<str>> {
+        let (group, turn) = self.readers[place].group()?;
+        let name = Arc::clone(&group.name);
+        self.readers.set_turn(place, turn.acknowledged()?);
+        Some(name)
     }
 
     /// The end of the turn serves the readers.
@@ -184,9 +210,8 @@ impl Stream {
             if !is_placed {
                 self.told.push(placed(&reader));
             }
-            let last = self.readers.len();
-            self.readers.push(reader);
-            groups::resolve_conflict(&mut self.readers, last, now, &mut self.told);
+            let place = self.readers.push(reader);
+            self.resolve_conflict(place, now);
         }
     }
 
@@ -232,7 +257,7 @@ impl Stream {
     }
 
     pub(super) fn tell_overdue(&mut self, now: Timestamp) {
-        for (consumer, subscription) in groups::overdue(&self.readers, now) {
+        for (consumer, subscription) in self.readers.groups().overdue(now) {
             self.told.push((consumer.connection, StreamEvent::Overdue { subscription }));
             // Its group does not wait for the end of its connection, which it may not answer either.
             self.cancel(consumer, now);

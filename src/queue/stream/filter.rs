@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::chunk::{Chunk, Content};
+use super::chunk::{Chunk, Content, Packed};
 use crate::model::message::Message;
 use crate::model::stream::FilterValues;
 use crate::model::table::{FieldTable, FieldValue, find_string};
@@ -11,6 +11,8 @@ use crate::model::table::{FieldTable, FieldValue, find_string};
 const VALUE: &str = "x-stream-filter-value";
 /// To pass so many bytes of small headers is about as much work as a delivery.
 const HEADER_BYTES_AS_ONE: usize = 256;
+/// Likewise to look for so many values among others.
+const HASHES_AS_ONE: usize = 8;
 
 /// See the module's documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,6 +67,11 @@ impl Filter {
         matches!(chunk.content(), Content::Messages(_)) || self.may_want(chunk)
     }
 
+    /// How much work it is at most to compare the values of a chunk, in deliveries.
+    pub(super) fn effort(&self, packed: &Packed) -> usize {
+        self.hashed.hashes.len().min(packed.values.hashes.len()) / HASHES_AS_ONE
+    }
+
     /// Whether a message is wanted, of a chunk in which some are.
     pub(super) fn wants_of(&self, chunk: &Chunk, message: &Message) -> bool {
         // The values of the others are not with the messages.
@@ -91,7 +98,6 @@ pub(super) fn effort_of(message: &Message) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::super::chunk::Packed;
     use super::*;
     use crate::model::ids::Timestamp;
     use crate::model::message::{Envelope, Properties};
@@ -129,10 +135,7 @@ mod tests {
 
     #[test]
     fn chunks_are_passed_over_that_have_nothing_wanted() {
-        let mut values = FilterValues::from_iter([&b"a"[..]]);
-        // Many at once, and few.
-        values.join(&b"bdefghijklm".chunks(1).collect());
-        values.join(&b"an".chunks(1).collect());
+        let values: FilterValues = b"abdefghijklman".chunks(1).collect();
         assert!(values.hashes.len() == 13 && values.hashes.is_sorted());
         let packed = Packed { count: 2, messages: 2, values, ..Packed::default() };
         let chunk = Chunk::new(0, Timestamp(0), Content::Packed(packed));

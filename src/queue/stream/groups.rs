@@ -1,97 +1,115 @@
 //! Readers that take turns: of those with one name, one at a time gets messages. Of a super stream's partitions each has another one
 //! of them, as far as there are enough.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::reader::{Pace, Reader};
-use crate::model::ids::{ConnectionId, ConsumerId, Timestamp};
-use crate::model::stream::{GroupMember, Handle, StreamEvent, Turn};
+use crate::model::ids::{ConsumerId, Timestamp};
+use crate::model::stream::{Handle, Turn};
 
 /// Milliseconds that a reader has to answer that it is, or is not any more, the one that gets messages.
 const ANSWER_MS: u64 = 60_000;
 
-/// Sees to it that the right member of a group is the active one. Whoever begins or ends is told, and answers.
-pub(super) fn arrange(
-    readers: &mut [Reader],
-    name: &Arc<str>,
-    now: Timestamp,
-    told: &mut Vec<(ConnectionId, StreamEvent)>,
-) {
-    let mut members: Vec<_> = members(readers, name).collect();
-    members.sort_by_key(|(_, group, _)| group.joined);
-    let members: Vec<_> = members.into_iter().map(|(place, group, turn)| (place, turn, group.partition)).collect();
-    let Some((_, _, partition)) = members.first() else { return };
-    let (wanted, ..) = members[partition.unwrap_or(0) % members.len()];
-    // Whoever was told something answers first.
-    if members.iter().any(|(_, turn, _)| matches!(turn, Turn::Beginning(_) | Turn::Ending(_))) {
-        return;
-    }
-    match members.iter().find(|(_, turn, _)| *turn != Turn::Waiting) {
-        Some((active, ..)) if *active == wanted => {}
-        Some((active, ..)) => tell(&mut readers[*active], Turn::Ending(now), told),
-        None => tell(&mut readers[wanted], Turn::Beginning(now), told),
-    }
+/// A reader as its group knows it; ordered as members line up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Member {
+    joined: Timestamp,
+    pub(super) arrival: u64,
+    pub(super) id: ConsumerId,
+    partition: usize,
 }
 
-/// With their places among all readers.
-fn members<'a>(readers: &'a [Reader], name: &'a str) -> impl Iterator<Item = (usize, &'a GroupMember, Turn)> {
-    let all = readers.iter().enumerate();
-    let all = all.filter_map(|(place, reader)| reader.group().map(|(group, turn)| (place, group, turn)));
-    all.filter(move |(_, group, _)| *group.name == *name)
+#[derive(Debug, Default)]
+struct Group {
+    /// Never empty.
+    line: BTreeSet<Member>,
+    /// Those of them that do not wait: one, unless some have come back late from another leader.
+    turns: Vec<(Member, Turn)>,
 }
 
-/// The [`GroupMember::joined`] of a new member: behind all others, whatever clocks have said.
-pub(super) fn joining(readers: &[Reader], name: &str, now: Timestamp) -> Timestamp {
-    members(readers, name).map(|(_, group, _)| group.joined.plus(1)).fold(now, Timestamp::max)
+/// All groups of a stream. A reader is removed as it was inserted.
+#[derive(Debug, Default)]
+pub(super) struct Groups {
+    by_name: BTreeMap<Arc<str>, Group>,
+    /// Who has to answer, by when.
+    asked: BTreeMap<(Timestamp, u64), (ConsumerId, Handle)>,
 }
 
-/// A member takes itself for the active one: it has answered so, or comes back so from another leader. It is told to end if it is late,
-/// and another one has the turn by now.
-pub(super) fn resolve_conflict(
-    readers: &mut [Reader],
-    place: usize,
-    now: Timestamp,
-    told: &mut Vec<(ConnectionId, StreamEvent)>,
-) {
-    let Some((group, Turn::Active)) = readers[place].group() else { return };
-    let is_rival = |(other, _, turn)| other != place && matches!(turn, Turn::Active | Turn::Beginning(_));
-    if members(readers, &group.name).any(is_rival) {
-        tell(&mut readers[place], Turn::Ending(now), told);
-    }
-}
-
-fn tell(reader: &mut Reader, next: Turn, told: &mut Vec<(ConnectionId, StreamEvent)>) {
-    if let Pace::Chunks { subscription, turn, .. } = &mut reader.pace {
-        *turn = next;
-        let is_active = matches!(next, Turn::Beginning(_));
-        told.push((reader.id.connection, StreamEvent::Activity { subscription: *subscription, is_active }));
-    }
-}
-
-/// A reader has answered. Its group, if it is to be arranged anew.
-pub(super) fn acknowledge(reader: &mut Reader) -> Option<Arc<str>> {
-    let Pace::Chunks { turn, group: Some(group), .. } = &mut reader.pace else { return None };
-    *turn = turn.acknowledged()?;
-    Some(Arc::clone(&group.name))
-}
-
-/// Readers that have not answered in time, as their connections are to hear.
-pub(super) fn overdue(readers: &[Reader], now: Timestamp) -> Vec<(ConsumerId, Handle)> {
-    let is_due = |since: Timestamp| since.plus(ANSWER_MS) <= now;
-    let late = readers.iter().filter_map(|reader| match &reader.pace {
-        Pace::Chunks { subscription, turn: Turn::Beginning(since) | Turn::Ending(since), .. } if is_due(*since) => {
-            Some((reader.id, *subscription))
+impl Groups {
+    pub(super) fn insert(&mut self, reader: &Reader) {
+        let Some((name, member, turn)) = membership(reader) else { return };
+        let group = self.by_name.entry(Arc::clone(name)).or_default();
+        group.line.insert(member);
+        if turn != Turn::Waiting {
+            group.turns.reserve_exact(1);
+            group.turns.push((member, turn));
         }
-        _ => None,
-    });
-    late.collect()
+        if let (Some(due), Pace::Chunks { subscription, .. }) = (deadline(turn), &reader.pace) {
+            self.asked.insert((due, member.arrival), (member.id, *subscription));
+        }
+    }
+
+    pub(super) fn remove(&mut self, reader: &Reader) {
+        let Some((name, member, turn)) = membership(reader) else { return };
+        let group = self.by_name.get_mut(name).expect("a member has its group");
+        group.line.remove(&member);
+        group.turns.retain(|(other, _)| *other != member);
+        if group.line.is_empty() {
+            self.by_name.remove(name);
+        }
+        if let Some(due) = deadline(turn) {
+            self.asked.remove(&(due, member.arrival));
+        }
+    }
+
+    /// Who is to begin or to end, so that the right member of a group is the active one.
+    pub(super) fn next_change(&self, name: &str, now: Timestamp) -> Option<(Member, Turn)> {
+        let Group { line, turns } = self.by_name.get(name)?;
+        // Whoever was told something answers first.
+        if turns.iter().any(|(_, turn)| *turn != Turn::Active) {
+            return None;
+        }
+        let wanted = *line.iter().nth(line.first()?.partition % line.len())?;
+        match turns.iter().map(|(member, _)| *member).min() {
+            Some(active) => (active != wanted).then_some((active, Turn::Ending(now))),
+            None => Some((wanted, Turn::Beginning(now))),
+        }
+    }
+
+    /// When a new member has joined: behind all others, whatever clocks have said.
+    pub(super) fn joining(&self, name: &str, now: Timestamp) -> Timestamp {
+        let last = self.by_name.get(name).and_then(|group| group.line.last());
+        last.map_or(now, |last| last.joined.plus(1).max(now))
+    }
+
+    /// Whether a reader takes itself for the active one, and another one has the turn by now.
+    pub(super) fn has_rival(&self, reader: &Reader) -> bool {
+        let Some((name, member, Turn::Active)) = membership(reader) else { return false };
+        let mut turns = self.by_name[name].turns.iter();
+        turns.any(|(other, turn)| *other != member && matches!(turn, Turn::Active | Turn::Beginning(_)))
+    }
+
+    /// Readers that have not answered in time, as their connections are to hear.
+    pub(super) fn overdue(&self, now: Timestamp) -> Vec<(ConsumerId, Handle)> {
+        self.asked.range(..=(now, u64::MAX)).map(|(_, late)| *late).collect()
+    }
+
+    /// When the first of them is.
+    pub(super) fn next_deadline(&self) -> Option<Timestamp> {
+        self.asked.keys().next().map(|(due, _)| *due)
+    }
 }
 
-/// When the first of them is.
-pub(super) fn next_deadline(readers: &[Reader]) -> Option<Timestamp> {
-    let since = readers.iter().filter_map(|reader| match &reader.pace {
-        Pace::Chunks { turn: Turn::Beginning(since) | Turn::Ending(since), .. } => Some(*since),
-        _ => None,
-    });
-    since.min().map(|since| since.plus(ANSWER_MS))
+fn membership(reader: &Reader) -> Option<(&Arc<str>, Member, Turn)> {
+    let (group, turn) = reader.group()?;
+    let partition = group.partition.unwrap_or(0);
+    Some((&group.name, Member { joined: group.joined, arrival: reader.arrival, id: reader.id, partition }, turn))
+}
+
+fn deadline(turn: Turn) -> Option<Timestamp> {
+    match turn {
+        Turn::Beginning(since) | Turn::Ending(since) => Some(since.plus(ANSWER_MS)),
+        Turn::Waiting | Turn::Active => None,
+    }
 }

@@ -30,6 +30,7 @@ mod tracking;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::{AckMode, Command, Effect, Gate, QueueCounts, Reply, Subscription, Tally};
@@ -260,8 +261,9 @@ impl Stream {
         let (mut content, memory) = self.arrived.pop_front()?;
         // Whoever looks for a time finds it by halves.
         self.written = self.written.max(now);
-        if let Content::Messages(messages) = &mut content {
-            messages.iter_mut().for_each(|message| message.set_arrived(self.written));
+        match &mut content {
+            Content::Messages(messages) => messages.iter_mut().for_each(|message| message.set_arrived(self.written)),
+            Content::Packed(packed) => packed.values.sort(),
         }
         let chunk = Arc::new(Chunk::new(self.end, self.written, content));
         self.arrived_memory -= memory;
@@ -340,16 +342,15 @@ impl Stream {
                     of_amqp.map(|reader| Effect::ConsumerCancelled { consumer: reader.id, tag: reader.tag().clone() });
                 effects.extend(ended);
                 let length = self.length();
-                self.end_readers(|_| true, now, gate);
+                self.end_readers(ConnectionId(0)..=ConnectionId(u64::MAX), None, now, gate);
                 return Reply::Deleted(length);
             }
             Command::ChannelDown(channel) => {
-                let of_channel = |id: ConsumerId| id.connection == channel.connection && id.channel == channel.number;
-                self.end_readers(of_channel, now, gate);
+                self.end_readers(channel.connection..=channel.connection, Some(channel.number), now, gate);
             }
             Command::ConnectionDown(connection) | Command::NodeLost(connection) => {
-                self.publishers.retain(|(other, _), _| *other != connection);
-                self.end_readers(|id| id.connection == connection, now, gate);
+                remove_within(&mut self.publishers, (connection, 0)..=(connection, u8::MAX), |_| true);
+                self.end_readers(connection..=connection, None, now, gate);
             }
             Command::Touch => return Reply::Counts(self.counts()),
             Command::Configure(options) => {
@@ -383,10 +384,9 @@ impl Stream {
     /// Ends a consumer, or as good as ends one that may still settle something.
     fn cancel(&mut self, consumer: ConsumerId, now: Timestamp) {
         let Some(place) = self.readers.place_of(consumer) else { return };
-        let reader = &mut self.readers[place];
-        let group = reader.group().map(|(group, _)| Arc::clone(&group.name));
-        reader.cancel();
-        if reader.unsettled() == 0 {
+        let group = self.readers[place].group().map(|(group, _)| Arc::clone(&group.name));
+        self.readers.cancel(place);
+        if self.readers[place].unsettled() == 0 {
             self.readers.remove(place);
         }
         if let Some(group) = group {
@@ -481,15 +481,26 @@ impl Stream {
         }
     }
 
-    fn end_readers(&mut self, is_gone: impl Fn(ConsumerId) -> bool, now: Timestamp, gate: &mut impl Gate) {
-        let gone = || self.readers.iter().filter(|reader| is_gone(reader.id));
-        for reader in gone().filter(|reader| reader.unsettled() > 0) {
-            gate.settled(reader.id, usize::try_from(reader.unsettled()).unwrap_or(usize::MAX));
+    /// Of some connections: of one channel, or of all.
+    fn end_readers(
+        &mut self,
+        connections: RangeInclusive<ConnectionId>,
+        channel: Option<u16>,
+        now: Timestamp,
+        gate: &mut impl Gate,
+    ) {
+        let first = ConsumerId { connection: *connections.start(), serial: 0, channel: 0 };
+        let ids = first..=ConsumerId { connection: *connections.end(), serial: u32::MAX, channel: u16::MAX };
+        let is_gone = |id: &ConsumerId| channel.is_none_or(|channel| id.channel == channel);
+        let mut groups = BTreeSet::new();
+        for id in self.readers.ids(&ids).filter(is_gone).collect::<Vec<_>>() {
+            let reader = self.readers.remove(self.readers.place_of(id).expect("it has just been found"));
+            if reader.unsettled() > 0 {
+                gate.settled(id, usize::try_from(reader.unsettled()).unwrap_or(usize::MAX));
+            }
+            groups.extend(reader.group().map(|(group, _)| Arc::clone(&group.name)));
         }
-        let groups: BTreeSet<Arc<str>> =
-            gone().filter_map(|reader| reader.group().map(|(group, _)| Arc::clone(&group.name))).collect();
-        self.readers.remove_all(&is_gone);
-        self.held.retain(|consumer, _| !is_gone(*consumer));
+        remove_within(&mut self.held, ids, is_gone);
         groups.iter().for_each(|group| self.arrange(group, now));
     }
 
@@ -653,7 +664,7 @@ impl Stream {
     /// When it is to be looked at although nothing happens.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        let answers = groups::next_deadline(&self.readers);
+        let answers = self.readers.groups().next_deadline();
         self.segments.next_deadline(&self.options).filter(|_| !self.is_replica).into_iter().chain(answers).min()
     }
 
@@ -667,7 +678,7 @@ impl Stream {
     pub fn counts(&self) -> QueueCounts {
         QueueCounts {
             ready: self.length(),
-            consumers: self.consumers().count() as u64,
+            consumers: self.readers.consumers() as u64,
             ready_bytes: self.segments.bytes(),
             ..QueueCounts::default()
         }
@@ -679,7 +690,9 @@ impl Stream {
 
     /// Such consumers, in order of registration.
     pub fn views(&self, is_such: impl Fn(ConsumerId) -> bool) -> Vec<ConsumerView> {
-        self.consumers().filter(|reader| is_such(reader.id)).map(|reader| reader.view(self.offsets())).collect()
+        let mut such: Vec<&Reader> = self.consumers().filter(|reader| is_such(reader.id)).collect();
+        such.sort_unstable_by_key(|reader| reader.arrival);
+        such.into_iter().map(|reader| reader.view(self.offsets())).collect()
     }
 
     /// Whether it takes nothing: see [`RecoveredStream::is_replica`].
@@ -725,5 +738,11 @@ impl Stream {
     pub fn lag(&self) -> u64 {
         let positions = self.consumers().filter_map(|reader| reader.position(self.offsets()));
         positions.map(|position| position.lag).max().unwrap_or_default()
+    }
+}
+
+fn remove_within<K: Copy + Ord, V>(map: &mut BTreeMap<K, V>, range: RangeInclusive<K>, is_such: impl Fn(&K) -> bool) {
+    for key in map.range(range).map(|(key, _)| *key).filter(is_such).collect::<Vec<_>>() {
+        map.remove(&key);
     }
 }

@@ -43,6 +43,8 @@ pub(super) enum Pace {
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) id: ConsumerId,
+    /// Higher than that of all that came to its stream before.
+    pub(super) arrival: u64,
     pub(super) place: Place,
     pub(super) filter: Option<Filter>,
     pub(super) pace: Pace,
@@ -63,6 +65,7 @@ impl Reader {
         let pace = Pace::Messages { prefetch, unsettled };
         Self {
             id: consumer,
+            arrival: 0,
             place,
             filter,
             pace,
@@ -82,6 +85,7 @@ impl Reader {
         let ReadRequest { subscription, consumer, values, match_unfiltered, group, properties, .. } = request;
         Self {
             id: consumer,
+            arrival: 0,
             place,
             filter: Filter::new(values, match_unfiltered),
             pace: Pace::Chunks {

@@ -91,6 +91,9 @@ impl Stream {
     ) -> Visit {
         let reader = &mut self.readers[place];
         let (consumer, mut work) = (reader.id, 0);
+        if let (Some(filter), Content::Packed(packed)) = (&reader.filter, chunk.content()) {
+            work += filter.effort(packed);
+        }
         if reader.filter.as_ref().is_some_and(|filter| !filter.may_want_messages(chunk)) {
             return Visit { work, is_done: true };
         }
@@ -135,7 +138,8 @@ impl Stream {
         let reader = &mut self.readers[place];
         let work = match (&reader.filter, chunk.content()) {
             (Some(_), Content::Messages(messages)) => messages.iter().map(effort_of).sum(),
-            _ => 0,
+            (Some(filter), Content::Packed(packed)) => filter.effort(packed),
+            (None, _) => 0,
         };
         let Pace::Chunks { subscription, credit, .. } = &mut reader.pace else { unreachable!("it takes chunks") };
         if reader.filter.as_ref().is_none_or(|filter| filter.may_want(chunk)) {

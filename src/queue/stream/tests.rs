@@ -469,6 +469,24 @@ mod protocol {
     }
 
     #[test]
+    fn a_filter_is_applied_at_the_end_of_the_turn_to_the_values_of_all_publishes() {
+        for wanted in b"abcdefghx".chunks(1) {
+            let mut world = Protocol::new();
+            for values in [b"fga", b"bch", b"ade"] {
+                let values = values.chunks(1).collect();
+                let entries = Entries { bytes: vec![0, 0, 0, 1, 7].into(), count: 1, messages: 1, values };
+                let append = Append { serial: 1, publisher: PUBLISHER, reference: None, ids: vec![1], entries };
+                world.order(1, StreamOrder::Append(append));
+            }
+            let request = Box::new(ReadRequest { values: vec![wanted.to_vec().into()], ..request(2, None, 0) });
+            world.order(2, StreamOrder::Subscribe { number: 1, request });
+            world.end_turn();
+            assert_eq!(world.order(2, StreamOrder::Credit { consumer: consumer(2), credit: 1 }), []);
+            assert_eq!(chunks(&world.end_turn()).len(), usize::from(wanted != b"x"));
+        }
+    }
+
+    #[test]
     fn chunks_are_delivered_as_long_as_there_is_credit() {
         let mut world = Protocol::new();
         for ids in [[1, 2], [3, 4], [5, 6]] {
@@ -840,10 +858,11 @@ fn a_reader_of_amqp_takes_few_of_very_many_small_messages_and_the_chunk_stays() 
 fn readers_are_found_by_their_ids_when_others_have_gone() {
     let mut stream = read_at(100, 0..9);
     let ids: Vec<ConsumerId> = stream.readers.iter().map(|reader| reader.id).collect();
-    stream.readers.remove_all(|id| id.serial % 3 == 0);
-    stream.readers.remove(1);
-    let places: Vec<_> = ids.into_iter().map(|id| stream.readers.place_of(id)).collect();
-    assert_eq!(places, [Some(0), None, None, Some(1), Some(2), None, Some(3), Some(4), None]);
+    [2, 5, 8, 1].into_iter().for_each(|gone| stream.cancel(ids[gone], Timestamp(0)));
+    let offsets: Vec<_> = ids.iter().map(|id| stream.readers[stream.readers.place_of(*id)?].offset()).collect();
+    assert_eq!(offsets, [Some(0), None, None, Some(3), Some(4), None, Some(6), Some(7), None]);
+    assert!(stream.views(|_| true).iter().map(|view| view.consumer).eq([0, 3, 4, 6, 7].map(|left| ids[left])));
+    assert_eq!(stream.counts().consumers, 5);
 }
 
 #[test]
