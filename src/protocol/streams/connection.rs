@@ -34,6 +34,8 @@ const CLOSE_TIMEOUT_MS: u64 = 10_000;
 const OUTPUT_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of what a reader says of itself: its name, and the values that it wants.
 const PROPERTIES_MAX: usize = 8 * 1024;
+/// Bytes of memory that a stream needs for a member of a group, if it is the only one.
+const MEMBER_BYTES: usize = 1024;
 /// An emptied buffer that is larger is given back.
 const BUFFER_KEEP: usize = 64 * 1024;
 /// The longest name of a publisher, a group or an offset.
@@ -89,6 +91,8 @@ struct Subscription {
     id: QueueId,
     consumer: ConsumerId,
     charge: Charge,
+    /// The numbers under which it was told to begin or end, and has not answered.
+    updates: Vec<u32>,
 }
 
 /// The state machine of one connection. See [`crate::model::front_end::FrontEnd`].
@@ -119,8 +123,6 @@ pub struct Connection {
     next_serial: u32,
     publishers: BTreeMap<u8, Publisher>,
     subscriptions: BTreeMap<u8, Subscription>,
-    /// Subscriptions that were told to begin or end, by the number of that.
-    updates: BTreeMap<u32, u8>,
     next_update: u32,
     /// The version of `Deliver` that the client reads.
     deliver_version: u16,
@@ -169,7 +171,6 @@ impl Connection {
             next_serial: 1,
             publishers: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
-            updates: BTreeMap::new(),
             next_update: 0,
             deliver_version: 1,
             appends: 0,
@@ -781,6 +782,7 @@ impl Connection {
         };
         let own =
             request.values.iter().map(|value| size_of_val(value) + value.len()).sum::<usize>() + stream.as_str().len();
+        let own = own + usize::from(is_single) * MEMBER_BYTES;
         let charged = self.subscriptions.values().map(|other| other.charge.bytes).sum();
         let Ok(charge) =
             self.settings.consumer_budget.charge_consumer(own as u64 + request.properties.memory(), charged)
@@ -828,10 +830,10 @@ impl Connection {
     }
 
     fn updated(&mut self, update: u32, from: Option<OffsetSpec>, requests: &mut Vec<Request>) -> Option<()> {
-        let Some(subscription) = self.updates.remove(&update) else { return Some(()) };
-        if let Some(Subscription { id, consumer, .. }) = self.subscriptions.get(&subscription) {
-            order(*id, StreamOrder::Acknowledged { consumer: *consumer, from }, requests);
-        }
+        let asked = self.subscriptions.iter_mut().find(|(_, it)| it.updates.contains(&update));
+        let Some((&subscription, Subscription { id, consumer, updates, .. })) = asked else { return Some(()) };
+        updates.retain(|other| *other != update);
+        order(*id, StreamOrder::Acknowledged { consumer: *consumer, from }, requests);
         if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
             shown.is_asked = false;
         }

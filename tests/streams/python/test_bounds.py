@@ -210,3 +210,15 @@ def test_metadata_are_of_only_so_many_streams(count, answer):
     with started() as broker, broker.client() as client:
         client.send(wire.METADATA, struct.pack(">Ii", 7, count) + wire.texts("s") * count)
         assert client.read()[0] == answer
+
+
+def test_a_late_answer_for_a_subscription_that_has_ended_is_not_that_of_the_next(broker, name):
+    write(broker, name, single(EMPTY), single(EMPTY))
+    with broker.client() as client:
+        client.subscribe(name, single_active_consumer="true", name="g")
+        _, unanswered = client.read()
+        client.ask(UNSUBSCRIBE, b"\x01")
+        client.subscribe(name, single_active_consumer="true", name="g")
+        client.send(wire.CONSUMER_UPDATE | wire.RESPONSE, unanswered[:4] + struct.pack(">H", 1) + wire.LAST)
+        client.take_turn(wire.FIRST)
+        assert client.delivered().offsets == [0]

@@ -37,7 +37,7 @@ impl Connection {
             StreamEvent::Activity { subscription: Handle { id: subscription, .. }, is_active } => {
                 let update = self.next_update;
                 self.next_update = self.next_update.wrapping_add(1);
-                self.updates.insert(update, subscription);
+                self.subscriptions.get_mut(&subscription).expect("it is still there").updates.push(update);
                 if let Some(shown) = self.record.streams.lock().readers.get_mut(&subscription) {
                     (shown.is_active, shown.is_asked) = (is_active, true);
                 }
@@ -119,7 +119,8 @@ impl Connection {
                     }
                     Some((subscription, Joining::Subscription { consumer, reader, charge })) => {
                         self.record.streams.lock().readers.insert(subscription, *reader);
-                        self.subscriptions.insert(subscription, Subscription { id, consumer, charge });
+                        self.subscriptions
+                            .insert(subscription, Subscription { id, consumer, charge, updates: Vec::new() });
                     }
                     None => {}
                 }
