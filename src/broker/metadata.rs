@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::model::entity::{Binding, Destination, Exchange, ExchangeKind, Queue, QueueOptions, QueueType};
+use crate::model::expression::Compiled;
 use crate::model::ids::{ChannelRef, QueueId};
 use crate::model::names::{ExchangeName, QueueName, VhostName};
 use crate::model::narrow::narrow;
@@ -46,6 +47,8 @@ pub(super) struct Metadata {
     mail: Vec<(u16, Envelope)>,
     /// What happened since the last look, if somebody wants to know.
     notices: Vec<Notice>,
+    /// Of policies.
+    patterns: Compiled,
     next_queue: u64,
     /// All definitions are noted as changes, those too that do not outlive the broker: another node may have to go on with them.
     keeps_all: bool,
@@ -82,6 +85,7 @@ impl Metadata {
             changes: Vec::new(),
             mail: Vec::new(),
             notices: Vec::new(),
+            patterns: Compiled::default(),
             next_queue: FIRST_QUEUE,
             reserved_queues: FIRST_QUEUE,
             keeps_all: false,

@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use crate::model::entity::{
     DeadLetterTarget, EXPIRY_MAX_MS, Overflow, QueueOptions, QueueType, StreamOptions, age_ms, is_argument_known_to,
 };
-use crate::model::expression::{self, PatternFault};
+use crate::model::expression::{self, Compiled, PatternFault};
 use crate::model::names::RoutingKey;
 use crate::model::policy::AppliedPolicy;
 
@@ -123,19 +123,19 @@ impl Policy {
         if let Some(pattern) = value["pattern"].as_str() {
             expression::memory_of(pattern, expression::MEMORY_MAX).map_err(invalid_pattern)?;
         }
-        let policy = Self::of_stored(name, value)?;
+        let policy = Self::of_stored(name, value, &mut Compiled::default())?;
         check_definition(kind, &policy.definition)?;
         Ok(policy)
     }
 
     /// Reads what is stored. Its definition was checked when it was set, perhaps by a version that refused less.
-    pub(super) fn of_stored(name: &str, value: &Value) -> Result<Self, String> {
+    pub(super) fn of_stored(name: &str, value: &Value, compiled: &mut Compiled) -> Result<Self, String> {
         let pattern = match value.get("pattern") {
             Some(Value::String(pattern)) => pattern.clone(),
             Some(other) => return Err(format!("pattern should be a binary, actually was {}", erlang(other))),
             None => return Err("Key \"pattern\" not found in value".to_owned()),
         };
-        let regex = Regex::new(&pattern).map_err(|error| invalid_pattern(PatternFault::of(&pattern, &error)))?;
+        let regex = compiled.get(&pattern).map_err(invalid_pattern)?;
         let priority = match value.get("priority") {
             None => 0,
             Some(Value::Number(number)) => number.as_i64().unwrap_or_default(),
@@ -157,7 +157,7 @@ impl Policy {
             Some(other) => return Err(format!("definition should be a map, actually was {}", erlang(other))),
             None => return Err("Key \"definition\" not found in value".to_owned()),
         };
-        Ok(Self { name: name.to_owned(), pattern, apply_to, priority, definition, regex: Arc::new(regex) })
+        Ok(Self { name: name.to_owned(), pattern, apply_to, priority, definition, regex })
     }
 
     /// What `parse` reads.
@@ -594,7 +594,10 @@ mod tests {
     #[test]
     fn stored_policies_are_not_checked_again() {
         let value = json!({"pattern": "", "definition": {"delayed-retry-type": "all"}});
-        assert_eq!(Policy::of_stored("p", &value).unwrap().value()["definition"], value["definition"]);
+        assert_eq!(
+            Policy::of_stored("p", &value, &mut Compiled::default()).unwrap().value()["definition"],
+            value["definition"]
+        );
     }
 
     #[test]

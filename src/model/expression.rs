@@ -1,7 +1,9 @@
 //! Regular expressions that callers send: what is wrong with one, and what it costs. A few hundred bytes can be compiled to gigabytes, and
 //! the library limits only each of their parts, so the cost is estimated before.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::{Arc, Weak};
 
 use fancy_regex::{CompileError, Error, Expr, Regex, RegexBuilder};
 
@@ -122,6 +124,36 @@ pub fn filter(pattern: &str, left: &mut u64) -> Result<Regex, PatternFault> {
         .map_err(|error| PatternFault::of(pattern, &error))
 }
 
+/// Patterns that were compiled lately, as long as they are in use: virtual hosts mostly have the same policies, and a node that begins
+/// to lead needs all of them at once.
+#[derive(Debug, Default)]
+pub struct Compiled(BTreeMap<Box<str>, Weak<Regex>>);
+
+impl Compiled {
+    /// So many are remembered, of up to so many bytes.
+    const COUNT_MAX: usize = 256;
+    const TEXT_MAX: usize = 1024;
+
+    /// Compiles a pattern, unless it is among them.
+    ///
+    /// # Errors
+    ///
+    /// It is no regular expression.
+    pub fn get(&mut self, pattern: &str) -> Result<Arc<Regex>, PatternFault> {
+        if let Some(regex) = self.0.get(pattern).and_then(Weak::upgrade) {
+            return Ok(regex);
+        }
+        let regex = Arc::new(Regex::new(pattern).map_err(|error| PatternFault::of(pattern, &error))?);
+        if self.0.len() == Self::COUNT_MAX {
+            self.0.clear();
+        }
+        if pattern.len() <= Self::TEXT_MAX {
+            self.0.insert(pattern.into(), Arc::downgrade(&regex));
+        }
+        Ok(regex)
+    }
+}
+
 /// Why a pattern is no regular expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PatternFault {
@@ -181,6 +213,17 @@ fn one_line(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pattern_in_use_is_compiled_once_and_little_is_kept_for_that() {
+        let mut compiled = Compiled::default();
+        for number in 0..=Compiled::COUNT_MAX {
+            let [first, second] = [(); 2].map(|()| compiled.get(&number.to_string()).unwrap());
+            assert!(Arc::ptr_eq(&first, &second) && Arc::strong_count(&first) == 2);
+        }
+        compiled.get(&"a".repeat(Compiled::TEXT_MAX + 1)).unwrap();
+        assert_eq!(compiled.0.len(), 1);
+    }
 
     #[test]
     fn usual_filters_are_compiled_and_costly_ones_are_not() {

@@ -345,7 +345,7 @@ impl Metadata {
             None => None,
             Some(kind) => Some((
                 kind,
-                Policy::of_stored(&name, &value).map_err(|error| ReplayError::Parameter {
+                Policy::of_stored(&name, &value, &mut self.patterns).map_err(|error| ReplayError::Parameter {
                     component: Arc::clone(&component),
                     name: Arc::clone(&name),
                     error,
