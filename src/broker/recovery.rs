@@ -41,7 +41,7 @@ use super::orphans;
 use super::recall::Recalled;
 use super::registry::Registry;
 use super::replies::ReplyRegistry;
-use super::resumption::Resumption;
+use super::resumption::{Resumption, Unused};
 use super::shard::{Common, Shard};
 use super::stand_in::Replicas;
 use super::topology::Topology;
@@ -199,11 +199,12 @@ impl Broker {
         let streams =
             queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() == QueueType::Stream);
         claims.drop_contested(&streams.map(|stream| stream.id).collect());
-        metadata.end_transient(&claims);
+        let has_removed_transient = metadata.end_transient(&claims);
         let (was_alone, taken) = (definitions.is_due, Taken::of(&claims.connections));
         let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
         broker.resumption.lock().wait_for(returning);
+        broker.resumption.lock().has_removed_transient = has_removed_transient;
         broker.note_leading(&taken, now);
         broker.log_definitions(&mut broker.metadata.lock());
         if was_alone {
@@ -251,16 +252,16 @@ impl Broker {
         let origins = logs.remove(&ORIGINS.0);
         let common = Common { is_shared: definitions.is_shared, known: known.map(Arc::new), ..Common::default() };
         common.tracking.set_limit(settings.limits.tracking_bytes);
-        let (mut claimed, mut consumed) = (Claimed::of(&claims), Vec::new());
+        let (mut claimed, mut unused) = (Claimed::of(&claims), Unused::default());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
         let is_replica = recalled.is_some();
         let has_machine = |queue: &Arc<Queue>| !is_replica || queue.queue_type() == QueueType::Stream;
         for queue in queues_of(metadata.topology()).into_iter().filter(has_machine) {
             let found = (logs.remove(&queue.id.0), logs.remove(&memos::log_of(queue.id).0));
             let shard = usize::from(shard_of(queue.id, count));
-            let envelope = adoption(queue, (&log, is_replica), found, &mut claimed, now)?;
-            if let Envelope::Adopt { queue, machine } = &envelope {
-                consumed.extend(machine.was_consumed().then_some(queue.id));
+            let mut envelope = adoption(queue, (&log, is_replica), found, &mut claimed, now)?;
+            if let Envelope::Adopt { queue, machine } = &mut envelope {
+                unused.note(queue.id, machine, &claims);
             }
             shards[shard].inbox.push_back(envelope);
         }
@@ -297,7 +298,7 @@ impl Broker {
             channels: AtomicUsize::new(0),
             per_user: DashMap::new(),
             per_vhost: DashMap::new(),
-            resumption: Mutex::new(Resumption::new(&claims, consumed)),
+            resumption: Mutex::new(Resumption::new(&claims, unused)),
             origins: Mutex::new(Origins::open(origins.as_ref(), now)),
             stopping: AtomicBool::new(false),
             winds_down_since: u64::MAX.into(),

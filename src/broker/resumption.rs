@@ -12,20 +12,25 @@ use crate::model::entity::Queue;
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::names::VhostName;
 use crate::model::request::{Event, Internal};
-use crate::queue::Command;
+use crate::queue::{Command, Fifo};
 
 use super::Broker;
 use super::envelope::Envelope;
 use super::journal::Submission;
 use super::origins::Taken;
 use super::outbox::Outbox;
+use super::recovery::queues_of;
+
+const GIVEN_UP: &str = "another node leads, which has given to others what this connection had";
 
 /// See the module's documentation.
 #[derive(Default)]
 pub(super) struct Resumption {
     /// Connections that other nodes have, or had, and that have not come back since this one leads.
     awaited: BTreeSet<ConnectionId>,
-    /// Those of them that were waited for in vain.
+    /// Those that have, and are not in their vhosts yet: if their node dies now, nobody deletes their exclusive queues.
+    entering: BTreeSet<ConnectionId>,
+    /// Those of both that were waited for in vain.
     given_up: BTreeSet<ConnectionId>,
     /// Connections whose consumers all others wait for.
     unready: BTreeSet<ConnectionId>,
@@ -35,13 +40,34 @@ pub(super) struct Resumption {
     seen: u64,
     /// Answers that let their clients go on; each waits for one.
     held: Vec<(Arc<Outbox>, Event)>,
-    /// Queues that end with their last consumer, and had one.
-    consumed: Vec<QueueId>,
+    unused: Unused,
+    /// This broker has begun as after a restart of all nodes, and has removed what was not durable.
+    pub(super) has_removed_transient: bool,
+}
+
+/// Queues that end for want of consumers, and whose consumers may still come back.
+#[derive(Default)]
+pub(super) struct Unused {
+    /// They end with their last consumer, and had one.
+    consumed: BTreeSet<QueueId>,
+    /// They expire, and their time does not run yet.
+    expiring: Vec<QueueId>,
+}
+
+impl Unused {
+    /// Of a queue that has just come from the log.
+    pub(super) fn note(&mut self, queue: QueueId, machine: &mut Fifo, claims: &Claims) {
+        self.consumed.extend(machine.was_consumed().then_some(queue));
+        if claims.continues && machine.options().expires_ms.is_some() {
+            machine.suspend_lease();
+            self.expiring.push(queue);
+        }
+    }
 }
 
 impl Resumption {
-    pub(super) fn new(claims: &Claims, consumed: Vec<QueueId>) -> Self {
-        Self { awaited: claims.claimants(), consumed, ..Self::default() }
+    pub(super) fn new(claims: &Claims, unused: Unused) -> Self {
+        Self { awaited: claims.claimants(), unused, ..Self::default() }
     }
 
     /// Nobody goes on before these have their consumers again.
@@ -72,12 +98,38 @@ impl Broker {
         self.resumption.lock().awaited.iter().copied().collect()
     }
 
-    /// A connection goes on here. Whether it is in time for what it held.
-    pub(super) fn returned(&self, connection: ConnectionId) -> bool {
+    /// A connection goes on here.
+    ///
+    /// # Errors
+    ///
+    /// It is too late for what it had: what its client is told.
+    pub(super) fn returned(&self, connection: ConnectionId) -> Result<(), &'static str> {
         let mut resumption = self.resumption.lock();
         resumption.progress += 1;
-        resumption.awaited.remove(&connection);
-        !resumption.given_up.contains(&connection)
+        if resumption.awaited.remove(&connection) {
+            resumption.entering.insert(connection);
+        } else if resumption.has_removed_transient {
+            return Err("another node leads, which has begun without the exchanges and queues that were not durable");
+        }
+        if resumption.given_up.contains(&connection) { Err(GIVEN_UP) } else { Ok(()) }
+    }
+
+    /// It is in its vhost again.
+    ///
+    /// # Errors
+    ///
+    /// It has become too late since it [returned](Self::returned).
+    pub(super) fn entered(&self, connection: ConnectionId) -> Result<(), &'static str> {
+        let mut resumption = self.resumption.lock();
+        let is_late = resumption.entering.remove(&connection) && resumption.given_up.contains(&connection);
+        if is_late { Err(GIVEN_UP) } else { Ok(()) }
+    }
+
+    /// A queue that is declared waits for a consumer, as a new one would, although those that it had are gone.
+    pub(super) fn declared_again(&self, queue: &Queue) {
+        if queue.options.auto_delete {
+            self.resumption.lock().unused.consumed.remove(&queue.id);
+        }
     }
 
     pub(super) fn consumer_returned(&self) {
@@ -142,22 +194,26 @@ impl Broker {
     pub fn await_no_more(&self, now: Timestamp) {
         let mut resumption = self.resumption.lock();
         resumption.release();
-        let (gone, consumed) = (mem::take(&mut resumption.awaited), mem::take(&mut resumption.consumed));
-        resumption.given_up.extend(&gone);
+        let command = |queue, command| self.post(self.shard_of(queue), Envelope::Command { queue, command, ask: None });
+        let (gone, unused) = (mem::take(&mut resumption.awaited), mem::take(&mut resumption.unused));
+        let owners = &gone | &resumption.entering;
+        resumption.given_up.extend(&owners);
         drop(resumption);
         if !gone.is_empty() {
             // In the log before anything of theirs goes to others.
             self.note_leading(&Taken::default(), now);
         }
-        for queue in consumed {
-            let command = Command::Delete { if_unused: true, if_empty: false };
-            self.post(self.shard_of(queue), Envelope::Command { queue, command, ask: None });
+        unused.expiring.into_iter().for_each(|queue| command(queue, Command::Touch));
+        unused
+            .consumed
+            .into_iter()
+            .for_each(|queue| command(queue, Command::Delete { if_unused: true, if_empty: false }));
+        for queue in queues_of(&self.topology.load()) {
+            if queue.exclusive.is_some_and(|owner| owners.contains(&owner)) {
+                command(queue.id, Command::Delete { if_unused: false, if_empty: false });
+            }
         }
         for connection in gone {
-            for queue in self.exclusive_queues_anywhere(connection) {
-                let command = Command::Delete { if_unused: false, if_empty: false };
-                self.post(self.shard_of(queue.id), Envelope::Command { queue: queue.id, command, ask: None });
-            }
             (0..self.shard_count()).for_each(|shard| self.post(shard, Envelope::NeverBack(connection)));
         }
         self.finish_turns(now);

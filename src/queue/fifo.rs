@@ -805,6 +805,11 @@ impl Fifo {
         }
     }
 
+    /// It does not expire before its next use, from which its time runs again.
+    pub fn suspend_lease(&mut self) {
+        self.used = NEVER;
+    }
+
     /// When the queue is gone for want of use; never while it has consumers, nor a quorum queue while somebody holds a message.
     fn lease_end(&self) -> Timestamp {
         let is_held = self.options.quorum.is_some() && !self.unacked.is_empty();

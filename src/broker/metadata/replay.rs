@@ -143,8 +143,9 @@ impl Metadata {
     }
 
     /// Removes what ends with its clients, unless they are still there; and all that does not outlive the broker, unless it goes
-    /// on with another node.
-    pub(in crate::broker) fn end_transient(&mut self, claims: &Claims) {
+    /// on with another node. Whether there was any of the latter.
+    pub(in crate::broker) fn end_transient(&mut self, claims: &Claims) -> bool {
+        let mut was_any = false;
         if !claims.continues {
             self.end_tracing();
         }
@@ -157,12 +158,15 @@ impl Metadata {
             self.topology.vhosts.iter().map(|(name, vhost)| (name.clone(), Arc::clone(vhost))).collect();
         for (vhost, snapshot) in vhosts {
             for queue in snapshot.queues.values().filter(ends) {
+                was_any |= queue.exclusive.is_none();
                 self.remove_queue(&vhost, &queue.name, queue.id);
             }
             for exchange in snapshot.exchanges.values().filter(|exchange| !claims.continues && !exchange.durable) {
+                was_any = true;
                 self.remove_exchange(&vhost, &exchange.name);
             }
         }
+        was_any
     }
 
     /// Whether both ends survive a restart.

@@ -76,7 +76,10 @@ impl Session {
     /// The checks of `connection.open`, in RabbitMQ's order. None when the answer comes later.
     pub(super) fn open_vhost(&mut self, name: VhostName) -> Option<Event> {
         match self.try_open_vhost(name) {
-            Ok(()) if self.resumes => Some(Event::VhostOpened),
+            Ok(()) if self.resumes => {
+                self.close_if_late(self.broker.entered(self.connection));
+                Some(Event::VhostOpened)
+            }
             Ok(()) => self.broker.once_resumed(&self.outbox, Event::VhostOpened),
             Err(exception) => Some(Event::Exception { channel: None, exception }),
         }

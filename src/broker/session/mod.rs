@@ -248,12 +248,18 @@ impl Session {
         (self.resumes, self.is_returning, self.was_announced) = (true, true, may_hold);
         // With the seed that it had before, its next queue would get the name of its first.
         self.random = Random::new(self.random.next_bits() ^ now.0);
-        if !self.broker.returned(self.connection) && may_hold {
-            let text = "another node leads, which has given to others what this connection had".to_owned();
-            self.outbox.push_one(Event::ForceClose { text });
-        }
+        self.close_if_late(self.broker.returned(self.connection));
         (0..self.broker.shard_count()).for_each(|shard| _ = self.batch(shard));
         self.flush(now);
+    }
+
+    /// One that had left the leader before has nothing to be late for.
+    fn close_if_late(&self, in_time: Result<(), &str>) {
+        if let Err(text) = in_time
+            && self.was_announced
+        {
+            self.outbox.push_one(Event::ForceClose { text: text.to_owned() });
+        }
     }
 
     #[must_use]

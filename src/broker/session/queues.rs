@@ -60,6 +60,7 @@ impl Session {
         if let Some(existing) = self.vhost()?.queues.get(&declare.queue).cloned() {
             self.check_equivalence(&existing, &declare, queue_type)?;
             self.broker.registry.churn.add_shared(ChurnNumber::QueuesDeclared, 1);
+            self.broker.declared_again(&existing);
             return self.touch(channel, &existing, asked);
         }
         self.check_dead_letter_access(&declare, &vhost)?;

@@ -14,6 +14,7 @@ use super::{Dice, World, node};
 use crate::broker::{Broker, Letter};
 use crate::log::Copies;
 use crate::model::random::Random;
+use crate::model::request::{Ask, Request};
 use crate::raft::ALL;
 
 /// Plays a script in several orders of steps, on three nodes of which the first leads; the oracle judges as ever.
@@ -347,6 +348,24 @@ fn a_client_that_comes_back_after_it_was_waited_for_is_turned_away() {
         broker.await_no_more(world.machines[0].now);
         world.wait_until("it is turned away", |world| world.process(2).guest.client.id != id);
     });
+}
+
+#[test]
+fn an_exclusive_queue_ends_with_a_client_that_comes_back_and_never_logs_in() {
+    for seed in 0..12 {
+        let mut world = World::new(Dice(Random::new(seed)), 3);
+        world.wait_until("the cluster begins", |world| (0..3).all(|at| world.is_served(at)));
+        world.begins(2, Action::Declare, Kind::Classic);
+        let Some(Request::Ask { ask: Ask::DeclareQueue(declare), .. }) = world.client(2).requests.last_mut() else {
+            unreachable!()
+        };
+        declare.exclusive = true;
+        world.wait_until("it is declared", |world| world.is_served(2));
+        let (id, broker) = (world.client(2).id, world.fail_over_unserved());
+        assert_eq!((broker.returned(id), broker.exclusive_queues_anywhere(id).len()), (Ok(()), 1));
+        broker.await_no_more(world.machines[0].now);
+        assert!(broker.exclusive_queues_anywhere(id).is_empty() && broker.entered(id).is_err());
+    }
 }
 
 #[test]
