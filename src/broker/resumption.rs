@@ -198,16 +198,16 @@ impl Broker {
         let (gone, unused) = (mem::take(&mut resumption.awaited), mem::take(&mut resumption.unused));
         let owners = &gone | &resumption.entering;
         resumption.given_up.extend(&owners);
+        // Under the lock: a declaration either saves the queue, or comes behind its end.
+        for queue in unused.consumed {
+            command(queue, Command::Delete { if_unused: true, if_empty: false });
+        }
         drop(resumption);
         if !gone.is_empty() {
             // In the log before anything of theirs goes to others.
             self.note_leading(&Taken::default(), now);
         }
         unused.expiring.into_iter().for_each(|queue| command(queue, Command::Touch));
-        unused
-            .consumed
-            .into_iter()
-            .for_each(|queue| command(queue, Command::Delete { if_unused: true, if_empty: false }));
         for queue in queues_of(&self.topology.load()) {
             if queue.exclusive.is_some_and(|owner| owners.contains(&owner)) {
                 command(queue.id, Command::Delete { if_unused: false, if_empty: false });

@@ -754,7 +754,8 @@ impl Fifo {
         if self.unacked.is_empty() {
             self.next_timeout = NEVER;
             if self.options.quorum.is_some() {
-                self.used = now;
+                // A lease stays suspended: who comes back settles first, and consumes then.
+                self.used = self.used.max(now);
             }
         }
     }

@@ -576,8 +576,8 @@ impl Stream {
             Found::Since { consumer, time, offset } => {
                 self.searches.retain(|search| *search != (consumer, time));
                 let offset = self.start_as_found(Sought::Since(time), offset);
-                let waits = |reader: &&mut Reader| reader.id == consumer && reader.place == Place::Since(time);
-                if let Some(reader) = self.readers.iter_mut().find(waits) {
+                let reader = self.readers.place_of(consumer).map(|place| &mut self.readers[place]);
+                if let Some(reader) = reader.filter(|reader| reader.place == Place::Since(time)) {
                     reader.place = Place::At(offset);
                 }
             }

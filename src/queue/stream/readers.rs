@@ -1,4 +1,4 @@
-//! The readers of a stream. Whatever one of them does, from its coming to its going, takes no walk through the others.
+//! The readers of a stream. One is added, found and removed without a walk through the others.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut, RangeInclusive};
