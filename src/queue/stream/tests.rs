@@ -736,7 +736,7 @@ mod protocol {
         let request = ReadRequest { values: vec!["a".into()], ..request(2, None, 1) };
         world.order(2, StreamOrder::Subscribe { number: 5, request: Box::new(request) });
         assert!(!world.stream.serve_round(&mut 1000, &mut world.gate, &mut Vec::new()));
-        assert!((2000..4000).contains(&world.stream.lag()), "{}", world.stream.lag());
+        assert_eq!(world.stream.lag(), 4000, "as many as the round has work for");
         assert_eq!((world.end_turn(), world.stream.lag()), (Vec::new(), 0));
     }
 
