@@ -81,6 +81,23 @@ pub(super) struct Submission {
     pub(super) held: Held,
 }
 
+/// What a write takes of all that is pending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intake {
+    All,
+    /// Only what concerns other nodes: what they have committed does not wait for the next proposal.
+    Letters,
+}
+
+/// How far the log of one broker is.
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    /// All that are committed.
+    pub records: u64,
+    /// Something is written here that most nodes do not have yet.
+    pub awaits_others: bool,
+}
+
 #[derive(Default)]
 struct Pending {
     submissions: VecDeque<Submission>,
@@ -95,6 +112,8 @@ struct Pending {
     writing: bool,
     /// So many are durable here, and not known to be with most of the other nodes.
     proposed: usize,
+    /// See [`Progress::records`].
+    records: u64,
     /// How often in a row there was no room in the log.
     full: u32,
     /// Nothing can be written, and not for a moment only.
@@ -215,7 +234,7 @@ impl Journal {
     ///
     /// As those of [`super::Broker::write_log`].
     pub fn follow(&self) -> Result<bool, CommitError> {
-        self.write(&Nobody)
+        self.write(&Nobody, Intake::All)
     }
 
     /// Forgets all that the broker of a node that was deposed has submitted, and tells none of those who wait for it: whether it
@@ -309,9 +328,21 @@ impl Journal {
         self.pending.lock().is_due()
     }
 
-    /// Whether something was not committed at the end of the last `write`.
-    pub(super) fn awaits_others(&self) -> bool {
-        self.pending.lock().proposed > 0
+    /// Waits until there is more reason to write than that somebody waits for it.
+    pub(super) async fn linger(&self) -> Intake {
+        loop {
+            let pressing = self.pending.lock().pressing();
+            match pressing {
+                Some(intake) => return intake,
+                None => self.submitted.notified().await,
+            }
+        }
+    }
+
+    /// As of the end of the last `write`.
+    pub(super) fn progress(&self) -> Progress {
+        let pending = self.pending.lock();
+        Progress { records: pending.records, awaits_others: pending.proposed > 0 }
     }
 
     /// Whether nothing can be written, and not for a moment only. Other nodes are told nothing either then.
@@ -329,10 +360,10 @@ impl Journal {
     /// Writes what is pending, group by group, and lets go what waited for it. Whether there was anything.
     ///
     /// After an error nothing of the group has gone out, and the next call tries it again.
-    pub(super) fn write(&self, shards: &dyn Shards) -> Result<bool, CommitError> {
+    pub(super) fn write(&self, shards: &dyn Shards, intake: Intake) -> Result<bool, CommitError> {
         let mut writing = self.writing.lock();
         if let Keeper::Replica(..) = writing.keeper {
-            return self.replicate(&mut writing, shards);
+            return self.replicate(&mut writing, shards, intake);
         }
         // What an error left over comes first.
         let mut any = self.write_taken(&mut writing, shards)?;
@@ -343,14 +374,17 @@ impl Journal {
     }
 
     /// The same with others: reads what they sent, proposes what is pending, and lets go what most of them have.
-    fn replicate(&self, writing: &mut Writing, shards: &dyn Shards) -> Result<bool, CommitError> {
+    fn replicate(&self, writing: &mut Writing, shards: &dyn Shards, intake: Intake) -> Result<bool, CommitError> {
         let Writing { keeper, taken, proposed } = writing;
         let Keeper::Replica(replica, run) = keeper else { unreachable!("only the journal of a replica replicates") };
         let letters = {
             let mut pending = self.pending.lock();
-            taken.append(&mut pending.submissions);
-            pending.writing_bytes += mem::take(&mut pending.bytes);
-            (pending.urgent, pending.is_idle) = (false, false);
+            if intake == Intake::All {
+                taken.append(&mut pending.submissions);
+                pending.writing_bytes += mem::take(&mut pending.bytes);
+                pending.urgent = false;
+            }
+            pending.is_idle = false;
             pending.writing = !taken.is_empty() || !proposed.is_empty();
             mem::take(&mut pending.letters)
         };
@@ -466,6 +500,7 @@ impl Journal {
         let mut pending = self.pending.lock();
         pending.writing_bytes -= submission.batch.length();
         pending.weight -= weight_of(&submission.batch);
+        pending.records += submission.batch.records() as u64;
         self.look_again(pending, shards);
         submission.held.release(shards);
         self.recycle(submission.batch);
@@ -564,8 +599,16 @@ impl Submission {
 
 impl Pending {
     fn is_due(&self) -> bool {
+        self.urgent || self.pressing().is_some()
+    }
+
+    /// What no delay holds back.
+    fn pressing(&self) -> Option<Intake> {
         // `writing` outside of `write` means that an error has left some over.
-        self.urgent || self.stopping || self.writing || !self.letters.is_empty() || self.is_enough()
+        if self.stopping || self.writing || self.is_enough() {
+            return Some(Intake::All);
+        }
+        (!self.letters.is_empty()).then_some(Intake::Letters)
     }
 
     /// There is enough to write although nobody waits for it.

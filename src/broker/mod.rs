@@ -105,7 +105,7 @@ use envelope::{Envelope, LoadRequest};
 use events::{EVENT_EXCHANGE, EVENT_VHOST, News};
 pub use headroom::Headroom;
 use journal::Submission;
-pub use journal::{Journal, Letter};
+pub use journal::{Intake, Journal, Letter, Progress};
 use loads::Loads;
 use login_attempts::LoginAttempts;
 pub use login_attempts::network_of;
@@ -647,17 +647,27 @@ impl Broker {
         self.journal.is_stuck()
     }
 
-    /// Whether something is written here that most nodes do not have yet.
+    /// Waits while what was submitted can wait for more.
+    pub async fn linger_for_log(&self) -> Intake {
+        self.journal.linger().await
+    }
+
+    /// How far the log was at the end of the last write.
     #[must_use]
-    pub fn log_awaits_others(&self) -> bool {
-        self.journal.awaits_others()
+    pub fn log_progress(&self) -> Progress {
+        self.journal.progress()
     }
 
     /// Writes what was submitted to the log, and lets go what waited for it. Whether there was anything.
     ///
     /// When the disk or the log is full it is tried again by the next call; nothing has gone out until it succeeds.
     pub fn write_log(&self) -> Result<bool, CommitError> {
-        self.journal.write(self)
+        self.write_log_of(Intake::All)
+    }
+
+    /// The same, perhaps without what was submitted.
+    pub fn write_log_of(&self, intake: Intake) -> Result<bool, CommitError> {
+        self.journal.write(self, intake)
     }
 
     /// Hands to the journal what is to be written, and what waits for it.

@@ -569,6 +569,11 @@ schema! {
         /// The time between two syncs, with storage.sync = "interval".
         sync_interval: Duration = "100ms", Time::between(Duration::from_millis(1), 60 * SECOND);
 
+        /// Where a quota of disk operations or processor time makes the log stand still again and
+        /// again, it is written half as often, as long as that helps. This is the longest time
+        /// between two writes that is tried; "0s" is never to wait. Confirms still follow the sync.
+        commit_delay_max: Duration = "10ms", Time::between(Duration::ZERO, Duration::from_millis(20));
+
         /// The size of a file of the write-ahead log. What these files hold is in memory too:
         /// there are up to six of them at a time.
         wal_file_size: u64 = "8MiB", Size::between(MIB, GIB);

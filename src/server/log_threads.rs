@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::task::JoinHandle;
 
-use crate::log::{CommitError, LogError, SyncMode};
+use crate::config::Config;
+use crate::log::{CommitError, LogError};
 
 use super::alarms::Cause;
 use super::ripening::Ripening;
-use super::{Shared, wal_writer};
+use super::{Shared, settings, wal_writer};
 
 /// Threads that read for queues.
 const READERS: usize = 2;
@@ -49,11 +50,12 @@ impl Care {
 /// Starts them, and returns the one that writes. `failed` hears of the first error.
 pub(super) fn start(
     shared: &Arc<Shared>,
-    mode: SyncMode,
+    config: &Config,
     failed: &tokio::sync::mpsc::Sender<LogError>,
 ) -> std::io::Result<JoinHandle<()>> {
     let (writing, heard) = (Arc::clone(shared), failed.clone());
-    let writer = tokio::spawn(async move { report(wal_writer::run(&writing, mode).await, &heard) });
+    let (mode, delay_max) = (settings::log(config).sync, config.storage.commit_delay_max);
+    let writer = tokio::spawn(async move { report(wal_writer::run(&writing, mode, delay_max).await, &heard) });
     let (keeper, heard) = (Arc::clone(shared), failed.clone());
     spawn("log", move || report(maintain(&keeper), &heard))?;
     start_readers(shared, failed)?;

@@ -11,6 +11,7 @@ mod charts;
 mod check;
 mod clock;
 mod cluster;
+mod commit_delay;
 mod connection;
 mod definitions;
 mod host;
@@ -492,7 +493,7 @@ async fn lead(
     // Before the log is written again: the node may be deposed then.
     let term = shared.broker.term();
     let (failed, mut failure) = mpsc::channel(1);
-    let writer = log_threads::start(&shared, settings::log(config).sync, &failed).map_err(ServerError::Thread)?;
+    let writer = log_threads::start(&shared, config, &failed).map_err(ServerError::Thread)?;
     let shard_tasks = shards::start(&shared);
     let (process, management) = tokio::select! {
         begun = begin(premises, &shared, cluster.map(|cluster| (cluster, term)), loaded) => begun?,

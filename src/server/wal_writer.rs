@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::broker::{Broker, Intake};
 use crate::log::storage::wants_descriptors;
 use crate::log::{CommitError, Log, LogError, SyncMode};
 use crate::model::statistics::WalNumber;
 
 use super::Shared;
 use super::alarms::Cause;
+use super::commit_delay::{CommitDelay, Sample};
 
 /// The longest wait for something to write.
 const WAIT: Duration = Duration::from_secs(1);
@@ -23,6 +25,8 @@ const RETRY: Duration = Duration::from_millis(100);
 const GIVE_UP: Duration = Duration::from_secs(10);
 /// How long the other thread is given to make room in the WAL.
 const ROOM: Duration = Duration::from_millis(1);
+/// How often the log says that commits are delayed, at most.
+const TELLING: Duration = Duration::from_secs(3600);
 
 /// What is missing when an operation on a file cannot be done now and can later, for the log.
 pub(super) fn shortage(error: &std::io::Error) -> &'static str {
@@ -48,18 +52,41 @@ pub(super) fn timed<T>(log: &Log, write: impl FnOnce() -> T) -> T {
     outcome
 }
 
+fn sample(broker: &Broker) -> Sample {
+    let commits = broker.log().statistics().get(WalNumber::Commits);
+    Sample { at: Instant::now(), commits, progress: broker.log_progress() }
+}
+
+/// Waits until there is something to write and it is time for that, or other nodes have said something.
+async fn wait(broker: &Broker, mode: SyncMode, delay: &CommitDelay) -> Intake {
+    let timeout = match mode {
+        SyncMode::Interval(interval) => interval.min(WAIT),
+        SyncMode::Always | SyncMode::Os => WAIT,
+    };
+    broker.wait_for_log(timeout).await;
+    let Some(due) = delay.due().filter(|due| *due > Instant::now()) else { return Intake::All };
+    tokio::time::timeout_at(due.into(), broker.linger_for_log()).await.unwrap_or(Intake::All)
+}
+
+fn tell_of(delay: &CommitDelay, told: &mut Option<Instant>) {
+    if let Some(interval) = delay.kept().filter(|_| told.is_none_or(|told| told.elapsed() >= TELLING)) {
+        *told = Some(Instant::now());
+        tracing::info!(
+            "disks or processors seem to be throttled: the log stalls less when it is written only every {interval:.1?}, \
+             and is so while that helps (storage.commit_delay_max)"
+        );
+    }
+}
+
 /// Runs until the broker stops, or something fails that must stop it.
-pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogError> {
+pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode, delay_max: Duration) -> Result<(), LogError> {
+    let (mut delay, mut told) = (CommitDelay::new(delay_max, sample(&shared.broker)), None);
     let mut synced = Instant::now();
     let mut full = false;
     let mut stopping = None;
     let mut is_missing = false;
     loop {
-        let timeout = match mode {
-            SyncMode::Interval(interval) => interval.min(WAIT),
-            SyncMode::Always | SyncMode::Os => WAIT,
-        };
-        shared.broker.wait_for_log(timeout).await;
+        let intake = wait(&shared.broker, mode, &delay).await;
         let begun = Instant::now();
         if shared.stopping.load(Ordering::Acquire) {
             let since = *stopping.get_or_insert(begun);
@@ -68,8 +95,11 @@ pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogE
                 return shared.broker.end_log();
             }
         }
-        let written = timed(shared.broker.log(), || shared.broker.write_log());
-        let awaits_others = stopping.is_some() && shared.broker.log_awaits_others();
+        let written = timed(shared.broker.log(), || shared.broker.write_log_of(intake));
+        let now = sample(&shared.broker);
+        delay.note(begun, now);
+        tell_of(&delay, &mut told);
+        let awaits_others = stopping.is_some() && now.progress.awaits_others;
         is_missing = written.is_err() || awaits_others;
         match written {
             Ok(wrote) => {
@@ -85,7 +115,7 @@ pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode) -> Result<(), LogE
                     // Those that the batch has let go are first.
                     tokio::task::yield_now().await;
                 }
-                if !wrote && stopping.is_some() {
+                if !wrote && stopping.is_some() && intake == Intake::All {
                     return shared.broker.end_log();
                 }
                 if awaits_others {

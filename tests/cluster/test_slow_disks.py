@@ -1,10 +1,11 @@
 """Disks that take seconds for a sync, or for ever."""
 
 import contextlib
+import subprocess
 
 import pytest
 
-from nodes import Cluster, Node, fetch
+from nodes import BINARY, Cluster, Node, fetch
 from test_cluster import patiently
 from test_disks import body, with_small_files
 from test_operation import check, ctl, eventually, one_that
@@ -60,3 +61,23 @@ def test_another_node_leads_when_a_flush_hangs(cluster: Cluster):
     cluster.wait_for_voters(3, seconds=40)
     with patiently(leader) as connection:
         assert connection.channel().queue_declare("many", passive=True).method.message_count == 60
+
+
+def test_the_log_is_written_less_often_on_disks_with_a_quota():
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            node.environment = {"LD_PRELOAD": fetch("slow-disk"), "SYNC_QUOTA": "40"}
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        leader, runs = cluster.leader(), []
+
+        def is_delayed() -> bool:
+            load = "--persistent --confirms 1000 --rate 2000 --messages 4000 --consumers 0 --keep --name q".split()
+            command = [BINARY, "perf", "--uri", f"amqp://guest:guest@{leader.host}:{leader.amqp}", *load]
+            runs.append(subprocess.run(command, check=True, capture_output=True, timeout=60))
+            return "seem to be throttled" in cluster.says(leader.name)
+
+        eventually(is_delayed, True, seconds=100)
+        leader.end()
+        with connect(cluster.leader().amqp) as connection:
+            assert connection.channel().queue_declare("q-0", passive=True).method.message_count == 4000 * len(runs)

@@ -12,7 +12,7 @@ use super::network::Neighbours;
 use super::stand_in::StandIn;
 use super::tally::Seen;
 use super::{BEAT_MS, World, node, place, watch};
-use crate::broker::{Journal, Letter};
+use crate::broker::{Intake, Journal, Letter};
 use crate::log::memory::MemoryDisk;
 use crate::log::{Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Writer};
 use crate::model::claim::Claim;
@@ -246,12 +246,14 @@ impl World {
         if self.is_disk_busy(at) {
             return;
         }
+        // As when commits are delayed.
+        let intake = if self.dice.one_in(8) { Intake::Letters } else { Intake::All };
         let process = self.process_mut(at);
         if !process.journal.is_due() {
             return;
         }
         let written = match &process.house {
-            Some(house) => house.broker.write_log(),
+            Some(house) => house.broker.write_log_of(intake),
             None => process.journal.follow(),
         };
         process.view = *process.journal.view().borrow();
