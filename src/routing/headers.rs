@@ -34,7 +34,25 @@ pub(super) struct Headers {
     never: Destinations,
 }
 
-type Identity = (Destination, RoutingKey, ArgumentBytes);
+/// A binding may be long, and in a thousand buckets: it is hashed once, and its clones are equal by their address.
+#[derive(Clone, Debug, Eq)]
+struct Identity {
+    hash: u64,
+    parts: Arc<(Destination, RoutingKey, ArgumentBytes)>,
+}
+
+impl PartialEq for Identity {
+    fn eq(&self, other: &Self) -> bool {
+        self.hash == other.hash && (Arc::ptr_eq(&self.parts, &other.parts) || self.parts == other.parts)
+    }
+}
+
+impl Hash for Identity {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.hash);
+    }
+}
+
 type Bucket = Map<Identity, Candidate>;
 
 #[derive(Clone, Debug)]
@@ -89,8 +107,8 @@ impl Headers {
             let arguments = with_key(new.binding, &new.arguments);
             return self.constant(&condition).bind(&NewBinding { arguments, ..*new });
         }
-        let identity = identity(new.binding, &new.arguments);
         let entries = condition.entries();
+        let identity = self.identity(new.binding, &new.arguments, &entries);
         let places = self.places(&identity, &entries);
         let is_new = places.is_empty();
         let places = match (is_new, condition.quantifier) {
@@ -126,8 +144,9 @@ impl Headers {
         if condition.wanted.is_empty() {
             return self.constant(&condition).unbind(&binding.destination, &with_key(binding, arguments));
         }
-        let identity = identity(binding, arguments);
-        let places = self.places(&identity, &condition.entries());
+        let entries = condition.entries();
+        let identity = self.identity(binding, arguments, &entries);
+        let places = self.places(&identity, &entries);
         for place in &places {
             if let Some(bucket) = self.index.get_mut(&place.hash) {
                 bucket.remove(&identity);
@@ -173,6 +192,13 @@ impl Headers {
         }
     }
 
+    /// That of a binding: the very one that is under one of `entries`, if there is one.
+    fn identity(&self, binding: &Binding, arguments: &ArgumentBytes, entries: &[IndexKey]) -> Identity {
+        let parts = Arc::new((binding.destination.clone(), binding.key.clone(), Arc::clone(arguments)));
+        let new = Identity { hash: SeededState.hash_one(&parts), parts };
+        entries.iter().find_map(|entry| self.index.get(&entry.hash)?.find_key(&new)).cloned().unwrap_or(new)
+    }
+
     /// The entries among `entries` where the binding is.
     fn places(&self, identity: &Identity, entries: &[IndexKey]) -> Vec<IndexKey> {
         let is_here =
@@ -189,7 +215,7 @@ impl Headers {
 
 /// Leads a message where the bindings of a bucket do that its headers satisfy.
 fn compare<'t>(bucket: &'t Bucket, pairs: &Pairs<'_>, visit: &mut Visit<'t, '_>) {
-    bucket.for_each(|(destination, _, _), Candidate { queue, condition, part }| {
+    bucket.for_each(|identity, Candidate { queue, condition, part }| {
         let mut wanted = condition.wanted[part.clone()].iter().map(|(key, wanted)| {
             let header = find(pairs, key.as_bytes());
             visit.count(1 + header.map_or(0, |header| wanted.bytes_decoded(header)));
@@ -200,7 +226,7 @@ fn compare<'t>(bucket: &'t Bucket, pairs: &Pairs<'_>, visit: &mut Visit<'t, '_>)
             Quantifier::Any => wanted.any(|is_met| is_met),
         };
         if holds {
-            visit.lead(destination, *queue);
+            visit.lead(&identity.parts.0, *queue);
         }
     });
 }
@@ -217,10 +243,6 @@ pub(super) fn first_unmet(arguments: &FieldTable, headers: &Pairs<'_>) -> Option
 
 fn is_met((key, wanted): &(Box<str>, Wanted), headers: &Pairs<'_>) -> bool {
     find(headers, key.as_bytes()).is_some_and(|value| wanted.is_met_by(value))
-}
-
-fn identity(binding: &Binding, arguments: &ArgumentBytes) -> Identity {
-    (binding.destination.clone(), binding.key.clone(), Arc::clone(arguments))
 }
 
 /// A place in the index.

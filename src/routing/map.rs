@@ -128,6 +128,14 @@ impl<K: Eq + Hash, V> Map<K, V> {
         }
     }
 
+    /// The key that it keeps for an equal one.
+    pub(super) fn find_key(&self, key: &K) -> Option<&K> {
+        match self {
+            Self::Few(list) => list.iter().map(|(known, _)| known).find(|known| *known == key),
+            Self::Many(map) => map.get_key_value(key).map(|(known, _)| known),
+        }
+    }
+
     pub(super) fn for_each<'a>(&'a self, mut visit: impl FnMut(&'a K, &'a V)) {
         match self {
             Self::Few(list) => list.iter().for_each(|(key, value)| visit(key, value)),
