@@ -4,7 +4,10 @@
 //! A policy's key is a queue argument without its `x-`; the table of arguments says what it may hold and which types of
 //! queue know it.
 
+mod change;
 mod quorum;
+
+pub(super) use change::PolicyChange;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -98,6 +101,9 @@ pub enum Target {
     Queue(QueueType),
 }
 
+/// Bytes of the name of a policy: it is told with each of its queues.
+const NAME_MAX: usize = 1024;
+
 /// A policy as defined.
 #[derive(Clone, Debug)]
 pub struct Policy {
@@ -120,6 +126,9 @@ impl Policy {
     /// Reads and checks what a policy is stored as: an object with pattern, definition, priority and apply-to. The error is
     /// RabbitMQ's text.
     pub fn parse(kind: PolicyKind, name: &str, value: &Value) -> Result<Self, String> {
+        if name.len() > NAME_MAX {
+            return Err(format!("the name is longer than {NAME_MAX} bytes"));
+        }
         if let Some(pattern) = value["pattern"].as_str() {
             expression::memory_of(pattern, expression::MEMORY_MAX).map_err(invalid_pattern)?;
         }
@@ -189,6 +198,11 @@ impl Policy {
         if unknown.peek().is_some() && self.means(Target::Queue(kind), name) { unknown.collect() } else { Vec::new() }
     }
 
+    /// The least applies. Of equal priority, the first by name: that is not left to chance.
+    fn rank(&self) -> (Reverse<i64>, &str) {
+        (Reverse(self.priority), &self.name)
+    }
+
     fn keys_unknown_to(&self, kind: QueueType) -> impl Iterator<Item = &str> {
         let keys = self.definition.keys().map(String::as_str);
         keys.filter(move |key| {
@@ -239,8 +253,7 @@ impl Policies {
         self.remove(kind, &policy.name);
         let list = self.list(kind);
         list.push(Arc::new(policy));
-        // Of equal priority, the first by name: which one applies is not left to chance.
-        list.sort_by(|a, b| (Reverse(a.priority), &a.name).cmp(&(Reverse(b.priority), &b.name)));
+        list.sort_by(|a, b| a.rank().cmp(&b.rank()));
     }
 
     pub fn remove(&mut self, kind: PolicyKind, name: &str) {
@@ -252,6 +265,10 @@ impl Policies {
     pub fn applied(&self, target: Target, name: &str) -> Option<Arc<AppliedPolicy>> {
         let pair =
             [&self.regular, &self.operator].map(|list| list.iter().position(|policy| policy.matches(target, name)));
+        self.of_pair(pair)
+    }
+
+    fn of_pair(&self, pair: Pair) -> Option<Arc<AppliedPolicy>> {
         (pair != [None; 2]).then(|| Arc::clone(self.merged.lock().entry(pair).or_insert_with(|| self.merge(pair))))
     }
 
@@ -456,6 +473,9 @@ fn check_definition(kind: PolicyKind, definition: &Map<String, Value>) -> Result
         return Err(format!("[{}] are not recognised policy settings", unknown.join(",")));
     }
     for (name, value) in definition {
+        if value.as_str().is_some_and(|text| text.len() > 255) {
+            return Err(format!("{name} is longer than 255 bytes"));
+        }
         let known = KEYS.iter().find(|key| key.name == name);
         if let Some(key) = known.filter(|key| !(key.is_valid)(value)) {
             return Err(format!("{} is not a valid {}", erlang(value), key.what));

@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::model::entity::{Exchange, Queue};
 use crate::model::names::{ExchangeName, UserName, VhostName};
+use crate::model::policy::AppliedPolicy;
 use crate::model::vhost::{Protection, VhostLimits, VhostMetadata};
 use crate::queue::Command;
 
@@ -14,7 +15,7 @@ use super::super::auth::{Permission, TopicPermission, User};
 use super::super::definitions::{Change, ReplayError};
 use super::super::described::{self, Became};
 use super::super::envelope::Envelope;
-use super::super::policy::{OPERATOR_POLICY, POLICY, Policy, PolicyKind, Target, options_of};
+use super::super::policy::{OPERATOR_POLICY, POLICY, Policy, PolicyChange, PolicyKind, Target, options_of};
 use super::super::topology::VhostTopology;
 use super::{Beginnings, Existed, Kept, Metadata, Outcome, Refusal, cost};
 
@@ -393,14 +394,13 @@ impl Metadata {
         name: &str,
         new: Option<Policy>,
     ) -> Vec<Arc<Queue>> {
-        let current = |metadata: &Self| metadata.vhost(vhost)?.policies.get(kind, name).cloned();
-        let old = current(self);
+        let old = self.vhost(vhost).and_then(|snapshot| snapshot.policies.get(kind, name)).cloned();
         self.change(vhost, |snapshot| match new {
             Some(policy) => Arc::make_mut(&mut snapshot.policies).set(kind, policy),
             None => Arc::make_mut(&mut snapshot.policies).remove(kind, name),
         });
-        let versions = [old, current(self)];
-        self.apply_policies(vhost, |target, name| versions.iter().flatten().any(|it| it.matches(target, name)))
+        let Some(after) = self.vhost(vhost).map(|snapshot| Arc::clone(&snapshot.policies)) else { return Vec::new() };
+        self.apply_policies(vhost, &PolicyChange::new(&after, kind, name, old.as_deref()))
     }
 
     /// A queue with what the policies of its vhost say of it.
@@ -408,22 +408,29 @@ impl Metadata {
         let policy = self
             .vhost(&queue.vhost)
             .and_then(|vhost| vhost.policies.applied(Target::Queue(queue.queue_type()), queue.name.as_str()));
+        self.with_applied(queue, policy)
+    }
+
+    fn with_applied(&self, queue: Queue, policy: Option<Arc<AppliedPolicy>>) -> Queue {
         let options = options_of(&queue.arguments, queue.auto_delete, policy.as_deref(), &self.settings);
         Queue { policy, options, ..queue }
     }
 
     /// Looks at the queues and exchanges that a change of policies concerns; the queues that do something else now. Not at all of them:
     /// with a policy for each queue, that would be as many matches as their square for each policy.
-    fn apply_policies(&mut self, vhost: &VhostName, concerns: impl Fn(Target, &str) -> bool) -> Vec<Arc<Queue>> {
+    fn apply_policies(&mut self, vhost: &VhostName, change: &PolicyChange<'_>) -> Vec<Arc<Queue>> {
         let Some(snapshot) = self.vhost(vhost) else { return Vec::new() };
         let mut changed = Vec::new();
-        for queue in snapshot.queues.values().filter(|it| concerns(Target::Queue(it.queue_type()), it.name.as_str())) {
-            let new = self.with_policies((**queue).clone());
-            if new.policy != queue.policy {
-                changed.push((Arc::new(new), queue.options.clone()));
+        for queue in snapshot.queues.values() {
+            let (target, name) = (Target::Queue(queue.queue_type()), queue.name.as_str());
+            if change.concerns(target, name)
+                && let policy = change.applied(target, name, queue.policy.as_deref())
+                && policy != queue.policy
+            {
+                changed.push((Arc::new(self.with_applied((**queue).clone(), policy)), queue.options.clone()));
             }
         }
-        let exchanges = snapshot.exchanges.values().filter(|it| concerns(Target::Exchange, it.name.as_str()));
+        let exchanges = snapshot.exchanges.values().filter(|it| change.concerns(Target::Exchange, it.name.as_str()));
         let exchanges: Vec<Arc<Exchange>> = exchanges
             .filter_map(|exchange| {
                 let alternate = snapshot.alternate_of(exchange);
