@@ -50,7 +50,7 @@ pub struct Passed {
 /// The way of a message.
 #[derive(Clone, Debug, Default)]
 pub struct TracedRoute {
-    /// Each queue once, with the exchanges on the way to it.
+    /// Each queue once, with the exchanges on the way to it; where those are several, only of the first queues.
     pub queues: Vec<(QueueName, Vec<ExchangeName>)>,
     pub exchanges: Vec<Passed>,
     /// There is more than is told.
@@ -177,7 +177,9 @@ impl Walk<'_> {
         match &binding.destination {
             Destination::Queue(name) => {
                 if self.topology.queues.contains_key(name) && self.reached.insert(name.clone()) {
-                    self.told.queues.push((name.clone(), way.to_vec()));
+                    let is_told = self.told.queues.len() < TOLD_MAX || way.len() == 1;
+                    self.told.truncated |= !is_told;
+                    self.told.queues.push((name.clone(), if is_told { way.to_vec() } else { Vec::new() }));
                 }
             }
             Destination::Exchange(name) => self.enter(name, Reached::Binding(binding.source.clone()), way),

@@ -138,7 +138,7 @@ impl Attention {
         for ListedVhost { name, snapshot: vhost, queues } in roster {
             watch.letters.learn(management, name, vhost, now_ms);
             for ListedQueue { queue, is_due, .. } in queues.iter_mut().filter(|listed| listed.is_due) {
-                let gets_letters = watch.letters.has(queue.id);
+                let gets_letters = watch.letters.has(name, queue.id);
                 watch.queues.look(queue, gets_letters, now_ms, &mut found);
                 watch.queues.look_at_letters(queue, vhost, now_ms, &mut found);
                 *is_due = watch.queues.remembers(queue.id);

@@ -66,7 +66,7 @@ impl<T: Send + Sync + 'static> Listing<T> {
         render: impl Fn(&T) -> Value + Send + 'static,
     ) -> Result<Answer, Failure> {
         let Self { items, name } = self;
-        let (page, columns) = (page_of(query)?, Columns::of_list(query)?);
+        let (page, columns) = (page_of(query)?, Columns::of(query)?);
         let things = Things {
             count: items.len(),
             name: &|at| name(&items[at]),
@@ -158,7 +158,7 @@ fn name_of(item: &Value) -> &str {
 /// One object, reduced to the columns that the query asks for.
 #[must_use]
 pub(crate) fn one(item: Value, query: &Query) -> Answer {
-    Answer::json(Columns::of(query).reduce(item))
+    Columns::of(query).map_or_else(Failure::into_answer, |columns| Answer::json(columns.reduce(item)))
 }
 
 /// The same with a list in it, under a name.
@@ -167,7 +167,7 @@ pub(crate) fn one_with(
     (name, list): (&str, impl Iterator<Item = Value> + Send + 'static),
     query: &Query,
 ) -> Result<Answer, Failure> {
-    let columns = Columns::of_list(query)?;
+    let columns = Columns::of(query)?;
     let Value::Object(item) = columns.reduce(Value::Object(item)) else { unreachable!("it stays an object") };
     let list = columns.within(name).map(|columns| (name, LazyJson::array(list.map(move |item| columns.reduce(item)))));
     Ok(Answer::lazy(LazyJson::object(item, list.into_iter().collect())))
@@ -251,16 +251,14 @@ impl Filter {
 struct Columns(Vec<Vec<String>>);
 
 impl Columns {
-    fn of(query: &Query) -> Self {
+    fn of(query: &Query) -> Result<Self, Failure> {
         let columns = query.get("columns").unwrap_or_default();
         let mut seen = std::collections::HashSet::new();
-        let paths = columns.split(',').filter(|path| !path.is_empty() && seen.insert(*path));
-        Self(paths.map(|path| path.split('.').map(str::to_owned).collect()).collect())
-    }
-
-    fn of_list(query: &Query) -> Result<Self, Failure> {
-        let columns = Some(Self::of(query)).filter(|columns| columns.0.len() <= COLUMNS_MAX);
-        columns.ok_or_else(|| Failure::bad_request(format!("more than {COLUMNS_MAX} columns are asked for")))
+        let paths: Vec<&str> = columns.split(',').filter(|path| !path.is_empty() && seen.insert(*path)).collect();
+        if paths.len() > COLUMNS_MAX {
+            return Err(Failure::bad_request(format!("more than {COLUMNS_MAX} columns are asked for")));
+        }
+        Ok(Self(paths.iter().map(|path| path.split('.').map(str::to_owned).collect()).collect()))
     }
 
     /// Those of what is under a name; none if nothing of that is asked for.
@@ -391,7 +389,7 @@ mod tests {
     #[test]
     fn a_column_goes_through_a_list() {
         let item = json!({"links": [{"a": 1, "b": {"c": 2, "d": 3}}, {"a": 4, "e": 5}], "other": 6});
-        let reduced = Columns::of(&Query::parse("columns=links.a,links.b.c")).reduce(item);
+        let reduced = Columns::of(&Query::parse("columns=links.a,links.b.c")).unwrap().reduce(item);
         assert_eq!(reduced, json!({"links": [{"a": 1, "b": {"c": 2}}, {"a": 4}]}));
     }
 
@@ -401,7 +399,7 @@ mod tests {
         for columns in ["", "other", "list", "list.a,other", "list.b.c,list.none", "list.a,list", "lis"] {
             let (query, item) =
                 (Query::parse(&format!("columns={columns}")), Map::from_iter([("other".into(), 6.into())]));
-            let expected = Columns::of(&query).reduce(json!({"other": 6, "list": [inner]}));
+            let expected = Columns::of(&query).unwrap().reduce(json!({"other": 6, "list": [inner]}));
             assert_eq!(
                 told(one_with(item, ("list", std::iter::once(inner.clone())), &query)),
                 Ok(expected),

@@ -242,14 +242,16 @@ pub enum Ended {
     Anew,
 }
 
-/// Wakes a sleeping thread of a runtime now and then. One thread watches all sockets and timers, and when it goes to work on a single task
+/// Wakes a sleeping thread of each runtime now and then. One thread watches all sockets and timers, and when it goes to work on a single task
 /// it wakes no other to watch in its place: while that task is long, nobody would be heard.
-async fn rouse(runtime: Handle) {
+async fn rouse<const N: usize>(runtimes: [Handle; N]) {
     const PAUSE: Duration = Duration::from_millis(250);
+    let mut tasks = runtimes.each_ref().map(|runtime| runtime.spawn(async {}));
     loop {
         tokio::time::sleep(PAUSE).await;
-        // It fails only when the runtime ends.
-        let _ = runtime.spawn(async {}).await;
+        for (runtime, task) in runtimes.iter().zip(&mut tasks).filter(|(_, task)| task.is_finished()) {
+            *task = runtime.spawn(async {});
+        }
     }
 }
 
@@ -269,7 +271,7 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     let between =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cluster").enable_all().build();
     let between = between.map_err(ServerError::Runtime)?;
-    between.spawn(rouse(runtime.handle().clone()));
+    between.spawn(rouse([runtime.handle().clone(), beside.handle().clone()]));
     adjustments.set_level(logging);
     key_files::inherit(std::mem::take(&mut adjustments.key_files));
     let adjusted = Arc::new(Mutex::new(adjustments.clone()));
@@ -815,7 +817,7 @@ mod tests {
     fn one_long_task_does_not_keep_the_others_from_being_woken() {
         let build = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (runtime, beside, (sender, receiver)) = (build(), build(), std::sync::mpsc::sync_channel(1));
-        beside.spawn(rouse(runtime.handle().clone()));
+        beside.spawn(rouse([runtime.handle().clone()]));
         let long = runtime.spawn(async move {
             tokio::time::sleep(Duration::from_millis(100)).await;
             receiver.recv_timeout(Duration::from_secs(30))

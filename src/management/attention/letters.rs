@@ -13,6 +13,8 @@ use super::super::Management;
 
 /// Different ways of dead letters that are followed in each vhost.
 const WAYS_MAX: usize = 4096;
+/// How often they are followed into each of its queues, on average: all may lead to all.
+const ARRIVALS_MAX: usize = 16;
 /// Exchanges that are looked at on the way of letters that keep their own routing keys.
 const EXCHANGES_MAX: usize = 64;
 /// What was learnt of a vhost whose definitions have not changed holds for so long.
@@ -21,18 +23,17 @@ const LEARNT_MS: u64 = 60_000;
 #[derive(Default)]
 pub(super) struct LetterQueues {
     vhosts: BTreeMap<VhostName, Learnt>,
-    queues: BTreeSet<QueueId>,
 }
 
 struct Learnt {
     from: Arc<VhostTopology>,
     at_ms: u64,
-    queues: Vec<QueueId>,
+    queues: BTreeSet<QueueId>,
 }
 
 impl LetterQueues {
-    pub(super) fn has(&self, queue: QueueId) -> bool {
-        self.queues.contains(&queue)
+    pub(super) fn has(&self, vhost: &VhostName, queue: QueueId) -> bool {
+        self.vhosts.get(vhost).is_some_and(|learnt| learnt.queues.contains(&queue))
     }
 
     /// Finds out about a vhost, unless that is known.
@@ -49,18 +50,13 @@ impl LetterQueues {
             .map(way)
             .take(WAYS_MAX)
             .collect();
-        let mut queues: Vec<QueueId> = Vec::new();
-        for (exchange, key) in ways {
-            match key {
-                Some(key) => queues.extend(vhost.queues_for(&exchange, &key)),
-                None => queues.extend(bound_to(management, name, vhost, exchange)),
-            }
-        }
-        queues.sort_unstable();
-        queues.dedup();
+        let reached = ways.into_iter().flat_map(|(exchange, key)| match key {
+            Some(key) => vhost.queues_for(&exchange, &key),
+            None => bound_to(management, name, vhost, exchange),
+        });
+        let queues = reached.take(ARRIVALS_MAX * vhost.queues.size()).collect();
         let learnt = Learnt { from: Arc::clone(vhost), at_ms: now_ms, queues };
         self.vhosts.insert(name.clone(), learnt);
-        self.queues = self.vhosts.values().flat_map(|learnt| learnt.queues.iter().copied()).collect();
     }
 
     pub(super) fn forget_vhosts(&mut self, topology: &Topology) {

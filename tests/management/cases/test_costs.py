@@ -75,6 +75,50 @@ class Twins(Case):
 
         self.are_alike(cost, "b", "a")
 
+    def test_long_bindings_that_any_of_many_headers_satisfies(self):
+        channel = self.connect().channel()
+
+        def cost(padding: int) -> float:
+            channel.queue_declare("q", exclusive=True)
+            for key in range(30):
+                arguments = {"x-match": "any", "x-padding": "x" * padding, **{str(name): 1 for name in range(1000)}}
+                channel.queue_bind("q", "amq.headers", str(key), arguments)
+            return self.cost(channel.queue_delete, "q")
+
+        self.are_alike(cost, 0, 110_000)
+
+    def test_a_policy_for_all_below_many_others(self):
+        policy = {"vhost": self.vhost, "definition": {"max-length": 1}}
+        others = [{**policy, "name": f"p{number}", "pattern": f"^{number}$", "priority": 1} for number in range(1000)]
+        queues = [{"vhost": self.vhost, "name": f"q{number}", "durable": True} for number in range(3000)]
+        self.post("definitions", {"policies": others, "queues": queues})
+
+        def cost(priority: int) -> float:
+            bodies = [{"pattern": "^q", "priority": priority, "definition": {"max-length": limit}} for limit in range(10)]
+            return sum(self.cost(self.put, f"policies/{self.vhost}/all", body) for body in bodies)
+
+        self.are_alike(cost, 2, 0)
+
+
+class Products(Case):
+    """What would be told once for each of many things is short."""
+
+    def test_the_texts_of_a_policy(self):
+        for name, key, status in (1024, 255, 200), (1025, 255, 400), (1024, 256, 400):
+            policy = {"pattern": "", "definition": {"dead-letter-routing-key": "k" * key}}
+            self.assertEqual(self.call("POST", f"policies/{self.vhost}/{'p' * name}/preview", policy).status, status)
+
+    def test_the_columns_of_one_object(self):
+        self.assertEqual(self.call("GET", f"global-parameters/cluster_name?columns={','.join(map(str, range(2000)))}").status, 400)
+
+    def test_the_ways_of_a_route(self):
+        channel = self.connect().channel()
+        channel.exchange_bind("amq.fanout", "amq.topic", "#")
+        for _ in range(201):
+            channel.queue_bind(channel.queue_declare("", exclusive=True).method.queue, "amq.fanout")
+        told = self.post(f"vhosts/{self.vhost}/route", {"exchange": "amq.topic"}).body
+        self.assertEqual(([len(queue["through"]) for queue in told["queues"]], told["truncated"]), ([2] * 200 + [0], True))
+
 
 class Weights(Case):
     def test_a_destination_has_only_so_many(self):
