@@ -28,6 +28,7 @@ mod line;
 mod link;
 mod loads;
 pub mod login_attempts;
+mod long_mutex;
 mod mailbox;
 mod memos;
 mod metadata;
@@ -216,7 +217,7 @@ pub struct Broker {
     limits: ArcSwap<Limits>,
     vhost_defaults: ArcSwap<VhostDefaults>,
     shards: Vec<ShardCell>,
-    metadata: Mutex<Metadata>,
+    metadata: long_mutex::LongMutex<Metadata>,
     /// Locked under the metadata.
     definitions: Mutex<DefinitionsLog>,
     /// Who wants to know of events; the topology has it too.

@@ -33,6 +33,7 @@ use super::envelope::Envelope;
 use super::events::{EVENT_EXCHANGE, EVENT_VHOST};
 use super::journal::{Held, Journal, Submission};
 use super::loads::Loads;
+use super::long_mutex::LongMutex;
 use super::mailbox::Mailbox;
 use super::memos;
 use super::metadata::{Metadata, shard_of};
@@ -279,7 +280,7 @@ impl Broker {
         let topology = ArcSwap::from_pointee(metadata.topology().clone());
         let broker = Arc::new(Self {
             shards: shards.into_iter().map(ShardCell::new).collect(),
-            metadata: Mutex::new(metadata),
+            metadata: LongMutex::new(metadata),
             definitions: Mutex::new(definitions),
             news,
             topology,
