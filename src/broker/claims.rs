@@ -10,9 +10,7 @@ use crate::model::message::Message;
 use crate::queue::{Holder, Loaded};
 
 use super::stored;
-
-/// Bytes of such messages that are read for their sizes alone: all clients wait meanwhile. Those of further ones are estimates.
-const READ_MAX: u64 = 256 * 1024 * 1024;
+use super::weighing::READ_MAX;
 
 /// What is claimed, by queue.
 #[derive(Default)]
@@ -22,8 +20,8 @@ pub(super) struct Claimed {
     readers: BTreeMap<QueueId, ConsumerId>,
     /// How many each has: several readers of a stream may hold the same message.
     counts: BTreeMap<QueueId, Vec<(ConsumerId, u64)>>,
-    /// Of the chunks so far.
-    bytes: u64,
+    /// Of the chunks so far whose sizes were wanted. Beyond [`READ_MAX`] those are estimates.
+    pub(super) bytes: u64,
 }
 
 impl Claimed {
@@ -68,11 +66,10 @@ impl Claimed {
         let Some(wanted) = self.queues.remove(queue) else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for chunk in chunks.iter_mut() {
-            let is_live = |index: u64| chunk.members.as_ref().is_none_or(|live| live.binary_search(&index).is_ok());
             let held: Vec<u64> = wanted
                 .range(chunk.first..=chunk.last)
                 .map(|(index, _)| *index)
-                .filter(|index| is_live(*index))
+                .filter(|index| chunk.has(*index))
                 .collect();
             if held.is_empty() {
                 continue;

@@ -55,6 +55,7 @@ mod topology;
 pub mod trace_route;
 mod uncommitted;
 mod vhost_defaults;
+mod weighing;
 
 use std::collections::VecDeque;
 use std::mem;

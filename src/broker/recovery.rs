@@ -46,6 +46,7 @@ use super::resumption::{Resumption, Unused};
 use super::shard::{Common, Shard};
 use super::stand_in::Replicas;
 use super::topology::Topology;
+use super::weighing;
 use super::{Broker, BrokerSettings, ShardCell, tell};
 
 /// Changes in the log after which the next snapshot is due, at least; it is more when there is much to write.
@@ -76,9 +77,19 @@ pub enum OpenError {
          needs cluster.listen, which may be on 127.0.0.1, and cluster.secret"
     )]
     OfCluster,
+    #[error("{0}: start a backup of this broker without cluster.listen, and delete some there")]
+    TooLarge(#[from] TooLarge),
     #[error("entry {index} of the definitions' log: {error}")]
     Change { index: u64, error: DecodeError },
 }
+
+/// Bytes of a snapshot that is one record of the log. With a little more no node could read it again.
+const SHARED_SNAPSHOT_MAX: usize = log::RECORD_MAX - (16 << 20);
+
+/// The bytes of a snapshot that is larger.
+#[derive(Debug, thiserror::Error)]
+#[error("the definitions have {0} bytes, and nodes share at most {SHARED_SNAPSHOT_MAX} at once")]
+pub struct TooLarge(usize);
 
 impl OpenError {
     /// Whether it passes: space, descriptors or memory are short.
@@ -89,6 +100,7 @@ impl OpenError {
             Self::Log(LogError::Version { .. } | LogError::Damaged { .. })
             | Self::Snapshot(FileError::NoSnapshot(_) | FileError::Foreign { .. } | FileError::AllDamaged(_))
             | Self::OfCluster
+            | Self::TooLarge(_)
             | Self::Change { .. } => false,
         }
     }
@@ -212,7 +224,7 @@ impl Broker {
             // Nobody else has the files.
             let (metadata, mut log) = (broker.metadata.lock(), broker.definitions.lock());
             let snapshot = definitions::encode_snapshot(&metadata.durable(), log.next_index - 1);
-            broker.share_definitions(&mut log, &snapshot);
+            broker.share_definitions(&mut log, &snapshot)?;
         }
         Ok(broker)
     }
@@ -278,6 +290,7 @@ impl Broker {
         let news = Arc::clone(&metadata.topology().news);
         news.set_bound(metadata.is_bound(&EVENT_VHOST.into(), &EVENT_EXCHANGE.into()));
         let topology = ArcSwap::from_pointee(metadata.topology().clone());
+        let resumption = Mutex::new(Resumption::new(&claims, unused, &common.is_resuming));
         let broker = Arc::new(Self {
             shards: shards.into_iter().map(ShardCell::new).collect(),
             metadata: LongMutex::new(metadata),
@@ -299,7 +312,7 @@ impl Broker {
             channels: AtomicUsize::new(0),
             per_user: DashMap::new(),
             per_vhost: DashMap::new(),
-            resumption: Mutex::new(Resumption::new(&claims, unused)),
+            resumption,
             origins: Mutex::new(Origins::open(origins.as_ref(), now)),
             stopping: AtomicBool::new(false),
             winds_down_since: u64::MAX.into(),
@@ -374,7 +387,12 @@ impl Broker {
         let snapshot = definitions::encode_snapshot(&changes, through);
         log.snapshot_changes = weight(changes.len(), &snapshot);
         if log.is_shared {
-            self.share_definitions(&mut log, &snapshot);
+            if let Err(error) = self.share_definitions(&mut log, &snapshot) {
+                tracing::warn!("{error}: the log keeps each of their changes, and grows, until some are deleted");
+                // Deletions are short: they would never weigh as much as this.
+                (log.since_snapshot, log.is_due) = (0, false);
+                log.snapshot_changes = log.snapshot_changes.min(100 * SNAPSHOT_CHANGES_MIN);
+            }
             return Ok(());
         }
         // Changes that are not in the log yet are in the snapshot: it may be ahead, never behind.
@@ -410,7 +428,10 @@ impl Broker {
     }
 
     /// Puts a snapshot where other nodes have it, too.
-    fn share_definitions(&self, log: &mut DefinitionsLog, snapshot: &[u8]) {
+    fn share_definitions(&self, log: &mut DefinitionsLog, snapshot: &[u8]) -> Result<(), TooLarge> {
+        if snapshot.len() > SHARED_SNAPSHOT_MAX {
+            return Err(TooLarge(snapshot.len()));
+        }
         let index = log.next_index;
         let mut batch = self.journal.spare();
         batch.append(&head(index, snapshot.len()), &[snapshot], &[]);
@@ -419,6 +440,7 @@ impl Broker {
         (log.next_index, log.dead_through) = (index + 1, index - 1);
         (log.since_snapshot, log.is_due, log.has_snapshot) = (0, false, true);
         self.submit(Submission { batch, ..Submission::default() });
+        Ok(())
     }
 }
 
@@ -580,16 +602,18 @@ fn revive(
         reader: claimed.reader(queue.id),
         ..RecoveredQueue::default()
     };
-    if let Some(mut own) = own {
-        recovered.next_index = recovered.next_index.max(own.next_index);
-        recovered.held = claimed.take(queue, log, &mut own.chunks)?;
-        recovered.delivered_through = own.delivered;
-        recovered.chunks = own.chunks.into_iter().map(cold_chunk).collect();
-    }
     if let Some(memos) = memos {
         let read = memos::read(log, &memos)?;
         tell(&read.reports);
         (recovered.next_memo, recovered.memos) = (memos.next_index, read.memos);
+    }
+    if let Some(mut own) = own {
+        recovered.next_index = recovered.next_index.max(own.next_index);
+        recovered.held = claimed.take(queue, log, &mut own.chunks)?;
+        let parked = weighing::parked(&recovered.memos, now);
+        weighing::set_apart(queue, log, &mut own.chunks, &parked, &mut claimed.bytes)?;
+        recovered.delivered_through = own.delivered;
+        recovered.chunks = own.chunks.into_iter().map(cold_chunk).collect();
     }
     Ok(Fifo::recovered(options, now, recovered))
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::log::Batch;
 use crate::model::claim::Claims;
@@ -34,6 +35,8 @@ pub(super) struct Resumption {
     given_up: BTreeSet<ConnectionId>,
     /// Connections whose consumers all others wait for.
     unready: BTreeSet<ConnectionId>,
+    /// Whether there are any, for the shards: their timers wait as well.
+    is_resuming: Arc<AtomicBool>,
     /// Connections and consumers that have come back.
     progress: u64,
     /// So many at the last look.
@@ -66,17 +69,21 @@ impl Unused {
 }
 
 impl Resumption {
-    pub(super) fn new(claims: &Claims, unused: Unused) -> Self {
-        Self { awaited: claims.claimants(), unused, ..Self::default() }
+    pub(super) fn new(claims: &Claims, unused: Unused, is_resuming: &Arc<AtomicBool>) -> Self {
+        let mut new =
+            Self { awaited: claims.claimants(), unused, is_resuming: Arc::clone(is_resuming), ..Self::default() };
+        new.wait_for(claims.claimants());
+        new
     }
 
     /// Nobody goes on before these have their consumers again.
     pub(super) fn wait_for(&mut self, connections: BTreeSet<ConnectionId>) {
+        self.is_resuming.store(!connections.is_empty(), Ordering::Release);
         self.unready = connections;
     }
 
     fn release(&mut self) {
-        self.unready.clear();
+        self.wait_for(BTreeSet::new());
         mem::take(&mut self.held).into_iter().for_each(|(outbox, event)| outbox.push_one(event));
     }
 }

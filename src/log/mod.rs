@@ -52,7 +52,7 @@ use std::io;
 use std::time::Duration;
 
 pub use batch::{Batch, Range};
-pub use entry::{Head, LogId, MEMOS, METADATA, Stored};
+pub use entry::{Head, LogId, MEMOS, METADATA, RECORD_MAX, Stored};
 pub use facade::{Log, Opened, Read};
 pub use group::{GroupState, Position, Promise, term_of};
 pub use manifest::MANIFEST;
@@ -208,6 +208,14 @@ pub struct Chunk {
     pub deadline: u64,
     /// The class of all of them.
     pub class: u8,
+}
+
+impl Chunk {
+    /// Whether an index between its first and its last is live.
+    #[must_use]
+    pub fn has(&self, index: u64) -> bool {
+        self.members.as_ref().is_none_or(|live| live.binary_search(&index).is_ok())
+    }
 }
 
 /// A log as found when the log was opened. Entries marked transient are not in it.

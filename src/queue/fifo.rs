@@ -5,6 +5,7 @@
 
 mod browse;
 mod deaths;
+mod excess;
 mod look;
 mod moving;
 mod paging;
@@ -34,6 +35,7 @@ use crate::model::entity::{Overflow, QueueOptions};
 use crate::model::ids::{ConsumerId, MessageIndex, Timestamp};
 use crate::model::message::{Arrival, Message};
 use crate::model::request::{Delivery, SettleOutcome};
+use excess::Excess;
 pub use moving::Lifted;
 use returns::Return;
 pub use returns::with_deliveries;
@@ -83,6 +85,10 @@ pub struct Fifo {
     drops_left: u32,
     /// There are more messages than the limits allow.
     untrimmed: bool,
+    /// Those that are too many are being loaded.
+    excess: Option<Box<Excess>>,
+    /// Messages wait only since the head is being loaded for a consumer: what that takes of them is not too many.
+    owes_checkout: bool,
     /// Somebody was not served for messages that were to expire first. Another command may end that, and serves nobody.
     owes_tick: bool,
     tally: Tally,
@@ -115,6 +121,8 @@ impl Fifo {
             loads_for: None,
             drops_left: 0,
             untrimmed: false,
+            excess: None,
+            owes_checkout: false,
             owes_tick: false,
             tally: Tally::default(),
             finished: false,
@@ -359,7 +367,7 @@ impl Fifo {
         if !self.finished && self.options.overflow == Overflow::DropHead {
             let is_over = limits::exceeds(&self.options, self.waiting()) && !self.ready.is_empty();
             let awaits = self.ready.awaits_expired(Timestamp(NEVER.0 - 1));
-            let is_cold = self.ready.is_head_cold() || self.ready.is_least_cold();
+            let is_cold = self.ready.is_head_cold() || self.ready.is_least_cold() || self.excess.is_some();
             assert!(!is_over || is_cold || awaits || self.untrimmed, "the queue is within its limits");
         }
     }
@@ -428,6 +436,12 @@ impl Fifo {
         }
         let recorded = self.records.keep(index);
         self.ready.push(index, entry, recorded);
+        if self.ready.has_cold() {
+            if self.owes_checkout {
+                self.checkout(now, gate, effects);
+            }
+            self.owes_checkout = self.is_loading_for_consumer();
+        }
         self.trim(now, effects);
         if self.ready.has_cold() {
             // It may be more urgent than one that is being loaded, for which a consumer waits.
@@ -551,6 +565,7 @@ impl Fifo {
     fn purge(&mut self) -> u64 {
         let delayed = self.delayed.take().map_or(0, |mut delayed| delayed.clear(&mut self.records));
         let letters = self.letters.take().map_or(0, |mut letters| letters.clear(&mut self.records));
+        self.excess = None;
         let count = self.ready.clear(&mut self.records) + delayed + letters;
         let held = self.unacked.iter().filter(|(_, unacked)| self.records.is_logged(&unacked.entry.message)).count();
         self.records.set_persistent(held as u64);
@@ -786,8 +801,8 @@ impl Fifo {
         self.untrimmed = false;
         if self.options.overflow == Overflow::DropHead {
             while !self.ready.is_empty() && limits::exceeds(&self.options, self.waiting()) {
-                // What has expired makes room, and is not in memory yet.
-                if self.ready.awaits_expired(now) {
+                // What has expired makes room, or what a consumer takes, and is not in memory yet.
+                if self.ready.awaits_expired(now) || self.owes_checkout && self.is_loading_for_consumer() {
                     break;
                 }
                 if self.drops_left == 0 {
@@ -795,13 +810,16 @@ impl Fifo {
                     break;
                 }
                 self.drops_left -= 1;
-                let Some(taken) = self.ready.pop_least() else {
+                let Some(taken) = self.pop_excess() else {
                     self.head_needed = ForHead::Needed;
                     break;
                 };
                 self.dead_letter(now, (taken.index, taken.entry), Reason::MaxLength, effects);
                 // The head that comes after it may have expired, and has then died of that; a load in between or not.
                 self.expire(now, effects);
+            }
+            if self.excess.is_some() && !limits::exceeds(&self.options, self.waiting()) {
+                self.excess = None;
             }
         }
     }

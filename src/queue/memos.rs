@@ -33,6 +33,14 @@ pub struct Attempts {
     pub died: Option<Reason>,
 }
 
+impl Attempts {
+    /// Whether the message waits beside the ready ones.
+    #[must_use]
+    pub fn is_parked(&self, now: Timestamp) -> bool {
+        self.died.is_some() || self.not_before > now
+    }
+}
+
 /// See the module's documentation.
 #[derive(Debug)]
 pub(super) struct Memos {

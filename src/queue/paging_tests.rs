@@ -80,6 +80,8 @@ struct Harness {
     next_serial: u32,
     /// Consumers that need not acknowledge.
     automatic: Vec<ConsumerId>,
+    /// The queue was beyond its limits before this command: what was its head then may be behind more urgent ones now.
+    was_over: bool,
 }
 
 const GETTER: ConsumerId = ConsumerId { connection: ConnectionId(1), serial: 1, channel: 1 };
@@ -97,6 +99,7 @@ impl Harness {
             now: 0,
             next_serial: 2,
             automatic: Vec::new(),
+            was_over: false,
         }
     }
 
@@ -252,6 +255,8 @@ impl Harness {
             _ => (None, false),
         };
         let mut effects = Vec::new();
+        let counts = self.fifo.counts();
+        self.was_over = limits::exceeds(self.fifo.options(), (counts.ready, counts.ready_bytes));
         let reply = self.fifo.apply(Timestamp(self.now), command, &mut OpenGate, &mut effects);
         if let (Reply::Kept { index, expires }, Some(message)) = (&reply, enqueued) {
             let transient = !message.is_persistent() || self.durability == Durability::Transient;
@@ -329,7 +334,10 @@ impl Harness {
 
     fn note_letter(&mut self, message: &Message, reason: Reason) {
         let index = index_of(message);
-        if reason == Reason::MaxLength {
+        if reason == Reason::MaxLength && self.was_over {
+            let is_rival = |other: &Held| other.holder.is_none() && other.lane == self.held[&index].lane;
+            assert!(!self.held.range(..index).any(|(_, other)| is_rival(other)), "the first of a lane is dropped");
+        } else if reason == Reason::MaxLength {
             assert_eq!(Some(index), self.head(), "the head is dropped");
         }
         let held = self.held.remove(&index).expect("a message goes once");

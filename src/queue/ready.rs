@@ -184,6 +184,21 @@ impl Ready {
             return self.pop();
         }
         let Some(number) = self.lowest() else { return self.pop() };
+        self.pop_oldest(number)
+    }
+
+    /// The lane that [`Self::pop_least`] takes from.
+    pub(super) fn least_lane(&self) -> Option<u8> {
+        if self.rules.returns_first { self.lowest() } else { self.highest() }
+    }
+
+    /// Whether a lane has messages.
+    pub(super) fn is_occupied(&self, number: u8) -> bool {
+        self.lanes.get(usize::from(number)).is_some_and(|lane| !lane.is_empty())
+    }
+
+    /// Takes the first message of an occupied lane; none when that has to be loaded, which it will be.
+    pub(super) fn pop_oldest(&mut self, number: u8) -> Option<Taken> {
         let cold = self.lanes[usize::from(number)].backlog.cold_front();
         if let Some((first, state)) = cold.map(|block| (block.first, block.state)) {
             if state == ColdState::Resting {

@@ -80,7 +80,7 @@ pub struct RecoveredQueue {
     pub next_index: u64,
     /// Messages up to this index may have been delivered before; 0 for none.
     pub delivered_through: u64,
-    /// Ascending within a lane, at most a few hundred messages each.
+    /// At most a few hundred messages each.
     pub chunks: Vec<ColdChunk>,
     /// The number of the next memo: above all that were ever in use.
     pub next_memo: u64,

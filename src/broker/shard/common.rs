@@ -1,7 +1,7 @@
 //! What the shards of a broker share.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
@@ -22,6 +22,8 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) tracking: Arc<TrackingBudget>,
     /// Several nodes are one broker.
     pub(in crate::broker) is_shared: bool,
+    /// Consumers are coming back from another leader.
+    pub(in crate::broker) is_resuming: Arc<AtomicBool>,
     /// What relayed clients may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
@@ -36,6 +38,7 @@ impl Default for Common {
             unacked: Arc::default(),
             tracking: Arc::default(),
             is_shared: false,
+            is_resuming: Arc::default(),
             known: None,
             stirred: Arc::default(),
             uncommitted: Arc::default(),

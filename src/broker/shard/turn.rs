@@ -241,8 +241,10 @@ impl Shard {
             if self.has_done_enough() {
                 return;
             }
-            // What expires waits in its queue rather than on the way to others, whichever shard they are in.
-            if self.has_made_too_many() || self.has_too_many_unrouted() {
+            // What expires waits in its queue rather than on the way to others, whichever shard they are in. And while those lack their
+            // consumers, their limits would drop it.
+            let is_resuming = self.common.is_resuming.load(Ordering::Acquire);
+            if is_resuming || self.has_made_too_many() || self.has_too_many_unrouted() {
                 self.expiry_after = now.plus(EXPIRY_PAUSE_MS);
                 return;
             }

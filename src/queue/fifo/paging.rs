@@ -43,9 +43,7 @@ impl Fifo {
     fn park_recovered(&mut self, now: Timestamp, chunk: &mut ColdChunk) {
         let Some(ends) = chunk.members.ends() else { return };
         let mut parked = self.records.attempts_in(ends);
-        parked.retain(|(index, attempts)| {
-            (attempts.died.is_some() || attempts.not_before > now) && chunk.members.contains(*index)
-        });
+        parked.retain(|(index, attempts)| attempts.is_parked(now) && chunk.members.contains(*index));
         if parked.is_empty() {
             return;
         }
@@ -233,6 +231,9 @@ impl Fifo {
         // Before what was loaded for them leaves memory again.
         self.end_delays(now, effects);
         self.send_letters(now, effects);
+        if std::mem::take(&mut self.owes_checkout) {
+            self.checkout(now, gate, effects);
+        }
         self.trim(now, effects);
         self.consumers.reconsider();
         self.checkout(now, gate, effects);
