@@ -59,7 +59,7 @@ mod weighing;
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -236,13 +236,13 @@ pub struct Broker {
     /// Bytes of publishes that open transactions hold.
     transactions: Arc<session::Transactions>,
     replies: ReplyRegistry,
-    connections: AtomicUsize,
     /// The connections that front ends have made known.
     pub registry: Registry,
     /// Written by whoever writes and reads the log.
     pub log_statistics: LogStatistics,
-    channels: AtomicUsize,
-    per_user: DashMap<UserName, UserCounts>,
+    /// By the node that clients are connected to. It is locked before the next two.
+    per_node: DashMap<u16, ClientCounts>,
+    per_user: DashMap<UserName, ClientCounts>,
     /// Connections.
     per_vhost: DashMap<VhostName, usize>,
     resumption: Mutex<Resumption>,
@@ -260,7 +260,7 @@ pub struct Broker {
 }
 
 #[derive(Debug, Default)]
-struct UserCounts {
+struct ClientCounts {
     connections: usize,
     channels: usize,
 }
@@ -337,10 +337,10 @@ impl Broker {
         self.submit(Submission { held, ..Submission::default() });
     }
 
-    /// Open connections, and how many there may be; 0 is no limit.
+    /// Open connections of all nodes, and how many each may have; 0 is no limit.
     #[must_use]
     pub fn connection_count(&self) -> (usize, usize) {
-        (self.connections.load(Ordering::Relaxed), self.limits().connections)
+        (self.per_node.iter().map(|counts| counts.connections).sum(), self.limits().connections)
     }
 
     #[must_use]

@@ -130,8 +130,11 @@ impl Origins {
     pub(super) fn open(recovered: Option<&RecoveredLog>, now: Timestamp) -> Self {
         let next_index = recovered.map_or(1, |log| log.next_index);
         let first = recovered.and_then(|log| log.chunks.iter().map(|chunk| chunk.first).min()).unwrap_or(next_index);
-        let kept = VecDeque::from([(now.plus(LIFETIME_MS), next_index - 1, 0)]);
-        Self { next_index, kept, bytes: 0, ended: first - 1 }
+        // Each leader keeps them for a lifetime of its own, so only their bytes end them where leaders keep changing.
+        let (until, chunks) = (now.plus(LIFETIME_MS), recovered.into_iter().flat_map(|log| &log.chunks));
+        let found = chunks.map(|chunk| (until, chunk.last, narrow(chunk.cost, "a chunk is read into memory")));
+        let kept: VecDeque<(Timestamp, u64, usize)> = found.chain([(until, next_index - 1, 0)]).collect();
+        Self { next_index, bytes: kept.iter().map(|(.., bytes)| bytes).sum(), kept, ended: first - 1 }
     }
 
     /// Adds an entry for the messages of a batch to it, and ends old ones.
@@ -244,5 +247,22 @@ impl Known {
             let after = runs.partition_point(|(first, _)| *first <= sequence);
             after > 0 && sequence <= runs[after - 1].1
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::Chunk;
+
+    #[test]
+    fn what_earlier_leaders_have_written_counts_and_the_oldest_ends() {
+        let cost = BYTES_MAX as u64 / 4;
+        let chunk = |last| Chunk { first: last, last, members: None, cost, length: cost, deadline: u64::MAX, class: 0 };
+        let chunks = (1..=5).map(chunk).collect();
+        let found = RecoveredLog { log: ORIGINS, next_index: 6, delivered: 0, chunks, group: None };
+        let mut origins = Origins::open(Some(&found), Timestamp(0));
+        origins.begin(&mut Batch::default(), 2, &Taken::default(), Timestamp(0));
+        assert_eq!(origins.ended, 2);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64};
 
 use crate::model::narrow::narrow;
 
@@ -15,6 +15,8 @@ use crate::model::narrow::narrow;
 pub(super) struct ChannelLimit {
     limit: AtomicU16,
     unacked: AtomicI64,
+    /// Not all is counted yet that its consumers hold from another leader.
+    is_suspended: AtomicBool,
     /// The next number to be drawn, and the one whose turn it is.
     drawn: AtomicU64,
     called: AtomicU64,
@@ -25,6 +27,16 @@ impl ChannelLimit {
         self.limit.store(limit, SeqCst);
     }
 
+    /// There is no room until [`Self::resume`].
+    pub(super) fn suspend(&self) {
+        self.is_suspended.store(true, SeqCst);
+    }
+
+    /// Whether it was suspended: then shards are to be resumed.
+    pub(super) fn resume(&self) -> bool {
+        self.is_suspended.swap(false, SeqCst)
+    }
+
     /// Deliveries of the channel that may be unacknowledged; 0 is no limit.
     pub(super) fn get(&self) -> u16 {
         self.limit.load(SeqCst)
@@ -33,7 +45,8 @@ impl ChannelLimit {
     /// Whether there is room for one more when so many others have had theirs.
     fn has_room_behind(&self, others: u64) -> bool {
         let limit = i64::from(self.get());
-        limit == 0 || self.unacked.load(SeqCst).saturating_add_unsigned(others) < limit
+        limit == 0
+            || self.unacked.load(SeqCst).saturating_add_unsigned(others) < limit && !self.is_suspended.load(SeqCst)
     }
 
     fn is_awaited(&self) -> bool {

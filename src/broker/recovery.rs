@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 use dashmap::DashMap;
@@ -306,10 +306,9 @@ impl Broker {
             common,
             transactions: Arc::default(),
             replies: ReplyRegistry::default(),
-            connections: AtomicUsize::new(0),
             registry: Registry::default(),
             log_statistics: LogStatistics::default(),
-            channels: AtomicUsize::new(0),
+            per_node: DashMap::new(),
             per_user: DashMap::new(),
             per_vhost: DashMap::new(),
             resumption,

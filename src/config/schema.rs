@@ -514,7 +514,7 @@ schema! {
 
     /// How many of each there may be. 0 is no limit.
     limits: Limits {
-        /// Connections to this broker: all that were accepted on the ports of AMQP, whether or not they have logged in.
+        /// Connections to this node: all that were accepted on the ports of AMQP, whether or not they have logged in.
         connections: Option<u32> = "0", LIMIT;
 
         /// Connections that have not logged in, on the ports of AMQP: in the handshakes of PROXY, TLS and AMQP. At the limit
@@ -536,7 +536,7 @@ schema! {
         /// Connections of one user.
         connections_per_user: Option<u32> = "0", LIMIT;
 
-        /// Channels of all connections to this broker.
+        /// Channels of all connections to this node.
         channels_per_node: Option<u32> = "0", LIMIT;
 
         /// Channels of all connections of one user.

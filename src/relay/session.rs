@@ -849,8 +849,12 @@ impl RemoteSession {
     fn answered(&mut self, serial: u32, answer: &Answer) {
         let Some(channel) = self.channels.get_mut(&serial) else { return };
         match channel.asked.take() {
-            Some(Ask::Consume(request)) => {
+            Some(Ask::Consume(mut request)) => {
                 if let Answer::Reading(offset) = answer {
+                    if request.prefetch == 0 {
+                        // It keeps what its channel had at this moment.
+                        request.prefetch = channel.prefetch.unwrap_or_default();
+                    }
                     self.offsets.insert(request.consumer.serial, *offset);
                 }
                 self.receipts.begin(&request);

@@ -117,6 +117,11 @@ impl Places {
         }
     }
 
+    /// For the clients that other nodes have admitted, each as many as it may.
+    pub(super) fn for_all_nodes(self) -> Self {
+        Self { total: usize::MAX, ..self }
+    }
+
     /// For HTTP, where nobody logs in for longer than a request.
     pub(super) fn http(descriptors: Descriptors, total: usize, per_source: usize) -> Self {
         let (ceiling, overflow_ceiling) = (descriptors.http(), descriptors.http_overflow());

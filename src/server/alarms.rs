@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::broker::Broker;
 use crate::broker::events::Notice;
+use crate::broker::{Broker, Outbox};
 use crate::config::{Config, machine_memory};
 use crate::disk::free_space;
 use crate::model::request::Event;
@@ -76,9 +76,13 @@ impl Alarms {
         self.causes.load(Ordering::Acquire) != 0
     }
 
-    /// What a connection has to know when it begins.
-    pub(super) fn current(&self) -> Option<Event> {
-        reason(self.causes.load(Ordering::Acquire)).map(|reason| Event::Blocked { reason: reason.into() })
+    /// Tells a connection that has just been registered what holds.
+    pub(super) fn tell(&self, outbox: &Outbox) {
+        // Or it could hear of the end of an alarm first, and stay blocked.
+        let _alone = self.changing.lock();
+        if let Some(reason) = reason(self.causes.load(Ordering::Acquire)) {
+            outbox.push_one(Event::Blocked { reason: reason.into() });
+        }
     }
 
     /// Sets or clears one of the causes, and tells the connections what that changes for them.
@@ -274,7 +278,8 @@ fn check_memory(shared: &Shared) {
     shared.broker.limit_memory(alarm.then_some(watermark / 4));
     // A watermark of 0 is how operators block publishers for a while.
     let limit = if watermark == 0 { u64::MAX } else { watermark };
-    shared.broker.limit_transactions(limit / 2);
+    // The node of a relayed client has its publishes as well, and may be this one.
+    shared.broker.limit_transactions(limit / if shared.is_of_cluster { 4 } else { 2 });
     shared.broker.limit_unacked(used, limit);
     if shared.alarms.holds(Cause::Memory) == alarm {
         return;

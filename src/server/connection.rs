@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::time::{Instant, Sleep};
 
-use crate::broker::{Eventually, Outbox, Pending, Relay, Session, Verdict};
+use crate::broker::{DELIVERY_CREDIT_WORTH, Eventually, Outbox, Pending, Relay, Session, Verdict};
 use crate::model::front_end::{Departure, FrontEnd, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Request};
@@ -206,12 +206,12 @@ struct Joined {
 
 /// Makes a connection known to everybody.
 fn join(shared: &Shared, id: ConnectionId, (link, facts): (&Link, ConnectionFacts), relay: Relay) -> Joined {
-    let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit).with_relay(relay);
+    // Its node returns credit in portions that go with its own configuration.
+    let least = if id.is_relayed() { 2 * DELIVERY_CREDIT_WORTH } else { 0 };
+    let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit.max(least)).with_relay(relay);
     let outbox = Arc::new(outbox.sharing(shared.broker.credit_pool()));
     let record = shared.broker.registry.add(id, facts, &outbox);
-    if let Some(alarm) = shared.alarms.current() {
-        outbox.push_one(alarm);
-    }
+    shared.alarms.tell(&outbox);
     tell_accepted(id, link);
     Joined { record, outbox }
 }

@@ -160,6 +160,7 @@ struct Shared {
     alarms: Alarms,
     publish_credit: u64,
     delivery_credit: u64,
+    is_of_cluster: bool,
     /// The task that writes the log is to end, once all is written.
     stopping: AtomicBool,
     /// This broker writes nothing more to the log, and its threads are to end.
@@ -193,6 +194,7 @@ impl Shared {
         let (observer, lease) = node.unzip();
         Arc::new(Self {
             broker,
+            is_of_cluster: node.is_some(),
             clock,
             amqp: observer
                 .map_or_else(|| Arc::new(ArcSwap::from_pointee(settings::amqp(config))), |it| Arc::clone(&it.amqp)),

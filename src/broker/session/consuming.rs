@@ -204,11 +204,22 @@ impl Session {
         let Some(state) = self.channels.get_mut(&channel.serial) else { return Ok(None) };
         let shared = Arc::clone(state.limit.get_or_insert_default());
         shared.set(limit);
+        if self.is_returning {
+            shared.suspend();
+        }
         for shard in self.attached_shards() {
             let limit = Arc::clone(&shared);
             self.send(shard, Envelope::Limit { connection: self.connection, channel: channel.number, limit });
         }
         Ok(Some(Answer::Done))
+    }
+
+    /// All consumers are back, and what they hold counts.
+    pub(super) fn resume_prefetches(&mut self) {
+        let limits = self.channels.values().filter_map(|state| state.limit.as_ref());
+        if limits.filter(|limit| limit.resume()).count() > 0 {
+            self.attached_shards().for_each(|shard| self.send(shard, Envelope::Resume(self.connection)));
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! Who the connection is and which vhost it works in.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::names::{UserName, VhostName};
 use crate::model::request::{Event, Mechanism};
+use crate::model::statistics::ConnectionRecord;
 use crate::model::statistics::Protocol;
 use crate::model::vhost::VhostLimits;
 
@@ -115,7 +115,7 @@ impl Session {
                 return Err(Exception::new(ReplyCode::ConnectionForced, "broker is stopping"));
             }
             let limits = vhost.as_ref().ok().map(|vhost| vhost.limits);
-            self.broker.count_connection(&user, &name, limits, self.is_returning)?;
+            self.broker.count_connection(self.connection.node(), &user, &name, limits, self.is_returning)?;
             self.counted = Some(name.clone());
         }
         let vhost = vhost?;
@@ -206,6 +206,7 @@ impl Broker {
     /// vhost that does not exist there are no limits; whoever wants it is refused for that.
     fn count_connection(
         &self,
+        node: u16,
         user: &User,
         vhost: &VhostName,
         limits: Option<VhostLimits>,
@@ -214,16 +215,15 @@ impl Broker {
         let of_node = Some(self.limits().connections).filter(|max| *max != 0 && !was_let_in);
         let in_vhost = limits.and_then(|limits| limits.max_connections).filter(|_| !was_let_in);
         let of_user = limit_of(user.limits.max_connections, self.limits().connections_per_user).filter(|_| !was_let_in);
-        let before = self.connections.fetch_add(1, Ordering::AcqRel);
-        if let Some(max) = of_node.filter(|max| before >= *max) {
-            self.connections.fetch_sub(1, Ordering::AcqRel);
+        let mut counts = self.per_node.entry(node).or_default();
+        if let Some(max) = of_node.filter(|max| counts.connections >= *max) {
             let text = format!("connection refused: node connection limit ({max}) is reached");
             return Err(Exception::not_allowed(text));
         }
-        let outcome = self
-            .count_in_vhost(user, vhost, in_vhost)
-            .and_then(|()| self.count_of_user(user, of_user).inspect_err(|_| self.uncount_in_vhost(vhost)));
-        outcome.inspect_err(|_| _ = self.connections.fetch_sub(1, Ordering::AcqRel))
+        self.count_in_vhost(user, vhost, in_vhost)?;
+        self.count_of_user(user, of_user).inspect_err(|_| self.uncount_in_vhost(vhost))?;
+        counts.connections += 1;
+        Ok(())
     }
 
     fn count_in_vhost(&self, user: &User, vhost: &VhostName, max: Option<u64>) -> Result<(), Exception> {
@@ -257,23 +257,32 @@ impl Broker {
         Ok(())
     }
 
-    pub(super) fn uncount_connection(&self, user: Option<&UserName>, vhost: &VhostName) {
-        self.connections.fetch_sub(1, Ordering::AcqRel);
+    pub(super) fn uncount_connection(&self, node: u16, user: Option<&UserName>, vhost: &VhostName) {
+        self.per_node.entry(node).or_default().connections -= 1;
         self.uncount_in_vhost(vhost);
         self.change_counts(user, |counts| counts.connections = counts.connections.saturating_sub(1));
     }
 
     /// Counts a channel even when it is refused: its connection closes and uncounts all of its channels.
-    pub(super) fn count_channel(&self, user: Option<&User>) -> Result<(), Exception> {
+    pub(super) fn count_channel(
+        &self,
+        record: &ConnectionRecord,
+        node: u16,
+        user: Option<&User>,
+    ) -> Result<(), Exception> {
         let limits = self.limits();
-        let open = self.channels.fetch_add(1, Ordering::AcqRel);
+        let mut counts = self.per_node.entry(node).or_default();
+        let open = counts.channels;
+        counts.channels += 1;
+        drop(counts);
         let mut of_user = 0;
         self.change_counts(user.map(|user| &user.name), |counts| {
             of_user = counts.channels;
             counts.channels += 1;
         });
         if limits.channels != 0 && open >= limits.channels {
-            let node = &self.settings.node_name;
+            let node = record.facts.lock().node.clone();
+            let node = node.as_deref().unwrap_or(&self.settings.node_name);
             return Err(Exception::not_allowed(format!(
                 "number of channels opened on node '{node}' has reached the maximum allowed limit of {}",
                 limits.channels
@@ -289,12 +298,12 @@ impl Broker {
         Ok(())
     }
 
-    pub(super) fn uncount_channels(&self, user: Option<&UserName>, count: usize) {
-        self.channels.fetch_sub(count, Ordering::AcqRel);
+    pub(super) fn uncount_channels(&self, node: u16, user: Option<&UserName>, count: usize) {
+        self.per_node.entry(node).or_default().channels -= count;
         self.change_counts(user, |counts| counts.channels = counts.channels.saturating_sub(count));
     }
 
-    fn change_counts(&self, user: Option<&UserName>, change: impl FnOnce(&mut super::super::UserCounts)) {
+    fn change_counts(&self, user: Option<&UserName>, change: impl FnOnce(&mut super::super::ClientCounts)) {
         let Some(user) = user else { return };
         let mut counts = self.per_user.entry(user.clone()).or_default();
         change(&mut counts);

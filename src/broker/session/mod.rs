@@ -366,6 +366,7 @@ impl Session {
             }
             Request::Sync { number: RESUMED } => {
                 (self.is_returning, self.was_announced) = (false, false);
+                self.resume_prefetches();
                 // Shards have what it has said before anything that others say next.
                 self.flush(self.now);
                 self.broker.resumed(self.connection);
@@ -470,7 +471,7 @@ impl Session {
 
     fn open_channel(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
         self.channels.insert(channel.serial, SessionChannel { number: channel.number, ..SessionChannel::default() });
-        if let Err(exception) = self.broker.count_channel(self.user.as_deref())
+        if let Err(exception) = self.broker.count_channel(&self.record, self.connection.node(), self.user.as_deref())
             && !self.is_returning
         {
             // A hard error: the connection closes, and with it everything is uncounted.
@@ -567,7 +568,7 @@ impl Session {
         if let Some((token, _)) = state.reply.take() {
             self.broker.replies.remove(&token);
         }
-        self.broker.uncount_channels(self.user.as_ref().map(|user| &user.name), 1);
+        self.broker.uncount_channels(self.connection.node(), self.user.as_ref().map(|user| &user.name), 1);
         self.announce_channel("channel.closed", channel.number);
         let attached: Vec<u16> = self.attached_shards().collect();
         for shard in &attached {
@@ -587,7 +588,7 @@ impl Session {
         }
         for (_, mut state) in std::mem::take(&mut self.channels) {
             if !state.closing {
-                self.broker.uncount_channels(self.user.as_ref().map(|user| &user.name), 1);
+                self.broker.uncount_channels(self.connection.node(), self.user.as_ref().map(|user| &user.name), 1);
                 self.announce_channel("channel.closed", state.number);
             }
             if let Some((token, _)) = state.reply.take() {
@@ -599,7 +600,7 @@ impl Session {
         }
         self.delete_exclusive_queues();
         if let Some(vhost) = self.counted.take() {
-            self.broker.uncount_connection(self.user.as_ref().map(|user| &user.name), &vhost);
+            self.broker.uncount_connection(self.connection.node(), self.user.as_ref().map(|user| &user.name), &vhost);
             if self.login.is_some() {
                 self.broker.announce_with(|| described::connection_closed(&self.record.facts.lock()));
             }

@@ -90,7 +90,7 @@ impl Transaction {
         }
         if own + bytes > HELD_MIN && self.held.all.bytes() + bytes > all_max {
             return Err(format!(
-                "all transactions together may hold {all_max} bytes of publishes, half of memory.high_watermark"
+                "all transactions together may hold {all_max} bytes of publishes, half of memory.high_watermark (a quarter in a cluster)"
             ));
         }
         self.bytes += bytes;

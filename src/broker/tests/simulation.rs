@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Waker};
 
 use super::super::{Broker, Limits};
@@ -336,8 +335,12 @@ impl Simulation {
         }
         self.run_shard_tasks();
         self.clients.iter_mut().for_each(|client| client.lose(&mut self.oracle));
-        assert_eq!(self.broker.channels.load(Ordering::SeqCst), 0, "channels are counted once");
-        assert_eq!(self.broker.connections.load(Ordering::SeqCst), 0);
+        assert_eq!(
+            self.broker.per_node.iter().map(|counts| counts.channels).sum::<usize>(),
+            0,
+            "channels are counted once"
+        );
+        assert_eq!(self.broker.connection_count().0, 0);
         for (name, (id, counts)) in self.counts() {
             assert_eq!((counts.unacked, counts.consumers), (0, 0), "{name}");
             assert!(!name.starts_with("exclusive"), "{name} outlives its connection");
@@ -420,7 +423,7 @@ fn a_channel_that_is_closing_is_counted_out_once() {
     let channel = client.channels[&1].reference;
     let mut requests = vec![Request::CloseChannel(channel), Request::CloseConnection];
     client.session.submit(&mut requests, &mut Vec::new(), NOW);
-    assert_eq!(broker.channels.load(Ordering::SeqCst), 0);
+    assert_eq!(broker.per_node.iter().map(|counts| counts.channels).sum::<usize>(), 0);
 }
 
 #[test]

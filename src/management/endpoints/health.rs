@@ -185,7 +185,11 @@ pub(crate) async fn ready_to_serve(call: Call) -> Result<Answer, Failure> {
 /// There is room for another connection.
 pub(crate) async fn below_connection_limit(call: Call) -> Result<Answer, Failure> {
     needs_service(&call)?;
-    let (open, limit) = call.management.broker.connection_count();
+    let (mut open, limit) = call.management.broker.connection_count();
+    if limit > 0 && call.management.node.cluster().len() > 1 {
+        let own = call.target.node.facts().clients;
+        open = usize::try_from(own.connections_opened.saturating_sub(own.connections_closed)).unwrap_or(open);
+    }
     if limit == 0 || open < limit {
         return ok();
     }

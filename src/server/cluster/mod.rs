@@ -248,7 +248,7 @@ impl Cluster {
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
                 guests: Guests::default(),
-                guest_places: observer.sockets.admission("amqp", settings::amqp_places(config)),
+                guest_places: observer.sockets.admission("amqp", settings::amqp_places(config).for_all_nodes()),
                 caller_places: Admission::new("http", settings::http_places(config)),
                 reading: readers::Reading::new(settings::watermark(config)),
                 samples: samples::Samples::default(),

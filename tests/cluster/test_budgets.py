@@ -1,0 +1,184 @@
+"""Limits and credit hold for each node, and when another one comes to lead."""
+
+import contextlib
+import signal
+
+import pika
+import pytest
+
+from nodes import Cluster
+from test_operation import check, ctl, eventually
+from test_standing_in import channel_at
+from traffic import PERSISTENT, connect
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def lead(cluster: Cluster, name: str) -> None:
+    def ask() -> str:
+        ctl(cluster.nodes[name], "transfer_leadership", "any", f"rabbit@{name}", "--all-queues")
+        return cluster.leader().name
+
+    eventually(ask, name)
+
+
+@contextlib.contextmanager
+def led_by_a(configured: str = "abc", **environment: str):
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            node.environment = environment if name in configured else {}
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        with connect(cluster.leader().amqp) as connection:
+            connection.channel().queue_declare("any", durable=True, arguments=QUORUM)
+        lead(cluster, "a")
+        yield cluster
+
+
+def fill(channel, queue: str, count: int, size: int = 1) -> None:
+    for _ in range(count):
+        channel.basic_publish("", queue, bytes(size), PERSISTENT)
+
+
+def receives(channel, got: list, count: int) -> None:
+    eventually(lambda: channel.connection.sleep(0.05) or len(got) >= count, True)
+    channel.connection.sleep(0.5)
+    assert len(got) == count
+
+
+@pytest.mark.parametrize("change", ["lead", "restart", "lead before the limit"])
+def test_delayed_messages_weigh_what_they_did(change: str):
+    delayed = {**QUORUM, "x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
+    with led_by_a() as cluster:
+        channel = channel_at(cluster.nodes["c"])
+        channel.queue_declare("q", durable=True, arguments=delayed)
+        limit = cluster.nodes["c"], "set_policy", "limit", "^q$", '{"max-length-bytes": 100200}'
+        assert change == "lead before the limit" or ctl(*limit).returncode == 0
+        fill(channel, "q", 20, 10)
+        for _ in range(20):
+            channel.basic_nack(channel.basic_get("q")[0].delivery_tag)
+        fill(channel, "q", 10, 10_000)
+        if change.startswith("lead"):
+            lead(cluster, "b")
+            eventually(lambda: ctl(*limit).returncode, 0)
+        else:
+            for node in cluster.running():
+                node.end(signal.SIGKILL)
+            for name in cluster.nodes:
+                cluster.start(name)
+            channel = channel_at(cluster.leader())
+
+        def take_all() -> int:
+            return sum(1 for _ in iter(lambda: channel.basic_get("q", auto_ack=True)[0], None))
+
+        assert take_all() == 10
+        # Nor do they weigh less.
+        fill(channel, "q", 10, 10_001)
+        assert take_all() == 9
+
+
+@pytest.mark.parametrize(("arguments", "dropped_first"), [({"x-max-priority": 5}, 5), (QUORUM, 0)])
+def test_no_later_message_is_dropped_for_one_that_has_to_be_read(arguments: dict, dropped_first: int):
+    with led_by_a() as cluster:
+        channel = connect(cluster.nodes["c"].amqp).channel()
+        channel.queue_declare("q", durable=True, arguments={**arguments, "x-max-length-bytes": 10_000})
+        channel.tx_select()
+
+        def commit(*messages: tuple[int, int]) -> None:
+            for size, priority in messages:
+                channel.basic_publish("", "q", bytes(size), pika.BasicProperties(delivery_mode=2, priority=priority))
+            channel.tx_commit()
+
+        commit((9000, 2))
+        lead(cluster, "b")
+        commit((2000, 2), *[(1, dropped_first)] * 50)
+        eventually(lambda: channel.queue_declare("q", passive=True).method.message_count, 51)
+        assert sorted(len(channel.basic_get("q")[2]) for _ in range(51)) == [1] * 50 + [2000]
+
+
+def test_none_is_dropped_that_a_consumer_waits_for():
+    with led_by_a() as cluster:
+        channel, got = connect(cluster.nodes["c"].amqp).channel(), []
+        channel.queue_declare("q", durable=True, arguments={"x-max-length": 5})
+        channel.basic_consume("q", lambda *delivery: got.append(delivery))
+        fill(channel, "q", 1)
+        receives(channel, got, 1)
+        lead(cluster, "b")
+        channel.queue_declare("q", passive=True)
+        # In one write.
+        channel._impl.basic_nack(1)
+        fill(channel._impl, "q", 50)
+        receives(channel, got, 52)
+
+
+def test_dead_letters_wait_until_the_consumers_are_back():
+    with led_by_a() as cluster:
+        channel, got = connect(cluster.nodes["c"].amqp).channel(), []
+        channel.queue_declare("work", durable=True, arguments={"x-message-ttl": 0})
+        channel.queue_declare("wait", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "work"})
+        channel.basic_consume("work", lambda *delivery: got.append(delivery))
+        for number in range(500):
+            channel._impl.basic_publish("", "wait", b"", pika.BasicProperties(delivery_mode=2, expiration=str(4 * number)))
+        channel.queue_declare("wait", passive=True)
+        lead(cluster, "b")
+        receives(channel, got, 500)
+
+
+def test_the_prefetch_of_a_channel_counts_what_all_its_consumers_hold():
+    with led_by_a() as cluster:
+        channel, got = channel_at(cluster.nodes["c"]), []
+        channel.basic_qos(prefetch_count=10, global_qos=True)
+        for queue in "xy":
+            channel.queue_declare(queue, durable=True)
+            channel.basic_consume(queue, lambda *delivery: got.append(delivery))
+        for queue in "yx":
+            fill(channel, queue, 30)
+        receives(channel, got, 10)
+        lead(cluster, "b")
+        channel.queue_declare("x", passive=True)
+        receives(channel, got, 10)
+        cluster.nodes["b"].end()
+        channel.basic_ack(4, multiple=True)
+        receives(channel, got, 14)
+
+
+def test_a_reader_keeps_the_prefetch_that_it_had_of_its_channel():
+    with led_by_a() as cluster:
+        channel, got = channel_at(cluster.nodes["c"]), []
+        channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        channel.basic_qos(prefetch_count=3, global_qos=True)
+        channel.basic_consume("s", lambda *delivery: got.append(delivery))
+        channel.basic_qos(prefetch_count=0, global_qos=True)
+        lead(cluster, "b")
+        fill(channel, "s", 5)
+        receives(channel, got, 3)
+
+
+def test_a_leader_with_little_credit_delivers_through_nodes_with_more():
+    with led_by_a("a", WARREN_MEMORY__CONNECTION_DELIVERY_CREDIT="8KiB") as cluster:
+        channel, got = channel_at(cluster.nodes["c"]), []
+        channel.queue_declare("q", durable=True)
+        channel.basic_consume("q", lambda *delivery: got.append(delivery), auto_ack=True)
+        fill(channel, "q", 100, 1000)
+        receives(channel, got, 100)
+
+
+def test_each_node_has_its_own_connections_and_channels():
+    with led_by_a(WARREN_LIMITS__CONNECTIONS="2", WARREN_LIMITS__CHANNELS_PER_NODE="2") as cluster:
+        channels = [channel_at(cluster.nodes[name]) for name in "abbcc"]
+        eventually(lambda: [check(node, "below-node-connection-limit") for node in cluster.running()], [200, 503, 503])
+        with pytest.raises(pika.exceptions.AMQPConnectionError, match=r"node connection limit \(2\)"):
+            connect(cluster.nodes["b"].amqp)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="channels opened on node 'rabbit@c'"):
+            channels[-1].connection.channel().queue_declare("any", passive=True)
+
+
+def test_a_transaction_is_refused_before_it_blocks_everybody():
+    with led_by_a(WARREN_MEMORY__HIGH_WATERMARK="200MiB") as cluster:
+        parameters = pika.ConnectionParameters(port=cluster.nodes["a"].amqp, blocked_connection_timeout=10)
+        channel = pika.BlockingConnection(parameters).channel()
+        channel.tx_select()
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="506.*all transactions together"):
+            for _ in range(50):
+                fill(channel, "any", 440, 4000)
+                channel.queue_declare("any", passive=True)
