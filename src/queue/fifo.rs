@@ -147,7 +147,7 @@ impl Fifo {
         (self.head_needed, self.loads_for) = (ForHead::Idle, None);
         self.drops_left = DROPS_MAX;
         self.expire(now, effects);
-        if self.ready.has_cold() {
+        if self.ready.has_cold() || self.owes_checkout {
             return self.apply_to_cold(now, command, gate, effects);
         }
         self.carry_out(now, command, gate, effects)
@@ -176,6 +176,11 @@ impl Fifo {
     ) -> Reply {
         self.trim(now, effects);
         let reply = self.carry_out(now, command, gate, effects);
+        if self.owes_checkout {
+            self.checkout(now, gate, effects);
+            self.owes_checkout = self.is_head_awaited();
+            self.trim(now, effects);
+        }
         self.request_loads(effects);
         reply
     }
@@ -367,7 +372,8 @@ impl Fifo {
         if !self.finished && self.options.overflow == Overflow::DropHead {
             let is_over = limits::exceeds(&self.options, self.waiting()) && !self.ready.is_empty();
             let awaits = self.ready.awaits_expired(Timestamp(NEVER.0 - 1));
-            let is_cold = self.ready.is_head_cold() || self.ready.is_least_cold() || self.excess.is_some();
+            let is_cold =
+                self.ready.is_head_cold() || self.ready.is_least_cold() || self.excess.is_some() || self.owes_checkout;
             assert!(!is_over || is_cold || awaits || self.untrimmed, "the queue is within its limits");
         }
     }
@@ -436,12 +442,7 @@ impl Fifo {
         }
         let recorded = self.records.keep(index);
         self.ready.push(index, entry, recorded);
-        if self.ready.has_cold() {
-            if self.owes_checkout {
-                self.checkout(now, gate, effects);
-            }
-            self.owes_checkout = self.is_loading_for_consumer();
-        }
+        self.owes_checkout |= self.is_head_awaited() && self.ready.is_head_loading();
         self.trim(now, effects);
         if self.ready.has_cold() {
             // It may be more urgent than one that is being loaded, for which a consumer waits.
@@ -802,7 +803,7 @@ impl Fifo {
         if self.options.overflow == Overflow::DropHead {
             while !self.ready.is_empty() && limits::exceeds(&self.options, self.waiting()) {
                 // What has expired makes room, or what a consumer takes, and is not in memory yet.
-                if self.ready.awaits_expired(now) || self.owes_checkout && self.is_loading_for_consumer() {
+                if self.ready.awaits_expired(now) || self.owes_checkout {
                     break;
                 }
                 if self.drops_left == 0 {

@@ -101,27 +101,39 @@ def test_none_is_dropped_that_a_consumer_waits_for():
         channel, got = connect(cluster.nodes["c"].amqp).channel(), []
         channel.queue_declare("q", durable=True, arguments={"x-max-length": 5})
         channel.basic_consume("q", lambda *delivery: got.append(delivery))
-        fill(channel, "q", 1)
-        receives(channel, got, 1)
+        # More than is read at once.
+        fill(channel, "q", 4, 150_000)
+        receives(channel, got, 4)
         lead(cluster, "b")
         channel.queue_declare("q", passive=True)
         # In one write.
-        channel._impl.basic_nack(1)
+        channel._impl.basic_nack(4, multiple=True)
         fill(channel._impl, "q", 50)
-        receives(channel, got, 52)
+        receives(channel, got, 58)
 
 
 def test_dead_letters_wait_until_the_consumers_are_back():
+    def dying_to(queue: str) -> dict:
+        return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+
     with led_by_a() as cluster:
-        channel, got = connect(cluster.nodes["c"].amqp).channel(), []
-        channel.queue_declare("work", durable=True, arguments={"x-message-ttl": 0})
-        channel.queue_declare("wait", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "work"})
-        channel.basic_consume("work", lambda *delivery: got.append(delivery))
-        for number in range(500):
-            channel._impl.basic_publish("", "wait", b"", pika.BasicProperties(delivery_mode=2, expiration=str(4 * number)))
-        channel.queue_declare("wait", passive=True)
-        lead(cluster, "b")
-        receives(channel, got, 500)
+        channel, got = connect(cluster.nodes["c"].amqp).channel(), {}
+        for queue, arguments in ("missed", {}), ("work", {"x-message-ttl": 0, **dying_to("missed")}), ("wait", dying_to("work")):
+            channel.queue_declare(queue, durable=True, arguments=arguments)
+        for queue in "work", "missed":
+            channel.basic_consume(queue, lambda _, delivery, __, body: got.update({body: delivery.routing_key}))
+
+        def misses_none(name: str) -> bool:
+            got.clear()
+            for number in range(500):
+                channel._impl.basic_publish("", "wait", str(number), pika.BasicProperties(delivery_mode=2, expiration=str(4 * number)))
+            channel.queue_declare("wait", passive=True)
+            lead(cluster, name)
+            receives(channel, got, 500)
+            return "missed" not in got.values()
+
+        # Nobody waits for a client whose node gets no processor for half a second.
+        assert misses_none("b") or misses_none("a")
 
 
 def test_the_prefetch_of_a_channel_counts_what_all_its_consumers_hold():

@@ -32,8 +32,9 @@ impl Fifo {
         taken
     }
 
-    /// Whether a consumer waits for the head, which is on its way from the log.
-    pub(super) fn is_loading_for_consumer(&self) -> bool {
-        self.consumers.is_waiting() && self.ready.is_head_cold() && self.ready.is_head_loading()
+    /// Whether a consumer waits for the head, which is not in memory.
+    #[inline]
+    pub(super) fn is_head_awaited(&self) -> bool {
+        self.ready.is_head_cold() && self.consumers.is_waiting()
     }
 }

@@ -231,9 +231,6 @@ impl Fifo {
         // Before what was loaded for them leaves memory again.
         self.end_delays(now, effects);
         self.send_letters(now, effects);
-        if std::mem::take(&mut self.owes_checkout) {
-            self.checkout(now, gate, effects);
-        }
         self.trim(now, effects);
         self.consumers.reconsider();
         self.checkout(now, gate, effects);
