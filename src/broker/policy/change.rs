@@ -86,6 +86,8 @@ mod tests {
             for queue in ["a", "ab", "bc", "d"] {
                 let (old, new) = (before.applied(target, queue), policies.applied(target, queue));
                 assert_eq!(change.applied(target, queue, old.as_deref()), new, "step {step}");
+                // However long a stored policy is, it is in memory once.
+                assert!(new.iter().zip(policies.applied(target, queue)).all(|(one, other)| Arc::ptr_eq(one, &other)));
                 assert!(change.concerns(target, queue) || old == new, "step {step}");
             }
         }

@@ -267,13 +267,15 @@ class Definitions(Case):
 class Policies(Case):
     OPTIONS = ("--set", "memory.definitions_limit=128MiB")
 
-    def test_a_long_policy_is_in_memory_once(self):
+    def test_a_long_policy_is_refused_before_it_is_copied(self):
         channel = self.connect().channel()
         for name in map(str, range(200)):
             channel.queue_declare(name)
             channel.exchange_declare(name)
         before, text = self.broker.memory(), "x" * 500_000
-        self.put(f"policies/{self.vhost}/p", {"pattern": "", "definition": {"dead-letter-exchange": text, "alternate-exchange": text}})
+        for key in "dead-letter-exchange", "alternate-exchange":
+            reason = f"Validation failed\n\n{key} is longer than 255 bytes\n"
+            self.refused("PUT", f"policies/{self.vhost}/p", {"pattern": "", "definition": {key: text}}, 400, reason)
         self.assertLess(self.broker.memory() - before, 40 << 20)
 
     def hoard(self, path: str, body: dict, client) -> int:
