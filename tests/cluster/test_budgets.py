@@ -136,6 +136,23 @@ def test_dead_letters_wait_until_the_consumers_are_back():
         assert misses_none("b") or misses_none("a")
 
 
+def test_a_kept_dead_letter_does_not_die_again_with_the_next_leader():
+    with led_by_a() as cluster:
+        channel = channel_at(node := cluster.nodes["c"])
+        target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "later", "x-overflow": "reject-publish"}
+        channel.queue_declare("q", durable=True, arguments={**QUORUM, **target})
+        assert ctl(node, "set_policy", "kept", "^q$", '{"dead-letter-strategy": "at-least-once"}').returncode == 0
+        fill(channel, "q", 3)
+        for _ in range(3):
+            channel.basic_reject(channel.basic_get("q")[0].delivery_tag, requeue=False)
+        channel.queue_declare("q", passive=True)
+        assert ctl(node, "clear_policy", "kept").returncode == 0
+        lead(cluster, "b")
+        channel.queue_declare("q", passive=True)
+        channel.connection.sleep(0.3)
+        eventually(lambda: channel.queue_declare("later", durable=True).method.message_count, 3)
+
+
 def test_the_prefetch_of_a_channel_counts_what_all_its_consumers_hold():
     with led_by_a() as cluster:
         channel, got = channel_at(cluster.nodes["c"]), []

@@ -30,6 +30,11 @@ impl Fifo {
         for (holder, mut loaded) in queue.held {
             // Until it is read.
             loaded.message.set_arrived(now);
+            // Its holder does not know that the log has its rejection. To die again, by the rules of now, could be its end.
+            if let Some(reason) = fifo.records.attempts(loaded.index.0).and_then(|attempts| attempts.died) {
+                fifo.letters.get_or_insert_default().push(loaded.index.0, reason).insert(loaded.index.0, loaded.into());
+                continue;
+            }
             let slot = fifo.consumers.await_holder(holder, fifo.options.consumer_timeout_ms);
             fifo.hold(now, slot, loaded.index.0, loaded.into(), Hold::Delivered);
         }
