@@ -259,7 +259,9 @@ def test_channels_give_back_the_room_for_publishes_that_are_confirmed():
             wire.sendall(b"".join(frame.marshal() for frame in frames) * 70_000)
             wire.setblocking(False)
             channel.tx_commit()
-        eventually(lambda: get(node, f"nodes/rabbit@{node.name}")["mem_used"] - before < 80 << 20, True, 30)
+        # Without an alarm the allocator keeps up to 130 MiB of what is free.
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0
+        eventually(lambda: get(node, f"nodes/rabbit@{node.name}")["mem_used"] - before < 50 << 20, True, 30)
 
 
 def peak_mib(node) -> int:
