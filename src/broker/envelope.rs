@@ -40,7 +40,7 @@ pub(super) enum Envelope {
         command: Command,
         ask: Option<Asker>,
     },
-    /// A new queue; answered like a declaration.
+    /// A new queue; answered like a declaration. The shard has got the queue itself ahead of its mail.
     Create {
         queue: Arc<Queue>,
         ask: Option<ChannelRef>,

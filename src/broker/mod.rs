@@ -91,7 +91,7 @@ pub use crate::routing::{check_binding, check_exchange_arguments};
 
 use crate::log::{Batch, CommitError, Log, LogError, LogId, METADATA, Report, Severity, Storage};
 use crate::model::entity::{Queue, QueueOptions, QueueType};
-use crate::model::ids::{ConnectionId, ConnectionNumbers, MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{ChannelRef, ConnectionId, ConnectionNumbers, MessageIndex, QueueId, Timestamp};
 use crate::model::names::{UserName, VhostName};
 use crate::model::narrow::narrow;
 use crate::model::policy::AppliedPolicy;
@@ -203,6 +203,8 @@ struct ShardCell {
     state: Mutex<Shard>,
     /// Up to where records of queues can be read back. It does not wait behind the mailbox: what fills that waits for memory.
     flushed: Mailbox<(QueueId, MessageIndex)>,
+    /// New queues, and who has asked for them.
+    declared: Mailbox<(Arc<Queue>, Option<ChannelRef>)>,
     /// Wakes the shard's own task: work is left, or an earlier alarm is set.
     wake: Notify,
     /// The shard's `held`, as of its last turn.
@@ -476,7 +478,12 @@ impl Broker {
         cell.flushed.take_all(&mut flushed);
         state.flushed(&flushed);
         let topology = self.topology.load();
-        state.turn(now.min(Timestamp(self.winds_down_since.load(Ordering::Acquire))), &topology);
+        let now = now.min(Timestamp(self.winds_down_since.load(Ordering::Acquire)));
+        // Last, so that the shard has all queues that the mail or this snapshot knows of.
+        let mut declared = VecDeque::new();
+        cell.declared.take_all(&mut declared);
+        declared.into_iter().for_each(|(queue, ask)| state.create(queue, ask, now));
+        state.turn(now, &topology);
         Some(state)
     }
 
@@ -608,6 +615,9 @@ impl Broker {
     /// Leaves something for a shard's own task.
     fn post(&self, shard: u16, envelope: Envelope) {
         if let Some(cell) = self.shards.get(usize::from(shard)) {
+            if let Envelope::Create { queue, ask } = &envelope {
+                cell.declared.push(&mut vec![(Arc::clone(queue), *ask)]);
+            }
             cell.mailbox.push(&mut vec![envelope]);
             cell.wake.notify_one();
         }

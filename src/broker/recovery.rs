@@ -449,6 +449,7 @@ impl ShardCell {
             mailbox: Mailbox::default(),
             state: Mutex::new(shard),
             flushed: Mailbox::default(),
+            declared: Mailbox::default(),
             wake: Notify::new(),
             held: AtomicU64::new(0),
             alarm: AtomicU64::new(u64::MAX),

@@ -2,6 +2,7 @@
 
 import contextlib
 import signal
+import time
 
 import pika
 import pytest
@@ -151,6 +152,18 @@ def test_a_kept_dead_letter_does_not_die_again_with_the_next_leader():
         channel.queue_declare("q", passive=True)
         channel.connection.sleep(0.3)
         eventually(lambda: channel.queue_declare("later", durable=True).method.message_count, 3)
+
+
+def test_a_kept_dead_letter_arrives_in_a_queue_that_is_declared_while_it_is_tried_again():
+    kept = {**QUORUM, "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish", "x-dead-letter-exchange": ""}
+    with led_by_a(WARREN_QUEUES__SHARDS="1") as cluster:
+        channel, targets = channel_at(cluster.nodes["a"]), [f"t{number}" for number in range(150)]
+        for number, target in enumerate(targets):
+            channel.queue_declare(f"to-{target}", durable=True, arguments={**kept, "x-message-ttl": 0, "x-dead-letter-routing-key": target})
+            fill(channel, f"to-{target}", 1)
+            time.sleep(number % 20 / 4000)
+            channel.queue_declare(target, durable=True)
+        eventually(lambda: sum(channel.queue_declare(target, passive=True).method.message_count for target in targets), len(targets))
 
 
 def test_the_prefetch_of_a_channel_counts_what_all_its_consumers_hold():

@@ -27,9 +27,10 @@ pub(super) struct Leaving {
 }
 
 impl Shard {
-    pub(super) fn create(&mut self, queue: Arc<Queue>, ask: Option<ChannelRef>, now: Timestamp) {
+    /// Comes before any turn that could route to it: what a shard sends to itself passes its inbox.
+    pub(in crate::broker) fn create(&mut self, queue: Arc<Queue>, ask: Option<ChannelRef>, now: Timestamp) {
         if queue.queue_type() == QueueType::Stream {
-            return self.create_stream(queue, ask);
+            return self.create_stream(queue);
         }
         let durability = match (queue.options.quorum, queue.durable) {
             (Some(_), _) => Durability::Whole,
@@ -39,11 +40,15 @@ impl Shard {
             (None, false) => Durability::Transient,
         };
         let machine = Fifo::new(Arc::new(queue.options.clone()), durability, now);
+        self.adopt(queue, machine);
+    }
+
+    /// Answers who has declared it, in the order of the inbox.
+    pub(super) fn created(&mut self, queue: &Arc<Queue>, ask: Option<ChannelRef>) {
         if let Some(channel) = ask {
             let answer = Answer::QueueDeclared { queue: queue.name.clone(), ready: 0, consumers: 0 };
-            self.answer(&queue, channel.connection, Event::Answer { channel, answer });
+            self.answer(queue, channel.connection, Event::Answer { channel, answer });
         }
-        self.adopt(queue, machine);
     }
 
     pub(super) fn adopt(&mut self, queue: Arc<Queue>, machine: Fifo) {

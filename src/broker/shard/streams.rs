@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 
 use crate::log::{LogId, Range};
 use crate::model::entity::Queue;
-use crate::model::ids::{ChannelRef, MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
-use crate::model::request::{Answer, Event};
+use crate::model::request::Event;
 use crate::model::statistics::QueueNumber;
 use crate::model::stream::{StreamAnswer, StreamEvent, StreamRefusal};
 use crate::queue::stream::{DELIVERIES_MAX, Found, Stream};
@@ -59,11 +59,7 @@ impl OwnedStream {
 }
 
 impl Shard {
-    pub(super) fn create_stream(&mut self, queue: Arc<Queue>, ask: Option<ChannelRef>) {
-        if let Some(channel) = ask {
-            let answer = Answer::QueueDeclared { queue: queue.name.clone(), ready: 0, consumers: 0 };
-            self.answer(&queue, channel.connection, Event::Answer { channel, answer });
-        }
+    pub(super) fn create_stream(&mut self, queue: Arc<Queue>) {
         let machine = Stream::new(queue.name.clone(), Arc::new(queue.options.clone()));
         self.adopt_stream(queue, machine);
     }

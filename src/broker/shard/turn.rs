@@ -135,7 +135,7 @@ impl Shard {
                 ask.as_ref().inspect(|asker| self.sweep_holdings(asker.channel.connection));
                 self.command(queue, command, ask, now, topology);
             }
-            Envelope::Create { queue, ask } => self.create(queue, ask, now),
+            Envelope::Create { queue, ask } => self.created(&queue, ask),
             Envelope::Attach { connection, outbox, record } => {
                 self.reconnected(connection, now, topology);
                 let mut link = Link::new(outbox, record);
