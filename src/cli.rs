@@ -439,8 +439,14 @@ pub fn run_definitions(definitions: &Definitions, environment: Vec<(String, Stri
 /// otherwise.
 fn surroundings(environment: Vec<(String, String)>) -> Surroundings {
     let sources = Sources { environment: environment.clone(), ..Sources::default() };
-    let node = Config::load(&sources).map_or_else(|_| Config::default(), |loaded| loaded.config).node;
-    Surroundings { environment, data_dir: node.data_dir, node: node.name }
+    let loaded = Config::load(&sources).ok();
+    let has_nodename =
+        loaded.iter().flat_map(|loaded| &loaded.taken_over).any(|variable| variable.contains("NODENAME"));
+    let named = environment.iter().find(|(variable, _)| variable == "WARREN_NODE__DATA_DIR" && loaded.is_none());
+    let node = loaded.map_or_else(Config::default, |loaded| loaded.config).node;
+    let data_dir = named.map_or(node.data_dir, |(_, path)| path.into());
+    let is_data_dir_set = data_dir != Config::default().node.data_dir;
+    Surroundings { environment, data_dir, is_data_dir_set, has_nodename, node: node.name }
 }
 
 /// Prints a completion script.

@@ -103,7 +103,10 @@ impl Arguments {
                 (Value::Taken, Some(value)) => Some(value),
                 (Value::Taken, None) => Some(words.next().ok_or_else(|| invalid(word, ""))?.clone()),
                 // `--online=true` is `--online`; `--online=false` is none.
-                (Value::None, Some(value)) if value == "false" => continue,
+                (Value::None, Some(value)) if value.eq_ignore_ascii_case("false") => continue,
+                (Value::None, Some(value)) if !value.eq_ignore_ascii_case("true") && !shape.takes_any_option => {
+                    return Err(invalid(word, &value));
+                }
                 (Value::None, _) => None,
             };
             arguments.options.push((name, value));

@@ -193,6 +193,12 @@ fn import_own(call: &Call<'_>) -> Done {
 
 fn load_and_send(call: &Call<'_>) -> Done {
     let (text, definitions) = load(call.arguments.positional.first().map(String::as_str))?;
+    let mut vhosts = definitions.get("vhosts").and_then(Value::as_array).into_iter().flatten();
+    if call.arguments.option("vhost").is_some_and(|only| vhosts.any(|vhost| vhost["name"] != only)) {
+        let text =
+            "the file has other virtual hosts, whose queues and policies would all go to this one: leave out --vhost";
+        return Err(CtlError::BadArgument(text.to_owned()));
+    }
     if call.arguments.has("skip-if-unchanged") && changes(call, &definitions)?.is_empty() {
         call.banner("The definitions are unchanged: nothing was imported");
         return Ok(());

@@ -26,10 +26,12 @@ General options
  -s, --silent          no informational messages and no table headers
      --formatter <f>   table, pretty_table, json, json_stream, csv, erlang
      --json            --formatter json
+     --dry-run         the command is not carried out
      --insecure        any TLS certificate will do; WARREN_CA_FILE names further authorities
 
 Without --uri, --data-dir, a remote --node and WARREN_URI, the broker is the one of the data directory that `warren serve`
-would use here, else /var/lib/warren. Who may open its socket is an administrator: no password is asked for.
+would use here; if none is set and none runs there, that of /var/lib/warren.
+Who may open its socket is an administrator: no password is asked for.
 ";
 
 const EXAMPLES: &str = "\

@@ -11,6 +11,7 @@ use super::verb::{BOTH, Done, Group, Verb};
 
 /// What a vhost may be limited in.
 const VHOST_LIMITS: [&str; 2] = ["max-connections", "max-queues"];
+const USER_LIMITS: [&str; 2] = ["max-connections", "max-channels"];
 
 pub(crate) const VERBS: &[Verb] = &[
     Verb::new(
@@ -66,6 +67,13 @@ fn definition(text: &str) -> Result<Map<String, Value>, CtlError> {
     }
 }
 
+/// They are set one by one. What the broker refuses comes first, so that nothing is set then.
+fn doubtful_first<'a>(limits: &'a Map<String, Value>, known: &[&str]) -> Vec<(&'a String, &'a Value)> {
+    let mut limits = Vec::from_iter(limits);
+    limits.sort_by_key(|(name, value)| known.contains(&name.as_str()) && value.is_i64());
+    limits
+}
+
 fn no_such_user(user: &str) -> CtlError {
     CtlError::failed(code::UNAVAILABLE, format!("{{:no_such_user, \"{user}\"}}"))
 }
@@ -80,7 +88,7 @@ fn set_user_limits(call: &Call<'_>) -> Done {
     call.banner(&format!("Setting user limits to \"{text}\" for user \"{user}\" ..."));
     let limits = definition(text)?;
     need_user(call, user)?;
-    for (name, value) in &limits {
+    for (name, value) in doubtful_first(&limits, &USER_LIMITS) {
         call.client.put(&path(&["user-limits", user, name]), &json!({"value": value}))?.success()?;
     }
     Ok(())
@@ -91,7 +99,7 @@ fn clear_user_limits(call: &Call<'_>) -> Done {
     let which = if limit == "all" { "all limits".to_owned() } else { format!("\"{limit}\" limit") };
     call.banner(&format!("Clearing {which} for user \"{user}\" ..."));
     need_user(call, user)?;
-    let limits: &[&str] = if limit == "all" { &["max-connections", "max-channels"] } else { &[limit] };
+    let limits: &[&str] = if limit == "all" { &USER_LIMITS } else { &[limit] };
     for limit in limits {
         let reply = call.client.delete(&path(&["user-limits", user, limit]))?;
         if reply.status != 404 {
@@ -134,7 +142,7 @@ fn set_vhost_limits(call: &Call<'_>) -> Done {
     call.banner(&format!("Setting vhost limits to \"{text}\" for vhost \"{vhost}\" ..."));
     let limits = definition(text)?;
     call.need_vhost(vhost)?;
-    for (name, value) in &limits {
+    for (name, value) in doubtful_first(&limits, &VHOST_LIMITS) {
         call.client.put(&path(&["vhost-limits", vhost, name]), &json!({"value": value}))?.success()?;
     }
     // The whole definition is replaced: what it does not name is cleared.

@@ -138,10 +138,19 @@ fn attempt(
     surroundings: &Surroundings,
 ) -> Result<(), CtlError> {
     let arguments = Arguments::parse(words, Some(at), shape)?;
+    if verb.group != Group::Help && arguments.has("help") {
+        print(&help::verb(tool, verb));
+        return Ok(());
+    }
     arguments.count(shape)?;
     let call = Call::new(tool, verb, &arguments, surroundings)?;
     check_node(&call, surroundings)?;
-    (verb.run)(&call)?;
+    check_prefix(&call, surroundings)?;
+    if arguments.has("dry-run") && !shape.options.iter().any(|(option, _)| *option == "dry-run") {
+        call.banner("Dry run: nothing was done");
+    } else {
+        (verb.run)(&call)?;
+    }
     call.end();
     Ok(())
 }
@@ -165,15 +174,34 @@ fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlErr
             let host = node.split_once('@').map(|(_, host)| host).filter(|host| *host != "localhost");
             (format!("{} is the address", call.client.target.name()), host)
         }
-        (None, Some(data_dir)) => {
-            (format!("{data_dir} is the data directory"), target::remote_host(node, &surroundings.node))
-        }
+        (None, Some(data_dir)) => (format!("{data_dir} is the data directory"), target::remote_host(node, "")),
+        (None, None) if surroundings.variable("WARREN_URI").is_some() => (
+            "WARREN_URI is the address".to_owned(),
+            target::remote_host(node, "").filter(|host| *host == surroundings.node),
+        ),
         (None, None) => return Ok(()),
     };
     if host.is_some_and(|host| !call.node().ends_with(&format!("@{host}"))) {
         return Err(CtlError::BadArgument(format!("{place} of {}, not of {node}", call.node())));
     }
     Ok(())
+}
+
+/// Refuses what RabbitMQ calls a second node of this machine, such as `hare@localhost`: the command would be carried out by the first.
+fn check_prefix(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlError> {
+    let Some(node) = call.arguments.option("node") else { return Ok(()) };
+    let is_placed = call.arguments.has("uri")
+        || call.arguments.has("data-dir")
+        || target::remote_host(node, &surroundings.node).is_some();
+    let prefix = node.split_once('@').map_or(node, |(prefix, _)| prefix);
+    if is_placed || surroundings.has_nodename || prefix == "rabbit" || call.node().split('@').any(|part| part == prefix)
+    {
+        return Ok(());
+    }
+    Err(CtlError::BadArgument(format!(
+        "the node here is {}, not {node}: name another with --data-dir or --uri",
+        call.node()
+    )))
 }
 
 /// Prints an error; one about the command line comes with the usage.

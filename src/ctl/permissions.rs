@@ -198,6 +198,10 @@ fn set_topic_permissions(call: &Call<'_>) -> Done {
 fn clear_topic_permissions(call: &Call<'_>) -> Done {
     let (user, vhost) = (call.argument(0), call.vhost());
     let path = match call.arguments.positional.get(1) {
+        // Its path would be that of all exchanges.
+        Some(exchange) if exchange.is_empty() => {
+            return Err(CtlError::BadArgument("the exchange has no name".to_owned()));
+        }
         Some(exchange) => {
             call.banner(&format!(
                 "Clearing topic permissions on \"{exchange}\" for user \"{user}\" in vhost \"{vhost}\" ..."

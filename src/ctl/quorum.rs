@@ -68,7 +68,7 @@ pub(crate) const VERBS: &[Verb] = &[
     ),
     verb(
         "rebalance",
-        "<all|classic|quorum|stream> [--vhost-pattern <pattern>] [--queue-pattern <pattern>]",
+        "<all|classic|quorum|stream> [--vhost-pattern <pattern>] [--queue-pattern <pattern>] [--dry-run]",
         "Shows where queues are led; it moves none, as one node leads them all",
         rebalance,
     ),

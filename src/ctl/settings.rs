@@ -53,9 +53,11 @@ fn set_log_level(call: &Call<'_>) -> Done {
         let text = format!("level {level} is not supported. Try one of {}", LEVELS.join(", "));
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
+    if call.arguments.option("category").is_some_and(|category| category != "default") {
+        return Err(CtlError::BadArgument("the log has one level for all: leave out --category".to_owned()));
+    }
     call.banner(&format!("Setting log level to \"{level}\" ..."));
-    let category = call.arguments.option("category").unwrap_or("default");
-    put(call, "/api/warren/log_level", &json!({"level": level, "category": category}))
+    put(call, "/api/warren/log_level", &json!({"level": level}))
 }
 
 fn reload(call: &Call<'_>) -> Done {

@@ -51,6 +51,10 @@ pub struct Surroundings {
     pub environment: Vec<(String, String)>,
     /// The data directory that a broker started here would use.
     pub data_dir: PathBuf,
+    /// Somebody has said so: no other broker is asked in its place.
+    pub is_data_dir_set: bool,
+    /// RabbitMQ's variable names the node, perhaps with another word than `rabbit` before the @.
+    pub has_nodename: bool,
     /// What such a broker's node would be called, behind the @.
     pub node: String,
 }
@@ -83,7 +87,7 @@ impl Target {
         }
         let own = surroundings.data_dir.join(SOCKET);
         let packaged = Path::new(PACKAGED).join(SOCKET);
-        Ok(Self::unix(if !own.exists() && packaged.exists() { packaged } else { own }))
+        Ok(Self::unix(if !surroundings.is_data_dir_set && !own.exists() && packaged.exists() { packaged } else { own }))
     }
 
     fn unix(path: PathBuf) -> Self {

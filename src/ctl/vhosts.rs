@@ -203,11 +203,15 @@ fn set_vhost_tags(call: &Call<'_>) -> Done {
 fn update_vhost_metadata(call: &Call<'_>) -> Done {
     let vhost = call.argument(0);
     let options = call.arguments;
+    let protection = options.option("protected-from-deletion").map(|text| text.to_lowercase().parse::<bool>());
+    let protection = protection
+        .transpose()
+        .map_err(|_| CtlError::Usage("--protected-from-deletion is true or false.".to_owned()))?;
     let changes: Vec<(&str, Value)> = [
         queue_type(call)?.map(|text| ("default_queue_type", json!(text))),
         options.option("description").map(|text| ("description", json!(text))),
         options.option("tags").map(|text| ("tags", json!(tags(text)))),
-        options.option("protected-from-deletion").map(|text| ("protected_from_deletion", json!(text == "true"))),
+        protection.map(|is_protected| ("protected_from_deletion", json!(is_protected))),
     ]
     .into_iter()
     .flatten()

@@ -75,6 +75,13 @@ impl Query {
         self.get(name) == Some("true")
     }
 
+    /// The same of one that keeps something from being done: in doubt it holds, with `_` or `-` and any value that is no denial.
+    #[must_use]
+    pub(crate) fn has_safeguard(&self, name: &str) -> bool {
+        let mut values = self.all(&name.replace('-', "_")).iter().chain(self.all(&name.replace('_', "-")));
+        values.any(|value| !["false", "0", "no"].contains(&value.to_lowercase().as_str()))
+    }
+
     /// A number, if it is one.
     #[must_use]
     pub(crate) fn number(&self, name: &str) -> Option<u64> {

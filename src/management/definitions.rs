@@ -97,8 +97,8 @@ pub(super) async fn import_vhost(call: Call) -> Result<Answer, Failure> {
 /// 204 with the sums in a header, as RabbitMQ's clients expect it, or 200 with the report for those who ask for it.
 async fn finish(call: &Call, document: &Map<String, Value>, vhost: Option<VhostName>) -> Result<Answer, Failure> {
     // RabbitMQ's clients get RabbitMQ's answer.
-    let is_told = call.query.is_true("dry_run") || call.query.is_true("report");
-    let plan = Plan::make(&Ground::of(call), document, vhost.as_ref());
+    let is_told = call.query.has_safeguard("dry_run") || call.query.is_true("report");
+    let plan = Plan::make(&Ground::of(&call.management, &call.topology), document, vhost.as_ref());
     let plan = plan.map_err(|failure| if is_told { failure.telling() } else { failure })?;
     for item in &plan.items {
         if let Item::Policy(vhost, _, policy) = item {
@@ -107,7 +107,7 @@ async fn finish(call: &Call, document: &Map<String, Value>, vhost: Option<VhostN
     }
     let now = View::of(&call.management, &plan.vhosts_of_bindings());
     plan.check_room(&call.management.broker, &now)?;
-    if call.query.is_true("dry_run") {
+    if call.query.has_safeguard("dry_run") {
         return Ok(Answer::json(foretell(plan, &now).document()));
     }
     let report = carry_out(&call.management, plan, now).await;

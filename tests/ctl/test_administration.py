@@ -115,6 +115,7 @@ class VirtualHosts(CtlTest):
         self.fails(65, "Default queue type must be one of", "add_vhost", self.vhost, "--default-queue-type", "bogus")
         self.fails(64, "Info key\\(s\\) bogus are not supported", "list_vhosts", "bogus")
         self.fails(64, "not enough arguments", "update_vhost_metadata", self.vhost)
+        self.fails(64, "true or false", "update_vhost_metadata", self.vhost, "--protected-from-deletion", "yes")
         for verb in ("set_vhost_tags", "update_vhost_metadata", "trace_on", "list_permissions", "list_policies", "set_vhost_limits"):
             words = {"set_vhost_tags": [self.vhost, "x"], "update_vhost_metadata": [self.vhost, "--description", "x"],
                      "set_vhost_limits": ["-p", self.vhost, "{}"]}.get(verb, ["-p", self.vhost])

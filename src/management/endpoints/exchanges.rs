@@ -152,7 +152,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
     if !found.exchanges.contains_key(&exchange) {
         return Err(Failure::not_found());
     }
-    let if_unused = call.query.is_true("if-unused");
+    let if_unused = call.query.has_safeguard("if-unused");
     let mut operation = begin(&call, &vhost)?;
     let outcome = operation.ask(Ask::DeleteExchange { exchange, if_unused }).await;
     outcome.map_err(|exception| Failure::of_broker(&exception))?;

@@ -336,7 +336,7 @@ pub(crate) fn read_declaration(object: &Map<String, Value>, queue: QueueName) ->
 }
 
 pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
-    let (if_unused, if_empty) = (call.query.is_true("if-unused"), call.query.is_true("if-empty"));
+    let (if_unused, if_empty) = (call.query.has_safeguard("if-unused"), call.query.has_safeguard("if-empty"));
     let queue = existing(&call)?;
     let mut operation = begin(&call, &call.vhost_name(0))?;
     let outcome = operation.ask(Ask::DeleteQueue { queue, if_unused, if_empty }).await;

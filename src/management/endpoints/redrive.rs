@@ -54,6 +54,11 @@ pub(crate) async fn begin_job(call: Call) -> Result<Answer, Failure> {
     let (vhost, found) = call.own_vhost(0)?;
     let queue = Arc::clone(found.queues.get(call.name(1)).ok_or_else(Failure::not_found)?);
     let object = call.object_with(&["to"])?;
+    // Without a misspelt one, all messages would be moved.
+    let known = ["to", "filter", "limit", "rate", "dry_run"];
+    if let Some(key) = object.keys().find(|key| !known.contains(&key.as_str())) {
+        return Err(Failure::bad_request(format!("a redrive has {}, and no '{key}'", known.join(", "))));
+    }
     let to = To::parse(&object["to"]).ok_or_else(|| {
         Failure::bad_request("to has to be \"origin\", {\"queue\": NAME} or {\"exchange\": NAME, \"routing_key\": KEY}")
     })?;
@@ -96,7 +101,7 @@ pub(crate) async fn begin_job(call: Call) -> Result<Answer, Failure> {
         went_to: BTreeMap::new(),
         log: Vec::new(),
     };
-    if object.get("dry_run").map_or(Ok(false), boolean)? {
+    if object.get("dry_run").map_or(Ok(false), boolean)? || call.query.has_safeguard("dry_run") {
         return dry_run(&call, job, &queue).await;
     }
     job.say(now_ms, &format!("started by {user}"));

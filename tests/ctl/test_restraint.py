@@ -1,0 +1,51 @@
+"""A command does no more than was asked, and at no other broker."""
+
+import json
+import unittest
+
+from support import URI, CtlTest, program
+
+
+@unittest.skipIf(URI, "it is about a broker of this machine")
+class Restraint(CtlTest):
+    vhost = "ctl-restraint"
+
+    def setUp(self):
+        self.works("add_vhost", self.vhost)
+        self.addCleanup(self.works, "delete_vhost", self.vhost)
+        # It fails if a test has deleted it.
+        self.addCleanup(self.works, "list_queues", "-p", self.vhost)
+        self.here = {"WARREN_NODE__DATA_DIR": str(self.broker.path / "data")}
+
+    def test_a_dry_run_does_nothing(self):
+        self.works("delete_vhost", self.vhost, "--dry-run", out="Dry run: nothing was done\n")
+
+    def test_help_does_nothing(self):
+        self.works("delete_vhost", self.vhost, "-h", out=".*Usage.*")
+
+    def test_a_switch_is_true_or_false(self):
+        self.fails(64, "Invalid options", "list_vhost_limits", "--global=no")
+        self.works("list_vhost_limits", "-p", self.vhost, "--global=False", out=f".*{self.vhost}.*")
+
+    def test_a_second_node_of_this_machine_is_not_the_first(self):
+        for node in "rabbit2", "hare@localhost":
+            self.assertEqual(program("ctl", "-n", node, "delete_vhost", self.vhost, environment=self.here).code, 65)
+        renamed = {**self.here, "RABBITMQ_NODENAME": "hare@localhost"}
+        self.assertEqual(program("ctl", "-n", "hare@localhost", "ping", environment=renamed).code, 0)
+
+    def test_the_node_of_this_machine_is_not_that_of_an_address(self):
+        elsewhere = {"WARREN_NODE__NAME": "own", "WARREN_URI": f"http://{self.broker.listeners['management']}"}
+        self.assertEqual(program("ctl", "-n", "rabbit@own", "delete_vhost", self.vhost, environment=elsewhere).code, 65)
+
+    def test_a_directory_counts_although_another_setting_is_wrong(self):
+        self.assertEqual(program("ctl", "ping", environment={**self.here, "WARREN_AMQP__PORT": "x"}).code, 0)
+
+    def test_limits_that_are_refused_are_not_set_in_part(self):
+        self.assertNotEqual(self.ctl("set_vhost_limits", "-p", self.vhost, '{"max-connections": 0, "max-quues": 5}').code, 0)
+        self.assertNotIn("max-connections", self.works("list_vhost_limits", "-p", self.vhost).out)
+
+    def test_a_part_is_not_taken_for_the_whole(self):
+        export = json.dumps({"vhosts": [{"name": "other"}], "queues": [{"vhost": "other", "name": "q"}]})
+        self.fails(65, "other virtual hosts", "import_definitions", "-p", self.vhost, stdin=export)
+        self.fails(65, "no name", "clear_topic_permissions", "guest", "")
+        self.fails(65, "one level", "set_log_level", "--category", "connection", "info")
