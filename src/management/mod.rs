@@ -117,7 +117,10 @@ pub struct Management {
 }
 
 /// Metrics, on the API's port.
-async fn metrics(call: call::Call) -> Result<answer::Answer, answer::Failure> {
+async fn metrics(mut call: call::Call) -> Result<answer::Answer, answer::Failure> {
+    if prometheus::names_objects(&call.management, &call.names) {
+        call.take_turn(turns::Extent::Scrape(call.peer)).await?;
+    }
     prometheus::answer(&call)
 }
 

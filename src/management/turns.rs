@@ -1,6 +1,7 @@
 //! How many lists are made at once. Each keeps a note of all that it is to show, and the definitions of its moment, until its client has
 //! taken it.
 
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -28,6 +29,8 @@ pub(super) enum Extent {
     Messages,
     /// Messages, or the bindings on a route, that may be megabytes. Their text is in memory until it is sent.
     Payloads,
+    /// Metrics of single objects, for this address: who scrapes need not log in.
+    Scrape(Option<IpAddr>),
 }
 
 impl Extent {
@@ -104,7 +107,8 @@ impl Call {
                 Ok(())
             }
             () = self.management.node.pause(PATIENCE_MS) => Err(Failure::unavailable(format!(
-                "{user} is sent {} such answers at a time, and this one has waited {} s for earlier ones to be read",
+                "{} is sent {} such answers at a time, and this one has waited {} s for earlier ones to be read",
+                if matches!(extent, Extent::Scrape(_)) { "an address" } else { user.as_str() },
                 extent.at_once(),
                 PATIENCE_MS / 1000
             ))),

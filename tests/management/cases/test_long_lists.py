@@ -24,6 +24,27 @@ class Asking(Case):
         return connection
 
 
+class Scrapes(Case):
+    def scrape(self, path: str = "/metrics/per-object", source: str = "127.0.0.1") -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection("127.0.0.1", self.broker.client.port, timeout=50, source_address=(source, 0))
+        self.addCleanup(connection.close)
+        connection.request("GET", path)
+        return connection
+
+    def test_they_take_turns_and_hold_up_neither_sums_nor_other_addresses(self):
+        self.addCleanup(self.delete, f"vhosts/{self.vhost}")
+        channel = self.connect().channel()
+        for number in range(1500):
+            channel.queue_declare(str(number).ljust(250, "q"), exclusive=True)
+        unread = [self.scrape().getresponse() for _ in range(8)]
+        waiting = self.scrape()
+        self.assertEqual(self.scrape("/metrics").getresponse().status, 200)
+        self.assertEqual(self.scrape(source="127.0.0.2").getresponse().status, 200)
+        self.assertFalse(select.select([waiting.sock], [], [], 1)[0])
+        unread[0].read()
+        self.assertEqual(waiting.getresponse().status, 200)
+
+
 class LongLists(Asking):
     def setUp(self) -> None:
         super().setUp()
