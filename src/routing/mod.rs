@@ -66,6 +66,8 @@ struct ExchangeEntry {
     name: ExchangeName,
     /// Distinguishes the exchanges of one table.
     serial: u64,
+    /// For choices by chance. It comes from the name: the next node that leads is to choose the same for a publish that it gets again.
+    salt: u64,
     kind: ExchangeKind,
     alternate: Option<ExchangeName>,
     bindings: Bindings,
@@ -149,6 +151,7 @@ impl RoutingTable {
         let entry = ExchangeEntry {
             name: exchange.name.clone(),
             serial: self.next_serial,
+            salt: hash::hash_keys(&[exchange.name.as_str().as_bytes()]),
             kind: exchange.kind,
             alternate: exchange.alternate.clone(),
             bindings: Bindings::new(exchange),

@@ -109,11 +109,11 @@ impl<'t, 'm> Visit<'t, 'm> {
             }
             Bindings::Random(pick) => {
                 self.targets.cacheable = false;
-                pick.route_random(mix(self.facts.random ^ entry.serial), self);
+                pick.route_random(mix(self.facts.random ^ entry.salt), self);
             }
             Bindings::LocalRandom(pick) => {
                 self.targets.cacheable = false;
-                pick.route(mix(self.facts.random ^ entry.serial), self);
+                pick.route(mix(self.facts.random ^ entry.salt), self);
             }
             Bindings::RecentHistory(fanout) => {
                 self.targets.cacheable = false;
