@@ -20,9 +20,6 @@ use crate::model::request::{Delivery, Event, Incarnations};
 
 use super::headroom::Headroom;
 
-/// Bytes of direct replies that may wait for a requester that does not read; more are dropped (they are at-most-once).
-const REPLIES_MAX: usize = 1024 * 1024;
-
 /// Bytes of credit that the connections which publish at the same time have together, unless they are so many that each has
 /// the least. The same for deliveries that are not written to their sockets; there only connections count that have more than the least.
 const POOL_BYTES: i64 = 32 * 1024 * 1024;
@@ -236,10 +233,10 @@ impl Outbox {
         self.notify.notify_one();
     }
 
-    /// Adds a direct reply, unless too many wait.
-    pub(super) fn push_reply(&self, delivery: Delivery) -> bool {
+    /// Adds a direct reply, unless more than so many bytes of them wait.
+    pub(super) fn push_reply(&self, delivery: Delivery, bytes_max: usize) -> bool {
         let cost = delivery.cost;
-        if self.replies.fetch_add(cost, Ordering::Relaxed) > REPLIES_MAX {
+        if self.replies.fetch_add(cost, Ordering::Relaxed) > bytes_max {
             self.replies.fetch_sub(cost, Ordering::Relaxed);
             return false;
         }

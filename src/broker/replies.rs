@@ -11,6 +11,11 @@ use crate::model::request::Delivery;
 
 use super::outbox::Outbox;
 
+/// Bytes of direct replies that may wait for a requester that does not read; more are dropped (they are at-most-once).
+pub(super) const REPLIES_MAX: usize = 1024 * 1024;
+/// The same for those of a commit, which come all at once.
+pub(super) const COMMITTED_REPLIES_MAX: usize = 4 * REPLIES_MAX;
+
 #[derive(Debug)]
 struct Requester {
     outbox: Arc<Outbox>,
@@ -34,17 +39,20 @@ impl ReplyRegistry {
     }
 
     /// Hands a reply over; replies nobody waits for are dropped.
-    pub(super) fn deliver(&self, token: &str, message: Message) {
+    pub(super) fn deliver(&self, token: &str, message: Message, bytes_max: usize) {
         if let Some(requester) = self.0.get(token) {
-            requester.outbox.push_reply(Delivery {
-                consumer: requester.consumer,
-                index: MessageIndex(0),
-                cost: message.cost(),
-                redelivered: false,
-                durably: false,
-                is_of_stream: false,
-                message,
-            });
+            requester.outbox.push_reply(
+                Delivery {
+                    consumer: requester.consumer,
+                    index: MessageIndex(0),
+                    cost: message.cost(),
+                    redelivered: false,
+                    durably: false,
+                    is_of_stream: false,
+                    message,
+                },
+                bytes_max,
+            );
         }
     }
 }

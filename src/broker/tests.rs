@@ -3,6 +3,7 @@
 
 mod client;
 mod cluster;
+mod commits;
 mod events;
 mod fan_out;
 mod simulation;

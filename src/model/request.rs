@@ -271,7 +271,8 @@ pub enum Event {
         last: u64,
         confirmed: bool,
     },
-    /// A tracked publish has this many verdicts, one for each copy that went to shards; said when it is not one.
+    /// A tracked publish has this many verdicts, one for each copy that went to shards; said when it is not one. That it is
+    /// one tells the node of a client which publish was returned and is not confirmed yet.
     Routed {
         channel: ChannelRef,
         sequence: u64,
@@ -333,6 +334,7 @@ pub enum Event {
     /// For clients of the stream protocol.
     Stream(Box<StreamEvent>),
     /// From a stand-in, for the node of a client: which stream a consumer reads. Another one may have that name when a node leads again.
+    /// A leader tells it for the sake of `since`.
     Reads {
         consumer: ConsumerId,
         stream: QueueId,

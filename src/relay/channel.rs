@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::publishes::Publishes;
 use super::receipts::Receipts;
 use super::{Leading, Telling, append};
-use crate::model::ids::{ChannelRef, Timestamp};
+use crate::model::ids::{ChannelRef, ConsumerId, Timestamp};
 use crate::model::names::REPLY_TO;
 use crate::model::output::Output;
-use crate::model::request::{Ask, ConsumeRequest};
+use crate::model::request::{Ask, ConsumeRequest, UNASKED};
 use crate::model::statistics::ChannelRecord;
 
 /// What the next node that leads has to know of a channel.
@@ -20,6 +20,8 @@ pub(super) struct Channel {
     /// The channel-wide limit, once there was one.
     pub(super) prefetch: Option<u16>,
     pub(super) consumers: Vec<ConsumeRequest>,
+    /// The consumer of direct replies that it has cancelled last while publishes were under way.
+    pub(super) former_reply: Option<Box<ConsumeRequest>>,
     pub(super) publishes: Publishes,
     /// Those for which the client awaits no confirm. Here they have numbers as well, see `UNASKED`.
     pub(super) unasked: Publishes,
@@ -59,6 +61,38 @@ impl Channel {
         self.consumers
             .iter()
             .filter(move |request| !(self.is_closing || gives_way(request)) || request.queue.as_str() == REPLY_TO)
+    }
+
+    /// A consumer has ended, which may be one of this channel's.
+    pub(super) fn forget(&mut self, consumer: ConsumerId) {
+        let ended = self.consumers.extract_if(.., |request| request.consumer == consumer).next();
+        if let Some(request) = ended.filter(|request| request.queue.as_str() == REPLY_TO) {
+            self.former_reply = self.has_publishes().then(|| Box::new(request));
+        }
+    }
+
+    /// Those among which this number is.
+    pub(super) fn publishes_with(&mut self, sequence: u64) -> &mut Publishes {
+        if sequence & UNASKED == 0 { &mut self.publishes } else { &mut self.unasked }
+    }
+
+    /// Drops publishes that are in their queues; bytes that they took.
+    pub(super) fn confirmed(&mut self, first: u64, last: u64) -> usize {
+        let bytes = self.publishes_with(first).drop_all(first, last);
+        if !self.has_publishes() {
+            self.former_reply = None;
+        }
+        bytes
+    }
+
+    fn has_publishes(&self) -> bool {
+        self.publishes.last().is_some() || self.unasked.last().is_some()
+    }
+
+    /// How the next node that leads learns that its publishes could ask for a direct reply, although nobody waits for that any more.
+    pub(super) fn asks_of_former_reply(&self) -> Option<[Ask; 2]> {
+        let request = self.former_reply.as_deref().filter(|_| self.has_publishes())?;
+        Some([Ask::Consume(request.clone()), Ask::Cancel { consumer: request.consumer, tag: request.tag.clone() }])
     }
 
     /// Keeps `before_removal` up to date with what it asks.

@@ -202,7 +202,7 @@ impl FrontEnd for RemoteClient {
                 let (referred, last_chunk) = (referred.clone(), referred.referral.last_chunk);
                 return self.send(&Event::Stream(Box::new(StreamEvent::Referred { referred, last_chunk })));
             }
-            Event::Routed { verdicts: 1, .. } => return,
+            Event::Routed { verdicts: 1, .. } => return self.send(&event),
             Event::Routed { channel, sequence, verdicts: 0 } => {
                 let (channel, first, last, confirmed) = (*channel, *sequence, *sequence, true);
                 return self.send(&Event::Confirm { channel, first, last, confirmed });

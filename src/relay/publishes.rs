@@ -47,6 +47,14 @@ impl Publishes {
         bytes
     }
 
+    /// Its client has got it back, and is not to get it back again from the next node that leads.
+    pub(super) fn note_returned(&mut self, sequence: u64) {
+        let at = sequence.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+        if let Some(Some((_, publish))) = at.and_then(|at| self.window.get_mut(at)) {
+            publish.mandatory = false;
+        }
+    }
+
     /// Gives back the room that they have needed once.
     pub(super) fn trim(&mut self) {
         self.window.shrink_to(2 * self.window.len());

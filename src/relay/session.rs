@@ -581,7 +581,8 @@ impl RemoteSession {
             let (offsets, standing_in) = (&self.offsets, &self.standing_in);
             let consumers = channel.resumed().map(|request| resumed(request, offsets.get(&request.consumer.serial)));
             let consumers = consumers.map(|request| Step::Ask(ask(standing_in.ask_for(request))));
-            asks.extend(prefetch.into_iter().chain(consumers).enumerate());
+            let former = channel.asks_of_former_reply().into_iter().flatten().map(|it| Step::Ask(ask(it)));
+            asks.extend(prefetch.into_iter().chain(former).chain(consumers).enumerate());
         }
         // The first of each channel, then the second: each round is one trip, and all clients of the cluster wait for the last.
         asks.sort_by_key(|(round, _)| *round);
@@ -667,6 +668,7 @@ impl RemoteSession {
                     record: self.record.channel(reference.number),
                     prefetch: None,
                     consumers: Vec::new(),
+                    former_reply: None,
                     publishes: Publishes::default(),
                     unasked: Publishes::default(),
                     next_unasked: UNASKED,
@@ -798,8 +800,8 @@ impl RemoteSession {
             Event::Stream(event) => self.hear_of_streams(event, now),
             Event::Deliver { queue, delivery } => self.note_delivery(*queue, delivery),
             Event::Referred(referred) => return self.referrals.push_back(referred.clone()),
+            Event::Routed { channel, sequence, .. } => return self.returned(channel.serial, *sequence),
             Event::LoginRefused
-            | Event::Routed { .. }
             | Event::Return { .. }
             | Event::Exception { .. }
             | Event::ConsumerTimeout { .. }
@@ -837,12 +839,16 @@ impl RemoteSession {
 
     /// Publishes are in their queues. Whether the client awaits to hear that.
     fn confirmed(&mut self, serial: u32, (first, last): (u64, u64)) -> bool {
-        let is_asked = first & UNASKED == 0;
         if let Some(channel) = self.channels.get_mut(&serial) {
-            let publishes = if is_asked { &mut channel.publishes } else { &mut channel.unasked };
-            self.kept.remove(publishes.drop_all(first, last));
+            self.kept.remove(channel.confirmed(first, last));
         }
-        is_asked
+        first & UNASKED == 0
+    }
+
+    fn returned(&mut self, serial: u32, sequence: u64) {
+        if let Some(channel) = self.channels.get_mut(&serial) {
+            channel.publishes_with(sequence).note_returned(sequence);
+        }
     }
 
     /// What a channel asked is done.
@@ -925,9 +931,7 @@ impl RemoteSession {
         self.receipts.end(consumer);
         self.readers.remove(&consumer.serial);
         self.offsets.remove(&consumer.serial);
-        for channel in self.channels.values_mut() {
-            channel.consumers.retain(|request| request.consumer != consumer);
-        }
+        self.channels.values_mut().for_each(|channel| channel.forget(consumer));
     }
 
     fn remove(&mut self, serial: u32) -> Option<Channel> {

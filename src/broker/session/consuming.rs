@@ -43,8 +43,9 @@ impl Session {
             let shard = self.shard_of(queue.id);
             self.send(shard, Envelope::Limit { connection: self.connection, channel: channel.number, limit });
         }
-        if self.broker.is_stand_in() {
-            let ago = if let Ok(OffsetSpec::Ago(ms)) = OffsetSpec::of(&request.arguments) { Some(ms) } else { None };
+        let ago = if let Ok(OffsetSpec::Ago(ms)) = OffsetSpec::of(&request.arguments) { Some(ms) } else { None };
+        // A node that keeps incarnations is of a release that knows this event.
+        if self.broker.is_stand_in() || ago.is_some() && self.incarnations.is_some() {
             let since = ago.map(|ms| Timestamp(self.now.0.saturating_sub(ms)));
             self.outbox.push_one(Event::Reads { consumer: request.consumer, stream: queue.id, since });
         }
@@ -152,6 +153,7 @@ impl Session {
             && let Some((token, _)) = state.reply.take_if(|(_, replies)| *replies == consumer)
         {
             self.broker.replies.remove(&token);
+            state.former_reply = self.is_returning.then_some(token);
             return Ok(Some(Answer::Done));
         }
         // Only the shards know which queue it consumes from.

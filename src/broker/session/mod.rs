@@ -19,6 +19,7 @@ mod streams;
 mod transaction;
 mod waiting;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
@@ -91,6 +92,8 @@ struct SessionChannel {
     limit: Option<Arc<ChannelLimit>>,
     /// The token and consumer of its direct reply-to.
     reply: Option<(String, ConsumerId)>,
+    /// The token of one that has ended, for what is published again to this leader: that comes before the next request.
+    former_reply: Option<String>,
     /// Shards that have not joined yet, and what to answer then.
     joining: Option<(usize, Answer)>,
     /// It is ending, and counted no more.
@@ -118,6 +121,8 @@ pub struct Session {
     held_bytes: HeldBytes,
     /// The one that commits at present.
     committing: Option<Commit>,
+    /// What commits settle once all shards have their publishes, by the serials of their channels.
+    settling: BTreeMap<u32, Vec<Settlement>>,
     copies: Option<Box<Copies>>,
     deferred: Option<Box<Deferred>>,
     pacing: Pacing,
@@ -182,6 +187,7 @@ impl Session {
             channels: IdMap::default(),
             held_bytes: HeldBytes::new(&broker.transactions),
             committing: None,
+            settling: BTreeMap::new(),
             copies: None,
             deferred: None,
             pacing: Pacing::ByCredit,
@@ -461,6 +467,7 @@ impl Session {
 
     /// The same for a client of another node, which has not said that the client is gone: that node is lost.
     pub fn lose_node(&mut self, now: Timestamp) {
+        self.settle_commits();
         if self.closing.is_none() {
             for shard in self.attached_shards().collect::<Vec<_>>() {
                 self.send(shard, Envelope::NodeLost(self.connection));
@@ -496,9 +503,8 @@ impl Session {
     }
 
     fn ask_known(&mut self, channel: ChannelRef, ask: Ask, events: &mut Vec<Event>) {
-        if self.channels.get(&channel.serial).is_none_or(|state| state.failed) {
-            return;
-        }
+        let Some(state) = self.channels.get_mut(&channel.serial).filter(|state| !state.failed) else { return };
+        state.former_reply.take_if(|_| !self.is_returning);
         if self.broker.is_stand_in()
             && let Err(exception) = self.check_without_leader(&ask)
         {
@@ -570,6 +576,7 @@ impl Session {
         }
         self.broker.uncount_channels(self.connection.node(), self.user.as_ref().map(|user| &user.name), 1);
         self.announce_channel("channel.closed", channel.number);
+        self.settling.remove(&channel.serial).into_iter().flatten().for_each(|settlement| self.settle(settlement));
         let attached: Vec<u16> = self.attached_shards().collect();
         for shard in &attached {
             self.send(*shard, Envelope::ChannelDown(channel));
@@ -578,11 +585,14 @@ impl Session {
             self.channels.remove(&channel.serial);
             events.push(Event::Answer { channel, answer: Answer::ChannelClosed });
         } else if let Some(state) = self.channels.get_mut(&channel.serial) {
-            state.joining = Some((attached.len(), Answer::ChannelClosed));
+            // Shards still answer what it had asked last.
+            let earlier = state.joining.as_ref().map_or(0, |(left, _)| *left);
+            state.joining = Some((earlier + attached.len(), Answer::ChannelClosed));
         }
     }
 
     fn close_connection(&mut self, events: &mut Vec<Event>) {
+        self.settle_commits();
         if self.closing.is_some() {
             return;
         }
@@ -658,6 +668,10 @@ impl Session {
         if left > 1 {
             state.joining = Some((left - 1, answer));
             return;
+        }
+        if let Some(settlements) = self.settling.remove(&channel.serial) {
+            self.settle_commit(channel, settlements, events);
+            return self.flush(self.now);
         }
         if matches!(answer, Answer::ChannelClosed) {
             self.channels.remove(&channel.serial);

@@ -23,7 +23,7 @@ use super::super::auth::{Access, ResourceKind};
 use super::super::authority::Authority;
 use super::super::envelope::{Envelope, Recipients, by_shard};
 use super::super::firehose::{self, TracePlace};
-use super::super::replies::token_of;
+use super::super::replies::{COMMITTED_REPLIES_MAX, REPLIES_MAX, token_of};
 use super::Session;
 use super::routes::{Found, Route, Routed};
 use super::transaction::{Commit, Transaction};
@@ -128,13 +128,12 @@ impl Session {
         let prepared = self.prepare(request.channel, request.message)?;
         request.message = prepared.message;
         self.check_topics(&request.message, &prepared.more_keys)?;
-        if request.message.exchange().is_empty()
-            && let Some(token) = token_of(request.message.routing_key())
-        {
+        if !request.transactional && requester_of(&request.message).is_some() {
             if self.topology.has_tracing {
                 self.trace(request.channel, &request.message, &prepared.more_keys, &[]);
             }
-            return self.reply_directly(token.to_owned(), request, events);
+            self.reply_directly(publish_of(request, None, None), REPLIES_MAX, events);
+            return Ok(());
         }
         let lot = self.lot_of(&request);
         let route = self.route(&request.message, &prepared.more_keys, prepared.expiration_ms, lot)?;
@@ -272,9 +271,9 @@ impl Session {
         if properties.reply_to != Some(REPLY_TO.as_bytes()) {
             return Ok(None);
         }
-        let reply = self.channels.get(&channel.serial).and_then(|state| state.reply.as_ref());
-        match reply {
-            Some((token, _)) => Ok(Some(format!("{REPLY_TO}.{token}"))),
+        let state = self.channels.get(&channel.serial);
+        match state.and_then(|state| state.reply.as_ref().map(|(token, _)| token).or(state.former_reply.as_ref())) {
+            Some(token) => Ok(Some(format!("{REPLY_TO}.{token}"))),
             None => Err(Exception::precondition_failed("fast reply consumer does not exist")),
         }
     }
@@ -416,6 +415,12 @@ impl Session {
             events.push(Event::Return { channel, message: publish.message.clone() });
         }
         if self.broker.common.uncommitted.any_of_routes() {
+            if let PublishOrigin::Channel { sequence, .. } = publish.origin
+                && mandatory
+                && self.connection.is_relayed()
+            {
+                events.push(Event::Routed { channel, sequence, verdicts: 1 });
+            }
             // As for a queue that has just been deleted: confirm and commit wait for the log, under credit.
             self.send_publish(&(0, Recipients::One(QueueId::NONE)), publish);
         } else if let PublishOrigin::Channel { sequence, .. } = publish.origin {
@@ -470,17 +475,18 @@ impl Session {
     }
 
     /// Replies to a requester without a queue. It counts as routed, whether or not somebody waits.
-    fn reply_directly(
-        &mut self,
-        token: String,
-        request: PublishRequest,
-        events: &mut Vec<Event>,
-    ) -> Result<(), Exception> {
-        self.broker.replies.deliver(&token, request.message);
-        if let Some(sequence) = request.sequence {
-            events.push(Event::Routed { channel: request.channel, sequence, verdicts: 0 });
+    fn reply_directly(&self, Publish { message, origin, .. }: Publish, bytes_max: usize, events: &mut Vec<Event>) {
+        self.broker.replies.deliver(requester_of(&message).expect("it is a reply"), message.clone(), bytes_max);
+        if let PublishOrigin::Channel { channel, sequence } = origin {
+            events.push(Event::Routed { channel, sequence, verdicts: 0 });
         }
-        Ok(())
+    }
+
+    fn commit_one(&mut self, channel: ChannelRef, held: HeldPublish, events: &mut Vec<Event>) {
+        if requester_of(&held.publish.message).is_some() {
+            return self.reply_directly(held.publish, COMMITTED_REPLIES_MAX, events);
+        }
+        self.deliver_to(channel, held.publish, held.mandatory, &held.route, events);
     }
 
     /// Begins to send what a transaction held. Requests wait until all of it is sent.
@@ -489,16 +495,18 @@ impl Session {
         let mut held = self.channels.get_mut(&channel.serial).and_then(|state| state.transaction.take());
         let publishes = held.as_mut().map(Transaction::take_publishes).unwrap_or_default().into_iter();
         let _earmark = self.broker.headroom().earmark(held.as_ref().map_or(0, Transaction::written_bytes));
-        self.committing = Some(Commit { channel, publishes, settlements, _held: held, _earmark });
+        self.committing = Some(Commit { channel, publishes, settlements, held, _earmark });
     }
 
     /// Sends some of what the transaction held that commits, as far as there is credit for it.
     pub(super) fn go_on_committing(&mut self, events: &mut Vec<Event>) {
         let Some(mut commit) = self.committing.take() else { return };
-        let begun = self.gathered;
-        while self.gathered - begun < COMMIT_BYTES && self.copies.is_none() && self.has_credit() {
+        // Replies, and what has no queue, are gathered for no shard.
+        let (begun, mut taken) = (self.gathered, 0);
+        while (self.gathered - begun).max(taken) < COMMIT_BYTES && self.copies.is_none() && self.has_credit() {
             let Some(held) = commit.publishes.next() else { return self.end_commit(commit, events) };
-            self.deliver_to(commit.channel, held.publish, held.mandatory, &held.route, events);
+            taken += held.publish.message.cost();
+            self.commit_one(commit.channel, held, events);
         }
         self.committing = Some(commit);
     }
@@ -518,19 +526,40 @@ impl Session {
         let Some(commit) = self.committing.take() else { return };
         let mut events = Vec::new();
         for held in commit.publishes {
-            self.deliver_to(commit.channel, held.publish, held.mandatory, &held.route, &mut events);
+            self.commit_one(commit.channel, held, &mut events);
             events.clear();
         }
         commit.settlements.into_iter().for_each(|settlement| self.settle(settlement));
     }
 
+    /// The log is to have the publishes first: a crash between the two may double what a client passes on, and not lose it. Shards
+    /// answer a join when the journal has their turn; only behind a delivery that waits for the disk this does, too.
     fn end_commit(&mut self, commit: Commit, events: &mut Vec<Event>) {
-        let Commit { channel, settlements, .. } = commit;
+        let Commit { channel, settlements, held, .. } = commit;
+        let may_overtake = held.is_some() && !settlements.is_empty() && self.broker.shard_count() > 1;
+        if may_overtake && self.join_with(channel, Answer::Done, Envelope::Join).is_none() {
+            self.settling.insert(channel.serial, settlements);
+        } else {
+            self.settle_commit(channel, settlements, events);
+        }
+    }
+
+    /// What commits have yet to settle does not wait any longer: it would go back to its queues with the connection.
+    pub(super) fn settle_commits(&mut self) {
+        std::mem::take(&mut self.settling).into_values().flatten().for_each(|settlement| self.settle(settlement));
+    }
+
+    pub(super) fn settle_commit(&mut self, channel: ChannelRef, settlements: Vec<Settlement>, events: &mut Vec<Event>) {
         settlements.into_iter().for_each(|settlement| self.settle(settlement));
         if let Some(answer) = self.join_with(channel, Answer::Done, Envelope::JoinDurably) {
             events.push(Event::Answer { channel, answer });
         }
     }
+}
+
+/// The token of the channel for which a message is a direct reply.
+fn requester_of(message: &Message) -> Option<&str> {
+    message.exchange().is_empty().then(|| token_of(message.routing_key())).flatten()
 }
 
 /// Only bindings lead to an internal exchange.

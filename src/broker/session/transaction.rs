@@ -116,7 +116,7 @@ pub(super) struct Commit {
     /// What it settles, behind them.
     pub(super) settlements: Vec<Settlement>,
     /// Counts them until they are sent.
-    pub(super) _held: Option<Transaction>,
+    pub(super) held: Option<Transaction>,
     pub(super) _earmark: Earmark,
 }
 

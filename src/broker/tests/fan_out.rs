@@ -115,7 +115,7 @@ impl Bench {
         events.into_iter().map(verdict).collect()
     }
 
-    fn id_of(&self, queue: &str) -> QueueId {
+    pub(super) fn id_of(&self, queue: &str) -> QueueId {
         self.broker.topology.load().vhost(&"/".into()).unwrap().queues.get(queue).unwrap().id
     }
 
@@ -124,7 +124,7 @@ impl Bench {
         self.broker.shards[usize::from(shard)].state.lock().counts(id).unwrap().ready
     }
 
-    fn shard_of(&self, queue: &str) -> u16 {
+    pub(super) fn shard_of(&self, queue: &str) -> u16 {
         super::super::metadata::shard_of(self.id_of(queue), self.broker.shard_count())
     }
 

@@ -1,0 +1,70 @@
+//! A transaction that passes a message on to a queue of another shard.
+
+use super::NOW;
+use super::fan_out::Bench;
+use crate::model::ids::{ChannelRef, ConsumerId, MessageIndex};
+use crate::model::request::{Answer, Ask, Event, PublishRequest, Request, SettleOutcome, Settlement};
+
+/// Submits requests, and lets the session hear the shards; the answers that it has.
+fn submit(bench: &mut Bench, mut requests: Vec<Request>) -> Vec<Answer> {
+    let (mut events, mut told) = (Vec::new(), Vec::new());
+    bench.client.session.submit(&mut requests, &mut events, NOW);
+    for _ in 0..3 {
+        (0..2).for_each(|shard| bench.broker.drive(shard, NOW));
+        bench.write();
+        bench.client.outbox.take(&mut told);
+        for event in told.drain(..) {
+            if let Event::Internal(internal) = event {
+                bench.client.session.internal(internal, &mut events, NOW);
+            }
+        }
+    }
+    events
+        .into_iter()
+        .filter_map(|it| if let Event::Answer { answer, .. } = it { Some(answer) } else { None })
+        .collect()
+}
+
+fn in_source(bench: &Bench) -> u64 {
+    let counts = bench.broker.shards[usize::from(bench.shard_of("from"))].state.lock().counts(bench.id_of("from"));
+    counts.map(|counts| counts.ready + counts.unacked).unwrap()
+}
+
+/// The answers to a commit during which the shard of the target is busy, and `meanwhile` happens.
+fn pass_on(meanwhile: impl FnOnce(&mut Bench)) -> Vec<Answer> {
+    let mut bench = Bench::new(2);
+    ["from", "to"].into_iter().for_each(|queue| bench.declare(queue, true, &[]));
+    assert_ne!(bench.shard_of("from"), bench.shard_of("to"));
+    let channel @ ChannelRef { connection, serial, number } = bench.channel;
+    let consumer = ConsumerId { connection, serial, channel: number };
+    let ask = Ask::Get { queue: "from".into(), no_ack: false, holder: consumer };
+    let requests = vec![bench.request("", "from", &[0, 0]), Request::Ask { channel, ask }];
+    submit(&mut bench, requests);
+    let Request::Publish(publish) = bench.request("", "to", &[0, 0]) else { unreachable!() };
+    let publish = Request::Publish(PublishRequest { transactional: true, ..publish });
+    let (queue, indexes) = (bench.id_of("from"), vec![MessageIndex(1)]);
+    let ask = Ask::Commit { settlements: vec![Settlement { queue, consumer, indexes, outcome: SettleOutcome::Ack }] };
+
+    let broker = std::sync::Arc::clone(&bench.broker);
+    let busy = broker.shards[usize::from(bench.shard_of("to"))].state.lock();
+    assert!(submit(&mut bench, vec![publish, Request::Ask { channel, ask }]).is_empty());
+    assert_eq!(in_source(&bench), 1, "a crash would lose it");
+    meanwhile(&mut bench);
+    drop(busy);
+    let answers = submit(&mut bench, Vec::new());
+    assert_eq!((in_source(&bench), bench.ready("to")), (0, 1));
+    answers
+}
+
+#[test]
+fn it_acknowledges_behind_its_publishes() {
+    assert!(matches!(pass_on(|_| ())[..], [Answer::Done]));
+}
+
+#[test]
+fn it_is_whole_although_its_client_goes() {
+    pass_on(|bench| bench.client.session.abandon(NOW));
+    pass_on(|bench| bench.client.session.lose_node(NOW));
+    let answers = pass_on(|bench| assert!(submit(bench, vec![Request::CloseChannel(bench.channel)]).is_empty()));
+    assert!(matches!(answers[..], [Answer::ChannelClosed]));
+}
