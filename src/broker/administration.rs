@@ -231,9 +231,13 @@ impl Broker {
         self.apply(Operation::SetUserLimit { user: user.clone(), name: name.to_owned(), limit })
     }
 
-    /// Sets a policy; it applies to what is there at once.
-    pub fn set_policy(&self, vhost: &VhostName, kind: PolicyKind, policy: &Policy) -> Outcome {
-        self.set_parameter(Some(vhost), kind.component(), &policy.name, policy.value())
+    /// Sets policies in one step: one alone may drop what another, of a higher priority, is to keep.
+    pub fn set_policies(&self, vhost: &VhostName, policies: &[(PolicyKind, &Policy)]) -> Outcome {
+        let policies = policies.iter().map(|(kind, it)| (kind.component().into(), it.name.as_str().into(), it.value()));
+        // Each is matched against all queues.
+        super::long_mutex::aside(|| {
+            self.apply(Operation::SetPolicies { vhost: vhost.clone(), policies: policies.collect() })
+        })
     }
 
     /// Sets a runtime parameter of a vhost or, without one, of the cluster. Policies and limits are checked by the caller.

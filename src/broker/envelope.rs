@@ -7,7 +7,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::model::browse::{Browse, Home};
-use crate::model::entity::Queue;
+use crate::model::entity::{Queue, QueueOptions};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId};
 use crate::model::names::{ConsumerTag, ExchangeName, VhostName};
 use crate::model::request::Ask;
@@ -91,6 +91,8 @@ pub(super) enum Envelope {
     NodeLost(ConnectionId),
     /// A connection that was to go on here does not come back.
     NeverBack(ConnectionId),
+    /// Consumers that another leader had are back, or are waited for no longer.
+    Gathered,
     /// Reports `Joined` once all before it is done.
     Join(ChannelRef),
     /// Reports `Joined` once all before it is done, and durable as far as it is to be.
@@ -141,8 +143,8 @@ pub(super) enum Envelope {
         number: u64,
         queue: QueueId,
     },
-    /// The queue's policies have changed.
-    Configure(Arc<Queue>),
+    /// The policies of these queues have changed. `Command::Configure` follows for each.
+    Redefine(Vec<(Arc<Queue>, Arc<QueueOptions>)>),
     /// Tells the outbox of the queues' consumers.
     ListConsumers {
         queues: Vec<QueueId>,

@@ -26,14 +26,19 @@ impl<T> LongMutex<T> {
         let patience = if self.is_held_long.load(Ordering::Relaxed) { PATIENCE / 20 } else { PATIENCE };
         let guard = self.mutex.try_lock_for(patience).unwrap_or_else(|| {
             self.is_held_long.store(true, Ordering::Relaxed);
-            if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
-                tokio::task::block_in_place(|| self.mutex.lock())
-            } else {
-                self.mutex.lock()
-            }
+            aside(|| self.mutex.lock())
         });
         self.is_held_long.store(false, Ordering::Relaxed);
         guard
+    }
+}
+
+/// Does what takes long, while another thread takes over the other tasks of this one.
+pub(super) fn aside<T>(work: impl FnOnce() -> T) -> T {
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 

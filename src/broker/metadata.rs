@@ -131,6 +131,7 @@ impl Metadata {
                 cost::check_parameters(&self.topology, before, after, memory_max)?;
                 self.set_parameter(vhost.as_ref(), component, name, value)
             }
+            Operation::SetPolicies { vhost, policies } => self.set_policies(&vhost, policies),
             Operation::RemoveParameter { vhost, component, name } => {
                 Ok(self.remove_parameter(vhost.as_ref(), component, name))
             }

@@ -863,6 +863,16 @@ impl Broker {
         }
     }
 
+    /// No client can come: until [`Self::renew_leases`] no queue expires for want of one.
+    pub fn suspend_leases(&self) {
+        self.common.open_since.store(u64::MAX, Ordering::Release);
+    }
+
+    /// If they were suspended, their time begins anew.
+    pub fn renew_leases(&self, now: Timestamp) {
+        self.common.open_since.fetch_min(now.0, Ordering::AcqRel);
+    }
+
     /// Refuses new connections of this node from here on.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);

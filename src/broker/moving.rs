@@ -41,10 +41,14 @@ pub struct Chosen {
 /// What came of a move.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
-    /// The indexes of those that some queue has taken, ascending.
-    pub arrived: Vec<u64>,
-    /// Nobody took them: they are back in their queue.
+    /// They are in other queues, and have left theirs.
+    pub arrived: u64,
+    /// Nobody took them, or a queue has rejected them: they are back in their queue.
     pub refused: u64,
+    /// Those of them that other queues have taken.
+    pub doubled: u64,
+    /// Each queue that has taken some, once for each.
+    pub takers: Vec<QueueId>,
     /// They had left the queue before.
     pub gone: u64,
 }
@@ -62,8 +66,23 @@ pub(super) struct Move {
     /// Messages that died as they landed. Counted before their step is done.
     pub(super) awaited: AtomicUsize,
     pub(super) lifted: Mutex<Vec<Held>>,
-    /// The indexes of those that some queue has taken in this step.
-    pub(super) taken: Mutex<Vec<u64>>,
+    /// By index, of those that have been to a shard.
+    pub(super) fates: Mutex<BTreeMap<u64, Fate>>,
+}
+
+/// What has become of a message so far.
+#[derive(Debug, Default)]
+pub(super) struct Fate {
+    pub(super) takers: Vec<QueueId>,
+    /// By a full queue of which a publisher would have got a nack.
+    pub(super) is_rejected: bool,
+}
+
+impl Fate {
+    /// Whether it is to leave its old queue.
+    pub(super) fn has_arrived(&self) -> bool {
+        !self.takers.is_empty() && !self.is_rejected
+    }
 }
 
 /// A message for queues of one shard.
@@ -75,8 +94,6 @@ pub(super) struct Landing {
     pub(super) deaths: Option<Arc<DeathHistory>>,
     /// No other shard gets it after this one.
     pub(super) is_last: bool,
-    /// Another shard has taken it.
-    pub(super) is_taken: bool,
 }
 
 impl Broker {
@@ -85,8 +102,8 @@ impl Broker {
         let asked = chosen.len() as u64;
         let holder = ConsumerId { connection: self.new_connection_id(), serial: 1, channel: 1 };
         let outbox = Arc::new(Outbox::new(0, 0));
-        let (lifted, taken) = (Mutex::default(), Mutex::default());
-        let moved = Arc::new(Move { source, holder, outbox, awaited: AtomicUsize::new(0), lifted, taken });
+        let (lifted, fates) = (Mutex::default(), Mutex::default());
+        let moved = Arc::new(Move { source, holder, outbox, awaited: AtomicUsize::new(0), lifted, fates });
         let home = self.shard_of(source);
         let lifting = Lifting { wanted: chosen, moved: Arc::clone(&moved) };
         self.post(home, Envelope::Lift { queue: source, lifting });
@@ -95,9 +112,9 @@ impl Broker {
         let mut homes: BTreeMap<u64, Home> =
             lifted.iter().map(|(chosen, ..)| (chosen.home.index, chosen.home)).collect();
         let found = homes.len() as u64;
-        let mut arrived = self.land(&moved, lifted).await;
-        arrived.sort_unstable();
-        arrived.dedup();
+        self.land(&moved, lifted).await;
+        let fates = std::mem::take(&mut *moved.fates.lock());
+        let arrived: Vec<u64> = fates.iter().filter(|(_, fate)| fate.has_arrived()).map(|(index, _)| *index).collect();
         arrived.iter().for_each(|index| _ = homes.remove(index));
         let (refused, gone) = (homes.len() as u64, asked - found);
         if !arrived.is_empty() {
@@ -108,12 +125,13 @@ impl Broker {
         if !homes.is_empty() {
             self.post(home, Envelope::PutBack { queue: source, holder, homes: homes.into_values().collect() });
         }
-        Moved { arrived, refused, gone }
+        let doubled = fates.values().filter(|fate| fate.is_rejected && !fate.takers.is_empty()).count() as u64;
+        let takers = fates.into_values().flat_map(|fate| fate.takers).collect();
+        Moved { arrived: arrived.len() as u64, refused, doubled, takers, gone }
     }
 
-    /// Gives messages to their queues, shard after shard. The indexes of those that some queue has taken.
-    async fn land(&self, moved: &Arc<Move>, lifted: Vec<Held>) -> Vec<u64> {
-        let mut arrived: Vec<u64> = Vec::new();
+    /// Gives messages to their queues, shard after shard.
+    async fn land(&self, moved: &Arc<Move>, lifted: Vec<Held>) {
         let mut ahead: Vec<(Held, BTreeMap<u16, Vec<QueueId>>)> = Vec::new();
         for held in lifted {
             let mut shards: BTreeMap<u16, Vec<QueueId>> = BTreeMap::new();
@@ -126,8 +144,7 @@ impl Broker {
             let mut steps: BTreeMap<u16, Vec<Landing>> = BTreeMap::new();
             ahead.retain_mut(|(held, shards)| {
                 let Some((shard, queues)) = shards.pop_first() else { return false };
-                let is_taken = arrived.contains(&held.0.home.index);
-                steps.entry(shard).or_default().push(landing(held, queues, shards.is_empty(), is_taken));
+                steps.entry(shard).or_default().push(landing(held, queues, shards.is_empty()));
                 !shards.is_empty()
             });
             let count = steps.len();
@@ -135,17 +152,16 @@ impl Broker {
                 self.post(shard, Envelope::Land { landings, moved: Arc::clone(moved) });
             }
             moved.told(count).await;
-            arrived.append(&mut moved.taken.lock());
         }
-        arrived
     }
 }
 
 /// A message as it arrives.
-fn landing((chosen, message, deaths): &Held, queues: Vec<QueueId>, is_last: bool, is_taken: bool) -> Landing {
+fn landing((chosen, message, deaths): &Held, queues: Vec<QueueId>, is_last: bool) -> Landing {
     let address = Address { exchange: &chosen.exchange, routing_key: &chosen.routing_key };
     let message = message.rewritten(&mut Vec::new(), address, &message.properties());
-    Landing { index: chosen.home.index, queues, message, deaths: deaths.clone(), is_last, is_taken }
+    let deaths = deaths.as_ref().map(|deaths| Arc::new(deaths.moved()));
+    Landing { index: chosen.home.index, queues, message, deaths, is_last }
 }
 
 impl Move {

@@ -35,7 +35,7 @@ pub(super) struct Resumption {
     given_up: BTreeSet<ConnectionId>,
     /// Connections whose consumers all others wait for.
     unready: BTreeSet<ConnectionId>,
-    /// Whether there are any, for the shards: their timers wait as well.
+    /// Whether there are any, for the shards: their timers and deliveries wait as well.
     is_resuming: Arc<AtomicBool>,
     /// Connections and consumers that have come back.
     progress: u64,
@@ -81,14 +81,18 @@ impl Resumption {
         self.is_resuming.store(!connections.is_empty(), Ordering::Release);
         self.unready = connections;
     }
-
-    fn release(&mut self) {
-        self.wait_for(BTreeSet::new());
-        mem::take(&mut self.held).into_iter().for_each(|(outbox, event)| outbox.push_one(event));
-    }
 }
 
 impl Broker {
+    /// Lets everybody go on. Queues serve their consumers before they hear of anything new.
+    fn release(&self, resumption: &mut Resumption) {
+        resumption.unready.clear();
+        if resumption.is_resuming.swap(false, Ordering::AcqRel) {
+            (0..self.shard_count()).for_each(|shard| self.post(shard, Envelope::Gathered));
+        }
+        mem::take(&mut resumption.held).into_iter().for_each(|(outbox, event)| outbox.push_one(event));
+    }
+
     /// Tells the next node that leads of this one, and for whom it keeps what they had held before.
     pub(super) fn note_leading(&self, taken: &Taken, now: Timestamp) {
         let (mut batch, term) = (Batch::default(), self.term());
@@ -147,7 +151,7 @@ impl Broker {
     pub(super) fn resumed(&self, connection: ConnectionId) {
         let mut resumption = self.resumption.lock();
         if resumption.unready.remove(&connection) && resumption.unready.is_empty() {
-            resumption.release();
+            self.release(&mut resumption);
         }
     }
 
@@ -174,14 +178,14 @@ impl Broker {
         let mut resumption = self.resumption.lock();
         let progress = resumption.progress;
         if mem::replace(&mut resumption.seen, progress) == progress {
-            resumption.release();
+            self.release(&mut resumption);
         }
         !resumption.unready.is_empty()
     }
 
     /// Lets everybody go on, although some may still come back.
     pub fn hold_up_no_more(&self) {
-        self.resumption.lock().release();
+        self.release(&mut self.resumption.lock());
     }
 
     /// How many connections and consumers have come back.
@@ -200,7 +204,7 @@ impl Broker {
     /// Connections that have not come back by now do not: what they hold is for others, and what they alone used is deleted.
     pub fn await_no_more(&self, now: Timestamp) {
         let mut resumption = self.resumption.lock();
-        resumption.release();
+        self.release(&mut resumption);
         let command = |queue, command| self.post(self.shard_of(queue), Envelope::Command { queue, command, ask: None });
         let (gone, unused) = (mem::take(&mut resumption.awaited), mem::take(&mut resumption.unused));
         let owners = &gone | &resumption.entering;

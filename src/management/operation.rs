@@ -240,8 +240,8 @@ impl Operation {
 }
 
 impl Drop for Operation {
-    /// What is not settled goes back to its queue.
+    /// What is not settled goes back to its queue, and has not failed: nobody has tried it.
     fn drop(&mut self) {
-        self.session.abandon(self.now);
+        self.session.lose_node(self.now);
     }
 }

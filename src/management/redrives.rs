@@ -10,8 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::broker::moving::Chosen;
-use crate::model::ids::QueueId;
+use crate::broker::moving::{Chosen, Moved};
 
 use super::Management;
 use super::walk::{Cursor, Walk};
@@ -221,22 +220,11 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
         }
     }
     if !chosen.is_empty() {
-        let ways: Vec<(u64, Vec<QueueId>)> = chosen.iter().map(|it| (it.home.index, it.queues.clone())).collect();
+        let copies = chosen.iter().map(|it| it.queues.len()).sum();
         management.announce_step(&job, chosen.len() as u64).await;
         let moved = management.broker.move_messages(queue.id, chosen).await;
-        job.moved += moved.arrived.len() as u64;
-        let has_arrived = |index: &u64| moved.arrived.binary_search(index).is_ok();
-        ways.iter().filter(|(index, _)| has_arrived(index)).for_each(|(_, queues)| job.count(queues, vhost));
-        job.failed += moved.refused;
-        match (&job.to, moved.refused) {
-            (_, 0) => {}
-            // The others would not fare better.
-            (To::Queue(name), _) if moved.arrived.is_empty() => {
-                let why = format!("queue '{name}' is full or gone: what has not been moved is where it was");
-                job.end(State::Failed, now_ms, &why);
-            }
-            _ => job.say(now_ms, "a queue refused messages: it is full or gone"),
-        }
+        job.count(&moved.takers, vhost);
+        note_moved(&mut job, &moved, copies, now_ms);
     }
     if !job.state.is_end() && job.left() == 0 {
         let why = match job.in_doubt {
@@ -246,4 +234,21 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
         job.end(State::Done, now_ms, why);
     }
     (job, walk.cursor)
+}
+
+/// Has a job tell what came of a move that was to make so many copies. It ends where further messages would fare no better.
+fn note_moved(job: &mut Job, moved: &Moved, copies: usize, now_ms: u64) {
+    let &Moved { arrived, refused, doubled, gone, .. } = moved;
+    job.moved += arrived;
+    job.failed += refused;
+    if doubled > 0 {
+        let why =
+            format!("a full queue has rejected {doubled} messages that others took: they are where they were as well");
+        job.end(State::Failed, now_ms, &why);
+    } else if let (To::Queue(name), 0, 1..) = (&job.to, arrived, refused) {
+        let why = format!("queue '{name}' is full or gone: what has not been moved is where it was");
+        job.end(State::Failed, now_ms, &why);
+    } else if refused > 0 || gone == 0 && moved.takers.len() < copies {
+        job.say(now_ms, "a queue refused messages: it is full or gone");
+    }
 }

@@ -200,3 +200,17 @@ fn what_is_being_moved_keeps_its_place_through_a_purge() {
     stored.put_back(home);
     assert_eq!(stored.walk(&mut random, 0).len(), 2);
 }
+
+#[test]
+fn a_queue_is_not_empty_while_a_message_is_being_moved() {
+    let random = &mut Random::new(1);
+    let mut stored = Stored::new(QueueOptions::default(), random);
+    let home = stored.walk(random, 0)[0];
+    stored.lift(home);
+    stored.apply(Command::Purge);
+    let delete = || Command::Delete { if_unused: false, if_empty: true };
+    assert!(matches!(stored.apply(delete()), Reply::NotEmpty));
+    let indexes = vec![MessageIndex(home.index)];
+    stored.apply(Command::Settle { consumer: MOVER, indexes, outcome: SettleOutcome::Ack });
+    assert!(matches!(stored.apply(delete()), Reply::Deleted(0)));
+}

@@ -70,6 +70,8 @@ pub(super) struct Consumers {
     active: Option<u32>,
     /// The one that was, and holds messages: it comes back, and nobody takes its place before.
     returning: Option<ConsumerId>,
+    /// They are coming back from another leader, in any order.
+    are_gathering: bool,
     next_order: u64,
     /// The prefetch limit of those that have none of their own; 0 is none.
     ration: u16,
@@ -129,6 +131,7 @@ impl Consumers {
             exclusive: 0,
             active: None,
             returning: None,
+            are_gathering: false,
             next_order: 0,
             ration: 0,
         }
@@ -177,8 +180,8 @@ impl Consumers {
         if !self.serving.by_priority && (self.exclusive > 0 || (subscription.exclusive && taken)) {
             return Err(Refusal::ExclusiveUse);
         }
-        self.returning.take_if(|returning| *returning == subscription.consumer);
-        let is_free = self.active.is_none() && self.returning.is_none();
+        let was_active = self.returning.take_if(|returning| *returning == subscription.consumer).is_some();
+        let is_free = self.active.is_none() && self.returning.is_none() && (was_active || !self.are_gathering);
         let active = self.serving.activity == Activity::All || is_free;
         self.exclusive += usize::from(subscription.exclusive);
         let unacked = known.and_then(|slot| self.holder(slot)).map_or(0, |holder| holder.unacked);
@@ -255,6 +258,22 @@ impl Consumers {
 
     pub(super) fn returning(&self) -> Option<ConsumerId> {
         self.returning
+    }
+
+    pub(super) fn are_gathering(&self) -> bool {
+        self.are_gathering
+    }
+
+    /// Nobody becomes the single active consumer by being back first.
+    pub(super) fn begin_gathering(&mut self) {
+        self.are_gathering = true;
+    }
+
+    pub(super) fn end_gathering(&mut self) {
+        self.are_gathering = false;
+        if self.active.is_none() && self.returning.is_none() {
+            self.promote();
+        }
     }
 
     /// It does not come back. Whether somebody else was waiting for that.
@@ -517,7 +536,7 @@ impl Consumers {
         assert!(self.rings.iter().is_sorted_by_key(|(priority, _)| Reverse(priority)), "highest priority first");
         assert_eq!(self.is_waiting(), in_rings > 0, "somebody is next");
         let is_single = self.serving.activity == Activity::Single;
-        let is_awaited = self.returning.is_some() && self.active.is_none();
+        let is_awaited = (self.returning.is_some() || is_single && self.are_gathering) && self.active.is_none();
         assert_eq!(
             self.active.is_some() || is_awaited,
             is_single && (self.consumers > 0 || is_awaited),
@@ -545,8 +564,8 @@ impl Consumers {
         self.slots[slot as usize] = None;
         if self.by_id.is_empty() {
             // Nobody uses the queue: it costs no memory.
-            let (next_order, returning) = (self.next_order, self.returning);
-            *self = Self { next_order, returning, ..Self::new(self.serving) };
+            let Self { next_order, returning, are_gathering, .. } = *self;
+            *self = Self { next_order, returning, are_gathering, ..Self::new(self.serving) };
         } else {
             self.free.push(slot);
         }

@@ -35,6 +35,10 @@ pub struct DeathHistory {
     keys_replaced: bool,
     /// How often its letter has gone to several queues since a client last gave it back. The log does not have this.
     fan_outs: u8,
+    /// Its last letter is sent again if it is refused. The log does not have this either.
+    pub must_arrive: bool,
+    /// So many of the deaths, the oldest, were before an operator moved it: they are of no circle.
+    before_move: usize,
 }
 
 /// Bytes of memory that a death takes besides what it points to, and that each of its keys takes besides its bytes.
@@ -132,15 +136,16 @@ pub fn rewrite(
     }
 }
 
-/// Whether a dead letter must not enter `queue`, because it went in a circle without any client's rejecting it.
+/// Whether a dead letter must not enter `queue`, because it went in a circle without anybody's rejecting or moving it.
 /// `deaths` includes the death for `reason`, which is what `rewrite` returns.
 #[must_use]
 pub fn is_cycle(deaths: &DeathHistory, queue: &QueueName, reason: Reason) -> bool {
     if reason == Reason::Rejected {
         return false;
     }
-    match deaths.deaths.iter().position(|death| death.queue == *queue) {
-        Some(last) => deaths.deaths[..=last].iter().all(|death| death.reason != Reason::Rejected),
+    let recent = &deaths.deaths[..deaths.deaths.len() - deaths.before_move];
+    match recent.iter().position(|death| death.queue == *queue) {
+        Some(last) => recent[..=last].iter().all(|death| death.reason != Reason::Rejected),
         None => false,
     }
 }
@@ -150,6 +155,12 @@ impl DeathHistory {
     #[must_use]
     pub fn published_blindly(blind_keys: Vec<RoutingKey>) -> Self {
         Self { blind_keys, ..Self::default() }
+    }
+
+    /// The same of a message that an operator has moved, and that may go its old way again.
+    #[must_use]
+    pub fn moved(&self) -> Self {
+        Self { before_move: self.deaths.len(), fan_outs: 0, must_arrive: false, ..self.clone() }
     }
 
     /// The letter of its last death goes to so many queues.
@@ -189,6 +200,7 @@ impl DeathHistory {
         let known = |other: &Arc<Death>| other.queue == death.queue && other.reason == death.reason;
         match history.deaths.iter().position(known) {
             Some(at) => {
+                history.before_move -= usize::from(at + history.before_move >= history.deaths.len());
                 history.deaths[..=at].rotate_right(1);
                 let again = Arc::make_mut(&mut history.deaths[0]);
                 again.count += 1;
@@ -449,6 +461,11 @@ mod tests {
         let self_rejected = die_first(&message, Reason::Rejected, "q1", &to("q2"));
         let expired = die(&self_rejected, Reason::Expired, "q2", &to("q1"), 6);
         assert!(!cycle(&expired, "q1", Reason::Expired), "the entry of the queue itself counts");
+        let moved = DeadLetter { deaths: second.deaths.moved().into(), ..second };
+        let anew = die(&moved, Reason::Expired, "q1", &to("q2"), 7);
+        assert!(!cycle(&anew, "q2", Reason::Expired), "an operator has moved it since");
+        let round = die(&anew, Reason::Expired, "q2", &to("q1"), 8);
+        assert!(cycle(&round, "q1", Reason::Expired), "but only once");
     }
 
     #[test]

@@ -85,7 +85,7 @@ pub struct Fifo {
     drops_left: u32,
     /// There are more messages than the limits allow.
     untrimmed: bool,
-    /// Those that are too many are being loaded.
+    /// The last trim had to leave some that are too many.
     excess: Option<Box<Excess>>,
     /// Messages wait only since the head is being loaded for a consumer: what that takes of them is not too many.
     owes_checkout: bool,
@@ -225,7 +225,7 @@ impl Fifo {
                 return Reply::Counts(self.counts());
             }
             Command::Configure(options) => {
-                self.options = options;
+                self.prepare_for(now, options);
                 self.trim(now, effects);
             }
             Command::Tick => self.tick(now, gate, effects),
@@ -369,21 +369,30 @@ impl Fifo {
         }
         self.delayed.iter().for_each(|delayed| delayed.check_invariants());
         self.letters.iter().for_each(|letters| letters.check_invariants());
-        if !self.finished && self.options.overflow == Overflow::DropHead {
-            let is_over = limits::exceeds(&self.options, self.waiting()) && !self.ready.is_empty();
+        if !self.finished && self.is_over() {
             let awaits = self.ready.awaits_expired(Timestamp(NEVER.0 - 1));
-            let is_cold =
-                self.ready.is_head_cold() || self.ready.is_least_cold() || self.excess.is_some() || self.owes_checkout;
-            assert!(!is_over || is_cold || awaits || self.untrimmed, "the queue is within its limits");
+            let is_loading = self.excess.is_some() && self.ready.is_loading();
+            let is_cold = self.ready.is_head_cold() || self.ready.is_least_cold() || is_loading;
+            assert!(is_cold || awaits || self.untrimmed, "the queue is within its limits");
         }
     }
 
     #[inline]
     fn enqueue(&mut self, now: Timestamp, publish: Publish, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> Reply {
         let Publish { mut message, expiration_ms, deaths, .. } = publish;
+        if self.consumers.are_gathering()
+            && (self.is_full_for(&message) || limits::expiry(&self.options, now, expiration_ms) <= now)
+        {
+            // Any consumer is better than none.
+            self.consumers.end_gathering();
+            self.checkout(now, gate, effects);
+        }
         if self.options.overflow != Overflow::DropHead && self.is_full_for(&message) {
             self.tally.refused += 1;
-            if self.options.overflow == Overflow::RejectPublishDlx && self.options.dead_letter.is_some() {
+            // It comes again, and nothing would keep the letter that became of it.
+            let must_arrive = deaths.as_ref().is_some_and(|deaths| deaths.must_arrive);
+            if self.options.overflow == Overflow::RejectPublishDlx && self.options.dead_letter.is_some() && !must_arrive
+            {
                 self.tally.dropped_dead_lettered += 1;
                 let record = if self.records.is_logged(&message) { Recorded::NotYet } else { Recorded::No };
                 effects.push(Effect::DeadLetter { message, reason: Reason::MaxLength, deaths, record });
@@ -415,10 +424,18 @@ impl Fifo {
         if let Some(delayed) = &self.delayed {
             (length, bytes) = (length + delayed.len(), bytes + delayed.weight().bytes);
         }
-        if let Some(letters) = &self.letters {
+        // Those that are left from another policy cannot be dropped, and each new message would go in their place.
+        if let Some(letters) = self.letters.as_ref().filter(|_| self.options.overflow != Overflow::DropHead) {
             (length, bytes) = (length + letters.len(), bytes + letters.weight().bytes);
         }
         (length, bytes)
+    }
+
+    /// Messages that nobody holds: ready, delayed, or dead letters that are to arrive.
+    fn unheld(&self) -> u64 {
+        self.ready.len()
+            + self.delayed.as_ref().map_or(0, |it| it.len())
+            + self.letters.as_ref().map_or(0, |it| it.len())
     }
 
     /// Whether one more message would be too much: it would be refused, or push others out.
@@ -441,6 +458,9 @@ impl Fifo {
             return self.dead_letter(now, (index, entry), Reason::Expired, effects);
         }
         let recorded = self.records.keep(index);
+        if let Some(excess) = &mut self.excess {
+            excess.note_late(index, entry.message.body_length() as u64);
+        }
         self.ready.push(index, entry, recorded);
         self.owes_checkout |= self.is_head_awaited() && self.ready.is_head_loading();
         self.trim(now, effects);
@@ -574,11 +594,15 @@ impl Fifo {
     }
 
     fn delete(&mut self, if_unused: bool, if_empty: bool, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> Reply {
-        if if_empty && self.waiting().0 > 0 {
+        if if_empty && self.unheld() > 0 {
             return Reply::NotEmpty;
         }
         if if_unused && !self.consumers.is_empty() {
             return Reply::InUse;
+        }
+        // What is being moved may come back.
+        if if_empty && self.unacked.iter().any(|(_, unacked)| unacked.hold == Hold::Lifted) {
+            return Reply::NotEmpty;
         }
         let ready = self.ready.len();
         let consumers = self.consumers();
@@ -664,6 +688,9 @@ impl Fifo {
             }
             if self.ready.is_head_cold() {
                 return self.load_head(gate, effects);
+            }
+            if self.consumers.are_gathering() {
+                return;
             }
             let Some(turn) = self.consumers.pick(gate) else { return };
             self.head_needed = ForHead::Needed;
@@ -800,29 +827,56 @@ impl Fifo {
     fn trim(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         self.expire(now, effects);
         self.untrimmed = false;
-        if self.options.overflow == Overflow::DropHead {
-            while !self.ready.is_empty() && limits::exceeds(&self.options, self.waiting()) {
-                // What has expired makes room, or what a consumer takes, and is not in memory yet.
-                if self.ready.awaits_expired(now) || self.owes_checkout {
-                    break;
-                }
-                if self.drops_left == 0 {
-                    self.untrimmed = true;
-                    break;
-                }
-                self.drops_left -= 1;
-                let Some(taken) = self.pop_excess() else {
-                    self.head_needed = ForHead::Needed;
-                    break;
-                };
-                self.dead_letter(now, (taken.index, taken.entry), Reason::MaxLength, effects);
-                // The head that comes after it may have expired, and has then died of that; a load in between or not.
-                self.expire(now, effects);
-            }
-            if self.excess.is_some() && !limits::exceeds(&self.options, self.waiting()) {
-                self.excess = None;
+        while self.is_over() {
+            if !self.drop_one(now, effects) {
+                self.excess.get_or_insert_default();
+                return;
             }
         }
+        self.excess = None;
+    }
+
+    /// Whether a limit has messages to drop.
+    #[inline]
+    fn is_over(&self) -> bool {
+        self.options.overflow == Overflow::DropHead
+            && !self.ready.is_empty()
+            && limits::exceeds(&self.options, self.waiting())
+    }
+
+    /// Drops the next of them, unless that has to wait. Whether it did.
+    fn drop_one(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> bool {
+        // What has expired makes room, or what a consumer takes, and is not in memory yet.
+        if self.ready.awaits_expired(now) || self.owes_checkout {
+            return false;
+        }
+        if self.drops_left == 0 {
+            self.untrimmed = true;
+            return false;
+        }
+        self.drops_left -= 1;
+        let Some(taken) = self.pop_excess() else {
+            self.head_needed = ForHead::Needed;
+            return false;
+        };
+        self.dead_letter(now, (taken.index, taken.entry), Reason::MaxLength, effects);
+        // The head that comes after it may have expired, and has then died of that; a load in between or not.
+        self.expire(now, effects);
+        true
+    }
+
+    /// What comes from now on meets these options. What they make too much is dropped by the `Configure` that follows.
+    pub fn prepare_for(&mut self, now: Timestamp, options: Arc<QueueOptions>) {
+        if options.expires_ms != self.options.expires_ms {
+            self.renew_lease(now);
+        }
+        self.options = options;
+        self.untrimmed = self.is_over();
+    }
+
+    /// No time before this counts towards its expiry.
+    pub fn renew_lease(&mut self, from: Timestamp) {
+        self.used = self.used.max(from);
     }
 
     /// It does not expire before its next use, from which its time runs again.

@@ -554,6 +554,9 @@ impl Model {
                 return Reply::Counts(self.counts());
             }
             Command::Configure(options) => {
+                if options.expires_ms != self.options.expires_ms {
+                    self.used = now;
+                }
                 self.options = (*options).clone();
                 self.trim(now, effects);
             }

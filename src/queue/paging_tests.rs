@@ -9,7 +9,7 @@ use super::naive_model::{Disk, left_to_letters};
 use super::tests::{message_of, message_with_headers, tag};
 use super::*;
 use crate::model::browse::{Browse, Section, Spot};
-use crate::model::entity::{DeadLetterTarget, QueueOptions};
+use crate::model::entity::{DeadLetterTarget, QueueOptions, QuorumOptions};
 use crate::model::ids::Timestamp;
 use crate::model::message::{Envelope, Properties};
 
@@ -80,8 +80,8 @@ struct Harness {
     next_serial: u32,
     /// Consumers that need not acknowledge.
     automatic: Vec<ConsumerId>,
-    /// The queue was beyond its limits before this command: what was its head then may be behind more urgent ones now.
-    was_over: bool,
+    /// The next index when the queue was left beyond its limits: what was its head then may be behind more urgent ones now.
+    over_since: Option<u64>,
 }
 
 const GETTER: ConsumerId = ConsumerId { connection: ConnectionId(1), serial: 1, channel: 1 };
@@ -99,7 +99,7 @@ impl Harness {
             now: 0,
             next_serial: 2,
             automatic: Vec::new(),
-            was_over: false,
+            over_since: None,
         }
     }
 
@@ -256,7 +256,8 @@ impl Harness {
         };
         let mut effects = Vec::new();
         let counts = self.fifo.counts();
-        self.was_over = limits::exceeds(self.fifo.options(), (counts.ready, counts.ready_bytes));
+        let is_over = limits::exceeds(self.fifo.options(), (counts.ready, counts.ready_bytes));
+        self.over_since = is_over.then(|| self.over_since.unwrap_or_else(|| self.fifo.next_index()));
         let reply = self.fifo.apply(Timestamp(self.now), command, &mut OpenGate, &mut effects);
         if let (Reply::Kept { index, expires }, Some(message)) = (&reply, enqueued) {
             let transient = !message.is_persistent() || self.durability == Durability::Transient;
@@ -334,11 +335,9 @@ impl Harness {
 
     fn note_letter(&mut self, message: &Message, reason: Reason) {
         let index = index_of(message);
-        if reason == Reason::MaxLength && self.was_over {
-            let is_rival = |other: &Held| other.holder.is_none() && other.lane == self.held[&index].lane;
-            assert!(!self.held.range(..index).any(|(_, other)| is_rival(other)), "the first of a lane is dropped");
-        } else if reason == Reason::MaxLength {
-            assert_eq!(Some(index), self.head(), "the head is dropped");
+        if reason == Reason::MaxLength {
+            let end = self.over_since.map_or(u64::MAX, |since| since.max(index + 1));
+            assert_eq!(Some(index), self.head_before(end), "the head is dropped");
         }
         let held = self.held.remove(&index).expect("a message goes once");
         assert_eq!(held.holder.is_some(), reason == Reason::Rejected);
@@ -346,7 +345,11 @@ impl Harness {
     }
 
     fn head(&self) -> Option<u64> {
-        let ready = self.held.iter().filter(|(_, held)| held.holder.is_none());
+        self.head_before(u64::MAX)
+    }
+
+    fn head_before(&self, end: u64) -> Option<u64> {
+        let ready = self.held.range(..end).filter(|(_, held)| held.holder.is_none());
         ready.min_by_key(|(index, held)| (std::cmp::Reverse(held.lane), **index)).map(|(index, _)| *index)
     }
 
@@ -404,7 +407,7 @@ impl Harness {
         let ((cold, ready), (stubs, unacked)) = (weigh(Section::Ready), weigh(Section::Unacked));
         assert_eq!((self.fifo.stored().cold, self.fifo.stored().cold_unacked), (cold, stubs));
         assert_eq!(self.fifo.unacked_memory(), unacked + 160 * stubs, "unacknowledged messages count");
-        let of_cold = self.fifo.memory() - self.fifo.unacked_memory() - ready;
+        let of_cold = self.fifo.memory() - self.fifo.unacked_memory() - self.fifo.excess_memory() - ready;
         // Only one that came back can be a stub; the others are in blocks.
         let returned = self.held.values().filter(|held| held.holder.is_none() && held.redelivered).count() as u64;
         let most = 120 * cold + 40 * returned.min(cold);
@@ -507,6 +510,81 @@ proptest! {
             harness.step(step);
         }
         harness.drain();
+    }
+
+    #[test]
+    fn a_limit_drops_the_same_however_long_loads_take(
+        is_quorum: bool,
+        max_length in 3u64..30,
+        max_bytes in 1000u64..9000,
+        publishes in prop::collection::vec((0u8..4, prop::sample::select(vec![1usize, 100, 900]), 0u8..12), 30..120),
+    ) {
+        let options = QueueOptions {
+            dead_letter: Some(DeadLetterTarget { exchange: "dead".into(), routing_key: None }),
+            max_priority: (!is_quorum).then_some(3),
+            quorum: is_quorum.then(QuorumOptions::default),
+            max_length: Some(max_length),
+            max_length_bytes: Some(max_bytes),
+            ..QueueOptions::default()
+        };
+        let [mut hot, mut paged] = [(); 2].map(|()| Overflowing::new(options.clone()));
+        for (priority, size, luck) in publishes {
+            hot.publish(priority, size);
+            paged.publish(priority, size);
+            if luck == 0 {
+                paged.answer();
+            } else if luck < 4 {
+                paged.fifo.page_out(u64::MAX, Reach::Head);
+                paged.fifo.page_out_head(0);
+            }
+        }
+        while !paged.loads.is_empty() {
+            paged.answer();
+        }
+        prop_assert_eq!(paged.dropped, hot.dropped);
+    }
+}
+
+/// A queue with a limit that nobody reads.
+struct Overflowing {
+    fifo: Fifo,
+    disk: Disk,
+    loads: VecDeque<Vec<u64>>,
+    dropped: Vec<u64>,
+}
+
+impl Overflowing {
+    fn new(options: QueueOptions) -> Self {
+        let fifo = Fifo::new(Arc::new(options), Durability::Whole, Timestamp(0));
+        Self { fifo, disk: Disk::default(), loads: VecDeque::new(), dropped: Vec::new() }
+    }
+
+    fn publish(&mut self, priority: u8, size: usize) {
+        let index = MessageIndex(self.fifo.next_index());
+        let message = message_of(&index.0.to_string(), priority, Some(2), size);
+        self.disk.append(Loaded { index, message: message.clone(), expires: None, deaths: None }, false);
+        let origin = PublishOrigin::Untracked;
+        self.apply(Command::Enqueue(Publish { message, expiration_ms: None, origin, deaths: None }));
+        self.fifo.flushed(index);
+    }
+
+    fn answer(&mut self) {
+        if let Some(indexes) = self.loads.pop_front() {
+            self.apply(Command::Loaded { entries: self.disk.read(&indexes), indexes });
+        }
+    }
+
+    fn apply(&mut self, command: Command) {
+        let mut effects = Vec::new();
+        self.fifo.apply(Timestamp(0), command, &mut OpenGate, &mut effects);
+        self.fifo.check_invariants();
+        for effect in effects {
+            match effect {
+                Effect::DeadLetter { message, .. } => self.dropped.push(index_of(&message)),
+                Effect::Load { indexes, .. } => self.loads.push_back(indexes),
+                other => panic!("{other:?}"),
+            }
+        }
     }
 }
 

@@ -187,19 +187,36 @@ impl Ready {
         self.pop_oldest(number)
     }
 
-    /// The lane that [`Self::pop_least`] takes from.
-    pub(super) fn least_lane(&self) -> Option<u8> {
-        if self.rules.returns_first { self.lowest() } else { self.highest() }
+    /// Whether there is a message below this index, or one that came back to a quorum queue.
+    pub(super) fn has_before(&self, index: u64) -> bool {
+        !self.returns.is_empty() || self.lanes_before(index).next().is_some()
     }
 
-    /// Whether a lane has messages.
-    pub(super) fn is_occupied(&self, number: u8) -> bool {
-        self.lanes.get(usize::from(number)).is_some_and(|lane| !lane.is_empty())
+    /// [`Self::pop_least`] among those.
+    pub(super) fn pop_least_before(&mut self, index: u64) -> Option<Taken> {
+        let lane = if self.rules.returns_first {
+            self.lanes_before(index).next()
+        } else {
+            self.lanes_before(index).next_back().filter(|number| Some(*number) != self.highest())
+        };
+        match lane {
+            Some(number) => self.pop_oldest(number),
+            None => self.pop(),
+        }
+    }
+
+    /// The lanes with a message below this index, from the lowest.
+    fn lanes_before(&self, index: u64) -> impl DoubleEndedIterator<Item = u8> {
+        self.lanes.iter().enumerate().filter_map(move |(number, lane)| {
+            let first = lane.returned_head().map(|(first, _)| first).or_else(|| lane.backlog.first_index())?;
+            (first < index).then(|| narrow(number, "a lane has the number of a priority, which is a byte"))
+        })
     }
 
     /// Takes the first message of an occupied lane; none when that has to be loaded, which it will be.
-    pub(super) fn pop_oldest(&mut self, number: u8) -> Option<Taken> {
-        let cold = self.lanes[usize::from(number)].backlog.cold_front();
+    fn pop_oldest(&mut self, number: u8) -> Option<Taken> {
+        let lane = &self.lanes[usize::from(number)];
+        let cold = lane.backlog.cold_front().filter(|_| lane.returned_head().is_none());
         if let Some((first, state)) = cold.map(|block| (block.first, block.state)) {
             if state == ColdState::Resting {
                 self.want(number, first);

@@ -548,6 +548,7 @@ async fn stop(
     patience: Duration,
 ) {
     notify::Supervisor::from_environment().stopping(patience);
+    shared.broker.suspend_leases();
     premises.stop.send_replace(true);
     premises.charts.persist();
     let since = tokio::time::Instant::now();

@@ -68,6 +68,15 @@ impl Process {
             itself: Weak::clone(itself),
         })
     }
+
+    async fn set_service(&self, state: ServiceState) -> Result<(), String> {
+        if (state.stopped || state.drained) && self.cluster().len() <= 1 {
+            self.shared.broker.suspend_leases();
+        } else {
+            self.shared.broker.renew_leases(self.now());
+        }
+        self.shared.listening.set(state).await
+    }
 }
 
 impl TargetNode for Process {
@@ -136,7 +145,7 @@ impl TargetNode for Process {
                     alarms::set_disk_limit(&process.shared, bytes, &process.config.node.data_dir);
                     Ok(Value::Null)
                 }
-                Order::SetService(state) => process.shared.listening.set(state).await.map(|()| Value::Null),
+                Order::SetService(state) => process.set_service(state).await.map(|()| Value::Null),
                 Order::Scrub => Ok(json!(process.shared.scrubber.ask())),
                 Order::Stop => {
                     signals::stop(Reason::Order);

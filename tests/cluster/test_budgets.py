@@ -166,6 +166,21 @@ def test_a_kept_dead_letter_arrives_in_a_queue_that_is_declared_while_it_is_trie
         eventually(lambda: sum(channel.queue_declare(target, passive=True).method.message_count for target in targets), len(targets))
 
 
+def test_a_kept_dead_letter_does_not_go_with_a_full_queue_that_is_deleted():
+    kept = {**QUORUM, "x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish", "x-dead-letter-exchange": ""}
+    with led_by_a(WARREN_QUEUES__SHARDS="2") as cluster:
+        channel, targets = channel_at(cluster.nodes["a"]), [f"t{number}" for number in range(30)]
+        for target in targets:
+            channel.queue_declare(target, durable=True, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+            channel.queue_declare(f"to-{target}", durable=True, arguments={**kept, "x-dead-letter-routing-key": target})
+            fill(channel, f"to-{target}", 1)
+            # In one write.
+            channel._impl.basic_reject(channel.basic_get(f"to-{target}")[0].delivery_tag, requeue=False)
+            channel.queue_delete(target)
+            channel.queue_declare(target, durable=True)
+        eventually(lambda: sum(channel.queue_declare(target, passive=True).method.message_count for target in targets), len(targets))
+
+
 def test_the_prefetch_of_a_channel_counts_what_all_its_consumers_hold():
     with led_by_a() as cluster:
         channel, got = channel_at(cluster.nodes["c"]), []

@@ -1,5 +1,6 @@
 //! Vhosts, users and runtime parameters: what administrators define. Policies and limits are parameters.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
@@ -207,20 +208,38 @@ impl Metadata {
         if vhost.is_some_and(|vhost| self.vhost(vhost).is_none()) {
             return Err(Refusal::NoVhost);
         }
-        let old = self.parameter(vhost, &component, &name);
-        let existed = Existed::of(old.is_some());
-        if old.is_some_and(|old| **old == value) {
-            return Ok(existed);
+        let existed = Existed::of(self.parameter(vhost, &component, &name).is_some());
+        let queues = self.put_parameter(vhost, (component, name, value));
+        self.configure(queues);
+        Ok(existed)
+    }
+
+    pub(super) fn set_policies(&mut self, vhost: &VhostName, policies: Vec<(Arc<str>, Arc<str>, Value)>) -> Outcome {
+        self.vhost(vhost).ok_or(Refusal::NoVhost)?;
+        let mut latest = BTreeMap::new();
+        for policy in policies {
+            latest.extend(self.put_parameter(Some(vhost), policy).into_iter().map(|queue| (queue.id, queue)));
+        }
+        self.configure(latest.into_values().collect());
+        Ok(Existed::Yes)
+    }
+
+    /// The queues that do something else now, and have not heard of it.
+    fn put_parameter(
+        &mut self,
+        vhost: Option<&VhostName>,
+        (component, name, value): (Arc<str>, Arc<str>, Value),
+    ) -> Vec<Arc<Queue>> {
+        if self.parameter(vhost, &component, &name).is_some_and(|old| **old == value) {
+            return Vec::new();
         }
         let value = Arc::new(value);
         let inserted = self.insert_parameter(vhost, Arc::clone(&component), Arc::clone(&name), Arc::clone(&value));
         // What cannot be inserted cannot be replayed either.
-        if let Ok(queues) = inserted {
-            self.note(|| described::parameter(vhost, &component, &name, Became::Set(&value)));
-            self.changes.push(Change::SetParameter { vhost: vhost.cloned(), component, name, value });
-            self.configure(queues);
-        }
-        Ok(existed)
+        let Ok(queues) = inserted else { return Vec::new() };
+        self.note(|| described::parameter(vhost, &component, &name, Became::Set(&value)));
+        self.changes.push(Change::SetParameter { vhost: vhost.cloned(), component, name, value });
+        queues
     }
 
     pub(super) fn remove_parameter(
@@ -259,10 +278,18 @@ impl Metadata {
         Ok(Existed::of(before.is_some()))
     }
 
-    /// Has the shards hear of queues that do something else now.
+    /// Has the shards hear of queues that do something else now. All know their new limits before any drops what is beyond them: its
+    /// letters would meet the old limit of the next.
     fn configure(&mut self, queues: Vec<Arc<Queue>>) {
+        let (mut by_shard, mut commands) = (BTreeMap::<u16, Vec<_>>::new(), Vec::new());
         for queue in queues {
-            self.post(queue.id, Envelope::Configure(queue));
+            let options = Arc::new(queue.options.clone());
+            commands.push((queue.id, Command::Configure(Arc::clone(&options))));
+            by_shard.entry(self.shard_of(queue.id)).or_default().push((queue, options));
+        }
+        self.mail.extend(by_shard.into_iter().map(|(shard, queues)| (shard, Envelope::Redefine(queues))));
+        for (queue, command) in commands {
+            self.post(queue, Envelope::Command { queue, command, ask: None });
         }
     }
 

@@ -57,6 +57,11 @@ pub(in crate::broker) enum Operation {
         name: String,
         limit: Option<i64>,
     },
+    /// Sets policies, by component and name, so that no queue sees some without the others.
+    SetPolicies {
+        vhost: VhostName,
+        policies: Vec<(Arc<str>, Arc<str>, Value)>,
+    },
     /// Sets a runtime parameter of a vhost or, without one, of the whole cluster; policies and limits are parameters.
     SetParameter {
         vhost: Option<VhostName>,

@@ -24,8 +24,20 @@ impl Shard {
     ) {
         self.resume_postponed_in(queue, now, topology);
         let origin = publish.origin;
+        self.refuse_if_deleted(ticket, queue);
         let put = self.put(queue, publish, now);
         self.arrived(queue, (origin, put), ticket, now, topology);
+    }
+
+    /// A letter that is to arrive stays in its own queue then: the deleted one may never have had room for it.
+    #[inline]
+    fn refuse_if_deleted(&mut self, ticket: Option<Ticket>, queue: QueueId) {
+        if ticket.is_some()
+            && self.queues.get(&queue).is_none_or(|owned| owned.leaving.is_some())
+            && !self.streams.contains_key(&queue)
+        {
+            self.refuse_letter(ticket, queue);
+        }
     }
 
     /// Does what follows from what became of a message.
@@ -96,6 +108,7 @@ impl Shard {
             self.work += 1;
             fan_out.done += 1;
             self.resume_postponed_in(queue, now, topology);
+            self.refuse_if_deleted(fan_out.ticket, queue);
             let put = self.put(queue, fan_out.publish.clone(), now);
             if matches!(put, Put::Nowhere) {
                 if is_awaited {

@@ -24,6 +24,8 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) is_shared: bool,
     /// Consumers are coming back from another leader.
     pub(in crate::broker) is_resuming: Arc<AtomicBool>,
+    /// Since when clients can come, in milliseconds; `u64::MAX` while they cannot. Queues expire for no other time.
+    pub(in crate::broker) open_since: Arc<AtomicU64>,
     /// What relayed clients may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
@@ -39,6 +41,7 @@ impl Default for Common {
             tracking: Arc::default(),
             is_shared: false,
             is_resuming: Arc::default(),
+            open_since: Arc::default(),
             known: None,
             stirred: Arc::default(),
             uncommitted: Arc::default(),

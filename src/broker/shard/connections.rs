@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use crate::model::consumer::ConsumerView;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
@@ -100,6 +101,30 @@ impl Shard {
         }
     }
 
+    /// A queue is about to get a consumer. While others may be coming back from another leader, it waits for them.
+    pub(super) fn gather_if_resuming(&mut self, queue: QueueId) {
+        if self.common.is_resuming.load(Ordering::Acquire)
+            && let Some(owned) = self.queues.get_mut(&queue)
+        {
+            owned.machine.begin_gathering();
+            self.gathering.insert(queue);
+        }
+    }
+
+    /// No more consumers are waited for.
+    pub(super) fn gathered(&mut self, now: Timestamp, topology: &Topology) {
+        while let Some(queue) = self.gathering.pop_first() {
+            let Some(owned) = self.queues.get_mut(&queue) else { continue };
+            owned.machine.end_gathering();
+            self.work += 1;
+            self.command(queue, Command::Tick, None, now, topology);
+            self.ask_again(queue, now, topology);
+            if self.has_done_enough() {
+                return self.unfinished.push_front(Envelope::Gathered);
+            }
+        }
+    }
+
     /// A connection that had something when another node led has not come back.
     pub(super) fn never_back(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
         while let Some(queue) = self.claimed.get_mut(&connection).and_then(Holdings::take_queue) {
@@ -114,6 +139,10 @@ impl Shard {
 
     /// A queue with a timeout for that waits: the client may still be at work.
     fn disconnect(&mut self, queue: QueueId, connection: ConnectionId, now: Timestamp, topology: &Topology) {
+        if !connection.is_relayed() {
+            // A request over HTTP, which does not come back.
+            return self.command(queue, Command::NodeLost(connection), None, now, topology);
+        }
         origins::note_leaving(&mut self.output.origins, connection, queue);
         if let Some(owned) = self.queues.get_mut(&queue)
             && let Some(rules) = owned.machine.options().quorum.filter(|rules| rules.disconnected_timeout_ms > 0)

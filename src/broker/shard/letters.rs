@@ -157,8 +157,9 @@ impl Shard {
                 let name = vhost.names.get(&target.id);
                 !name.is_some_and(|name| dead_letter::is_cycle(&letter.deaths, name, reason))
             });
-            // The others have it.
-            if targets.queues().iter().any(|target| refused_by.binary_search(&target.id).is_ok()) {
+            // The others have it, unless it was refused behind one of them.
+            let refusers = targets.queues().iter().filter(|target| refused_by.binary_search(&target.id).is_ok());
+            if !refused_by.is_empty() && refusers.count() == refused_by.len() {
                 targets.retain(|target| refused_by.binary_search(&target.id).is_ok());
             }
             if let Recorded::As(index) = record
@@ -173,7 +174,14 @@ impl Shard {
             by_shard(targets.queues())
         });
         *work += targets.queues().len().saturating_sub(1);
-        Arc::make_mut(&mut letter.deaths).note_recipients(targets.queues().len());
+        let history = Arc::make_mut(&mut letter.deaths);
+        history.note_recipients(targets.queues().len());
+        history.must_arrive = match record {
+            Recorded::As(_) => self.queues[&queue].machine.keeps_letters(),
+            // Whoever has sent it here hears of a refusal.
+            Recorded::NotYet => history.must_arrive,
+            Recorded::No => false,
+        };
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };
@@ -320,7 +328,7 @@ impl Shard {
         }
     }
 
-    /// A queue is full and does not take a letter. Whoever sent it hears of that before the letter counts as kept.
+    /// A queue is full, or deleted, and does not take a letter. Whoever sent it hears of that before the letter counts as kept.
     pub(super) fn refuse_letter(&mut self, ticket: Option<Ticket>, queue: QueueId) {
         match ticket {
             None => {}

@@ -185,6 +185,8 @@ pub(super) struct Shard {
     resumed: Vec<ConnectionId>,
     /// Those of them that wait for the end of a turn.
     postponed: BTreeSet<ConnectionId>,
+    /// Queues whose consumers are coming back from another leader.
+    gathering: BTreeSet<QueueId>,
     histories: Histories,
     targets: Targets,
     scratch: Vec<u8>,
@@ -242,6 +244,7 @@ impl Shard {
             effects: Vec::new(),
             resumed: Vec::new(),
             postponed: BTreeSet::new(),
+            gathering: BTreeSet::new(),
             histories: Histories::default(),
             targets: Targets::default(),
             scratch: Vec::new(),

@@ -11,12 +11,13 @@ use std::sync::atomic::Ordering;
 
 use crate::log::{LogId, Range};
 use crate::model::browse::Home;
+use crate::model::entity::Overflow;
 use crate::model::ids::{ConsumerId, QueueId, Timestamp};
 use crate::model::request::{Event, Internal};
 use crate::queue::{Command, Lifted, Publish, PublishOrigin};
 
 use super::super::envelope::Arrival;
-use super::super::moving::{Chosen, Landing, Move};
+use super::super::moving::{Chosen, Fate, Landing, Move};
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::Shard;
@@ -99,29 +100,33 @@ impl Shard {
 
     /// Gives messages to queues of this shard, all in one turn.
     pub(super) fn land(&mut self, landings: Vec<Landing>, moved: &Arc<Move>, now: Timestamp, topology: &Topology) {
-        let mut taken = Vec::new();
-        for mut landing in landings {
-            let is_there = self.land_one(&mut landing, moved, now, topology);
-            if landing.is_taken && landing.is_last && is_there {
+        for landing in landings {
+            let mut fate = moved.fates.lock().remove(&landing.index).unwrap_or_default();
+            let is_there = self.land_one((&landing, &mut fate), moved, now, topology);
+            if fate.has_arrived() && landing.is_last && is_there {
                 self.batch.settle(LogId(moved.source.0), &[Range { first: landing.index, last: landing.index }]);
             }
-            if landing.is_taken {
-                taken.push(landing.index);
-            }
+            moved.fates.lock().insert(landing.index, fate);
         }
-        moved.taken.lock().append(&mut taken);
         self.batch.set_urgent();
         self.tell_mover(&moved.outbox);
     }
 
     /// Gives a message to its queues. Whether all that comes of it is in this turn's batch: not if it dies at once, and its
     /// letters are on their way.
-    fn land_one(&mut self, landing: &mut Landing, moved: &Move, now: Timestamp, topology: &Topology) -> bool {
+    fn land_one(
+        &mut self,
+        (landing, fate): (&Landing, &mut Fate),
+        moved: &Move,
+        now: Timestamp,
+        topology: &Topology,
+    ) -> bool {
         let mut is_there = true;
-        for queue in mem::take(&mut landing.queues) {
+        for &queue in &landing.queues {
             self.work += 1;
             // What is moved pushes nothing out.
-            if self.queues.get(&queue).is_some_and(|owned| owned.machine.is_full_for(&landing.message)) {
+            if let Some(owned) = self.queues.get(&queue).filter(|owned| owned.machine.is_full_for(&landing.message)) {
+                fate.is_rejected |= owned.machine.options().overflow != Overflow::DropHead;
                 continue;
             }
             if self.queues.get(&queue).is_some_and(|owned| owned.leaving.is_some()) {
@@ -130,9 +135,9 @@ impl Shard {
             let (message, deaths) = (landing.message.clone(), landing.deaths.clone());
             let publish = Publish { message, expiration_ms: None, origin: PublishOrigin::Untracked, deaths };
             match self.put(queue, publish, now) {
-                Put::Durably | Put::Otherwise => landing.is_taken = true,
+                Put::Durably | Put::Otherwise => fate.takers.push(queue),
                 Put::Died => {
-                    landing.is_taken = true;
+                    fate.takers.push(queue);
                     let mut waits = Waits { arrival: Arrival::None, ticket: None, is_awaited: true };
                     self.after_arrival(queue, Some(&mut waits), now, topology);
                     if let Arrival::Waits(number) = waits.arrival {

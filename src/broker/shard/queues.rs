@@ -3,7 +3,7 @@
 use std::mem;
 use std::sync::Arc;
 
-use crate::model::entity::{Queue, QueueType};
+use crate::model::entity::{Queue, QueueOptions, QueueType};
 use crate::model::exception::Exception;
 use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
@@ -97,6 +97,9 @@ impl Shard {
         now: Timestamp,
         topology: &Topology,
     ) {
+        if matches!(command, Command::Subscribe(_)) {
+            self.gather_if_resuming(queue);
+        }
         let Some(owned) = self.queues.get_mut(&queue) else {
             return self.command_stream(queue, command, ask, now, topology);
         };
@@ -178,15 +181,16 @@ impl Shard {
         }
     }
 
-    pub(super) fn configure(&mut self, queue: Arc<Queue>, now: Timestamp, topology: &Topology) {
-        let id = queue.id;
-        let of_stream = self.streams.get_mut(&id).map(|owned| &mut owned.definition);
-        let Some(definition) = self.queues.get_mut(&id).map(|owned| &mut owned.definition).or(of_stream) else {
-            return;
-        };
-        let options = Arc::new(queue.options.clone());
-        *definition = queue;
-        self.command(id, Command::Configure(options), None, now, topology);
+    pub(super) fn redefine(&mut self, queues: Vec<(Arc<Queue>, Arc<QueueOptions>)>, now: Timestamp) {
+        self.work += queues.len();
+        for (queue, options) in queues {
+            if let Some(owned) = self.queues.get_mut(&queue.id) {
+                owned.machine.prepare_for(now, options);
+                owned.definition = queue;
+            } else if let Some(owned) = self.streams.get_mut(&queue.id) {
+                owned.definition = queue;
+            }
+        }
     }
 
     pub(super) fn missing(&mut self, ask: Option<Asker>) {

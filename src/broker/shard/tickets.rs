@@ -44,7 +44,7 @@ pub(super) struct Open {
     /// Letters that are not kept yet.
     left: u32,
     pub(super) owed: Option<Owed>,
-    /// Queues that refused it: they are full.
+    /// Queues that refused it: they are full, or deleted.
     pub(super) refused_by: Vec<QueueId>,
     /// Queues that took the publish of a client of another node, and in which it died at once.
     pub(super) died_in: Vec<QueueId>,
@@ -73,6 +73,7 @@ impl Letters {
     /// Notes the queues that are still to get a letter.
     pub(super) fn note_refused(&mut self, letter: (QueueId, MessageIndex), mut by: Vec<QueueId>) {
         by.sort_unstable();
+        by.dedup();
         if self.lists.len() > self.lists_max {
             self.lists.retain(|list| Arc::strong_count(list) > 1);
             self.lists_max = 2 * self.lists.len();

@@ -158,9 +158,8 @@ impl Shard {
             Envelope::ConnectionDown(connection) => self.connection_down(connection, now, topology),
             Envelope::NodeLost(connection) => self.node_lost(connection, now, topology),
             Envelope::NeverBack(connection) => self.never_back(connection, now, topology),
-            Envelope::Join(channel) => {
-                self.tell(channel.connection, Event::Internal(Internal::Joined { channel }));
-            }
+            Envelope::Gathered => self.gathered(now, topology),
+            Envelope::Join(channel) => self.tell(channel.connection, Event::Internal(Internal::Joined { channel })),
             Envelope::JoinDurably(channel) => self.join(Join::Channel(channel)),
             Envelope::Barrier(ticket) => self.keep_letter(Some(ticket), now, topology),
             Envelope::Adopt { queue, machine } => self.adopt(queue, *machine),
@@ -179,7 +178,7 @@ impl Shard {
                 numbers.into_iter().for_each(|number| self.letter_kept(number, now, topology));
             }
             Envelope::LetterRefused { number, queue } => self.letter_refused(number, queue),
-            Envelope::Configure(queue) => self.configure(queue, now, topology),
+            Envelope::Redefine(queues) => self.redefine(queues, now),
             Envelope::ListConsumers { queues, outbox } => self.list_consumers(&queues, outbox),
             Envelope::ListTracked { queue, outbox } => self.list_tracked(queue, outbox),
             Envelope::ListRecent { queue, from, outbox } => self.list_recent(queue, from, outbox),
@@ -243,7 +242,7 @@ impl Shard {
             }
             // What expires waits in its queue rather than on the way to others, whichever shard they are in. And while those lack their
             // consumers, their limits would drop it.
-            let is_resuming = self.common.is_resuming.load(Ordering::Acquire);
+            let is_resuming = self.common.is_resuming.load(Ordering::Acquire) || !self.gathering.is_empty();
             if is_resuming || self.has_made_too_many() || self.has_too_many_unrouted() {
                 self.expiry_after = now.plus(EXPIRY_PAUSE_MS);
                 return;
@@ -255,6 +254,7 @@ impl Shard {
                 continue;
             };
             owned.alarm = None;
+            owned.machine.renew_lease(now.min(Timestamp(self.common.open_since.load(Ordering::Acquire))));
             let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
             owned.machine.apply(now, Command::Tick, &mut gate, &mut self.effects);
             let is_waited_for = !owned.waiting.is_empty();

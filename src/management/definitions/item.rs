@@ -287,7 +287,7 @@ impl Item {
                 broker.set_parameter(None, "", name, value.clone()).map_err(told)?;
             }
             Self::Policy(vhost, kind, policy) => {
-                broker.set_policy(vhost, *kind, policy).map_err(told)?;
+                broker.set_parameter(Some(vhost), kind.component(), &policy.name, policy.value()).map_err(told)?;
             }
             Self::Parameter(vhost, component, name, Some(value)) => {
                 broker.set_parameter(Some(vhost), component, name, value.clone()).map_err(told)?;

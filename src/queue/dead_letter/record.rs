@@ -42,6 +42,9 @@ impl DeathHistory {
             out.push(u8::from(death.original_expiration.is_some()));
             put(out, death.original_expiration.as_deref().unwrap_or_default());
         }
+        if self.before_move > 0 {
+            put_length(out, self.before_move);
+        }
     }
 
     /// Reads what `encode` wrote.
@@ -78,7 +81,11 @@ impl DeathHistory {
                 Death { queue, reason, count, time_seconds, exchange, routing_keys, original_expiration, encoded };
             deaths.push(Arc::new(death.encoded()));
         }
-        Ok(Self { deaths, first, blind_keys, keys_replaced, fan_outs: 0 })
+        let before_move = if rest.is_empty() { 0 } else { length(rest)? };
+        if before_move > count {
+            return Err(RecordError);
+        }
+        Ok(Self { deaths, first, blind_keys, keys_replaced, before_move, ..Self::default() })
     }
 }
 
@@ -175,7 +182,7 @@ mod tests {
 
     #[test]
     fn histories_come_back_as_they_were() {
-        for history in [DeathHistory::default(), history()] {
+        for history in [DeathHistory::default(), history(), history().moved()] {
             let mut bytes = Vec::new();
             history.encode(&mut bytes);
             assert_eq!(DeathHistory::decode(&bytes), Ok(history));

@@ -1,40 +1,77 @@
-//! Dropping what is too much while some of it is not in memory. Messages keep coming during a load, and are not to be dropped for that.
+//! Dropping what is too much while some of it is not in memory. Messages keep coming during a load, and the same ones are to be dropped
+//! as if it had taken no time: with priorities, that depends on which were there at each drop.
+
+use std::collections::VecDeque;
 
 use super::super::backlog::Taken;
 use super::super::limits;
 use super::Fifo;
 
-/// A lane whose first messages were to be dropped, and were cold. Later ones of another priority would go first, however many of
-/// them it takes to make up for one that is large; and then that one all the same.
-#[derive(Debug)]
+/// Late messages that are told apart. Earlier ones count as having come together.
+const LATE_MAX: usize = 16 * 1024;
+
+/// What has come since a queue was left beyond its limits.
+#[derive(Debug, Default)]
 pub(super) struct Excess {
-    lane: u8,
-    /// The messages and bytes of the queue then, less those dropped since.
-    waiting: (u64, u64),
+    /// Indexes and body bytes. Each counts, and can be dropped, only when those before it are within the limits.
+    late: VecDeque<(u64, u64)>,
+    /// Of all of them.
+    bytes: u64,
+}
+
+impl Excess {
+    pub(super) fn note_late(&mut self, index: u64, bytes: u64) {
+        if self.late.len() == LATE_MAX {
+            self.admit();
+        }
+        self.late.push_back((index, bytes));
+        self.bytes += bytes;
+    }
+
+    /// The first of the late ones counts from now on.
+    fn admit(&mut self) {
+        self.bytes -= self.late.pop_front().expect("one is late").1;
+    }
 }
 
 impl Fifo {
     /// Takes the next message that a limit drops; none while that is cold.
+    #[inline]
     pub(super) fn pop_excess(&mut self) -> Option<Taken> {
-        self.excess.take_if(|it| !self.ready.is_occupied(it.lane) || !limits::exceeds(&self.options, it.waiting));
-        let least = self.ready.least_lane();
-        let earlier = self.excess.as_ref().map(|excess| excess.lane).filter(|lane| Some(*lane) != least);
-        let taken = match earlier {
-            Some(lane) => self.ready.pop_oldest(lane),
-            None => self.ready.pop_least(),
-        };
-        if let (Some(taken), Some(Excess { waiting: (length, bytes), .. })) = (&taken, self.excess.as_deref_mut()) {
-            *length = length.saturating_sub(1);
-            *bytes = bytes.saturating_sub(taken.entry.message.body_length() as u64);
-        } else if taken.is_none() && earlier.is_none() {
-            self.excess = least.map(|lane| Box::new(Excess { lane, waiting: self.waiting() }));
+        let (length, bytes) = self.waiting();
+        while let Some(excess) = &mut self.excess
+            && let Some(&(first_late, _)) = excess.late.front()
+        {
+            // A consumer may have taken late ones.
+            let earlier = (length.saturating_sub(excess.late.len() as u64), bytes.saturating_sub(excess.bytes));
+            if limits::exceeds(&self.options, earlier) && self.ready.has_before(first_late) {
+                return self.ready.pop_least_before(first_late);
+            }
+            excess.admit();
         }
-        taken
+        self.ready.pop_least()
+    }
+
+    /// Bytes that it takes to know the late messages.
+    pub(in crate::queue) fn excess_memory(&self) -> u64 {
+        self.excess.as_ref().map_or(0, |excess| (excess.late.capacity() * size_of::<(u64, u64)>()) as u64)
     }
 
     /// Whether a consumer waits for the head, which is not in memory.
     #[inline]
     pub(super) fn is_head_awaited(&self) -> bool {
         self.ready.is_head_cold() && self.consumers.is_waiting()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_messages_are_bounded() {
+        let mut excess = Excess::default();
+        (0..LATE_MAX as u64 + 5).for_each(|index| excess.note_late(index, 2));
+        assert_eq!((excess.late.len(), excess.late[0].0, excess.bytes), (LATE_MAX, 5, 2 * LATE_MAX as u64));
     }
 }

@@ -29,6 +29,7 @@ impl Fifo {
         if self.finished {
             return Lifted::Gone;
         }
+        self.renew_lease(now);
         match self.ready.take_at(home, effects) {
             TakenAt::Entry(mut entry) => {
                 self.records.unrecord(home.index, &mut entry.message);

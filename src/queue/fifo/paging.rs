@@ -26,7 +26,7 @@ impl Fifo {
         fifo.next_index = queue.next_index.max(queue.delivered_through + 1).max(highest + 1);
         fifo.delivered_through = queue.delivered_through;
         fifo.flushed = fifo.next_index - 1;
-        fifo.records.set_persistent(fifo.waiting().0 + queue.held.len() as u64);
+        fifo.records.set_persistent(fifo.unheld() + queue.held.len() as u64);
         for (holder, mut loaded) in queue.held {
             // Until it is read.
             loaded.message.set_arrived(now);
@@ -60,6 +60,16 @@ impl Fifo {
             }
             .insert_cold(index, weight);
         }
+    }
+
+    /// Ready messages wait while consumers come back from another leader: the first to be back may be the last by its priority.
+    pub fn begin_gathering(&mut self) {
+        self.consumers.begin_gathering();
+    }
+
+    /// They are back, and are served by the next `Tick`.
+    pub fn end_gathering(&mut self) {
+        self.consumers.end_gathering();
     }
 
     /// Those that hold messages, or are awaited for another reason.
@@ -199,7 +209,7 @@ impl Fifo {
     pub fn memory(&self) -> u64 {
         let delayed = self.delayed.as_ref().map_or(0, |delayed| delayed.weight().memory);
         let letters = self.letters.as_ref().map_or(0, |letters| letters.weight().memory);
-        self.ready.memory() + self.unacked_memory() + delayed + letters + self.records.memory()
+        self.ready.memory() + self.unacked_memory() + delayed + letters + self.records.memory() + self.excess_memory()
     }
 
     /// The highest index of a message of the usual priority that was handed to a consumer or get; 0 for none. Of other

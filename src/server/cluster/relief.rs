@@ -96,6 +96,10 @@ impl Cluster {
             self.clock.next_multiple(OVERSIGHT).await;
             let nodes = self.nodes();
             house.advertise(&nodes);
+            if nodes.len() > 1 && !super::super::signals::is_to_stop() {
+                // It may have been alone when it was taken out of service.
+                house.shared.broker.renew_leases(self.clock.now());
+            }
             self.heed_alarms();
             // Not at the first look: who has asked for it gets an answer before.
             drained = if self.observer.adjustments.lock().service.drained { drained.saturating_add(1) } else { 0 };
