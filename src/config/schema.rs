@@ -481,7 +481,7 @@ schema! {
         /// names. A new broker that has it gets no default vhost and user.
         load: Option<PathBuf> = "", OptionalFile;
 
-        /// Whether files that were imported before and have not changed are left alone.
+        /// Whether files that were imported before and have not changed are left alone, up to the first that has.
         skip_if_unchanged: bool = "false", Boolean;
     }
 

@@ -16,8 +16,7 @@ mod mismatch;
 mod plan;
 mod report;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::HeaderName;
 use serde_json::{Map, Value};
@@ -27,45 +26,46 @@ use crate::model::names::VhostName;
 
 use super::Management;
 use super::answer::{Answer, Failure};
-use super::call::{Call, Query};
-use super::identity::{Guard, Identity};
+use super::call::Call;
 use super::passwords::PasswordRules;
 
 use item::{Item, Operations, View};
 use plan::{Ground, Others, Plan};
-use report::Outcome;
+use report::{Outcome, Report};
 
 pub(super) use export::{export, export_vhost};
 pub(super) use mismatch::policy_remark;
-pub use report::Report;
 
 /// The sums of an import's report, for those who did not ask for all of it.
 const SUMMARY: HeaderName = HeaderName::from_static("x-import-summary");
 
-/// Imports definitions for the broker itself.
+/// Imports definitions for the broker itself, from files that are given by name and text, and logs what came of it. The policies of
+/// several come last and together: one that a later file replaces is not to hold for a moment.
 ///
 /// # Errors
-/// All that is wrong with them, a line each, for whoever starts the broker; then nothing is imported.
-pub async fn import_text(management: &Arc<Management>, text: &[u8]) -> Result<Report, String> {
-    let call = Call {
-        management: Arc::clone(management),
-        target: management.target(),
-        identity: Identity::LocalAdministrator,
-        peer: None,
-        names: Vec::new(),
-        query: Query::default(),
-        headers: axum::http::HeaderMap::new(),
-        body: axum::body::Bytes::new(),
-        topology: management.broker.topology(),
-        guard: Guard::Administrator,
-        is_followed: false,
-        turns: super::turns::HeldTurns::default(),
-    };
-    let plan =
-        Plan::make(&Ground::of(&call), &document::parse(text)?, None).map_err(|failure| failure.explanation())?;
-    // Whatever room there is: clients that have taken all of it are not to keep the broker from starting.
-    let before = View::of(management, &plan.vhosts_of_bindings());
-    Ok(carry_out(management, plan, before).await)
+/// A file and all that is wrong with it, a line each, for whoever starts the broker; nothing of it is imported, nor any policy.
+pub async fn import_texts(management: &Management, files: &[(&str, &[u8])]) -> Result<(), (String, String)> {
+    let mut policies = BTreeMap::new();
+    for &(name, text) in files {
+        let mut plan = plan_of(management, text).map_err(|error| (name.to_owned(), error))?;
+        let postponed = plan.items.extract_if(.., |item| files.len() > 1 && matches!(item, Item::Policy(..)));
+        policies.extend(postponed.map(|item| (item.name(), item)));
+        // Whatever room there is: clients that have taken all of it are not to keep the broker from starting.
+        let before = View::of(management, &plan.vhosts_of_bindings());
+        carry_out(management, plan, before).await.log(name);
+    }
+    if !policies.is_empty() {
+        let mut plan = Plan::default();
+        plan.items.extend(policies.into_values());
+        carry_out(management, plan, View::of(management, &BTreeSet::new())).await.log("the policies of these files");
+    }
+    Ok(())
+}
+
+fn plan_of(management: &Management, text: &[u8]) -> Result<Plan, String> {
+    let topology = management.broker.topology();
+    Plan::make(&Ground::of(management, &topology), &document::parse(text)?, None)
+        .map_err(|failure| failure.explanation())
 }
 
 /// Looks at definitions before there is a broker to import them: vhosts and users that they speak of, and do not make, may be
@@ -122,17 +122,30 @@ fn foretell(plan: Plan, now: &View) -> Report {
     told(plan, outcomes, Report::new(true))
 }
 
-/// Applies everything, in RabbitMQ's order. What exists is kept as it is, as far as it is topology.
+/// Applies everything, in RabbitMQ's order but for policies. What exists is kept as it is, as far as it is topology.
 async fn carry_out(management: &Management, plan: Plan, before: View) -> Report {
     /// So many are not waited for one by one, and no more wait in memory for the disk.
     const ITEMS_OF_WRITE: usize = 128;
     let mut operations = Operations::default();
     let mut refusals = Vec::with_capacity(plan.items.len());
+    // Those that may drop messages come together, and behind the exchanges and bindings that are to take these.
+    let mut policies = BTreeMap::<_, Vec<_>>::new();
     for item in &plan.items {
-        refusals.push(item.apply(management, &before, &mut operations).await.err());
+        if let Item::Policy(vhost, kind, policy) = item
+            && before.has_queue_for(vhost, *kind, policy)
+        {
+            policies.entry(vhost).or_default().push((*kind, policy));
+            refusals.push(None);
+        } else {
+            refusals.push(item.apply(management, &before, &mut operations).await.err());
+        }
         if refusals.len() % ITEMS_OF_WRITE == 0 {
             management.broker.wait_until_durable().await;
         }
+    }
+    for (vhost, policies) in policies {
+        // The report tells of those whose vhost is gone.
+        let _ = management.broker.set_policies(vhost, &policies);
     }
     management.broker.wait_until_durable().await;
     let after = View::of(management, &plan.vhosts_of_bindings());

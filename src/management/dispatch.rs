@@ -46,9 +46,18 @@ const UNCHUNKED_MAX: usize = 16 << 20;
 impl Route {
     /// Milliseconds that a request may take.
     fn patience_ms(&self) -> u64 {
-        let imports = ["/api/definitions", "/api/definitions/{vhost}", "/api/all-configuration"];
-        if imports.contains(&self.path) { IMPORT_PATIENCE_MS } else { PATIENCE_MS }
+        if is_of_definitions(self.path) { IMPORT_PATIENCE_MS } else { PATIENCE_MS }
     }
+}
+
+fn is_of_definitions(path: &str) -> bool {
+    path.contains("/api/definitions") || path.contains("/api/all-configuration")
+}
+
+/// Whether a request is to be served to its end although its client goes: half an import leaves queues without their bindings.
+#[must_use]
+pub fn outlives_its_client(request: &Request<Body>) -> bool {
+    request.method() == Method::POST && is_of_definitions(request.uri().path())
 }
 
 /// What a connection may ask for.

@@ -49,8 +49,8 @@ use crate::model::ids::Timestamp;
 
 pub use body::Bodies;
 pub use cors::Browsers;
-pub use definitions::{Report, check_text, import_text};
-pub use dispatch::{Scope, serve};
+pub use definitions::{check_text, import_texts};
+pub use dispatch::{Scope, outlives_its_client, serve};
 pub use identity::RequestOrigin;
 pub use leaderless::Leaderless;
 pub use logins::{Form, Logins, TokenLogin};

@@ -14,10 +14,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::config::Listening;
-use crate::management::{Management, RequestOrigin, Scope, Target, serve};
+use crate::management::{Management, RequestOrigin, Scope, Target, outlives_its_client, serve};
 
 use super::admission::{Accepting, Admission, Descriptors, Place, Places};
 use super::host::Host;
@@ -185,11 +185,22 @@ async fn converse(
     let target = target.unwrap_or_else(|| management.target());
     // For the next request a node may lead, and know of other users.
     let is_kept = !is_above && management.leaderless.is_none();
+    // The connection drops what it waits for when the client goes. Requests come one after the other.
+    let unfinished = &Mutex::new(None);
     let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let (management, target) = (Arc::clone(&management), target.clone());
         async move {
             let request: Request = request.map(Body::new);
-            let answer = serve(Arc::clone(&management), target, request, origin, scope).await;
+            let outlives = outlives_its_client(&request);
+            let serving = Box::pin(serve(Arc::clone(&management), target, request, origin, scope));
+            let answer = if outlives {
+                let mut unfinished = unfinished.lock().await;
+                let answer = unfinished.insert(serving).await;
+                *unfinished = None;
+                answer
+            } else {
+                serving.await
+            };
             management.await_lease().await;
             Ok::<_, Infallible>(answer)
         }
@@ -201,5 +212,9 @@ async fn converse(
         .serve_connection(TokioIo::new(Impatient::new(stream, WRITE_TIMEOUT)), service);
     if let Err(error) = connection.await {
         tracing::debug!(%error, "an HTTP connection ended");
+    }
+    let serving = unfinished.lock().await.take();
+    if let Some(serving) = serving {
+        serving.await;
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, reason};
 use crate::log::CommitError;
-use crate::management::{Management, check_text, import_text};
+use crate::management::{Management, check_text, import_texts};
 
 use super::management::password_rules;
 use super::{ServerError, Shared};
@@ -100,18 +100,25 @@ async fn import_files(
     management: &Arc<Management>,
     files: &[DefinitionsFile],
 ) -> Result<(), ServerError> {
+    let is_known = |file: &&DefinitionsFile| {
+        file.skip_if_unchanged
+            && management.broker.topology().global(&file.parameter()).is_some_and(|it| **it == file.hash())
+    };
+    // Those behind one that has changed have the last word again.
+    let (known, files) = files.split_at(files.iter().take_while(is_known).count());
+    for file in known {
+        tracing::info!(file = %file.path, "definitions have not changed since they were imported");
+    }
     for file in files {
-        let (name, hash) = (format!("internal_definitions_of_{}", file.path), file.hash());
-        let known = management.broker.topology().global(&name).and_then(|hash| hash.as_str().map(str::to_owned));
-        if file.skip_if_unchanged && known.as_ref() == Some(&hash) {
-            tracing::info!(file = %file.path, "definitions have not changed since they were imported");
-            continue;
-        }
-        let report = import_text(management, file.text.as_bytes()).await;
-        report.map_err(|error| failed(Path::new(&file.path), &error))?.log(&file.path);
+        // If this ends halfway, a file that is changed back is not as it was imported.
+        management.broker.remove_parameter(None, "", &file.parameter());
+    }
+    let texts: Vec<_> = files.iter().map(|file| (file.path.as_str(), file.text.as_bytes())).collect();
+    import_texts(management, &texts).await.map_err(|(path, error)| failed(Path::new(&path), &error))?;
+    for file in files {
+        let hash = file.hash();
         if file.skip_if_unchanged {
-            // It has a name that is never exported.
-            let _ = management.broker.set_parameter(None, "", &name, hash.as_str().into());
+            let _ = management.broker.set_parameter(None, "", &file.parameter(), hash.as_str().into());
         }
         if imported.len() >= IMPORTED_MAX {
             imported.clear();
@@ -122,6 +129,11 @@ async fn import_files(
 }
 
 impl DefinitionsFile {
+    /// Where its hash is kept. Such a name is never exported.
+    fn parameter(&self) -> String {
+        format!("internal_definitions_of_{}", self.path)
+    }
+
     fn hash(&self) -> String {
         format!("{:016x}{}", crc32c::crc32c(self.text.as_bytes()), self.text.len())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::broker::policy::{Policy, PolicyKind};
+use crate::broker::policy::{Policy, PolicyKind, Target};
 use crate::broker::{Permission, Refusal, TopicPermission, Topology, VhostTopology};
 use crate::model::entity::{Destination, Exchange, ExchangeKind, Queue, QueueType};
 use crate::model::names::{ExchangeName, UserName, VhostName};
@@ -82,6 +82,16 @@ impl View {
             "default_queue_type": metadata.default_queue_type.map_or(self.default_queue_type, |kind| kind.name()),
             "protected_from_deletion": metadata.protection == Protection::FromDeletion, "limits": limits,
         })
+    }
+
+    /// Whether a policy, or the other one that it replaces, matches a queue.
+    pub(super) fn has_queue_for(&self, vhost: &VhostName, kind: PolicyKind, policy: &Policy) -> bool {
+        let Some(vhost) = self.vhost(vhost) else { return false };
+        let matches = |policy: &Policy| {
+            vhost.queues.values().any(|queue| policy.matches(Target::Queue(queue.queue_type()), queue.name.as_str()))
+        };
+        let old = vhost.policies.get(kind, &policy.name);
+        old.is_none_or(|old| old.value() != policy.value()) && (matches(policy) || old.is_some_and(|old| matches(old)))
     }
 
     fn vhost(&self, name: &VhostName) -> Option<&Arc<VhostTopology>> {

@@ -13,8 +13,9 @@ use crate::model::request::BindingRequest;
 use crate::model::table::{FieldTable, FieldValue};
 use crate::model::vhost::VhostLimits;
 
+use super::super::Management;
 use super::super::answer::Failure;
-use super::super::call::{Call, map_of};
+use super::super::call::map_of;
 use super::super::endpoints::users::Wanted;
 use super::super::endpoints::{exchanges, limits, parameters, permissions, queues, vhosts};
 use super::super::fields::arguments_of;
@@ -44,10 +45,10 @@ pub(super) enum Others {
 }
 
 impl<'a> Ground<'a> {
-    pub(super) fn of(call: &'a Call) -> Self {
-        let settings = &call.management.settings;
+    pub(super) fn of(management: &'a Management, topology: &'a Topology) -> Self {
+        let settings = &management.settings;
         Self {
-            topology: &call.topology,
+            topology,
             passwords: &settings.passwords,
             default_queue_type: settings.default_queue_type,
             others: Others::Missing,
@@ -339,7 +340,11 @@ impl Plan {
             definition.shift_remove(key);
         }
         if definition.is_empty() && !foreign.is_empty() {
-            let reason = format!("nothing is left of it: {} {}", quoted(&foreign), means_nothing(&foreign));
+            let reason = format!(
+                "nothing is left of it, and it shadows no other policy: {} {}",
+                quoted(&foreign),
+                means_nothing(&foreign)
+            );
             self.skip(list, shown, reason);
             return Ok(());
         }

@@ -56,7 +56,7 @@ struct Outcomes {
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-pub struct Report {
+pub(super) struct Report {
     /// Nothing was changed: it says what an import would do.
     dry_run: bool,
     kinds: [Outcomes; KINDS.len()],
@@ -141,7 +141,7 @@ impl Report {
     }
 
     /// Writes it to the log; `from` is where the definitions came from.
-    pub fn log(&self, from: &str) {
+    pub(super) fn log(&self, from: &str) {
         for (name, kind) in self.present() {
             let name = name.replace('_', " ");
             tracing::info!(
