@@ -1,6 +1,7 @@
 // Requests to the management API. Addresses are relative to the page, so that a proxy may serve it below any path.
 
 import { signal } from '@preact/signals';
+import { visible } from './format';
 import { groupBy } from './group';
 import { parseExactly } from './json';
 import { renewed } from './oauth';
@@ -24,6 +25,10 @@ export class ApiError extends Error {
     super(`${tried}: ${said}`);
   }
 
+  get outcome(): string {
+    return `${this.tried} did not work`;
+  }
+
   get advice(): string {
     if (this.isShortened)
       return 'Browsers take “.” and “..” out of addresses. Use the command line: warren ctl, or curl --path-as-is.';
@@ -41,6 +46,23 @@ export class ApiError extends Error {
     return 'Change what the broker objects to, and try again.';
   }
 }
+
+/** A change of which nobody knows whether it was made. Made again, it may publish twice, or purge what came since. */
+export class InDoubt extends ApiError {
+  override message = `${this.outcome}: ${this.said}`;
+
+  override get outcome(): string {
+    return `${this.tried} may have taken effect`;
+  }
+
+  override get advice(): string {
+    return 'It may also do so later. Once the broker answers as usual, look whether it has before you repeat it.';
+  }
+}
+
+/** 502 and 504 are how a proxy says that it got no answer. */
+const leavesDoubt = ({ status, body }: ApiError): boolean =>
+  [0, 502, 504].includes(status) || (status === 503 && (body as { error?: unknown } | null)?.error === 'in_doubt');
 
 /** What can be done to the broker: the request, and the same as a command. */
 export interface Action {
@@ -144,9 +166,23 @@ export async function post<T>(path: string, body: unknown, options?: Options): P
 }
 
 export async function run(action: Action): Promise<unknown> {
-  const answer = await send(action.method, action.path, action.body, { headers: action.headers, tried: action.what });
-  const text = await answer.text();
-  return text ? JSON.parse(text) : null;
+  try {
+    const answer = await send(action.method, action.path, action.body, { headers: action.headers, tried: action.what });
+    const text = await answer.text().catch(() => Promise.reject(new ApiError(0, action.what, 'no whole answer')));
+    return text ? JSON.parse(text) : null;
+  } catch (error) {
+    // Here and not by the method: previews are posted too, and change nothing.
+    if (error instanceof ApiError && leavesDoubt(error))
+      throw new InDoubt(error.status, error.tried, error.said, error.body);
+    throw error;
+  }
+}
+
+/** Throws if a list has the name: the request that adds a user, a virtual host or a policy also replaces one. */
+export async function mustBeNew(noun: string, list: string, name: string): Promise<void> {
+  const all = await get<{ name: string }[]>(`${list}?columns=name`, { tried: 'Looking whether the name is free' });
+  if (all.some((other) => other.name === name))
+    throw new Error(`The ${noun} ${visible(name)} exists already, and was left as it is. Choose another name.`);
 }
 
 function parsed(text: string): unknown {

@@ -1,7 +1,7 @@
 // Who may do what: users, virtual hosts, permissions, a question that the broker answers, and logins that failed.
 
 import { useState } from 'preact/hooks';
-import { type Action, at, words } from '../lib/api';
+import { type Action, at, mustBeNew, words } from '../lib/api';
 import { count, plural, visible } from '../lib/format';
 import { both, refresh, useLive } from '../lib/live';
 import { link, place } from '../lib/router';
@@ -192,7 +192,13 @@ function UserDialog({ user, onClose }: { user?: User; onClose: () => void }) {
       : undefined;
   return (
     <Dialog title={isNew ? 'Add a user' : `User ${visible(user.name)}`} onClose={onClose}>
-      <ActionForm action={action} verb="Save" done={`Saved ${name}`} after={onClose}>
+      <ActionForm
+        action={action}
+        verb="Save"
+        done={`Saved ${name}`}
+        check={isNew ? () => mustBeNew('user', 'users', name) : undefined}
+        after={onClose}
+      >
         {isNew && <TextField label="Name" value={name} onInput={setName} required autofocus autocomplete="off" />}
         <TextField
           label={isNew ? 'Password' : 'New password'}
@@ -321,7 +327,13 @@ function VhostDialog({ onClose }: { onClose: () => void }) {
     : undefined;
   return (
     <Dialog title="Add a virtual host" onClose={onClose}>
-      <ActionForm action={action} verb="Add" done={`Added ${name}`} after={onClose}>
+      <ActionForm
+        action={action}
+        verb="Add"
+        done={`Added ${name}`}
+        check={() => mustBeNew('virtual host', 'vhosts', name)}
+        after={onClose}
+      >
         <TextField label="Name" value={name} onInput={setName} required autofocus />
         <TextField label="Description" value={description} onInput={setDescription} />
         <Choice label="New queues are" value={type} onChange={setType} options={['classic', 'quorum', 'stream']} />

@@ -1,7 +1,7 @@
 // A policy while it is edited, with what it would change.
 
 import { useEffect, useState } from 'preact/hooks';
-import { type Action, at, post } from '../lib/api';
+import { type Action, at, mustBeNew, post } from '../lib/api';
 import { count, plural, span, visible } from '../lib/format';
 import { vhost } from '../lib/prefs';
 import type { Policy, PolicyPreview } from '../lib/types';
@@ -33,7 +33,7 @@ export function PolicyDialog({
   const [pattern, setPattern] = useState(initial.pattern ?? '');
   const [appliesTo, setAppliesTo] = useState(initial['apply-to'] ?? 'queues');
   const [priority, setPriority] = useState(String(initial.priority ?? 0));
-  const [definition, setDefinition] = useState(asPairs(initial.definition ?? {}));
+  const [definition, setDefinition] = useState(asPairs(initial.definition ?? {}, 'policy'));
   const read = readArguments('policy', definition);
   const ranked = readWhole(priority, Number.MIN_SAFE_INTEGER, 0);
   const body = { pattern, 'apply-to': appliesTo, priority: ranked.value, definition: read.value };
@@ -79,6 +79,9 @@ export function PolicyDialog({
       after: onClose,
     };
   };
+  // With another name, or in another virtual host, it is no longer the one that was opened.
+  const isNew = name !== initial.name || where !== initial.vhost;
+  const check = isNew ? () => mustBeNew('policy', `${collection}/${at`${where}`}`, name) : undefined;
   const title = initial.name
     ? `Policy ${visible(initial.name)}`
     : isOperator
@@ -86,7 +89,14 @@ export function PolicyDialog({
       : 'Add a policy';
   return (
     <Dialog title={title} onClose={onClose} class="wide">
-      <ActionForm action={action} verb="Save" done={`Saved the policy ${name}`} after={onClose} danger={danger}>
+      <ActionForm
+        action={action}
+        verb="Save"
+        done={`Saved the policy ${name}`}
+        after={onClose}
+        check={check}
+        danger={danger}
+      >
         <div class="columns">
           <div>
             <VhostField value={where} onChange={setWhere} />

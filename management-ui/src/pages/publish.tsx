@@ -4,11 +4,10 @@ import { useEffect, useState } from 'preact/hooks';
 import { type Action, at, post, words } from '../lib/api';
 import { draft } from '../lib/draft';
 import { count, visible } from '../lib/format';
-import { parseExactly } from '../lib/json';
 import { kept } from '../lib/prefs';
 import type { Route, RouteBinding } from '../lib/types';
 import { ActionForm, tell } from '../ui/actions';
-import { asPairs } from '../ui/arguments';
+import { asPairs, readValue } from '../ui/arguments';
 import { Check, Choice, ExchangeName, Failed, Field, QueueName, State, TextField } from '../ui/parts';
 
 interface Sample {
@@ -60,14 +59,6 @@ function isBase64(text: string): boolean {
     return false;
   }
 }
-
-const readValue = (text: string): unknown => {
-  try {
-    return parseExactly(text);
-  } catch {
-    return text;
-  }
-};
 
 /** Publishes to an exchange, by its name. `routingKey`: what it is to begin with. */
 export function PublishForm({

@@ -1,6 +1,6 @@
 // What can be done to queues and exchanges from any page.
 
-import { type Action, at, get, words } from '../lib/api';
+import { type Action, at, get, isAskable, words } from '../lib/api';
 import { plural } from '../lib/format';
 import type { Binding, Queue } from '../lib/types';
 import { ask, TYPED_FROM, tell } from '../ui/actions';
@@ -76,8 +76,40 @@ export async function deleteQueue(queue: Named, after?: () => void): Promise<voi
   });
 }
 
+/** Those of them that are still there, as they are now. In one request, since they may be thousands. */
+async function allFresh(queues: Named[]): Promise<Named[] | undefined> {
+  const [vhost, ...others] = vhostsOf(queues);
+  const scope = vhost && isAskable(vhost) && others.length === 0 ? at`queues/${vhost}` : 'queues';
+  const key = (queue: Named) => at`${queue.vhost}/${queue.name}`;
+  try {
+    const all = await get<Named[]>(`${scope}?columns=vhost,name,messages,consumers`, { tried: 'Counting messages' });
+    const now = new Map(all.map((queue) => [key(queue), queue]));
+    return queues.flatMap((queue) => now.get(key(queue)) ?? []);
+  } catch (error) {
+    tell((error as Error).message);
+    return undefined;
+  }
+}
+
+const vhostsOf = (queues: Named[]) => [...new Set(queues.map((queue) => queue.vhost))];
+
+/** Said once for all, since only the first queues get a line. */
+function whereAll(queues: Named[]): string {
+  const vhosts = vhostsOf(queues);
+  if (vhosts.length === 1) return `the virtual host ${vhosts[0]}`;
+  return `${plural(vhosts.length, 'virtual host')}: ${vhosts.slice(0, 10).join(', ')}${vhosts.length > 10 ? ', …' : ''}`;
+}
+
 /** Many at once: names and counts first. */
-export function forMany(queues: Named[], what: 'purge' | 'delete', after: () => void): void {
+export async function forMany(ticked: Named[], what: 'purge' | 'delete', after: () => void): Promise<void> {
+  const queues = await allFresh(ticked);
+  if (!queues) return;
+  const gone = ticked.length - queues.length;
+  const note = `Ticked, but no longer there: ${plural(gone, 'queue')}.`;
+  if (queues.length === 0) {
+    tell(note);
+    return after();
+  }
   const messages = queues.reduce((sum, queue) => sum + (queue.messages ?? 0), 0);
   const many = plural(queues.length, 'queue');
   const [verb, past, action] =
@@ -85,11 +117,13 @@ export function forMany(queues: Named[], what: 'purge' | 'delete', after: () => 
   ask({
     title: `${verb} ${many}?`,
     effects: [
-      `${plural(messages, 'message')} in all`,
+      `${plural(messages, 'message')} in all, in ${whereAll(queues)}`,
       ...queues.map(
-        (queue) => `${queue.name}: ${plural(queue.messages ?? 0, 'message')}, ${plural(queue.consumers, 'consumer')}`,
+        (queue) =>
+          `${queue.name} in ${queue.vhost}: ${plural(queue.messages ?? 0, 'message')}, ${plural(queue.consumers, 'consumer')}`,
       ),
     ],
+    note: gone > 0 ? note : undefined,
     actions: queues.map(action),
     verb: `${verb} ${many}`,
     typed: typedFor(messages, what),

@@ -3,8 +3,8 @@
 import { signal } from '@preact/signals';
 import type { ComponentChildren } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-import { type Action, ApiError, asCurl, ctl, run } from '../lib/api';
-import { visible } from '../lib/format';
+import { type Action, ApiError, asCurl, ctl, InDoubt, run } from '../lib/api';
+import { count, visible } from '../lib/format';
 import { refresh } from '../lib/live';
 import { Copy, Failed, TextField } from './parts';
 
@@ -118,6 +118,7 @@ export function ActionForm({
   verb,
   done,
   after,
+  check,
   danger,
   disabled,
   children,
@@ -127,6 +128,8 @@ export function ActionForm({
   /** What to say once it has worked. */
   done?: string;
   after?: (answer: unknown) => void;
+  /** Throws if it must not be done, though the broker would do it. */
+  check?: () => Promise<void>;
   /** Looks at what would be lost, right before it is done: then that is asked first. */
   danger?: () => Promise<Danger | undefined>;
   disabled?: boolean;
@@ -140,6 +143,7 @@ export function ActionForm({
     setBusy(true);
     setError(undefined);
     try {
+      await check?.();
       const question = await danger?.();
       if (question) return ask(question);
       const answer = await run(action);
@@ -183,12 +187,36 @@ export interface Danger {
 }
 
 const danger = signal<Danger | null>(null);
+/** Counted, so that none takes over what was typed or done for another of the same title. */
+let questions = 0;
 
 export function ask(question: Danger): void {
+  questions += 1;
   danger.value = question;
 }
 
-export const DangerDialog = () => (danger.value ? <Ask key={danger.value.title} question={danger.value} /> : null);
+export const DangerDialog = () => (danger.value ? <Ask key={questions} question={danger.value} /> : null);
+
+/** Does one after the other, as long as `goesOn` says so. `left`: those that failed or were not begun. */
+async function runAll(actions: Action[], goesOn: () => boolean, onProgress: (at: number) => void) {
+  const left = new Set(actions);
+  const errors: Error[] = [];
+  for (const [at, action] of actions.entries()) {
+    if (!goesOn()) break;
+    onProgress(at);
+    try {
+      await run(action);
+      left.delete(action);
+    } catch (error) {
+      // Only the first few are shown, and what may have taken effect must be among them.
+      if (error instanceof InDoubt) errors.unshift(error);
+      else errors.push(error as Error);
+      // Without a broker the others fail as well.
+      if (error instanceof ApiError && error.status === 0) break;
+    }
+  }
+  return { left: [...left], errors };
+}
 
 function Ask({ question }: { question: Danger }) {
   const { title, effects, note, actions, verb, typed, done, after } = question;
@@ -196,32 +224,28 @@ function Ask({ question }: { question: Danger }) {
   const [progress, setProgress] = useState<number>();
   const [failed, setFailed] = useState<Error[]>([]);
   const cancel = useRef<HTMLButtonElement>(null);
-  const stopped = useRef(false);
+  // A second purge would take the messages that have come since the first.
+  const [left, setLeft] = useState(actions);
   useEffect(() => {
     if (!typed) cancel.current?.focus();
   }, [typed]);
+  const isOpen = () => danger.peek() === question;
   const close = () => {
-    stopped.current = true;
-    danger.value = null;
+    if (isOpen()) danger.value = null;
   };
+  const tally = (left: Action[]) => `${count(actions.length - left.length)} of ${count(actions.length)} done.`;
+  const isPartlyDone = left.length < actions.length;
+  const label = isPartlyDone ? `Try the other ${count(left.length)} again` : verb;
   const confirm = async () => {
-    const errors: Error[] = [];
     setFailed([]);
-    for (const [at, action] of actions.entries()) {
-      if (stopped.current) break;
-      setProgress(at);
-      try {
-        await run(action);
-      } catch (error) {
-        errors.push(error as Error);
-        // Without a broker the others fail as well.
-        if (error instanceof ApiError && error.status === 0) break;
-      }
-    }
-    setProgress(undefined);
+    const { left: rest, errors } = await runAll(left, isOpen, setProgress);
     refresh();
+    // The user has gone on: whatever is open or ticked by now stays.
+    if (!isOpen()) return tell(rest.length ? `Stopped: ${tally(rest)} ${errors[0]?.message ?? ''}`.trim() : done);
+    setProgress(undefined);
+    setLeft(rest);
     if (errors.length) return setFailed(errors);
-    danger.value = null;
+    close();
     tell(done);
     after?.();
   };
@@ -245,10 +269,15 @@ function Ask({ question }: { question: Danger }) {
           mono
         />
       )}
+      {isPartlyDone && <p role="status">{tally(left)} What is done is not repeated.</p>}
       {failed.slice(0, 3).map((error) => (
         <Failed key={error.message} error={error} />
       ))}
-      {failed.length > 3 && <p>{failed.length - 3} more failed.</p>}
+      {failed.length > 3 && (
+        <p>
+          {failed.length - 3} more {failed[3] instanceof InDoubt ? 'failed or may have taken effect' : 'failed'}.
+        </p>
+      )}
       <footer class="form-foot">
         <button
           type="button"
@@ -258,12 +287,12 @@ function Ask({ question }: { question: Danger }) {
           // Enter is pressed too easily: a click or the space bar it takes.
           onKeyDown={(event) => event.key === 'Enter' && event.preventDefault()}
         >
-          {progress === undefined ? verb : actions.length > 1 ? `${progress} of ${actions.length}…` : 'Working…'}
+          {progress === undefined ? label : left.length > 1 ? `${progress} of ${left.length}…` : 'Working…'}
         </button>
         <button type="button" ref={cancel} onClick={close}>
           Cancel
         </button>
-        <Commands actions={actions} />
+        <Commands actions={left} />
       </footer>
     </Dialog>
   );

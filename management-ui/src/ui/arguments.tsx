@@ -106,19 +106,27 @@ export function readArguments(
     } else if (known?.like === 'text') {
       value[name] = text;
     } else {
-      // Numbers, true, lists: as JSON; all else is a text.
-      try {
-        value[name] = parseExactly(text);
-      } catch {
-        value[name] = text;
-      }
+      value[name] = readValue(text);
     }
   }
   return { value };
 }
 
-export const asPairs = (value: Record<string, unknown>): [string, string][] =>
-  Object.entries(value).map(([name, item]) => [name, typeof item === 'string' ? item : JSON.stringify(item)]);
+/** Numbers, true, lists: as JSON; all else is a text. */
+export function readValue(text: string): unknown {
+  try {
+    return parseExactly(text);
+  } catch {
+    return text;
+  }
+}
+
+/** Values as they would be typed. A text that would be read as something else, such as "123", gets its quotes. */
+export const asPairs = (value: Record<string, unknown>, kind?: Kind): [string, string][] =>
+  Object.entries(value).map(([name, item]) => {
+    const isPlain = typeof item === 'string' && ((kind && find(name, kind)) || readValue(item) === item);
+    return [name, isPlain ? item : JSON.stringify(item)];
+  });
 
 export function ArgumentFields({
   kind,

@@ -75,7 +75,7 @@ export function Failed({ error }: { error: ApiError | Error }) {
   const told = 'tried' in error ? error : undefined;
   return (
     <div class="failed" role="alert">
-      <strong>{told ? `${told.tried} did not work` : 'This did not work'}</strong>
+      <strong>{told ? told.outcome : 'This did not work'}</strong>
       <p>{told ? reasonOf(told) : error.message}</p>
       {told && <p class="muted">{told.advice}</p>}
     </div>

@@ -77,10 +77,11 @@ export function Table<T>(props: Props<T>) {
     (page: number, size = PAGE) => `${path}&page=${page}&page_size=${size}${order(sort, isReverse)}`,
     [path, sort, isReverse],
   );
-  const { rows, total, totalAll, live } = useRows<T>(address, first, last);
+  const { rows, total, totalAll, live } = useRows<T>(address, rowKey, first, last);
   const isHeld = useRef(false);
-  const shown = useHeld(rows, rowKey, isHeld, `${address(0)} ${first}`);
-  const selection = useSelection<T>(rowKey, address);
+  // Rows of the former list are not held once those of this one are there.
+  const shown = useHeld(rows, rowKey, isHeld, `${address(0)} ${first} ${live.isFormer}`);
+  const selection = useSelection<T>(path, shown, rowKey, address);
 
   const measure = useCallback(() => {
     const main = document.getElementById('main');
@@ -106,7 +107,7 @@ export function Table<T>(props: Props<T>) {
     total ?? 0,
     (index) => {
       const row = shown[index];
-      if (bulk && row) selection.toggle(row, index, false);
+      if (bulk && row && !live.isFormer) selection.toggle(row, index, false);
     },
     selection.clear,
   );
@@ -206,6 +207,7 @@ export function Table<T>(props: Props<T>) {
                     type="checkbox"
                     aria-label={`Tick ${rowKey(row)}`}
                     checked={selection.rows.has(rowKey(row))}
+                    disabled={live.isFormer}
                     onClick={(event) => selection.toggle(row, index, event.shiftKey)}
                   />
                 </td>
@@ -282,7 +284,7 @@ function ColumnChoice<T>({ columns, chosen }: { columns: Column<T>[]; chosen: { 
 }
 
 /** The rows that are known, by their place in the list: those of the two pages that the screen touches. */
-function useRows<T>(address: (page: number) => string, first: number, last: number) {
+function useRows<T>(address: (page: number) => string, rowKey: (row: T) => string, first: number, last: number) {
   const page = Math.floor(first / PAGE) + 1;
   const next = Math.floor(last / PAGE) + 1;
   const total = useRef<{ filtered: number; all: number }>(undefined);
@@ -294,10 +296,12 @@ function useRows<T>(address: (page: number) => string, first: number, last: numb
   const evenLive = useLive<Page<T> & { page: number }>(isNeeded(even) ? address(even) : null);
   const live: Live<unknown> = page % 2 ? oddLive : evenLive;
   const rows: Record<number, T> = {};
-  for (const { data } of [oddLive, evenLive]) {
-    if (!data) continue;
+  for (const { data, isFormer } of [oddLive, evenLive]) {
+    if (!data || (isFormer && !live.isFormer)) continue;
+    // The pages are of different moments: a row that has moved may be in both.
+    const placed = new Set(Object.values(rows).map(rowKey));
     data.items.forEach((item, at) => {
-      rows[(data.page - 1) * PAGE + at] = item;
+      if (!placed.has(rowKey(item))) rows[(data.page - 1) * PAGE + at] = item;
     });
   }
   const newest = (page % 2 ? oddLive : evenLive).data ?? oddLive.data ?? evenLive.data;
@@ -324,42 +328,88 @@ function useHeld<T>(
     shown = Object.fromEntries(
       Object.entries(before.current.rows).map(([index, row]) => [index, newest.get(rowKey(row)) ?? row]),
     );
-    for (const [index, row] of Object.entries(rows)) shown[Number(index)] ??= row;
+    // New places are for new rows: the row that belongs there may be held at another.
+    const held = new Set(Object.values(shown).map(rowKey));
+    const added = Object.values(rows).filter((row) => !held.has(rowKey(row)));
+    for (const index of Object.keys(rows).map(Number)) {
+      const row = shown[index] ?? added.shift();
+      if (row) shown[index] = row;
+    }
   }
   before.current = { view, rows: shown };
   return shown;
 }
 
-function useSelection<T>(rowKey: (row: T) => string, address: (page: number, size?: number) => string) {
+type Address = (page: number, size?: number) => string;
+
+/** The rows from one place to another, both included, in the order that the server has now. */
+async function load<T>(address: Address, from: number, last: number): Promise<T[]> {
+  const found: T[] = [];
+  const size = 500;
+  for (let page = Math.floor(from / size); page * size <= last; page += 1) {
+    const answer = await get<Page<T>>(address(page + 1, size));
+    found.push(...answer.items.slice(Math.max(0, from - page * size), last + 1 - page * size));
+    if ((page + 1) * size >= answer.filtered_count) break;
+  }
+  return found;
+}
+
+/** A row that was clicked, and where it was then. */
+interface Clicked {
+  key: string;
+  index: number;
+}
+
+/** The rows between two clicks, as they are shown. Only a range that begins pages away is asked for. */
+async function between<T>(
+  start: Clicked,
+  end: Clicked,
+  shown: Record<number, T>,
+  rowKey: (row: T) => string,
+  address: Address,
+): Promise<T[]> {
+  const known = Object.values(shown);
+  const places = [start, end].map(({ key }) => known.findIndex((row) => rowKey(row) === key));
+  if (!places.includes(-1)) return known.slice(Math.min(...places), Math.max(...places) + 1);
+  const from = Math.min(start.index, end.index);
+  const last = Math.min(Math.max(start.index, end.index), from + SELECTION_MAX - 1);
+  const found = await load<T>(address, from, last);
+  const keys = found.map(rowKey);
+  if ([start, end].every(({ key, index }) => index > last || keys[index - from] === key)) return found;
+  throw new Error('The order has changed since the first click: no more were ticked');
+}
+
+function useSelection<T>(path: string, shown: Record<number, T>, rowKey: (row: T) => string, address: Address) {
   const [rows, setRows] = useState<Map<string, T>>(new Map());
-  const anchor = useRef<number>(undefined);
-  const load = async (from: number, to: number): Promise<T[]> => {
-    const found: T[] = [];
-    const size = 500;
-    for (let page = Math.floor(from / size); page * size < to; page += 1) {
-      const answer = await get<Page<T>>(address(page + 1, size));
-      found.push(...answer.items.slice(Math.max(0, from - page * size), to - page * size));
-      if ((page + 1) * size >= answer.filtered_count) break;
-    }
-    return found;
-  };
-  const add = async (from: number, to: number) => {
+  const anchor = useRef<Clicked>(undefined);
+  const clearings = useRef(0);
+  const clear = useCallback(() => {
+    anchor.current = undefined;
+    clearings.current += 1;
+    setRows((before) => (before.size ? new Map() : before));
+  }, []);
+  // In another virtual host, or with another filter, nobody would see what is ticked.
+  useLayoutEffect(clear, [clear, path]);
+  const add = async (coming: Promise<T[]>) => {
+    const begun = clearings.current;
     try {
-      const found = await load(from, Math.min(to, from + SELECTION_MAX));
-      const more = found.map((row) => [rowKey(row), row] as const);
+      const more = (await coming).map((row) => [rowKey(row), row] as const);
+      if (begun !== clearings.current) return;
       setRows((before) => new Map([...new Map([...before, ...more])].slice(0, SELECTION_MAX)));
     } catch (error) {
       tell((error as Error).message);
+      // The browser has ticked the box that was clicked: it is drawn again as it is.
+      setRows((before) => new Map(before));
     }
   };
   return {
     rows,
-    clear: () => setRows((before) => (before.size ? new Map() : before)),
-    all: () => add(0, SELECTION_MAX),
+    clear,
+    all: () => add(load<T>(address, 0, SELECTION_MAX - 1)),
     toggle: (row: T, index: number, isRange: boolean) => {
-      const from = anchor.current;
-      anchor.current = index;
-      if (isRange && from !== undefined) return void add(Math.min(from, index), Math.max(from, index) + 1);
+      const start = anchor.current;
+      anchor.current = { key: rowKey(row), index };
+      if (isRange && start) return void add(between(start, anchor.current, shown, rowKey, address));
       setRows((before) => {
         const next = new Map(before);
         if (!next.delete(rowKey(row)) && next.size < SELECTION_MAX) next.set(rowKey(row), row);
