@@ -35,6 +35,8 @@ impl Listener {
 pub struct NodeFacts {
     /// Milliseconds.
     pub uptime_ms: u64,
+    /// How far its time is ahead of the system's clock, which was set since its start; negative when it is behind.
+    pub clock_ahead_seconds: i64,
     /// Bytes in use: of those resident, without what the allocator keeps of messages that are gone.
     pub memory_used: u64,
     /// Bytes resident.

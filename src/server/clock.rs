@@ -9,6 +9,10 @@ use crate::model::ids::Timestamp;
 
 /// Whoever would wait longer wakes up early.
 const AHEAD_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// A smaller difference to the system's clock is not told: a leap second makes one.
+const ERROR_MIN: Duration = Duration::from_secs(3);
+/// How often the two are compared for the log.
+const COMPARING: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
@@ -40,6 +44,36 @@ impl Clock {
 
     pub(super) fn now(self) -> Timestamp {
         Timestamp(self.epoch_ms + millis(self.elapsed()))
+    }
+
+    /// Whole seconds that it is ahead of the system's clock, or behind, because that was set since the start; 0 below [`ERROR_MIN`].
+    pub(super) fn seconds_ahead(self) -> i64 {
+        // A pause between the readings is no difference.
+        let (before, wall, after) = (self.now().0, wall_clock().0, self.now().0);
+        let ahead_ms = wall.clamp(before, after).cast_signed() - wall.cast_signed();
+        if ahead_ms.unsigned_abs() < millis(ERROR_MIN) { 0 } else { (ahead_ms + 500).div_euclid(1000) }
+    }
+
+    /// Logs each time that the system's clock is set.
+    pub(super) async fn watch(self) {
+        let mut told = 0;
+        loop {
+            self.next_multiple(COMPARING).await;
+            let seconds_ahead = self.seconds_ahead();
+            if seconds_ahead.abs_diff(told) < ERROR_MIN.as_secs() {
+                continue;
+            }
+            told = seconds_ahead;
+            if seconds_ahead == 0 {
+                tracing::info!("the system's clock and the time of this node agree again");
+            } else {
+                tracing::warn!(
+                    seconds_ahead,
+                    "the system's clock was set, and this node keeps its time until it is restarted: \
+                     messages that have come by then expire so much earlier or later"
+                );
+            }
+        }
     }
 
     fn elapsed(self) -> Duration {

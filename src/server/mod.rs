@@ -438,6 +438,7 @@ async fn serve(
     let (scrubber, authentication) = (Arc::clone(&observer.scrubber), observer.authentication.clone());
     let charts = Arc::clone(&observer.charts);
     http.spawn(Arc::clone(&charts).keep());
+    between.spawn(clock.watch());
     let cluster = tokio::select! {
         biased;
         joined = Cluster::join(config, &disk, settings::log(config), observer, between) => joined?,

@@ -21,6 +21,7 @@ use crate::management::{
 use crate::model::ids::Timestamp;
 use crate::model::statistics::WalNumber;
 
+use super::clock::Clock;
 use super::cluster::{self, Cluster};
 use super::http_client::{self, HttpClient};
 use super::scrubber::Scrubber;
@@ -92,7 +93,7 @@ impl TargetNode for Process {
             self.cluster
                 .as_ref()
                 .map_or_else(|| ClientFacts::of(&broker.registry.churn), |cluster| cluster.client_facts()),
-            self.now().0.saturating_sub(self.started.0),
+            (self.shared.clock, self.started.0),
         );
         NodeFacts {
             memory_used,
@@ -348,7 +349,7 @@ pub(super) fn seen(
     logging: &Logging,
     (log, scrubber): (&Log, &Scrubber),
     clients: ClientFacts,
-    uptime_ms: u64,
+    (clock, started_ms): (Clock, u64),
 ) -> NodeFacts {
     let config = &loaded.config;
     let (resident, memory_code) = alarms::resident().unwrap_or_default();
@@ -357,7 +358,8 @@ pub(super) fn seen(
     let disk_limit = config.storage.disk_free_limit.bytes(memory_total);
     let disk_free = free_space(&config.node.data_dir).unwrap_or(u64::MAX);
     NodeFacts {
-        uptime_ms,
+        uptime_ms: clock.now().0.saturating_sub(started_ms),
+        clock_ahead_seconds: clock.seconds_ahead(),
         memory_used: resident,
         memory_resident: resident,
         memory_code,

@@ -114,6 +114,26 @@ def test_a_wrong_clock_is_told_on_both_sides():
         cluster.wait_for_voters(3)
 
 
+def test_a_clock_that_is_set_needs_attention():
+    def titles() -> list[str]:
+        return sorted(re.findall(r"The time of (.*?) its system", str(get(leader, "attention"))))
+
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            clock = node.data.with_suffix(".clock")
+            clock.write_text("+0")
+            node.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
+            node.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        other = next(node for node in cluster.running() if node is not leader)
+        leader.data.with_suffix(".clock").write_text("+2h")
+        other.data.with_suffix(".clock").write_text("+1h")
+        eventually(titles, [f"rabbit@{other.name} is 3600 s behind", "the broker is 7200 s behind"])
+        eventually(lambda: {name for name in "abc" if "clock was set" in cluster.says(name)}, {leader.name, other.name})
+
+
 def test_disks_are_checked_no_faster_than_allowed():
     def most_read(name: str) -> int:
         """MiB in one round."""

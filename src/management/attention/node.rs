@@ -33,14 +33,15 @@ pub(super) struct NodeWatch {
     filling: Held,
     files: Held,
     guest: Held,
+    clock: Held,
     few_voters: Held,
     definitions: Held,
     /// Time and bytes free, the oldest first.
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, short of disk space, and of memory.
-    others: BTreeMap<String, (Held, Held, Held)>,
+    /// Whether they are away, short of disk space, and of memory, and whether their clock was set.
+    others: BTreeMap<String, [Held; 4]>,
 }
 
 impl NodeWatch {
@@ -92,16 +93,18 @@ impl NodeWatch {
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
         for node in members {
-            let (away, short, memory) = self.others.entry(node.name.clone()).or_default();
+            let [away, short, memory, clock] = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
             let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
             let (used, limit) = crowded.unwrap_or_default();
+            let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
             let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { is_last } };
             for (trouble, since) in [
                 (absence, away.see(!node.is_running, now_ms, 0)),
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
                 (NodeTrouble::OtherMemory { used, limit }, memory.see(crowded.is_some(), now_ms, 0)),
+                (NodeTrouble::ClockSet { ahead_seconds }, clock.see(ahead_seconds != 0, now_ms, 0)),
             ] {
                 let place = Place::OtherNode(node.name.clone());
                 found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place, since_ms }));
@@ -125,6 +128,8 @@ impl NodeWatch {
         let (open, max) = (facts.open_files, facts.open_files_max);
         let is_short = max > 0 && open.saturating_mul(10) >= max.saturating_mul(9);
         add(NodeTrouble::OpenFiles { open, max }, self.files.see(is_short, now_ms, 0));
+        let ahead_seconds = facts.clock_ahead_seconds;
+        add(NodeTrouble::ClockSet { ahead_seconds }, self.clock.see(ahead_seconds != 0, now_ms, 0));
     }
 
     /// Minutes until the disk's limit is reached at the pace of the last ones.

@@ -95,6 +95,10 @@ pub(in crate::management) enum NodeTrouble {
         voters: usize,
         nodes: usize,
     },
+    /// The system's clock was set while the node ran.
+    ClockSet {
+        ahead_seconds: i64,
+    },
     /// Too few of the other nodes have room for what is published.
     OtherDisks,
     /// A node of the cluster has no room; alone it blocks nobody.
@@ -327,6 +331,17 @@ fn few_voters(voters: usize, nodes: usize) -> Words {
     )
 }
 
+fn clock_set(name: &str, ahead_seconds: i64) -> Words {
+    let name = if name.is_empty() { "the broker" } else { name };
+    let side = if ahead_seconds > 0 { "ahead of" } else { "behind" };
+    words(
+        format!("The time of {name} is {} s {side} its system's clock", ahead_seconds.unsigned_abs()),
+        "That was set after the start. A restart or a new leader can make messages and queues expire so much earlier or later."
+            .to_owned(),
+        "Restart the node. If it leads or is alone, first consume what must not expire early.",
+    )
+}
+
 impl NodeTrouble {
     fn kind(&self) -> &'static str {
         match self {
@@ -334,6 +349,7 @@ impl NodeTrouble {
             Self::DiskAlarm { .. } | Self::OtherDisks => "disk_alarm",
             Self::Away { .. } => "node_away",
             Self::FewVoters { .. } => "few_voters",
+            Self::ClockSet { .. } => "clock_set",
             Self::OtherData => "node_other_data",
             Self::OtherDisk { .. } => "node_disk",
             Self::DiskForecast { .. } => "disk_forecast",
@@ -364,6 +380,7 @@ impl NodeTrouble {
                 "Close connections of that node that are not needed, or move its watermark.",
             ),
             Self::FewVoters { voters, nodes } => few_voters(*voters, *nodes),
+            Self::ClockSet { ahead_seconds } => clock_set(name, *ahead_seconds),
             Self::OtherDisks => words(
                 "Disk space is short on other nodes".to_owned(),
                 "Too few of them have room for what is published: publishers are blocked.".to_owned(),

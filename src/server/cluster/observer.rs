@@ -131,10 +131,10 @@ impl Observer {
 
     /// All but its position in the log.
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
-        let uptime_ms = self.clock.now().0.saturating_sub(self.started_ms);
         let listeners = self.sockets.open();
         let log = (&cluster.log, &*self.scrubber);
-        let seen = process::seen(&self.loaded(), &self.logging, log, cluster.client_facts(), uptime_ms);
+        let seen =
+            process::seen(&self.loaded(), &self.logging, log, cluster.client_facts(), (self.clock, self.started_ms));
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             facts: NodeFacts { turned_away: self.sockets.turned_away(), links: cluster.link_facts(), ..seen },
