@@ -70,6 +70,7 @@ impl Streams {
             }
             StreamOrder::Acknowledged { consumer, from } => self.change_reader(consumer.serial, |reader| {
                 if let Some(turn) = reader.turn.acknowledged() {
+                    let from = from.filter(|_| matches!(turn, Turn::Active));
                     (reader.turn, reader.request.from) = (turn, from.unwrap_or(reader.request.from));
                 }
             }),

@@ -17,6 +17,18 @@ const DATA: u8 = 0x75;
 const SEQUENCE: u8 = 0x76;
 const VALUE: u8 = 0x77;
 const FOOTER: u8 = 0x78;
+/// What may stand for those codes, in their order.
+const SECTION_NAMES: [&str; 9] = [
+    "amqp:header:list",
+    "amqp:delivery-annotations:map",
+    "amqp:message-annotations:map",
+    "amqp:properties:list",
+    "amqp:application-properties:map",
+    "amqp:data:binary",
+    "amqp:amqp-sequence:list",
+    "amqp:amqp-value:*",
+    "amqp:footer:map",
+];
 
 const EXCHANGE: &str = "x-exchange";
 const ROUTING_KEY: &str = "x-routing-key";
@@ -49,23 +61,25 @@ pub(super) fn encode(message: &Message, out: &mut Vec<u8>) {
         headers
             .0
             .iter()
-            .filter(|(key, value)| !is_property(key, value))
+            .filter(|(key, _)| is_annotation(key, &properties))
             .for_each(|(key, value)| map.symbol(key, value));
     });
     section(out, PROPERTIES);
     list(out, |list| {
         let optional = |value: Option<&[u8]>| value.map_or(FieldValue::Void, text);
+        // Where nothing but a string may stand, clients fail on other bytes.
+        let string = |value: Option<&[u8]>| optional(value.map(String::from_utf8_lossy).as_deref().map(str::as_bytes));
         list.add(&optional(properties.message_id));
         list.add(&properties.user_id.map_or(FieldValue::Void, |id| FieldValue::Binary(Bytes::copy_from_slice(id))));
         (0..2).for_each(|_| list.add(&FieldValue::Void));
         let reply_to = properties.reply_to.map(|name| [QUEUES.as_bytes(), name].concat());
-        list.add(&optional(reply_to.as_deref()));
+        list.add(&string(reply_to.as_deref()));
         list.add(&optional(properties.correlation_id));
         list.add_symbol(properties.content_type);
         list.add_symbol(properties.content_encoding);
         list.add(&FieldValue::Void);
         list.add(&properties.timestamp.map_or(FieldValue::Void, FieldValue::Timestamp));
-        list.add(&optional(properties.app_id));
+        list.add(&string(properties.app_id));
     });
     if headers.0.iter().any(|(key, value)| is_property(key, value)) {
         section(out, APPLICATION_PROPERTIES);
@@ -77,6 +91,26 @@ pub(super) fn encode(message: &Message, out: &mut Vec<u8>) {
             });
         });
     }
+    let start = out.len();
+    put_data(message, out);
+    let body = out.len() - message.body_length();
+    if properties.kind == Some(OTHER_BODY) && is_other_body(&out[body..]) {
+        out.drain(start..body);
+    }
+}
+
+/// Whether these are the sections of a body that is not data, as [`decode`] leaves them.
+fn is_other_body(bytes: &[u8]) -> bool {
+    let mut reader = Reader { rest: bytes, values: values_max(bytes), section: 0 };
+    while matches!(reader.section(), Some(SEQUENCE | VALUE)) && reader.skip().is_some() {
+        if reader.rest.is_empty() {
+            return true;
+        }
+    }
+    false
+}
+
+fn put_data(message: &Message, out: &mut Vec<u8>) {
     section(out, DATA);
     let length = u32::try_from(message.body_length()).unwrap_or(u32::MAX);
     match u8::try_from(length) {
@@ -95,6 +129,11 @@ pub(super) fn encode(message: &Message, out: &mut Vec<u8>) {
 /// Whether a header is one of the application's, which has simple values alone.
 fn is_property(key: &str, value: &FieldValue) -> bool {
     !key.starts_with("x-") && !matches!(value, FieldValue::Array(_) | FieldValue::Table(_))
+}
+
+/// Whether a header is an annotation. AMQP 1.0 reserves those without `x-`, and a map has no key twice.
+fn is_annotation(key: &str, properties: &Properties<'_>) -> bool {
+    key.starts_with("x-") && key != EXCHANGE && key != ROUTING_KEY && (key != KIND || properties.kind.is_none())
 }
 
 fn text(bytes: &[u8]) -> FieldValue {
@@ -248,6 +287,8 @@ pub(super) fn values_max(bytes: &[u8]) -> usize {
 fn short_text(value: &FieldValue) -> Option<Vec<u8>> {
     let text = match value {
         FieldValue::LongString(text) | FieldValue::Binary(text) => text.to_vec(),
+        // An id that is a number has no sign.
+        FieldValue::I64(bits) => bits.cast_unsigned().to_string().into_bytes(),
         other => other.as_integer()?.to_string().into_bytes(),
     };
     (text.len() <= 255).then_some(text)
@@ -269,31 +310,42 @@ impl<'a> Parts<'a> {
     /// None for bytes that are no message.
     fn read(bytes: &'a [u8]) -> Option<Self> {
         let mut parts = Self::default();
-        let mut reader = Reader { rest: bytes, values: values_max(bytes) };
-        let mut has_body = false;
+        let mut reader = Reader { rest: bytes, values: values_max(bytes), section: 0 };
         while !reader.rest.is_empty() {
             let start = reader.rest;
-            let code = reader.section()?;
-            if code == DATA {
-                parts.add_to_body(reader.binary()?);
-                has_body = true;
-                continue;
-            }
-            let value = reader.value(0)?;
-            match (code, value) {
-                (HEADER, FieldValue::Array(values)) => parts.header = values,
-                (PROPERTIES, FieldValue::Array(values)) => parts.properties = values,
-                (ANNOTATIONS, FieldValue::Table(table)) => parts.annotate(table),
-                (APPLICATION_PROPERTIES, FieldValue::Table(table)) => parts.headers.0.extend(table.0),
-                (DELIVERY_ANNOTATIONS | FOOTER, _) => {}
-                (SEQUENCE | VALUE, _) => {
+            match reader.section()? {
+                DATA => parts.add_to_body(reader.binary()?),
+                DELIVERY_ANNOTATIONS | FOOTER => reader.skip()?,
+                SEQUENCE | VALUE => {
+                    reader.skip()?;
                     parts.add_to_body(&start[..start.len() - reader.rest.len()]);
-                    (has_body, parts.has_other_body) = (true, true);
+                    parts.has_other_body = true;
                 }
-                _ => return None,
+                code => match (code, reader.value(0)?) {
+                    (HEADER, FieldValue::Array(values)) => parts.header = values,
+                    (PROPERTIES, FieldValue::Array(values)) => parts.properties = values,
+                    (ANNOTATIONS, FieldValue::Table(table)) => parts.annotate(table),
+                    (APPLICATION_PROPERTIES, FieldValue::Table(table)) => parts.headers.0.extend(table.0),
+                    (HEADER..=APPLICATION_PROPERTIES, FieldValue::Void) => {}
+                    _ => return None,
+                },
             }
         }
-        has_body.then_some(parts)
+        parts.keep_odd_ids();
+        Some(parts)
+    }
+
+    /// Ids that are no short text are headers, as in RabbitMQ.
+    fn keep_odd_ids(&mut self) {
+        for (at, key) in [(0, "x-message-id"), (5, "x-correlation-id")] {
+            let odd = match self.properties.get(at) {
+                Some(id @ FieldValue::Binary(_)) => id,
+                Some(id @ FieldValue::LongString(text)) if text.len() > 255 => id,
+                _ => continue,
+            };
+            self.headers.0.retain(|(other, _)| &**other != key);
+            self.headers.push(key, odd.clone());
+        }
     }
 
     fn add_to_body(&mut self, bytes: &'a [u8]) {
@@ -323,6 +375,8 @@ struct Reader<'a> {
     rest: &'a [u8],
     /// Values that may still come.
     values: usize,
+    /// The code of the one that it is in.
+    section: u8,
 }
 
 impl<'a> Reader<'a> {
@@ -347,19 +401,46 @@ impl<'a> Reader<'a> {
 
     /// The code of a section.
     fn section(&mut self) -> Option<u8> {
+        self.section = self.descriptor()?;
+        Some(self.section)
+    }
+
+    fn descriptor(&mut self) -> Option<u8> {
         match (self.octet()?, self.octet()?) {
             (0, 0x53) => self.octet(),
             (0, 0x80) => u8::try_from(u64::from_be_bytes(self.fixed()?)).ok(),
+            (0, code @ (0xa3 | 0xb3)) => {
+                let name = self.sized(code == 0xb3)?;
+                (HEADER..).zip(SECTION_NAMES).find(|(_, known)| known.as_bytes() == name).map(|(code, _)| code)
+            }
             _ => None,
         }
     }
 
     fn binary(&mut self) -> Option<&'a [u8]> {
         match self.octet()? {
+            0x40 => Some(&self.rest[..0]),
             0xa0 => self.sized(false),
             0xb0 => self.sized(true),
             _ => None,
         }
+    }
+
+    /// Passes a value without a look into it: the first half of its code tells its width.
+    fn skip(&mut self) -> Option<()> {
+        let mut left = 1usize;
+        while left > 0 {
+            self.values = self.values.checked_sub(1)?;
+            left -= 1;
+            match self.octet()? {
+                // A descriptor, and what it describes.
+                0x00 => left += 2,
+                0x01..0x40 => return None,
+                code @ 0x40..0xa0 => self.rest = self.rest.get([0, 1, 2, 4, 8, 16][usize::from(code >> 4) - 4]..)?,
+                code @ 0xa0.. => _ = self.sized(code & 0x10 != 0)?,
+            }
+        }
+        Some(())
     }
 
     fn value(&mut self, depth: usize) -> Option<FieldValue> {
@@ -372,7 +453,6 @@ impl<'a> Reader<'a> {
         if depth > DEPTH_MAX {
             return None;
         }
-        let signed = |value: u64| FieldValue::I64(i64::try_from(value).unwrap_or(i64::MAX));
         Some(match code {
             // Of a described value the value counts.
             0x00 => {
@@ -397,10 +477,20 @@ impl<'a> Reader<'a> {
             0x70 | 0x73 => FieldValue::U32(u32::from_be_bytes(self.fixed()?)),
             0x71 => FieldValue::I32(i32::from_be_bytes(self.fixed()?)),
             0x72 => FieldValue::F32(f32::from_be_bytes(self.fixed()?)),
-            0x80 => signed(u64::from_be_bytes(self.fixed()?)),
-            0x81 => FieldValue::I64(i64::from_be_bytes(self.fixed()?)),
+            // Tables have no such number without a sign: its bits stay.
+            0x80 | 0x81 => FieldValue::I64(i64::from_be_bytes(self.fixed()?)),
             0x82 => FieldValue::F64(f64::from_be_bytes(self.fixed()?)),
-            0x83 => FieldValue::Timestamp(u64::from_be_bytes(self.fixed()?) / 1000),
+            0x83 => {
+                let seconds = i64::from_be_bytes(self.fixed()?).div_euclid(1000);
+                u64::try_from(seconds).map_or(FieldValue::I64(seconds), FieldValue::Timestamp)
+            }
+            // Decimals of IEEE 754, which are not those of tables.
+            0x74 => FieldValue::Binary(self.fixed::<4>()?.to_vec().into()),
+            0x84 => FieldValue::Binary(self.fixed::<8>()?.to_vec().into()),
+            0x94 => FieldValue::Binary(self.fixed::<16>()?.to_vec().into()),
+            0x98 if self.section == PROPERTIES => {
+                FieldValue::LongString(format!("urn:uuid:{}", uuid(self.fixed()?)).into())
+            }
             0x98 => FieldValue::LongString(uuid(self.fixed()?).into()),
             0xa0 | 0xb0 => FieldValue::Binary(Bytes::copy_from_slice(self.sized(code == 0xb0)?)),
             0xa1 | 0xa3 | 0xb1 | 0xb3 => FieldValue::LongString(Bytes::copy_from_slice(self.sized(code >= 0xb0)?)),
@@ -413,7 +503,7 @@ impl<'a> Reader<'a> {
 
     /// What is in a list or map.
     fn items(&mut self, is_long: bool, depth: usize) -> Option<Vec<FieldValue>> {
-        let mut inner = Reader { rest: self.sized(is_long)?, values: self.values };
+        let mut inner = Reader { rest: self.sized(is_long)?, ..*self };
         let count = if is_long { u32::from_be_bytes(inner.fixed()?) } else { inner.octet()?.into() };
         let mut items = Vec::new();
         for _ in 0..count {
@@ -425,7 +515,7 @@ impl<'a> Reader<'a> {
 
     /// What is in an array, whose values have one code for all.
     fn array(&mut self, is_long: bool, depth: usize) -> Option<Vec<FieldValue>> {
-        let mut inner = Reader { rest: self.sized(is_long)?, values: self.values };
+        let mut inner = Reader { rest: self.sized(is_long)?, ..*self };
         let count = if is_long { u32::from_be_bytes(inner.fixed()?) } else { inner.octet()?.into() };
         let code = inner.octet()?;
         let mut items = Vec::new();
@@ -527,6 +617,72 @@ mod tests {
         assert_eq!(value.properties().kind, Some(OTHER_BODY));
         assert_eq!(body_of(&decode(b"hello", "s", scratch)), b"hello");
         assert_eq!(body_of(&decode(b"", "s", scratch)), b"");
+    }
+
+    /// A message that has this header `k`, and these sections behind it.
+    fn with_header(value: &[u8], rest: &[u8]) -> Message {
+        let length = u8::try_from(value.len() + 4).unwrap();
+        decode(&[b"\0\x53\x74\xc1", &[length][..], b"\x02\xa1\x01k", value, rest].concat(), "s", &mut Vec::new())
+    }
+
+    fn header(message: &Message, key: &str) -> Option<FieldValue> {
+        let table = message.properties().header_table().unwrap_or_default();
+        table.0.into_iter().find_map(|(name, value)| (&*name == key).then_some(value))
+    }
+
+    #[test]
+    fn headers_stay_with_any_body_or_none() {
+        let long = [&b"\0\x53\x77\xd0\0\0\x80\x04\0\0\x80\0"[..], &[0x43; 0x8000]].concat();
+        for (sections, body) in [
+            (&b""[..], &b""[..]),
+            (b"\0\x53\x75\x40", b""),
+            (b"\0\x53\x72\x40\0\xa3\x10amqp:data:binary\xa0\x02hi", b"hi"),
+            (b"\0\x53\x77\0\x53\x01\x60ab", b"\0\x53\x77\0\x53\x01\x60ab"),
+            (&long, &long),
+        ] {
+            let message = with_header(b"\x41", sections);
+            assert_eq!((header(&message, "k"), &body_of(&message)[..]), (Some(FieldValue::Bool(true)), body));
+        }
+    }
+
+    #[test]
+    fn values_that_tables_do_not_have_stay_distinct() {
+        for (code, number, value) in [
+            (0x80, -5, FieldValue::I64(-5)),
+            (0x83, -86_400_000, FieldValue::I64(-86_400)),
+            (0x84, 0, FieldValue::Binary(vec![0; 8].into())),
+        ] {
+            let message = with_header(&[&[code][..], &i64::to_be_bytes(number)].concat(), b"");
+            assert_eq!(header(&message, "k"), Some(value));
+        }
+    }
+
+    #[test]
+    fn no_id_is_lost() {
+        let with_id = |code: &[u8], id: &[u8]| {
+            let length = u32::try_from(code.len() + id.len() + 4).unwrap().to_be_bytes();
+            decode(&[b"\0\x53\x73\xd0", &length[..], b"\0\0\0\x01", code, id].concat(), "s", &mut Vec::new())
+        };
+        assert_eq!(with_id(b"\x80", &[0xff; 8]).properties().message_id.unwrap(), b"18446744073709551615");
+        let urn = b"urn:uuid:11111111-1111-1111-1111-111111111111";
+        assert_eq!(with_id(b"\x98", &[0x11; 16]).properties().message_id.unwrap(), urn);
+        assert_eq!(header(&with_id(b"\xb1\0\0\x01\0", &[b'i'; 256]), "x-message-id"), Some(text(&[b'i'; 256])));
+        assert_eq!(header(&with_id(b"\xa0\x01", b"\xff"), "x-message-id"), Some(FieldValue::Binary(vec![0xff].into())));
+    }
+
+    #[test]
+    fn what_is_written_is_what_the_standard_allows() {
+        let mut headers = FieldTable::default();
+        headers.push("tags", FieldValue::Array(Vec::new()));
+        headers.push(ROUTING_KEY, FieldValue::string("mine"));
+        let (mut table, mut raw, mut written) = (Vec::new(), Vec::new(), Vec::new());
+        headers.encode(&mut table);
+        let (headers, app_id) = (Some(&table[4..]), Some(&b"\xff"[..]));
+        Properties { headers, app_id, kind: Some(OTHER_BODY), ..Properties::default() }.encode(&mut raw);
+        let (envelope, properties) = (Envelope { exchange: b"", routing_key: b"" }, Properties::parse(&raw).unwrap());
+        encode(&Message::new(&mut Vec::new(), envelope, &properties, b"\0\x53\x77\x41"), &mut written);
+        assert!(written.ends_with(b"\xa1\x03\xef\xbf\xbd\0\x53\x77\x41"), "{written:x?}");
+        assert!(!written.windows(4).any(|bytes| bytes == b"tags" || bytes == b"mine"));
     }
 
     #[test]

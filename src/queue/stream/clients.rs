@@ -59,8 +59,9 @@ impl Stream {
             }
             StreamOrder::Acknowledged { consumer, from } => {
                 let Some(place) = self.readers.place_of(consumer) else { return 0 };
-                let Some(group) = self.acknowledge(place) else { return 0 };
-                if let Some(from) = from {
+                let Some((group, turn)) = self.acknowledge(place) else { return 0 };
+                // Who steps down answers with any offset.
+                if let (Some(from), Turn::Active) = (from, turn) {
                     self.readers[place].place = self.place_of_client(from, now);
                     self.told.push(placed(&self.readers[place]));
                 }
@@ -185,11 +186,11 @@ impl Stream {
     }
 
     /// A reader has answered. Its group, if it is to be arranged anew.
-    fn acknowledge(&mut self, place: usize) -> Option<Arc<str>> {
+    fn acknowledge(&mut self, place: usize) -> Option<(Arc<str>, Turn)> {
         let (group, turn) = self.readers[place].group()?;
-        let name = Arc::clone(&group.name);
-        self.readers.set_turn(place, turn.acknowledged()?);
-        Some(name)
+        let (name, turn) = (Arc::clone(&group.name), turn.acknowledged()?);
+        self.readers.set_turn(place, turn);
+        Some((name, turn))
     }
 
     /// The end of the turn serves the readers.

@@ -222,3 +222,22 @@ def test_a_late_answer_for_a_subscription_that_has_ended_is_not_that_of_the_next
         client.send(wire.CONSUMER_UPDATE | wire.RESPONSE, unanswered[:4] + struct.pack(">H", 1) + wire.LAST)
         client.take_turn(wire.FIRST)
         assert client.delivered().offsets == [0]
+
+
+def test_the_answer_of_who_steps_down_moves_nothing(broker, name):
+    group, keep = {"single_active_consumer": "true", "name": "g", "super_stream": name}, bytes(2)
+    second, two = f"{name}-1", struct.pack(">i", 2)
+    with broker.client() as client:
+        parts = two + wire.texts(f"{name}-0", second) + two + wire.texts("0", "1")
+        client.ask(wire.CREATE_SUPER, wire.texts(name) + parts + wire.table({}))
+        client.declare_publisher(second)
+        client.subscribe(second, **group)
+        client.take_turn(keep)
+        with broker.client() as other:
+            other.subscribe(second, **group)
+            key, update = client.read()
+            client.publish(range(1))
+            client.send(key | wire.RESPONSE, update[:4] + struct.pack(">H", 1) + wire.NEXT)
+            other.read()
+        client.take_turn(keep)
+        assert client.delivered().offsets == [0]
