@@ -136,6 +136,7 @@ pub struct Outbox {
     publish_max: i64,
     /// The same for deliveries; 0 once they cannot reach the client any more.
     delivery_max: AtomicI64,
+    is_sent_away: AtomicBool,
     /// Some shard has refused this connection a delivery for want of credit.
     starved: AtomicBool,
     /// Bytes of credit that have returned since.
@@ -174,6 +175,7 @@ impl Outbox {
             delivering: AtomicI64::new(0),
             publish_max,
             delivery_max: AtomicI64::new(delivery_max),
+            is_sent_away: AtomicBool::new(false),
             starved: AtomicBool::new(false),
             returned: AtomicI64::new(0),
             refills: AtomicU64::new(0),
@@ -329,6 +331,16 @@ impl Outbox {
 
     pub(super) fn is_memory_short(&self) -> bool {
         self.pool.is_memory_short.load(Ordering::Relaxed)
+    }
+
+    /// The connection is about to be closed by a stop or an operator. That is no failure of what it holds: many close together, and
+    /// what one gives back would fail again with each of the others.
+    pub(super) fn note_sent_away(&self) {
+        self.is_sent_away.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_sent_away(&self) -> bool {
+        self.is_sent_away.load(Ordering::Acquire)
     }
 
     /// Takes all delivery credit away for good: the connection's consumers keep their places and what they hold, and get no more.

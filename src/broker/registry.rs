@@ -55,6 +55,7 @@ impl Registered {
 
     /// The same once what its client had sent before is taken.
     pub fn take_leave(&self, text: &str) {
+        self.outbox.note_sent_away();
         self.outbox.push_one(Event::Shutdown { text: text.to_owned() });
     }
 
@@ -73,6 +74,7 @@ impl Registered {
 
     /// The same because its node is not heard. It may come back.
     pub fn give_up(&self, text: &str) {
+        self.outbox.note_sent_away();
         self.outbox.push_one(Event::ForceClose { text: text.to_owned() });
     }
 }

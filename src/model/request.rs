@@ -19,6 +19,9 @@ use super::table::FieldTable;
 /// The number of a `Sync` by which a connection tells a node that begins to lead that it has its consumers again. It is answered when
 /// all others have theirs.
 pub const RESUMED: u64 = 0;
+/// The number of a `Sync` by which a node that stops says that the end of a connection is not its client's doing. Nobody waits for an
+/// answer, which earlier releases give.
+pub const SENT_AWAY: u64 = u64::MAX;
 /// Set in the numbers of publishes whose confirms only the client's node asks for. On their channel they come before all others.
 pub const UNASKED: u64 = 1 << 63;
 

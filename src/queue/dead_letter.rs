@@ -174,6 +174,11 @@ impl DeathHistory {
         self.fan_outs > 1
     }
 
+    /// Whether it is that of a dead letter, and not only of a publication.
+    pub(super) fn has_died(&self) -> bool {
+        !self.deaths.is_empty()
+    }
+
     /// Bytes of memory that it takes, whatever others share of it.
     #[must_use]
     pub fn memory(&self) -> u64 {

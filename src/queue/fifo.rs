@@ -178,7 +178,7 @@ impl Fifo {
         let reply = self.carry_out(now, command, gate, effects);
         if self.owes_checkout {
             self.checkout(now, gate, effects);
-            self.owes_checkout = self.is_head_awaited();
+            self.owes_checkout = self.is_head_awaited() || self.consumers.are_gathering();
             self.trim(now, effects);
         }
         self.request_loads(effects);
@@ -373,7 +373,8 @@ impl Fifo {
             let awaits = self.ready.awaits_expired(Timestamp(NEVER.0 - 1));
             let is_loading = self.excess.is_some() && self.ready.is_loading();
             let is_cold = self.ready.is_head_cold() || self.ready.is_least_cold() || is_loading;
-            assert!(is_cold || awaits || self.untrimmed, "the queue is within its limits");
+            let is_due = self.untrimmed || self.owes_checkout && self.consumers.are_gathering();
+            assert!(is_cold || awaits || is_due, "the queue is within its limits");
         }
     }
 
@@ -387,7 +388,10 @@ impl Fifo {
             self.consumers.end_gathering();
             self.checkout(now, gate, effects);
         }
-        if self.options.overflow != Overflow::DropHead && self.is_full_for(&message) {
+        if self.options.overflow != Overflow::DropHead
+            && self.is_full_for(&message)
+            && !self.takes_anyway(deaths.as_deref())
+        {
             self.tally.refused += 1;
             // It comes again, and nothing would keep the letter that became of it.
             let must_arrive = deaths.as_ref().is_some_and(|deaths| deaths.must_arrive);
@@ -500,7 +504,7 @@ impl Fifo {
         }
         self.released(now, slot, consumer, count, gate);
         if matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail) {
-            self.trim(now, effects);
+            self.trim_returned(now, gate, effects);
         }
         self.checkout(now, gate, effects);
     }
@@ -651,7 +655,7 @@ impl Fifo {
             }
             self.released(now, slot, consumer, count, gate);
         }
-        self.trim(now, effects);
+        self.trim_returned(now, gate, effects);
         self.checkout(now, gate, effects);
     }
 
@@ -667,7 +671,7 @@ impl Fifo {
             return effects.push(Effect::Gone);
         }
         if self.untrimmed {
-            self.trim(now, effects);
+            self.trim_returned(now, gate, effects);
         }
         // What had expired was in the way.
         self.checkout(now, gate, effects);
@@ -838,7 +842,8 @@ impl Fifo {
 
     /// Whether a limit has messages to drop.
     #[inline]
-    fn is_over(&self) -> bool {
+    #[must_use]
+    pub fn is_over(&self) -> bool {
         self.options.overflow == Overflow::DropHead
             && !self.ready.is_empty()
             && limits::exceeds(&self.options, self.waiting())

@@ -145,7 +145,7 @@ pub enum Command {
     ChannelDown(ChannelRef),
     /// The same for all channels of the connection.
     ConnectionDown(ConnectionId),
-    /// The same when its node is lost, which is no failure of the messages that it holds.
+    /// The same when its node is lost or has sent it away, which is no failure of the messages that it holds.
     NodeLost(ConnectionId),
     /// The gate may admit this connection's consumers again.
     Resume(ConnectionId),

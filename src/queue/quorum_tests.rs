@@ -104,6 +104,19 @@ fn what_is_too_much_is_dropped_from_the_lowest_priority() {
 }
 
 #[test]
+fn what_came_back_is_the_oldest_of_its_priority() {
+    Player::play(
+        QueueOptions { max_length: Some(2), ..quorum(Some(20)) },
+        "publish a
+         get x        -> got a, 0 left
+         requeue x a
+         publish b priority=1
+         publish c    -> b dead maxlen
+         publish d    -> a dead maxlen",
+    );
+}
+
+#[test]
 fn failed_messages_wait_before_they_are_delivered_again() {
     let retry = DelayedRetry {
         of: RetriedReturns::Failed,

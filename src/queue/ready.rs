@@ -183,8 +183,13 @@ impl Ready {
         if !self.rules.returns_first {
             return self.pop();
         }
-        let Some(number) = self.lowest() else { return self.pop() };
+        let Some(number) = self.lowest().filter(|number| self.is_below_returns(*number)) else { return self.pop() };
         self.pop_oldest(number)
+    }
+
+    /// Whether a lane has a lower priority than the first message that came back, which is older than what waits in its own.
+    fn is_below_returns(&self, number: u8) -> bool {
+        self.returns.values().next().is_none_or(|(_, entry)| number < self.rules.priorities.lane_of(&entry.message))
     }
 
     /// Whether there is a message below this index, or one that came back to a quorum queue.
@@ -195,7 +200,7 @@ impl Ready {
     /// [`Self::pop_least`] among those.
     pub(super) fn pop_least_before(&mut self, index: u64) -> Option<Taken> {
         let lane = if self.rules.returns_first {
-            self.lanes_before(index).next()
+            self.lanes_before(index).next().filter(|number| self.is_below_returns(*number))
         } else {
             self.lanes_before(index).next_back().filter(|number| Some(*number) != self.highest())
         };

@@ -20,8 +20,8 @@ use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timesta
 use crate::model::names::{UserName, VhostName};
 use crate::model::output::Output;
 use crate::model::request::{
-    Answer, Ask, ConsumeRequest, Delivery, Event, Incarnations, Mechanism, RESUMED, Request, SettleOutcome, Settlement,
-    UNASKED,
+    Answer, Ask, ConsumeRequest, Delivery, Event, Incarnations, Mechanism, RESUMED, Request, SENT_AWAY, SettleOutcome,
+    Settlement, UNASKED,
 };
 use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::model::stream::{ChunkDelivery, Progress, Referred, StreamAnswer, StreamEvent, StreamOrder};
@@ -126,6 +126,8 @@ pub struct RemoteSession {
     referrals: VecDeque<Box<Referred>>,
     /// Consumers from which a queue has taken back what they left unanswered, the latest last.
     timed_out: VecDeque<ConsumerId>,
+    /// The highest serial of those that had no room there any more. Any consumer up to it that has ended may be one of them.
+    timed_out_through: Option<u32>,
     receipts: Receipts,
     settled: VecDeque<Settlement>,
     settled_count: usize,
@@ -170,6 +172,7 @@ impl RemoteSession {
             offsets: BTreeMap::new(),
             referrals: VecDeque::new(),
             timed_out: VecDeque::new(),
+            timed_out_through: None,
             receipts: Receipts::default(),
             settled: VecDeque::new(),
             settled_count: 0,
@@ -311,6 +314,13 @@ impl RemoteSession {
             self.streams.synced(offsets, &mut self.kept);
             // What has come meanwhile may be so much that the client is not heard, and asks for nothing.
             self.sync_if_due(now);
+        }
+    }
+
+    /// Says that this node is about to close the connection.
+    pub fn note_sent_away(&mut self) {
+        if self.is_linked && !self.is_closing {
+            self.tell(&Request::Sync { number: SENT_AWAY });
         }
     }
 
@@ -544,6 +554,8 @@ impl RemoteSession {
         held.retain(|(_, consumer), _| !self.timed_out.contains(consumer));
         let returning: BTreeSet<ConsumerId> =
             self.channels.values().flat_map(Channel::resumed).map(|it| it.consumer).collect();
+        let is_known = |holder: &ConsumerId| returning.contains(holder) || self.channels.contains_key(&holder.serial);
+        held.retain(|(_, holder), _| is_known(holder) || Some(holder.serial) > self.timed_out_through);
         let held = held.into_iter().map(|((queue, consumer), indexes)| {
             // Also one that has ended: a queue with a single active consumer would wait for it.
             let by_get = !returning.contains(&consumer);
@@ -906,7 +918,7 @@ impl RemoteSession {
     fn time_out(&mut self, consumer: ConsumerId) {
         self.forget(consumer);
         if self.timed_out.len() == TIMED_OUT_MAX {
-            self.timed_out.pop_front();
+            self.timed_out_through = self.timed_out_through.max(self.timed_out.pop_front().map(|it| it.serial));
         }
         self.timed_out.push_back(consumer);
     }

@@ -29,7 +29,7 @@ use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::{ExchangeName, QueueName, UserName, VhostName};
 use crate::model::random::Random;
-use crate::model::request::{Answer, Ask, Event, Incarnations, Internal, RESUMED, Request, Settlement};
+use crate::model::request::{Answer, Ask, Event, Incarnations, Internal, RESUMED, Request, SENT_AWAY, Settlement};
 use crate::model::statistics::{ConnectionRecord, PublishRun};
 use crate::queue::Command;
 use crate::routing::Targets;
@@ -378,6 +378,7 @@ impl Session {
                 self.broker.resumed(self.connection);
                 events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));
             }
+            Request::Sync { number: SENT_AWAY } => self.outbox.note_sent_away(),
             Request::Sync { number } => self.sync(number, events),
             Request::Progress { stream, consumer, progress } => self.note_progress(stream, consumer, progress),
             Request::AskOfStreams { number, ask } => self.ask_of_streams(number, *ask, events),

@@ -61,12 +61,14 @@ impl Shard {
         if !self.forget_publishers(connection) {
             return self.unfinished.push_front(Envelope::ConnectionDown(connection));
         }
+        let is_sent_away = self.links.get(&connection).is_some_and(|link| link.outbox.is_sent_away());
+        let end = if is_sent_away { Command::NodeLost } else { Command::ConnectionDown };
         while let Some(queue) = self.next_queue_of(connection) {
             self.forget_waiting(queue, |asker| asker.connection == connection);
             if connection.is_relayed() {
                 origins::note_leaving(&mut self.output.origins, connection, queue);
             }
-            self.command(queue, Command::ConnectionDown(connection), None, now, topology);
+            self.command(queue, end(connection), None, now, topology);
             if self.has_worked_enough() {
                 return self.unfinished.push_front(Envelope::ConnectionDown(connection));
             }
@@ -101,7 +103,7 @@ impl Shard {
         }
     }
 
-    /// A queue is about to get a consumer. While others may be coming back from another leader, it waits for them.
+    /// A queue is about to get a consumer, or needs one. While some may be coming back from another leader, it waits for them.
     pub(super) fn gather_if_resuming(&mut self, queue: QueueId) {
         if self.common.is_resuming.load(Ordering::Acquire)
             && let Some(owned) = self.queues.get_mut(&queue)

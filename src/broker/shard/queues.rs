@@ -52,7 +52,7 @@ impl Shard {
     }
 
     pub(super) fn adopt(&mut self, queue: Arc<Queue>, machine: Fifo) {
-        let id = queue.id;
+        let (id, is_over) = (queue.id, machine.is_over());
         for holder in machine.holders() {
             self.claimed.entry(holder.connection).or_default().note_holder(holder, id);
         }
@@ -87,6 +87,10 @@ impl Shard {
         };
         self.queues.insert(id, Box::new(owned));
         self.dirty.push(id);
+        if is_over {
+            // Before a settlement that is told again makes it drop anything.
+            self.gather_if_resuming(id);
+        }
     }
 
     pub(super) fn command(

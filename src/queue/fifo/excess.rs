@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::super::backlog::Taken;
-use super::super::limits;
+use super::super::{DeathHistory, limits};
 use super::Fifo;
 
 /// Late messages that are told apart. Earlier ones count as having come together.
@@ -35,6 +35,19 @@ impl Excess {
 }
 
 impl Fifo {
+    /// Whether a queue that refuses what is too much takes a message with this history all the same.
+    #[cold]
+    pub(super) fn takes_anyway(&self, deaths: Option<&DeathHistory>) -> bool {
+        let (is_quorum, must_arrive) = (self.options.quorum.is_some(), deaths.is_some_and(|it| it.must_arrive));
+        // Nobody would send it again. RabbitMQ's quorum queues refuse only what clients publish.
+        if is_quorum && !must_arrive && deaths.is_some_and(DeathHistory::has_died) {
+            return true;
+        }
+        // One that is too large by itself would be refused for ever, and letters wait behind it.
+        let is_open = !limits::exceeds(&self.options, (1, 1)) || self.consumers.is_waiting();
+        (is_quorum || must_arrive) && is_open && self.waiting().0 == 0
+    }
+
     /// Takes the next message that a limit drops; none while that is cold.
     #[inline]
     pub(super) fn pop_excess(&mut self) -> Option<Taken> {

@@ -65,6 +65,8 @@ impl Fifo {
     /// Ready messages wait while consumers come back from another leader: the first to be back may be the last by its priority.
     pub fn begin_gathering(&mut self) {
         self.consumers.begin_gathering();
+        // What clients of a lost node have held is ready again, and not too much if others take it.
+        self.owes_checkout |= self.is_over();
     }
 
     /// They are back, and are served by the next `Tick`.
@@ -246,7 +248,7 @@ impl Fifo {
         // Before what was loaded for them leaves memory again.
         self.end_delays(now, effects);
         self.send_letters(now, effects);
-        self.trim(now, effects);
+        self.trim_returned(now, gate, effects);
         self.consumers.reconsider();
         self.checkout(now, gate, effects);
     }

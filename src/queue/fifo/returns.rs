@@ -3,7 +3,7 @@
 
 use super::super::backlog::Entry;
 use super::super::memos::Attempts;
-use super::super::{Effect, Reason};
+use super::super::{Effect, Gate, Reason};
 use super::{DROPS_MAX, Fifo};
 use crate::model::browse::Deliveries;
 use crate::model::entity::{DelayedRetry, QuorumOptions, RetriedReturns, RetryBackoff};
@@ -38,6 +38,17 @@ impl Fifo {
             None => self.ready.give_back(index, entry),
             Some(rules) => self.count_return(now, rules, (index, entry), how, effects),
         }
+    }
+
+    /// Applies the limits after messages have come back. As in RabbitMQ, consumers of a quorum queue first take what they can, and
+    /// those of a classic one do not.
+    pub(super) fn trim_returned(&mut self, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
+        // What was too much before is not for them.
+        if self.options.quorum.is_some() && self.excess.is_none() && self.is_over() {
+            self.checkout(now, gate, effects);
+            self.owes_checkout |= self.is_head_awaited() || self.consumers.are_gathering();
+        }
+        self.trim(now, effects);
     }
 
     fn count_return(
@@ -116,7 +127,7 @@ impl Fifo {
 pub fn with_deliveries(message: &Message, Deliveries { acquired, failed }: Deliveries) -> Option<Message> {
     let properties = message.properties();
     let mut headers = properties.header_table().ok()?;
-    headers.0.retain(|(name, _)| &**name != ACQUIRED && &**name != FAILED);
+    headers.0.retain(|(name, _)| &**name != ACQUIRED && (&**name != FAILED || failed == 0));
     headers.push(ACQUIRED, FieldValue::I64(acquired.into()));
     if failed > 0 {
         headers.push(FAILED, FieldValue::I64(failed.into()));

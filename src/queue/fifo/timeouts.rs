@@ -67,6 +67,7 @@ impl Fifo {
         if is_consumer && self.consumers.is_empty() {
             self.used = now;
         }
-        self.trim(now, effects);
+        // When all who are late have ended.
+        self.untrimmed = true;
     }
 }

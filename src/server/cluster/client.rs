@@ -365,6 +365,7 @@ impl<P: Relayed> Client<P> {
         }
         if is_through || is_hopeless || is_late {
             self.events.push(Event::Shutdown { text: farewell.ending.text.to_owned() });
+            self.session.note_sent_away();
             (self.farewell, self.leaves_at) = (None, Some(now + LEAVING));
         }
     }

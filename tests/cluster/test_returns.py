@@ -1,0 +1,129 @@
+"""Messages that come back by no fault of theirs are not dropped for it."""
+
+import signal
+
+import pika
+import pytest
+
+from nodes import Cluster
+from test_budgets import QUORUM, fill, lead, led_by_a, receives
+from test_joining import does
+from test_operation import eventually
+from test_replays import count
+from test_slips import start_alone
+from test_standing_in import channel_at
+
+
+def consumer(node, queue: str = "q"):
+    channel, got = channel_at(node), []
+    channel.basic_consume(queue, lambda *delivery: got.append(delivery))
+    return channel, got
+
+
+def held_at(node):
+    """A message that is gone with its first failure, and the channel that has it."""
+    channel = channel_at(node)
+    channel.queue_declare("q", durable=True, arguments={**QUORUM, "x-delivery-limit": 0})
+    fill(channel, "q", 1)
+    assert channel.basic_get("q")[0]
+    return channel
+
+
+def test_stops_and_operators_fail_no_delivery():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        held = [held_at(b)]
+        does(a, "close_all_connections", "why")
+        eventually(lambda: count(channel_at(c), "q"), 1)
+        for number, node in enumerate((b, a), 2):
+            held.append(held_at(node))
+            node.end(signal.SIGTERM)
+            cluster.start(node.name)
+            cluster.wait_for_voters(3)
+            eventually(lambda: count(channel_at(c), "q"), number)
+
+
+def test_the_stop_of_a_broker_that_is_alone_fails_no_delivery():
+    with Cluster("a", begins=False) as cluster:
+        start_alone(node := cluster.nodes["a"])
+        _held = held_at(node)
+        node.end(signal.SIGTERM)
+        start_alone(node)
+        assert count(channel_at(node), "q") == 1
+
+
+def test_consumers_take_what_comes_back_before_a_limit_does():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        channel_at(c).queue_declare("q", durable=True, arguments={**QUORUM, "x-max-length": 3})
+        first, got = consumer(b)
+        fill(first, "q", 10)
+        receives(first, got, 10)
+        first.basic_nack(multiple=True)
+        receives(first, got, 20)
+        second = consumer(a)
+        first.close()
+        receives(*second, 10)
+        third = consumer(c)
+        a.end()
+        receives(*third, 10)
+
+
+def test_nobody_claims_what_was_taken_from_it_long_ago():
+    with led_by_a() as cluster:
+        late, ended = channel_at(cluster.nodes["c"]), []
+        fill(late, "any", 1)
+        late.add_on_cancel_callback(ended.append)
+        # More than a connection tells apart.
+        for number in range(1030):
+            late.basic_consume("any", lambda *_: None, arguments={"x-consumer-timeout": 1})
+            while len(ended) <= number:
+                late.connection.process_data_events(1)
+        channel, got = consumer(cluster.nodes["c"], "any")
+        receives(channel, got, 1)
+        lead(cluster, "b")
+        assert count(channel, "any") == 0
+
+
+@pytest.fixture(scope="module")
+def node():
+    with Cluster("a", begins=False) as cluster:
+        start_alone(cluster.nodes["a"])
+        yield cluster.nodes["a"]
+
+
+REFUSING = {**QUORUM, "x-overflow": "reject-publish"}
+
+
+def dying_into(queue: str) -> dict:
+    return {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+
+
+def test_a_full_quorum_queue_takes_what_comes_back_from_a_wait(node):
+    channel = channel_at(node)
+    channel.queue_declare("work", durable=True, arguments={**REFUSING, "x-max-length": 2})
+    channel.queue_declare("wait", durable=True, arguments=dying_into("work"))
+    fill(channel, "wait", 8)
+    eventually(lambda: count(channel, "work"), 8)
+    with pytest.raises(pika.exceptions.NackError):
+        channel.basic_publish("", "work", b"", pika.BasicProperties(headers={"BCC": ["other"]}))
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+def test_a_letter_that_never_fits_holds_up_no_other(node, kind: str):
+    channel, surely = channel_at(node), {**REFUSING, "x-dead-letter-strategy": "at-least-once"}
+    channel.queue_declare(kind, durable=True, arguments={**REFUSING, "x-queue-type": kind, "x-max-length-bytes": 1000})
+    channel.queue_declare(f"to {kind}", durable=True, arguments=surely | dying_into(kind))
+    for size in (1001, 1, 1):
+        fill(channel, f"to {kind}", 1, size)
+    receives(*consumer(node, kind), 3)
+
+
+def test_a_quorum_queue_without_room_passes_messages_to_its_consumer(node):
+    channel_at(node).queue_declare("none", durable=True, arguments={**REFUSING, "x-max-length": 0})
+    channel, got = consumer(node, "none")
+    channel.basic_publish("", "none", b"", pika.BasicProperties(headers={"x-delivery-count": 7}))
+    receives(channel, got, 1)
+    channel.basic_nack(1)
+    receives(channel, got, 2)
+    assert got[1][2].headers == {"x-delivery-count": 7, "x-acquired-count": 1}
