@@ -201,7 +201,7 @@ impl Operation {
         self.ask(Ask::Recover { settlements: Vec::new() }).await.map(|_| ())
     }
 
-    /// Says what is to become of messages that were taken, and waits until their queues know.
+    /// Says what is to become of messages that were taken, as a client does: nobody waits for the disk, and a crash may undo it.
     pub(crate) async fn settle(&mut self, got: Vec<Got>, outcome: SettleOutcome) -> Result<(), Exception> {
         for message in got {
             self.submit(Request::Settle(Settlement { outcome, ..message.settlement }));

@@ -1,6 +1,8 @@
 """What is told again to the next leader means the same there, in whichever order clients come back."""
 
 import contextlib
+import http.client
+import json
 import signal
 import time
 
@@ -131,3 +133,17 @@ def test_a_reader_begins_as_long_ago_as_when_it_asked():
         lead(cluster, "a")
         channel.basic_ack(1)
         receives(channel, got, 2)
+
+
+@pytest.mark.parametrize("asked", "ab")
+def test_no_browser_is_left_to_repeat_a_request(asked: str):
+    with led_by_a() as cluster:
+        browser = http.client.HTTPConnection("127.0.0.1", cluster.nodes[asked].http, timeout=20)
+        headers = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="}
+        browser.request("GET", "/api/whoami", headers=headers)
+        browser.getresponse().read()
+        # The body never comes, so the request is under way whenever the lead changes.
+        browser.request("POST", "/api/queues/%2F/any/get", headers={**headers, "Content-Length": "9"})
+        lead(cluster, "c")
+        answer = browser.getresponse()
+        assert (answer.status, json.load(answer)["error"]) == (503, "in_doubt")

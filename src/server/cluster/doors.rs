@@ -21,6 +21,7 @@ use super::super::advertising;
 use super::super::http::{Caller, Socket, WRITE_TIMEOUT};
 use super::super::opening::{Link, Opened};
 use super::super::patience::Impatient;
+use super::answering::Answering;
 use super::hello::{Guest, Purpose, RELAYED_STREAMS};
 use super::{Cluster, House, client, leaderless, links, number_of, passage};
 
@@ -71,7 +72,11 @@ impl Cluster {
     }
 
     /// Has the requests of a connection answered: by the broker that leads, unless there is none or they are for this node's metrics.
-    pub(in crate::server) async fn take_caller(self: Arc<Self>, scope: Scope, caller: Caller) {
+    pub(in crate::server) async fn take_caller(self: Arc<Self>, scope: Scope, mut caller: Caller) {
+        // `warren ctl` sends nothing twice.
+        if caller.addresses.is_some() {
+            caller.socket = Box::new(Answering::new(caller.socket));
+        }
         if let Some(house) = self.house() {
             return house.answer(caller, None, scope);
         }

@@ -11,6 +11,7 @@
 //! Who belongs to the cluster is in the log. The configuration says only whom to ask first: the first of its nodes founds the
 //! cluster when all are there and none has anything, and whoever leads takes in those who have nothing.
 
+mod answering;
 mod client;
 mod clients;
 mod custody;
