@@ -435,18 +435,14 @@ pub fn run_definitions(definitions: &Definitions, environment: Vec<(String, Stri
 }
 
 /// What a client of a broker on this machine starts from: the data directory and the node's name that `serve` would have
-/// here. A configuration that cannot be read, perhaps for want of permission, is no reason not to ask a broker that was named
-/// otherwise.
+/// here. What can be read of a configuration counts in spite of its mistakes: the defaults may be those of another broker.
 fn surroundings(environment: Vec<(String, String)>) -> Surroundings {
     let sources = Sources { environment: environment.clone(), ..Sources::default() };
-    let loaded = Config::load(&sources).ok();
-    let has_nodename =
-        loaded.iter().flat_map(|loaded| &loaded.taken_over).any(|variable| variable.contains("NODENAME"));
-    let named = environment.iter().find(|(variable, _)| variable == "WARREN_NODE__DATA_DIR" && loaded.is_none());
-    let node = loaded.map_or_else(Config::default, |loaded| loaded.config).node;
-    let data_dir = named.map_or(node.data_dir, |(_, path)| path.into());
+    let (loaded, _mistakes) = Config::read(&sources);
+    let has_nodename = loaded.taken_over.iter().any(|variable| variable.contains("NODENAME"));
+    let (data_dir, node) = (loaded.config.node.data_dir, loaded.config.node.name);
     let is_data_dir_set = data_dir != Config::default().node.data_dir;
-    Surroundings { environment, data_dir, is_data_dir_set, has_nodename, node: node.name }
+    Surroundings { environment, data_dir, is_data_dir_set, has_nodename, node }
 }
 
 /// Prints a completion script.

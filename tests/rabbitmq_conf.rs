@@ -15,6 +15,8 @@ use warren::config::{
 
 #[path = "rabbitmq/cluster.rs"]
 mod cluster;
+#[path = "rabbitmq/protection.rs"]
+mod protection;
 #[path = "rabbitmq/tokens.rs"]
 mod tokens;
 #[path = "rabbitmq/variables.rs"]

@@ -35,10 +35,18 @@ refuse_variables() {
     fi
 }
 
-# A broker.toml among RabbitMQ's files, where there is none of the broker's own and no variable names one.
-choose_config() {
-    if [[ -z ${WARREN_CONFIG:-} && ! -e /etc/warren/broker.toml && -e /etc/rabbitmq/broker.toml ]]; then
-        export WARREN_CONFIG=/etc/rabbitmq/broker.toml
+# The image's variable goes before files, and RabbitMQ's have no effect: the data would miss the volume that is meant for it.
+check_data_dir() { # flags...
+    local usual=/var/lib/rabbitmq/warren wanted
+    grep -q "^data_dir *= \"$usual\"" <<<"$effective" || return 0
+    wanted=$(env -u WARREN_NODE__DATA_DIR warren config show "$@" 2>/dev/null | awk -F '"' '/^data_dir / && !/# default$/ { print $2 }') || true
+    wanted=${wanted:-${RABBITMQ_MNESIA_DIR:-${RABBITMQ_MNESIA_BASE:-$usual}}}
+    [[ $wanted/ != /var/lib/rabbitmq/* ]] || return 0
+    if [[ -d $usual/wal ]]; then
+        echo "warning: the data is in $usual, and not in $wanted: move it, and name its place with WARREN_NODE__DATA_DIR" >&2
+    else
+        echo "error: the data would be in $usual, and not in $wanted: name its place with WARREN_NODE__DATA_DIR alone" >&2
+        exit 64
     fi
 }
 
@@ -69,7 +77,6 @@ keep_data_on_volume() {
 if [[ $# == 0 || $1 == -* ]]; then set -- rabbitmq-server "$@"; fi
 if ! starts_broker "$@"; then exec "$@"; fi
 refuse_variables
-choose_config
 if [[ $(id -u) == 0 ]]; then
     # Volumes come with any owner.
     find /var/lib/rabbitmq \! -user rabbitmq -exec chown rabbitmq:rabbitmq '{}' +
@@ -85,6 +92,7 @@ flags=("${@:2}")
 if [[ ${flags[0]:-} == serve ]]; then flags=("${flags[@]:1}"); fi
 # With mistakes in it, the broker tells them itself.
 if effective=$(warren config show "${flags[@]}" 2>/dev/null); then
+    check_data_dir "${flags[@]}"
     container_default amqp bind 0.0.0.0
     container_default stream bind 0.0.0.0
     container_default management bind 0.0.0.0

@@ -82,8 +82,8 @@ impl Sources {
             Some(own) => (rabbitmq::Files { environment: of_variables, ..rabbitmq::Files::default() }, Some(own)),
             None => {
                 read.is_usual = true;
-                let own = Path::new(DEFAULT_FILE);
-                let own = own.exists().then(|| (own.to_owned(), Origin::Default));
+                let places = [DEFAULT_FILE.into(), rabbitmq::directory(&variables).join("broker.toml")];
+                let own = places.into_iter().find(|file| may_exist(file)).map(|file| (file, Origin::Default));
                 let usual = rabbitmq::Files::usual(&variables, problems);
                 (rabbitmq::Files { environment: of_variables, ..usual }, own)
             }
@@ -99,6 +99,17 @@ impl Sources {
             read.files.push(file);
         }
         read
+    }
+}
+
+/// Unless it is known not to. A file that cannot be reached is to be told of: without it the broker would run with its defaults.
+pub(crate) fn may_exist(path: &Path) -> bool {
+    use std::io::ErrorKind::{NotADirectory, NotFound};
+    use std::os::unix::fs::FileTypeExt as _;
+    match path.metadata() {
+        // People name /dev/null for none.
+        Ok(found) => !found.file_type().is_char_device(),
+        Err(error) => !matches!(error.kind(), NotFound | NotADirectory),
     }
 }
 

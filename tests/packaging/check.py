@@ -263,6 +263,11 @@ def check_guest_and_file(container):
         assert "amqp=127.0.0.1:5675" in broker.ready()
         broker.stop()
     container.empty_volume()
+    container.write("/etc/warren/broker.toml", '[node]\ndata_dir = "/data"\n')
+    with container.start() as broker:
+        broker.ends(64)
+        assert "and not in /data" in broker.output(), broker.output()
+    container.remove("/etc/warren/broker.toml")
 
 
 def check_other_user(container):

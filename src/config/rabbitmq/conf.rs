@@ -195,7 +195,7 @@ fn included(from: &Path, path: &str) -> Result<Vec<PathBuf>, String> {
     let path = from.parent().unwrap_or_else(|| Path::new("")).join(path);
     let pattern = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let Some((start, end)) = pattern.split_once('*') else { return Ok(vec![path]) };
-    let directory = path.parent().unwrap_or_else(|| Path::new("."));
+    let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or_else(|| Path::new("."));
     files_in(directory, |name| name.len() >= start.len() + end.len() && name.starts_with(start) && name.ends_with(end))
 }
 

@@ -46,6 +46,7 @@ const STATISTICS: &str = "statistics are always collected: they cost next to not
 const AGENT: &str = "filters of metrics do not exist; ask /metrics/detailed for the families that you want";
 const HEADERS: &str = "answers of the API have fixed headers";
 const HTTPS_CLIENTS: &str = "HTTP clients are not asked for certificates";
+const ENDLESS: &str = "a token without an end is accepted: see to it that the issuer makes none, and leave this out";
 const CHECKED: &str = "certificates of servers are always checked against the name that was asked for";
 
 const NO_CRL: &str = "lists of revoked certificates are not read: let verify_peer's authorities issue short certificates, and take \
@@ -108,7 +109,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("socket_writer.gc_threshold", Nothing(ERLANG)),
     ("auth_mechanisms.*", Together(&["amqp.mechanisms"])),
     ("anonymous_login_user", Together(&["amqp.mechanisms"])),
-    ("anonymous_login_pass", Nothing("a client that logs in with ANONYMOUS is the default user")),
+    ("anonymous_login_pass", Together(&["amqp.mechanisms"])),
     // TLS
     ("ssl_options", Is(&["none"], "TLS has its keys below ssl_options")),
     ("ssl_options.certfile", Together(&["tls.certificate_file"])),
@@ -230,7 +231,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("auth_oauth2.resource_server_type", Key("oauth2.resource_server_type", Unit::Text)),
     ("auth_oauth2.scope_prefix", Key("oauth2.scope_prefix", Unit::Text)),
     ("auth_oauth2.verify_aud", Key("oauth2.verify_aud", Unit::Boolean)),
-    ("auth_oauth2.require_exp", Is(&["false"], "a token without an end is accepted")),
+    ("auth_oauth2.require_exp", Must(&["false"], ENDLESS)),
     ("auth_oauth2.introspection_endpoint", Key("oauth2.introspection_endpoint", Unit::Text)),
     ("auth_oauth2.introspection_client_id", Key("oauth2.introspection_client_id", Unit::Text)),
     ("auth_oauth2.introspection_client_secret", Key("oauth2.introspection_client_secret", Unit::Text)),
@@ -286,7 +287,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("auth_oauth2.token_endpoint", Nothing(UI)),
     ("auth_oauth2.authorization_endpoint", Nothing(UI)),
     ("auth_oauth2.end_session_endpoint", Nothing(UI)),
-    ("auth_oauth2.resource_servers.*.require_exp", Is(&["false"], "a token without an end is accepted")),
+    ("auth_oauth2.resource_servers.*.require_exp", Must(&["false"], ENDLESS)),
     ("auth_oauth2.resource_servers.**", Together(&["oauth2.resource_servers"])),
     ("auth_ldap.**", Nothing(LDAP)),
     (
@@ -490,6 +491,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("net_ticktime", Nothing(CLUSTER)),
     ("aws.**", Nothing(CLUSTER)),
     ("distributed_cookie", Nothing(CLUSTER)),
+    ("distribution.listener.interface", Together(&["cluster.listen"])),
     ("distribution.**", Nothing(CLUSTER)),
     ("erlang.**", Nothing(ERLANG)),
     ("sysmon_handler.**", Nothing(ERLANG)),

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::super::origin::{Origin, Problems};
-use super::super::sources::reason;
+use super::super::sources::{may_exist, reason};
 use super::conf::files_in;
 use super::env_file::{self, Variables};
 
@@ -22,7 +22,8 @@ pub(crate) struct Files {
     pub(crate) environment: Option<PathBuf>,
 }
 
-fn directory(variables: &Variables) -> PathBuf {
+/// Where RabbitMQ has its files.
+pub(crate) fn directory(variables: &Variables) -> PathBuf {
     let prefix = variables.find("SYS_PREFIX").map_or("/", |(_, prefix)| prefix);
     Path::new(prefix).join(DIRECTORY)
 }
@@ -38,14 +39,14 @@ pub(crate) fn usual_variables(
         Some((_, path)) => {
             let path = PathBuf::from(path);
             // RabbitMQ starts without it, and images name one that need not be there.
-            if !path.is_file() {
+            if !may_exist(&path) {
                 notes.push(format!("{name} has no effect: there is no file {}", path.display()));
             }
             path
         }
         None => directory(variables).join(env_file::NAME),
     };
-    if !file.is_file() {
+    if !may_exist(&file) {
         return None;
     }
     variables.add_file(&file, problems);
@@ -98,7 +99,7 @@ impl Files {
             Some((origin, path)) => files.add_pattern(&path, &origin, problems),
             None => {
                 let directory = directory.join("conf.d");
-                if directory.is_dir() {
+                if may_exist(&directory) {
                     files.add_directory(&directory, problems);
                 }
             }
@@ -115,7 +116,7 @@ impl Files {
             None => Some(directory.join("enabled_plugins")),
         };
         // RabbitMQ takes one that is not there for an empty one.
-        files.enabled_plugins = files.enabled_plugins.filter(|path| path.exists());
+        files.enabled_plugins = files.enabled_plugins.filter(|path| may_exist(path));
         files.advanced.dedup();
         files
     }
@@ -127,7 +128,7 @@ impl Files {
     }
 
     fn add_if_there(&mut self, path: &Path) {
-        if path.is_file() {
+        if may_exist(path) {
             let is_erlang = path.extension().is_some_and(|extension| extension == "config");
             if is_erlang { &mut self.advanced } else { &mut self.conf }.push(path.to_owned());
         }

@@ -104,9 +104,15 @@ fn apply(names: &[Named], place: &Origin, translator: &mut Translator<'_>) {
         }
     }
     let has = |wanted: &[&str]| names.iter().any(|(_, name)| wanted.contains(&name.as_str()));
+    let has_streams = has(&["rabbitmq_stream", "rabbitmq_stream_management"]);
+    let says = |beginning| translator.conf.lines().any(|line| line.name().starts_with(beginning));
+    if has_streams && says("listeners.tcp") && !says("stream.listeners") {
+        // They were wanted, and do not depend on where AMQP listens.
+        translator.set("stream.bind", place.clone(), RawValue::Text("::".to_owned()));
+    }
     for (path, section, plugin, is_enabled) in [
         ("management.bind", "management", "rabbitmq_management", has(&OF_MANAGEMENT)),
-        ("stream.bind", "stream", "rabbitmq_stream", has(&["rabbitmq_stream", "rabbitmq_stream_management"])),
+        ("stream.bind", "stream", "rabbitmq_stream", has_streams),
         ("prometheus.bind", "prometheus", "rabbitmq_prometheus", has(&["rabbitmq_prometheus"])),
     ] {
         let is_named = [

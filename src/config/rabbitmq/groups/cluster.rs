@@ -12,6 +12,7 @@ const BACKEND: &str = "cluster_formation.peer_discovery_backend";
 const NODES: &str = "cluster_formation.classic_config.nodes";
 const DNS: &str = "cluster_formation.dns.hostname";
 const SIZE: &str = "cluster_formation.target_cluster_size_hint";
+const INTERFACE: &str = "distribution.listener.interface";
 const FIRST_POD: &str = "cluster_formation.k8s.ordinal_start";
 const KUBERNETES: [&str; 3] = ["k8s", "kubernetes", "rabbit_peer_discovery_k8s"];
 /// What Erlang's nodes know and nobody else. Here it is the nodes' secret.
@@ -73,11 +74,10 @@ pub(super) fn translate(translator: &mut Translator<'_>) {
     if let Some((line, name)) = dns {
         translator.set("cluster.dns", line.origin.clone(), RawValue::Text(name));
     }
-    translator.set_list(
-        "cluster.listen",
-        place,
-        vec![(Origin::Environment(PORT.to_owned()), format!("0.0.0.0:{port}"))],
-    );
+    let interface = conf.get(INTERFACE).and_then(|line| Some((line.origin.clone(), translator.text(line)?)));
+    let (origin, host) = interface.unwrap_or_else(|| (Origin::Environment(PORT.to_owned()), "0.0.0.0".to_owned()));
+    let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    translator.set_list("cluster.listen", place, vec![(origin, address)]);
 }
 
 /// A line that makes no cluster. Pods that are to be several would each be a broker, behind one service: they do not start.

@@ -1,6 +1,6 @@
 //! Where to listen, and with which certificate: AMQP, the management API, Prometheus.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use super::super::super::origin::Origin;
 use super::super::super::raw::RawValue;
@@ -56,6 +56,8 @@ pub(super) fn translate(translator: &mut Translator<'_>, main: &Origin) {
     let tcp =
         amqp(translator, "listeners.tcp").unwrap_or_else(|| vec![(SocketAddr::new(EVERYWHERE, 5672), main.clone())]);
     let ssl = amqp(translator, "listeners.ssl").unwrap_or_default();
+    // The same users log in there: who has closed AMQP without TLS to others has not meant to leave them streams.
+    let plain = tcp.first().map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |(address, _)| address.ip());
     listen(translator, &AMQP, main, tcp, ssl);
     proxy_protocol(translator);
     let tcp = amqp(translator, "stream.listeners.tcp");
@@ -63,7 +65,7 @@ pub(super) fn translate(translator: &mut Translator<'_>, main: &Origin) {
     if tcp.is_some() || !ssl.is_empty() {
         listen(translator, &STREAM, main, tcp.unwrap_or_default(), ssl);
     } else {
-        translator.set(STREAM.bind, main.clone(), RawValue::Text(EVERYWHERE.to_string()));
+        translator.set(STREAM.bind, main.clone(), RawValue::Text(plain.to_string()));
     }
     http(translator, &MANAGEMENT, main, "management", [15_672, 15_671]);
     http(translator, &PROMETHEUS, main, "prometheus", [15_692, 15_691]);
@@ -184,7 +186,7 @@ fn old_listener(translator: &mut Translator<'_>, section: &str) -> Option<(Liste
     let key = |name: &str| conf.get(&format!("{section}.listener.{name}"));
     let has_tls = translator.boolean(&format!("{section}.listener.ssl")).unwrap_or(false);
     let (ip, port) = (key("ip"), key("port"));
-    let named = port.or(ip)?;
+    let named = port.or(ip).or_else(|| key("ssl").filter(|_| has_tls))?;
     let address = ip.map_or(Some(EVERYWHERE), |line| address(translator, line))?;
     let usual = if has_tls { 15_671 } else { 15_672 };
     let port = port.map_or(Some(usual), |line| port_of(translator, line))?;

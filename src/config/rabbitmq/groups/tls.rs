@@ -112,15 +112,31 @@ fn mechanisms(translator: &mut Translator<'_>, verifies: bool) {
     }
 }
 
-/// Who logs in anonymously is the default user here; `none` turns that off.
+/// Who logs in anonymously is the default user here, whatever its password. RabbitMQ tries a name and a password, those of `guest`
+/// unless it is told others: so the mechanism stays only where the file names those of the default user.
 fn anonymous(translator: &mut Translator<'_>, mechanisms: &mut Vec<(Origin, String)>) {
-    let Some(line) = translator.conf.get("anonymous_login_user") else { return };
-    let default_user = translator.conf.get("default_user").map_or("guest", |line| line.value.as_str());
-    if line.value == "none" {
-        mechanisms.retain(|(_, name)| name != "ANONYMOUS");
-    } else if line.value != default_user && mechanisms.iter().any(|(_, name)| name == "ANONYMOUS") {
-        let message =
-            format!("a client that logs in with ANONYMOUS is the default user: write {default_user}, or none");
-        translator.refuse(line, &message);
+    let Some(place) = mechanisms.iter().position(|(_, name)| name == "ANONYMOUS") else { return };
+    let (conf, environment) = (translator.conf, translator.environment);
+    let mut value = |variables: &[&str], key: &str| {
+        let set =
+            variables.iter().find_map(|name| environment.iter().find(|(it, text)| it == name && !text.is_empty()));
+        let said = set.map(|(_, text)| text.clone()).or_else(|| translator.text(conf.get(key)?));
+        said.unwrap_or_else(|| "guest".to_owned())
+    };
+    let user = value(&["WARREN_DEFAULTS__USER", "RABBITMQ_DEFAULT_USER"], "default_user");
+    let password = value(&["WARREN_DEFAULTS__PASSWORD", "RABBITMQ_DEFAULT_PASS"], "default_pass");
+    let (named, tried) = (value(&[], "anonymous_login_user"), value(&[], "anonymous_login_pass"));
+    match conf.get("anonymous_login_user") {
+        Some(_) if named == "none" => drop(mechanisms.remove(place)),
+        Some(line) if named != user => {
+            let message = format!("a client that logs in with ANONYMOUS is the default user: write {user}, or none");
+            translator.refuse(line, &message);
+        }
+        Some(_) if tried == password => {}
+        Some(_) | None => {
+            let (origin, name) = mechanisms.remove(place);
+            let reason = "anybody would be the default user, so anonymous_login_user and anonymous_login_pass have to be its own";
+            translator.without_effect(&origin, &name, reason);
+        }
     }
 }
