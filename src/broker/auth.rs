@@ -372,7 +372,9 @@ impl TopicPermission {
     fn expanded(&self, access: Access, vhost: &VhostName, user: &UserName) -> Cow<'_, str> {
         let pattern = if access == Access::Write { &self.write } else { &self.read };
         if pattern.contains('{') {
-            pattern.replace("{username}", user.as_str()).replace("{vhost}", vhost.as_str()).into()
+            // Names stand for themselves: `auth0|123` is no choice of two.
+            let [user, vhost] = [user.as_str(), vhost.as_str()].map(fancy_regex::escape);
+            pattern.replace("{username}", &user).replace("{vhost}", &vhost).into()
         } else {
             (&**pattern).into()
         }
@@ -565,6 +567,11 @@ mod tests {
         assert_eq!(
             ["ann.v", "bob.v"].map(|key| other.allows_topic(Access::Write, &vhost, &exchange, key)),
             [false, true]
+        );
+        let odd = User { name: "a+|1".into(), ..other };
+        assert_eq!(
+            ["a+|1.v", "a+|2.v"].map(|key| odd.allows_topic(Access::Write, &vhost, &exchange, key)),
+            [true, false]
         );
     }
 }

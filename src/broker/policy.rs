@@ -132,6 +132,9 @@ impl Policy {
         if let Some(pattern) = value["pattern"].as_str() {
             expression::memory_of(pattern, expression::MEMORY_MAX).map_err(invalid_pattern)?;
         }
+        if let Some(number) = value["priority"].as_number().filter(|number| whole(number).is_none()) {
+            return Err(format!("priority should be an integer, actually was {number}"));
+        }
         let policy = Self::of_stored(name, value, &mut Compiled::default())?;
         check_definition(kind, &policy.definition)?;
         Ok(policy)
@@ -147,7 +150,7 @@ impl Policy {
         let regex = compiled.get(&pattern).map_err(invalid_pattern)?;
         let priority = match value.get("priority") {
             None => 0,
-            Some(Value::Number(number)) => number.as_i64().unwrap_or_default(),
+            Some(Value::Number(number)) => whole(number).unwrap_or_default(),
             Some(other) => return Err(format!("priority should be a number, actually was {}", erlang(other))),
         };
         let apply_to = match value.get("apply-to") {
@@ -205,16 +208,18 @@ impl Policy {
 
     fn keys_unknown_to(&self, kind: QueueType) -> impl Iterator<Item = &str> {
         let keys = self.definition.keys().map(String::as_str);
-        keys.filter(move |key| {
-            let is_passed_over = kind == QueueType::Quorum && PASSED_OVER_BY_QUORUM.contains(key);
-            is_argument_known_to(key, kind) == Some(false) && !is_passed_over
-        })
+        keys.filter(move |key| keeps_from(kind, key))
     }
 
     /// Whether it is meant for such a thing of this name, by pattern and `apply-to`.
     fn means(&self, target: Target, name: &str) -> bool {
         self.apply_to.is_for(target) && self.regex.is_match(name).unwrap_or(false)
     }
+}
+
+/// Some tools write 10 as 10.0.
+fn whole(number: &serde_json::Number) -> Option<i64> {
+    number.as_i64().or_else(|| number.as_f64()?.to_string().parse().ok())
 }
 
 fn invalid_pattern(PatternFault { reason, place }: PatternFault) -> String {
@@ -299,8 +304,14 @@ impl Policies {
     }
 }
 
-/// Keys for other types of queues that do not keep a policy from quorum queues.
-const PASSED_OVER_BY_QUORUM: [&str; 2] = ["queue-version", "stream-filter-size-bytes"];
+/// Whether a key keeps its policy from queues of a type, as in RabbitMQ 4.3. Other keys that the type does not have are passed over.
+fn keeps_from(kind: QueueType, key: &str) -> bool {
+    match key {
+        "queue-version" | "stream-filter-size-bytes" | "consumer-timeout" | "consumer-disconnected-timeout" => false,
+        "target-group-size" => kind != QueueType::Quorum,
+        _ => !key.starts_with("delayed-retry-") && is_argument_known_to(key, kind) == Some(false),
+    }
+}
 
 /// What a queue does: its arguments and the policies that apply. Limits are the smaller of both; of the rest, arguments
 /// win, but for some that only quorum queues have.

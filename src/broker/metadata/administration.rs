@@ -171,10 +171,7 @@ impl Metadata {
         place: (VhostName, ExchangeName),
         permission: Option<TopicPermission>,
     ) -> Outcome {
-        let vhost = self.vhost(&place.0).ok_or(Refusal::NoVhost)?;
-        if permission.is_some() && !vhost.exchanges.contains_key(&place.1) {
-            return Err(Refusal::NoExchange);
-        }
+        self.vhost(&place.0).ok_or(Refusal::NoVhost)?;
         let mut user = self.user(user)?;
         let before = match permission {
             Some(permission) => user.topic_permissions.insert(place, permission),

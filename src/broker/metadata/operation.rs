@@ -149,8 +149,6 @@ pub enum Refusal {
     NoVhost,
     #[error("no such user")]
     NoUser,
-    #[error("no such exchange")]
-    NoExchange,
     #[error("an end of the binding is missing")]
     NoEnd,
     #[error("no such limit")]

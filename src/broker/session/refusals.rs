@@ -31,7 +31,7 @@ pub(super) fn refused(refusal: Refusal, kind: ResourceKind, name: &str, vhost: &
         }
         Refusal::InUse | Refusal::Protected => format!("{thing} '{name}' in vhost '{vhost}' in use"),
         // With the vhost, it is gone as well.
-        Refusal::NoVhost | Refusal::NoUser | Refusal::NoExchange | Refusal::NoEnd | Refusal::NoLimit => {
+        Refusal::NoVhost | Refusal::NoUser | Refusal::NoEnd | Refusal::NoLimit => {
             return Exception::new(ReplyCode::NotFound, format!("no {thing} '{name}' in vhost '{vhost}'"));
         }
     })

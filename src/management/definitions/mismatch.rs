@@ -87,10 +87,10 @@ mod tests {
             let queues = [(QueueType::Classic, "b"), (QueueType::Quorum, "a1"), (QueueType::Classic, "a2")];
             policy_remark(&policy, None, queues.into_iter())
         };
-        let timeout = json!({"consumer-timeout": 60_000, "max-length": 10});
-        let expected = "it matches queue 'a2' and does not apply to it, because of 'consumer-timeout', which";
-        assert!(told("queues", timeout.clone()).is_some_and(|told| told.starts_with(expected)));
-        assert_eq!(told("quorum_queues", timeout), None);
+        let limited = json!({"delivery-limit": 3, "max-length": 10});
+        let expected = "it matches queue 'a2' and does not apply to it, because of 'delivery-limit', which";
+        assert!(told("queues", limited.clone()).is_some_and(|told| told.starts_with(expected)));
+        assert_eq!(told("quorum_queues", limited), None);
         assert_eq!(told("queues", json!({"max-length": 10})), None);
     }
 }

@@ -341,7 +341,7 @@ impl Plan {
         }
         if definition.is_empty() && !foreign.is_empty() {
             let reason = format!(
-                "nothing is left of it, and it shadows no other policy: {} {}",
+                "nothing is left of it, so that policies of a lower priority apply in its place: {} {}",
                 quoted(&foreign),
                 means_nothing(&foreign)
             );
@@ -416,7 +416,9 @@ impl Plan {
         self.each(document, "topic_permissions", |plan, permission| {
             let (exchange, patterns) = permissions::read_topic(permission)?;
             let (user, vhost) = (plan.user(permission, scope)?, scope.vhost(permission)?);
-            let missing = plan.exchange(&vhost, &exchange, scope).err();
+            // One that is merely not there may be declared later, and without the permission any key would be allowed.
+            let is_left_out = plan.left_out.contains(&(vhost.clone(), "exchange", exchange.as_str().to_owned()));
+            let missing = plan.exchange(&vhost, &exchange, scope).err().filter(|_| is_left_out);
             let item = Item::TopicPermission(user, vhost, exchange, patterns);
             match missing {
                 None => plan.push(item, permission),

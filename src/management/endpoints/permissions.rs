@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
 
-use crate::broker::{Access, Existed, Outcome, Permission, Question, Refusal, ResourceKind, TopicPermission, User};
+use crate::broker::{Access, Existed, Outcome, Permission, Question, ResourceKind, TopicPermission, User};
 use crate::model::entity::ExchangeKind;
 use crate::model::expression::PatternFault;
 use crate::model::names::{ExchangeName, UserName, VhostName};
@@ -93,7 +93,6 @@ async fn finish(call: &Call, outcome: Outcome) -> Result<Answer, Failure> {
             call.management.broker.wait_until_durable().await;
             Ok(Answer::put(existed == Existed::Yes))
         }
-        Err(Refusal::NoExchange) => Err(Failure::bad_request("no_such_exchange")),
         Err(_) => Err(Failure::bad_request("vhost_or_user_not_found")),
     }
 }
@@ -158,11 +157,11 @@ pub(crate) async fn put_topic(call: Call) -> Result<Answer, Failure> {
     let object = call.object_with(&["exchange", "write", "read"])?;
     let (exchange, permission) = read_topic(&object)?;
     let (user, vhost) = (UserName::new(call.name(1)), call.vhost_name(0));
-    let outcome = call.management.broker.set_topic_permission(&user, &vhost, &exchange, Some(permission));
-    if outcome == Err(Refusal::NoExchange) {
+    if call.topology.vhost(&vhost).is_some_and(|vhost| !vhost.exchanges.contains_key(&exchange)) {
         let reason = vec!["no_such_exchange".into(), exchange.as_str().into()];
         return Err(Failure::bad_request(Value::Array(reason)));
     }
+    let outcome = call.management.broker.set_topic_permission(&user, &vhost, &exchange, Some(permission));
     finish(&call, outcome).await
 }
 

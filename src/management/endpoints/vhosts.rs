@@ -161,7 +161,6 @@ pub(crate) fn refused(name: &VhostName, refusal: Refusal) -> String {
         }
         Refusal::NoVhost
         | Refusal::NoUser
-        | Refusal::NoExchange
         | Refusal::NoEnd
         | Refusal::NoLimit
         | Refusal::LimitOfDestination(_)

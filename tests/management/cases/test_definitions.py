@@ -282,9 +282,9 @@ class Import(Case):
 
     def test_a_policy_that_is_not_for_what_it_matches_is_told(self) -> None:
         self.put(f"queues/{self.vhost}/there")
-        definition = {"consumer-timeout": 60000, "max-length": 10, "overflow": "reject-publish"}
+        definition = {"delivery-limit": 3, "max-length": 10, "overflow": "reject-publish"}
         policy = {"pattern": "", "apply-to": "queues", "definition": definition}
-        because = "and does not apply to it, because of 'consumer-timeout'"
+        because = "and does not apply to it, because of 'delivery-limit'"
         for pattern, queue in (("^there", "there"), ("^new", "new")):
             definitions = {
                 "policies": [{**policy, "vhost": self.vhost, "name": "p", "pattern": pattern}],
@@ -300,6 +300,17 @@ class Import(Case):
         self.put(f"policies/{self.vhost}/short", {**policy, "definition": {"max-length": 10}})
         for name in ("none", "short"):
             self.assertNotIn(f"policy '{name}' in vhost '{self.vhost}'", self.broker.log())
+
+    def test_a_queue_gets_the_policy_that_it_has_in_rabbitmq(self) -> None:
+        self.put(f"queues/{self.vhost}/q")
+        for name, priority, key in (("low", 1, "max-length"), ("own", 2.0, "consumer-timeout"), ("other", 3, "target-group-size")):
+            self.put(f"policies/{self.vhost}/{name}", {"pattern": "", "priority": priority, "definition": {key: 3}})
+        self.assertEqual(self.get(f"queues/{self.vhost}/q")["policy"], "own")
+
+    def test_a_topic_permission_is_there_before_its_exchange(self) -> None:
+        permission = {"user": "guest", "vhost": self.vhost, "exchange": "later", "write": "^a", "read": "^a"}
+        self.post("definitions?report=true", {"topic_permissions": [permission]})
+        self.assertEqual(self.get(f"topic-permissions/{self.vhost}/guest"), [permission])
 
     def test_nothing_is_imported_when_something_is_wrong(self) -> None:
         wrong = {
