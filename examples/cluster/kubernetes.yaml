@@ -39,6 +39,7 @@ metadata:
   name: warren
 spec:
   serviceName: warren-nodes
+  # As many as WARREN_CLUSTER__PEERS names.
   replicas: 3
   # The cluster begins when all nodes are there for the first time.
   podManagementPolicy: Parallel
@@ -48,8 +49,15 @@ spec:
       labels: { app: warren }
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "15692" }
     spec:
-      # For preStop (120 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment.
-      terminationGracePeriodSeconds: 180
+      # For preStop (600 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment. A pod is
+      # ready before it has caught up: where that can take longer, raise both numbers.
+      terminationGracePeriodSeconds: 660
+      # Two nodes on one machine fail together.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: { app: warren } } }
       securityContext: { runAsUser: 999, runAsGroup: 999, fsGroup: 999 }
       containers:
         - name: warren
@@ -68,6 +76,11 @@ spec:
             - { name: management, containerPort: 15672 }
             - { name: metrics, containerPort: 15692 }
             - { name: cluster, containerPort: 25672 }
+          # Nothing answers until the log has been read.
+          startupProbe:
+            httpGet: { path: /metrics, port: metrics }
+            periodSeconds: 2
+            failureThreshold: 1800
           # Fails while this node is drained, or no node leads.
           readinessProbe:
             httpGet: { path: /api/health/checks/ready-to-serve-clients, port: management }
@@ -85,7 +98,7 @@ spec:
                 command:
                   - /bin/sh
                   - -c
-                  - rabbitmq-upgrade await_online_quorum_plus_one --timeout 120 && rabbitmq-upgrade drain
+                  - rabbitmq-upgrade await_online_quorum_plus_one --timeout 600 && rabbitmq-upgrade drain
           volumeMounts:
             - { name: data, mountPath: /var/lib/rabbitmq }
           resources:

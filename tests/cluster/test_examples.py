@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from nodes import BINARY, Cluster, Node
-from test_operation import eventually, facts, one_that
+from test_operation import ctl, eventually, facts, one_that
 from traffic import PERSISTENT, connect
 
 TOP = pathlib.Path(__file__).parents[2]
@@ -153,6 +153,7 @@ def test_pods_are_probed_and_stopped(pre_stop):
         follower = one_that(cluster, "follows")
         assert pre_stop(follower).wait(60) == 0
         eventually(lambda: probes(follower), (503, 200))
+        eventually(lambda: ctl(cluster.leader(), "check_if_node_is_quorum_critical").returncode, 69)
         follower.end(signal.SIGTERM)
 
         # Without a majority it gets no clients, and is not ended.

@@ -79,7 +79,9 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
         // The one that is asked may go with its full disk.
         let report = node.report.as_ref().filter(|_| node.name != *call.target.name);
         let (away, behind) = ((!node.is_running).then_some("away"), (node.behind >= BEHIND_MAX).then_some("behind"));
-        away.or_else(|| report?.disk_trouble()).or(behind).map(|what| format!("{} is {what}", node.name))
+        // It is about to be stopped.
+        let drained = report.filter(|report| report.service.drained).map(|_| "drained");
+        away.or_else(|| report?.disk_trouble()).or(behind).or(drained).map(|what| format!("{} is {what}", node.name))
     };
     let wants: Vec<String> = voters.clone().filter_map(want).collect();
     let (all, running) = (voters.clone().count(), voters.clone().filter(|node| node.is_running).count());
