@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read, Seek, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub enum DiskError {
 pub struct Disk {
     path: PathBuf,
     purpose: Purpose,
-    lock: Arc<File>,
+    lock: Arc<Lock>,
     /// Directories that were synced, kept open: a sync is not to fail because too many files are open.
     directories: Mutex<BTreeMap<String, Arc<File>>>,
 }
@@ -55,12 +55,13 @@ impl Disk {
     pub fn open(path: &Path) -> Result<Self, DiskError> {
         let failed = |action| move |error| DiskError::Io { path: path.to_owned(), action, error };
         make_directory(path).map_err(failed("make the data directory"))?;
+        let directory = lock_directory(path, File::try_lock)?;
         let lock_path = path.join(LOCK);
         let failed_lock = |error| DiskError::Io { path: lock_path.clone(), action: "lock", error };
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
         let mut lock = options.open(&lock_path).map_err(failed_lock)?;
-        held(lock.try_lock(), &lock, path)?;
+        held(lock.try_lock(), path)?;
         // The process number only helps operators and their tool: a full disk is not a reason to stop here.
         // It is never empty on the way: a process that begins anew has the same number, and `warren ctl` looks at it then.
         let owner = format!("{}\n", std::process::id());
@@ -68,7 +69,7 @@ impl Disk {
             .rewind()
             .and_then(|()| lock.write_all(owner.as_bytes()))
             .and_then(|()| lock.set_len(owner.len() as u64));
-        let (lock, directories) = (Arc::new(lock), Mutex::default());
+        let (lock, directories) = (Arc::new(Lock { path: path.to_owned(), directory, file: lock }), Mutex::default());
         Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories })
     }
 
@@ -82,10 +83,11 @@ impl Disk {
         if !OWN_DIRECTORIES.iter().any(|name| path.join(name).is_dir()) {
             return Err(DiskError::NoData);
         }
-        // A copy may have been made without the file: then the directory itself is locked.
+        let directory = lock_directory(path, File::try_lock_shared)?;
+        // A copy may have been made without the file.
         let lock = File::open(path.join(LOCK)).or_else(|_| File::open(path)).map_err(failed("lock"))?;
-        held(lock.try_lock_shared(), &lock, path)?;
-        let (lock, directories) = (Arc::new(lock), Mutex::default());
+        held(lock.try_lock_shared(), path)?;
+        let (lock, directories) = (Arc::new(Lock { path: path.to_owned(), directory, file: lock }), Mutex::default());
         Ok(Self { path: path.to_owned(), purpose: Purpose::Look, lock, directories })
     }
 
@@ -124,7 +126,7 @@ impl Disk {
     }
 
     fn handle(&self, file: File) -> Arc<dyn storage::File> {
-        Arc::new(DiskFile { file, _lock: Arc::clone(&self.lock) })
+        Arc::new(DiskFile { file, lock: Arc::clone(&self.lock) })
     }
 }
 
@@ -212,15 +214,50 @@ impl storage::Storage for Disk {
     }
 }
 
+/// What keeps others out of a data directory.
+#[derive(Debug)]
+struct Lock {
+    path: PathBuf,
+    /// Locked itself, since people remove a file that they take for a stale lock.
+    directory: File,
+    /// What earlier releases heed, and network file systems can lock.
+    file: File,
+}
+
+impl Lock {
+    /// Fails if the next start would not find a file, because the directory was emptied or another one has its place.
+    fn check_place(&self, file: &File) -> io::Result<()> {
+        let own = self.directory.metadata()?;
+        let is_replaced = match fs::metadata(&self.path) {
+            Ok(there) => (there.dev(), there.ino()) != (own.dev(), own.ino()),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let is_removed = |file: &File| file.metadata().is_ok_and(|file| file.nlink() == 0);
+        if is_replaced || is_removed(&self.file) && is_removed(file) {
+            return Err(io::Error::other("the data directory was emptied, moved or replaced while the broker ran"));
+        }
+        Ok(())
+    }
+}
+
+fn lock_directory(path: &Path, lock: fn(&File) -> Result<(), TryLockError>) -> Result<File, DiskError> {
+    let directory = File::open(path).map_err(|error| DiskError::Io { path: path.to_owned(), action: "lock", error })?;
+    match lock(&directory) {
+        // Not every file system can.
+        Err(TryLockError::Error(_)) => Ok(directory),
+        locked => held(locked, path).map(|()| directory),
+    }
+}
+
 /// Whether the lock of a data directory was had, or else who has it.
-fn held(locked: Result<(), TryLockError>, lock: &File, path: &Path) -> Result<(), DiskError> {
+fn held(locked: Result<(), TryLockError>, path: &Path) -> Result<(), DiskError> {
     match locked {
         Ok(()) => Ok(()),
         Err(TryLockError::Error(error)) => Err(DiskError::Io { path: path.join(LOCK), action: "lock", error }),
         Err(TryLockError::WouldBlock) => {
             let mut owner = String::new();
             // Only to help: the owner may not have written it yet, and who only looks does not.
-            let _ = lock.take(20).read_to_string(&mut owner);
+            let _ = File::open(path.join(LOCK)).and_then(|lock| lock.take(20).read_to_string(&mut owner));
             let is_there = |owner: &&str| !owner.is_empty() && Path::new("/proc").join(owner).exists();
             let owner = Some(owner.trim()).filter(is_there);
             let owner = owner.map_or_else(String::new, |owner| format!(" (process {owner})"));
@@ -233,7 +270,7 @@ fn held(locked: Result<(), TryLockError>, lock: &File, path: &Path) -> Result<()
 #[derive(Debug)]
 struct DiskFile {
     file: File,
-    _lock: Arc<File>,
+    lock: Arc<Lock>,
 }
 
 impl storage::File for DiskFile {
@@ -262,7 +299,7 @@ impl storage::File for DiskFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.sync_data().and_then(|()| self.lock.check_place(&self.file))
     }
 
     fn length(&self) -> io::Result<u64> {

@@ -125,7 +125,8 @@ impl Logging {
 
 fn level_of(name: &str) -> Option<LevelFilter> {
     match name {
-        "error" | "critical" => Some(LevelFilter::ERROR),
+        // As in rabbitmq.conf: errors are always logged.
+        "error" | "critical" | "none" => Some(LevelFilter::ERROR),
         "warn" | "warning" => Some(LevelFilter::WARN),
         "info" => Some(LevelFilter::INFO),
         "debug" => Some(LevelFilter::DEBUG),

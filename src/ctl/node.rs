@@ -193,6 +193,10 @@ fn force_boot(call: &Call<'_>) -> Done {
             "A node leads and answers: there is nothing to force".to_owned(),
         ));
     }
+    if !["wal", "segments"].iter().any(|name| directory.join(name).try_exists().unwrap_or(true)) {
+        let text = format!("{} has no data of a node: name its node.data_dir with --data-dir", directory.display());
+        return Err(CtlError::plain(code::UNAVAILABLE, text));
+    }
     let file = directory.join("force_boot");
     let made = std::fs::File::create(&file).and_then(|file| file.sync_all());
     made.map_err(|error| CtlError::plain(code::UNAVAILABLE, format!("{}: {error}", file.display())))?;

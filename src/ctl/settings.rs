@@ -20,7 +20,7 @@ pub(crate) const VERBS: &[Verb] = &[
         Group::Settings,
         "set_log_level",
         "[--category <category>] <level>",
-        "Sets the log level until the next restart: debug, info, warning, error, critical, none",
+        "Sets the log level until the next restart: debug, info, warning, error (critical and none mean error)",
         set_log_level,
     ),
     Verb::new(

@@ -49,6 +49,7 @@ pub fn verify(disk: &Arc<dyn Storage>) -> Result<Verified, LogError> {
 pub fn missing_wal(disk: &dyn Storage) -> Option<Report> {
     let was_used = || {
         disk.list(segment::DIRECTORY).is_ok_and(|files| files.iter().any(|name| !MANIFEST.ends_with(name)))
+            || disk.list("definitions").is_ok_and(|snapshots| !snapshots.is_empty())
             || peers::are_noted(disk).unwrap_or(false)
     };
     // What cannot be listed is told when the log is opened.

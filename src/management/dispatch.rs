@@ -54,10 +54,13 @@ fn is_of_definitions(path: &str) -> bool {
     path.contains("/api/definitions") || path.contains("/api/all-configuration")
 }
 
-/// Whether a request is to be served to its end although its client goes: half an import leaves queues without their bindings.
+/// Whether a request is to be served to its end although its client goes: half an import leaves queues without their bindings,
+/// and a node that has half joined or left a cluster serves nobody.
 #[must_use]
 pub fn outlives_its_client(request: &Request<Body>) -> bool {
-    request.method() == Method::POST && is_of_definitions(request.uri().path())
+    let path = request.uri().path();
+    request.method() == Method::POST && is_of_definitions(path)
+        || matches!(path, "/api/warren/join" | "/api/warren/definitions")
 }
 
 /// What a connection may ask for.

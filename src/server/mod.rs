@@ -434,6 +434,10 @@ async fn serve(
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
     let (disk, clock) = (Arc::new(open_disk(&config.node.data_dir)?), Clock::start());
+    if adjustments.lock().started_ms.is_none() {
+        let failed = |error| ServerError::Cluster(format!("{}: force_boot: {error}", config.node.data_dir.display()));
+        cluster::doubt_force_boot(&config.node.data_dir).map_err(failed)?;
+    }
     let observer = Observer::new(clock, loaded, logging, &certificates, adjustments)?;
     let (scrubber, authentication) = (Arc::clone(&observer.scrubber), observer.authentication.clone());
     let charts = Arc::clone(&observer.charts);

@@ -14,7 +14,7 @@ import pytest
 
 from nodes import Cluster, Node, free_ports
 from test_operation import Authority, check, ctl, eventually, one_that
-from traffic import connect
+from traffic import PERSISTENT, connect
 
 
 def can_mount() -> bool:
@@ -144,6 +144,10 @@ def test_a_broker_that_was_alone_is_a_node_like_others():
         first = cluster.nodes["a"]
         first.start(None)
         eventually(lambda: ctl(first, "add_vhost", "old").returncode, 0)
+        with connect(first.amqp) as connection:
+            channel = connection.channel()
+            channel.queue_declare("q", durable=True)
+            channel.basic_publish("", "q", b"", PERSISTENT)
         first.end(signal.SIGTERM)
         (first.data / "damaged").mkdir(exist_ok=True)
         for name in "abc":

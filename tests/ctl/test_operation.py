@@ -251,7 +251,7 @@ class Settings(CtlTest):
     """What only Warren's API has. From a RabbitMQ the refusal is expected."""
 
     def test_settings(self):
-        commands = [["set_log_level", "info"], ["set_vm_memory_high_watermark", "0.6"],
+        commands = [["set_log_level", "none"], ["set_log_level", "info"], ["set_vm_memory_high_watermark", "0.6"],
                     ["set_vm_memory_high_watermark", "absolute", "2GiB"], ["set_disk_free_limit", "mem_relative", "0.001"],
                     ["set_disk_free_limit", "50MB"], ["rotate_logs"], ["set_vm_memory_high_watermark", "0.6"]]
         for words in commands:

@@ -13,8 +13,8 @@ use crate::log::{
 };
 use crate::raft::{ALL, Members, Node, check_peers};
 
-use super::super::Waiting;
 use super::super::adjustments::{Departure, Destination};
+use super::super::{ServerError, Waiting};
 
 /// The file that says that something is lost here which other nodes have. Not the log's directory of damaged files: what a broker
 /// has lost while it was alone, nobody has.
@@ -34,15 +34,38 @@ const DESTINATION: &str = "destination";
 /// The file of the nodes whose logs have diverged from this one: a line `name=address` for each.
 const DIVERGED: &str = "diverged";
 
+/// Whether a node that belongs to no cluster begins one with what it has had alone. If several did, they would be as many brokers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Founding {
+    /// With nothing: it has just been reset.
+    Anew,
+    /// It names no other node.
+    Always,
+    /// It is the first of `cluster.peers`. A broker that has never stored a message is likelier the new machine of a cluster that is
+    /// there: packages start one when they are installed.
+    IfUsed,
+    Never,
+}
+
+/// Why a node does not start that may not found a cluster.
+pub(super) fn was_alone(data_dir: &Path) -> ServerError {
+    ServerError::Cluster(format!(
+        "{} has the data of a broker that was alone, and the configuration names other nodes: it could become a \
+         second broker beside them. If the cluster is to have these data, start this node, and no other, once without \
+         cluster.peers and cluster.dns. If they are not wanted, start with an empty node.data_dir",
+        data_dir.display()
+    ))
+}
+
 /// Opens the log, whose only member this node is if it was alone before or has just been reset. Also whether something is lost that others have: then this
-/// node takes no part.
+/// node takes no part. None if it was alone and may not found a cluster.
 pub(super) fn open_log(
     data_dir: &Path,
     disk: &Arc<Disk>,
     options: log::Options,
     founder: &Members,
-    is_reset: bool,
-) -> Result<(Log, Writer, bool), LogError> {
+    founding: Founding,
+) -> Result<Option<(Log, Writer, bool)>, LogError> {
     // The node would vote without what it has promised to keep.
     if data_dir.join(log::PEERS).exists() && log::missing_wal(&**disk).is_some() {
         note_damage(data_dir).map_err(|error| LogError::Io { path: DAMAGED.to_owned(), action: "write", error })?;
@@ -57,11 +80,15 @@ pub(super) fn open_log(
     };
     tell_all(&reports);
     founder.iter().for_each(|(own, _)| check_peers(&log, own.node));
-    if is_reset {
+    if founding == Founding::Anew {
         // Before it listens: its former cluster would take in a node that has nothing.
         found_on(&log, &mut writer, &alone(founder))?;
         end_reset(data_dir)?;
     } else if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
+        let is_used = logs.iter().any(|other| other.log != log::METADATA && other.next_index > 1);
+        if founding == Founding::Never || founding == Founding::IfUsed && !is_used {
+            return Ok(None);
+        }
         // None may vote before the broker has put its definitions into the log.
         found_on(&log, &mut writer, &alone(founder))?;
         tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
@@ -85,7 +112,7 @@ pub(super) fn open_log(
     } else if is_unfinished {
         tracing::warn!("this node had not got all that others have: it begins with that again as soon as one leads");
     }
-    Ok((log, writer, is_damaged || is_unfinished))
+    Ok(Some((log, writer, is_damaged || is_unfinished)))
 }
 
 /// Sees to it that the data are those of the node with this name, unless an operator has it go on alone with them.
@@ -159,6 +186,16 @@ pub(super) fn is_force_boot_wanted(data_dir: &Path) -> bool {
 /// Has the next start go on alone. Not synced: if that is lost, the others are looked for once more.
 pub(super) fn confirm_force_boot(data_dir: &Path) -> io::Result<()> {
     std::fs::rename(data_dir.join(FORCE_BOOT), data_dir.join(FORCED))
+}
+
+/// What was found before a restart holds no more: the others may have come back since.
+///
+/// # Errors
+///
+/// When the disk refuses.
+pub(in crate::server) fn doubt_force_boot(data_dir: &Path) -> io::Result<()> {
+    let confirmed = data_dir.join(FORCED);
+    if confirmed.exists() { std::fs::rename(confirmed, data_dir.join(FORCE_BOOT)) } else { Ok(()) }
 }
 
 /// Some node leads: an order to go on alone would split the cluster at the next start.

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::raft::ALL;
 
-use super::hello::{Greeting, Introduction, Purpose};
+use super::hello::{Greeting, HelloError, Introduction, Purpose};
 use super::{Cluster, data, links};
 
 /// How long the others are looked for, at least.
@@ -73,8 +73,16 @@ impl Cluster {
                 let cluster = Arc::clone(self);
                 asked.spawn(async move {
                     let greeting = || Greeting::new(cluster.introduction(), Purpose::Order, None);
-                    let (_, reply) = links::ask_at(&cluster, &address, greeting).await.ok()?;
-                    objection_of(&reply.from, &cluster.introduction()).filter(|_| reply.from.name == name)
+                    match links::ask_at(&cluster, &address, greeting).await {
+                        Ok((_, reply)) => {
+                            objection_of(&reply.from, &cluster.introduction()).filter(|_| reply.from.name == name)
+                        }
+                        Err(error @ (HelloError::Secret | HelloError::Certificate(_))) => Some(format!(
+                            "a node answers at {address}, where {name} is, and may lead, but {error}; correct that, or keep \
+                             this node from reaching it and say force_boot again"
+                        )),
+                        Err(_) => None,
+                    }
                 });
             }
             while let Some(answer) = asked.join_next().await {

@@ -60,6 +60,15 @@ impl Acquaintances {
         })
     }
 
+    /// `name` is that of this node.
+    pub(super) fn founding(&self, name: &str) -> data::Founding {
+        match self.seeds.keys().next() {
+            _ if self.names_nobody => data::Founding::Always,
+            Some(first) if first == name => data::Founding::IfUsed,
+            Some(_) | None => data::Founding::Never,
+        }
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = (&String, &String)> {
         self.seeds.iter().chain(&self.remembered)
     }

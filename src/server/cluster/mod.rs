@@ -78,8 +78,8 @@ use super::admission::Admission;
 use super::clock::Clock;
 use super::{Ended, ServerError, failed_log, settings};
 use clients::Clients;
-use data::open_log;
-pub(super) use data::{note_damage, note_departure};
+use data::{Founding, open_log, was_alone};
+pub(super) use data::{doubt_force_boot, note_damage, note_departure};
 use guests::Guests;
 pub(super) use guests::Stay;
 pub(super) use hello::Guest;
@@ -222,7 +222,9 @@ impl Cluster {
         let diverged = Mutex::new(data::diverged(data_dir).map_err(failed)?);
         let (node, process) = (Node(number_of(name)), getrandom::u64().map_err(ServerError::Random)?);
         let founder = Members::founding(process, &[(node, &label(name, &address))]);
-        let (log, writer, is_damaged) = open_log(data_dir, disk, options, &founder, is_reset).map_err(failed)?;
+        let founding = if is_reset { Founding::Anew } else { acquaintances.founding(name) };
+        let opened = open_log(data_dir, disk, options, &founder, founding).map_err(failed)?;
+        let (log, writer, is_damaged) = opened.ok_or_else(|| was_alone(data_dir))?;
         let replica = Replica::open(node, process, log.clone(), writer);
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
