@@ -127,7 +127,8 @@ class Import(Case):
         definitions = export_of_rabbitmq_3(self.vhost)
         internal = {"destination_type": "exchange", "destination": "federation: in", "routing_key": "", "arguments": {}}
         definitions["bindings"].append({"vhost": self.vhost, "source": "in", **internal})
-        topics = {"user": f"{self.vhost}.md5", "exchange": "federation: in", "write": "", "read": ""}
+        definitions["exchanges"].append({"vhost": self.vhost, "name": "upstream", "type": "x-federation-upstream"})
+        topics = {"user": f"{self.vhost}.md5", "exchange": "upstream", "write": "", "read": ""}
         definitions["topic_permissions"] = [{"vhost": self.vhost, **topics}]
         answer = self.post("definitions?report=true", definitions)
         parts = {
