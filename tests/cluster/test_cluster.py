@@ -467,10 +467,11 @@ def test_a_node_is_taken_out_and_joins_again():
 def test_two_brokers_with_data_do_not_become_one():
     with Cluster("ab", begins=False) as cluster:
         for node in cluster.nodes.values():
-            node.start(None)
+            node.start(f"{node.name}=127.0.0.1:{node.port}")
             patiently(node).close()
             node.end(signal.SIGTERM)
-            cluster.start(node.name)
+        for name in cluster.nodes:
+            cluster.start(name)
         end = time.monotonic() + 20
         while not all("has the data of another cluster" in cluster.says(name) for name in cluster.nodes):
             assert time.monotonic() < end, cluster.says("a")
