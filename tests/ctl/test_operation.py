@@ -184,7 +184,8 @@ class Definitions(CtlTest):
         told = [f"skipped queue 'ctl-later' in vhost '{self.vhost}': queues of type 'later' are not known here",
                 f"skipped binding from exchange 'amq.fanout' to queue 'ctl-later' with key '' in vhost '{self.vhost}': "
                 "queue 'ctl-later' was skipped",
-                f"partly policy 'ha' in vhost '{self.vhost}': without 'ha-mode', which has no effect here: there are no mirrored queues"]
+                f"partly policy 'ha' in vhost '{self.vhost}': without 'ha-mode', which has no effect here: there are no mirrored queues; "
+                "'queue-mode' keeps it from other queues than classic ones"]
         dry = self.definitions("import", "--dry-run", self.file)
         self.assertIn("Dry run, nothing is changed", dry.out)
         self.assertEqual(self.rows("list_queues", "-p", self.vhost), [], "a dry run changes nothing")

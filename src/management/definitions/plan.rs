@@ -91,6 +91,36 @@ fn is_foreign_key(key: &str) -> bool {
     key.starts_with("ha-") || key.starts_with("federation-") || key == "queue-master-locator"
 }
 
+/// Has a policy that lost its `foreign` keys apply to the queues that it did, and hide lower ones from them: else limits would drop
+/// messages that RabbitMQ keeps. Keys without any effect see to that. Returns the end of a sentence that says so.
+fn keep_reach(
+    kind: PolicyKind,
+    foreign: &[String],
+    policy: &mut Map<String, Value>,
+    definition: &mut Map<String, Value>,
+) -> String {
+    let is_classic = foreign.iter().any(|key| key.starts_with("ha-") || key == "queue-master-locator");
+    let is_wide =
+        matches!(policy.get("apply-to").and_then(Value::as_str), None | Some("all" | "queues" | "classic_queues"));
+    let mut told = String::new();
+    if is_classic && kind == PolicyKind::Regular {
+        // Not by `apply-to`: exchanges would lose it.
+        definition.entry("queue-mode").or_insert_with(|| "default".into());
+        told += "; 'queue-mode' keeps it from other queues than classic ones";
+    } else if is_classic && is_wide {
+        policy.insert("apply-to".into(), "classic_queues".into());
+        told += "; 'apply-to' keeps it from other queues than classic ones";
+    } else if is_classic {
+        // It has hidden nothing.
+        return told;
+    }
+    if definition.is_empty() && !foreign.is_empty() {
+        definition.insert("queue-version".into(), 2.into());
+        told += "; with 'queue-version' it still hides policies of a lower priority";
+    }
+    told
+}
+
 impl Plan {
     /// Reads a document, for all vhosts or for one.
     ///
@@ -339,22 +369,25 @@ impl Plan {
         for key in &foreign {
             definition.shift_remove(key);
         }
-        if definition.is_empty() && !foreign.is_empty() {
-            let reason = format!(
-                "nothing is left of it, so that policies of a lower priority apply in its place: {} {}",
-                quoted(&foreign),
-                means_nothing(&foreign)
+        let is_hollow = definition.is_empty() && !foreign.is_empty();
+        let kept = keep_reach(kind, &foreign, &mut policy, &mut definition);
+        policy.insert("definition".into(), Value::Object(definition));
+        let parsed = Policy::parse(kind, name, &Value::Object(policy));
+        if is_hollow && parsed.is_err() {
+            let why = format!("{} {}", quoted(&foreign), means_nothing(&foreign));
+            self.skip(
+                list,
+                shown,
+                format!("nothing is left of it, so that policies of a lower priority apply in its place: {why}"),
             );
-            self.skip(list, shown, reason);
             return Ok(());
         }
-        policy.insert("definition".into(), Value::Object(definition));
-        let parsed = Policy::parse(kind, name, &Value::Object(policy)).map_err(|reason| {
+        let parsed = parsed.map_err(|reason| {
             let place = format!("(vhost: \"{vhost}\" key: \"{name}\")");
             Failure::bad_request(format!("Validation failed\n\n{reason}\n {place}"))
         })?;
         if !foreign.is_empty() {
-            let reason = format!("without {}, which {}", quoted(&foreign), means_nothing(&foreign));
+            let reason = format!("without {}, which {}{kept}", quoted(&foreign), means_nothing(&foreign));
             self.parts.push((list, Remark { name: shown, reason }));
         }
         self.push(Item::Policy(vhost.clone(), kind, parsed), object);
@@ -416,14 +449,8 @@ impl Plan {
         self.each(document, "topic_permissions", |plan, permission| {
             let (exchange, patterns) = permissions::read_topic(permission)?;
             let (user, vhost) = (plan.user(permission, scope)?, scope.vhost(permission)?);
-            // One that is merely not there may be declared later, and without the permission any key would be allowed.
-            let is_left_out = plan.left_out.contains(&(vhost.clone(), "exchange", exchange.as_str().to_owned()));
-            let missing = plan.exchange(&vhost, &exchange, scope).err().filter(|_| is_left_out);
-            let item = Item::TopicPermission(user, vhost, exchange, patterns);
-            match missing {
-                None => plan.push(item, permission),
-                Some(reason) => plan.skip("topic_permissions", item.name(), reason),
-            }
+            // Also if its exchange is skipped: that may be declared later, and without the permission any key would be allowed.
+            plan.push(Item::TopicPermission(user, vhost, exchange, patterns), permission);
             Ok(())
         });
     }

@@ -117,11 +117,29 @@ class Import(Case):
         self.assertEqual(user["hashing_algorithm"], "rabbit_password_hashing_md5")
         queues = {queue["name"]: queue for queue in self.get(f"queues/{self.vhost}")}
         self.assertEqual(sorted(queues), ["lazy", "orders", "transient"])
-        self.assertEqual(self.get(f"queues/{self.vhost}/orders")["effective_policy_definition"], {"max-length": 10})
+        self.assertEqual(self.get(f"queues/{self.vhost}/orders")["effective_policy_definition"], {"max-length": 10, "queue-mode": "default"})
         self.assertTrue(self.get(f"exchanges/{self.vhost}/in")["internal"])
         sources = {binding["source"] for binding in self.get(f"queues/{self.vhost}/orders/bindings")}
         self.assertEqual(sources, {"", "in"})
         self.assertEqual(self.get(f"global-parameters/{self.vhost}-note")["value"], {"owner": "team"})
+
+    def test_a_policy_that_loses_keys_keeps_its_queues(self) -> None:
+        def policy(name: str, pattern: str, priority: int, definition: dict) -> dict:
+            return {"vhost": self.vhost, "name": name, "pattern": pattern, "priority": priority, "definition": definition}
+
+        kinds = {"classic": "classic", "quorum": "quorum", "federated": "quorum"}
+        of_operator = {"pattern": ".", "definition": {"ha-mode": "all"}}
+        self.post("definitions", {
+            "queues": [{"vhost": self.vhost, "name": name, "durable": True, "arguments": {"x-queue-type": kind}} for name, kind in kinds.items()],
+            "policies": [
+                policy("short", ".", 0, {"max-length": 1}),
+                policy("mirrored", ".", 1, {"ha-mode": "all"}),
+                policy("federated", "^f", 2, {"federation-upstream-set": "all"}),
+            ],
+            "parameters": [{"vhost": self.vhost, "component": "operator_policy", "name": "all", "value": of_operator}],
+        })
+        found = {it["name"]: (it["policy"], it.get("operator_policy")) for it in (self.get(f"queues/{self.vhost}/{name}") for name in kinds)}
+        self.assertEqual(found, {"classic": ("mirrored", "all"), "quorum": ("short", None), "federated": ("federated", None)})
 
     def test_what_cannot_be_imported_is_told(self) -> None:
         definitions = export_of_rabbitmq_3(self.vhost)
@@ -132,16 +150,15 @@ class Import(Case):
         definitions["topic_permissions"] = [{"vhost": self.vhost, **topics}]
         answer = self.post("definitions?report=true", definitions)
         parts = {
-            "policies": "policy 'mirrored'",
             "parameters": "federation-upstream",
             "bindings": "binding from exchange 'in'",
-            "topic_permissions": "topic permission of user",
         }
         for kind, part in parts.items():
             skipped = answer.body["kinds"][kind]["skipped"]
             self.assertIn(part, "\n".join(f"{remark['name']}: {remark['reason']}" for remark in skipped))
-        [partly] = answer.body["kinds"]["policies"]["partly"]
-        self.assertIn("'ha-mode'", partly["reason"])
+        self.assertEqual(["'ha-mode'" in it["reason"] for it in answer.body["kinds"]["policies"]["partly"]], [True, True])
+        # The exchange may be declared later.
+        self.assertEqual(len(answer.body["kinds"]["topic_permissions"]["made"]), 1)
         # The same again: the report says what happened, every time.
         again = self.post("definitions?report=true", definitions)
         self.assertEqual((again.body["made"], again.body["changed"]), (0, 0), again.body)
