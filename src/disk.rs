@@ -1,5 +1,7 @@
 //! The real data directory: files of this machine behind the log's disk seam.
 
+mod stamp;
+
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, FileType, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read, Seek, Write};
@@ -11,6 +13,7 @@ use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FallocateFlags};
 
+use self::stamp::Stamp;
 use crate::log::storage;
 
 /// Pieces that the system takes with one write.
@@ -30,6 +33,13 @@ pub enum DiskError {
     InUse { path: PathBuf, owner: String },
     #[error("it is no data directory: it has none of {}", OWN_DIRECTORIES.join(", "))]
     NoData,
+    #[error(
+        "{path} has several files stamp-*: one data directory was copied into another, and to read them as one would lose \
+         messages. Move all of it away: a node of a cluster gets everything from the others, and a broker that is alone \
+         needs the copy in the empty directory. If there is no such copy any more, \
+         remove those files: the broker then starts with what it can make of the rest"
+    )]
+    Mixed { path: PathBuf },
 }
 
 /// A data directory that no other broker uses as long as this is there, nor as long as a file opened through it.
@@ -38,6 +48,7 @@ pub struct Disk {
     path: PathBuf,
     purpose: Purpose,
     lock: Arc<Lock>,
+    stamp: Mutex<Stamp>,
     /// Directories that were synced, kept open: a sync is not to fail because too many files are open.
     directories: Mutex<BTreeMap<String, Arc<File>>>,
 }
@@ -69,8 +80,7 @@ impl Disk {
             .rewind()
             .and_then(|()| lock.write_all(owner.as_bytes()))
             .and_then(|()| lock.set_len(owner.len() as u64));
-        let (lock, directories) = (Arc::new(Lock { path: path.to_owned(), directory, file: lock }), Mutex::default());
-        Ok(Self { path: path.to_owned(), purpose: Purpose::Use, lock, directories })
+        Self::locked(path, Purpose::Use, directory, lock)
     }
 
     /// Opens what is there, to read it alone, while no broker uses it. Nothing is changed.
@@ -87,8 +97,18 @@ impl Disk {
         // A copy may have been made without the file.
         let lock = File::open(path.join(LOCK)).or_else(|_| File::open(path)).map_err(failed("lock"))?;
         held(lock.try_lock_shared(), path)?;
-        let (lock, directories) = (Arc::new(Lock { path: path.to_owned(), directory, file: lock }), Mutex::default());
-        Ok(Self { path: path.to_owned(), purpose: Purpose::Look, lock, directories })
+        Self::locked(path, Purpose::Look, directory, lock)
+    }
+
+    fn locked(path: &Path, purpose: Purpose, directory: File, file: File) -> Result<Self, DiskError> {
+        let lock = Arc::new(Lock { path: path.to_owned(), directory, _file: file, wal: Mutex::default() });
+        let stamp = Mutex::new(Stamp::find(path)?);
+        Ok(Self { path: path.to_owned(), purpose, lock, stamp, directories: Mutex::default() })
+    }
+
+    /// The files are about to be removed on purpose, and not through this.
+    pub fn disown(&self) {
+        self.lock.wal.lock().clear();
     }
 
     fn entries(
@@ -125,9 +145,16 @@ impl Disk {
         Ok(open)
     }
 
-    fn handle(&self, file: File) -> Arc<dyn storage::File> {
+    fn handle(&self, path: &str, file: File) -> Arc<dyn storage::File> {
+        if let Some(Ok(found)) = is_of_wal(path).then(|| file.metadata()) {
+            self.lock.wal.lock().insert(path.to_owned(), found.ino());
+        }
         Arc::new(DiskFile { file, lock: Arc::clone(&self.lock) })
     }
+}
+
+fn is_of_wal(path: &str) -> bool {
+    path.starts_with("wal/")
 }
 
 /// Bytes that are free where a directory is.
@@ -166,18 +193,18 @@ impl storage::Storage for Disk {
         let _ = fs::remove_dir(self.path.join(directory));
     }
 
-    fn create(&self, path: &str) -> io::Result<Arc<dyn storage::File>> {
-        let path = self.path.join(path);
+    fn create(&self, name: &str) -> io::Result<Arc<dyn storage::File>> {
+        let path = self.path.join(name);
         path.parent().map_or(Ok(()), make_directory)?;
         // Another file of that name may still be open somewhere: it is replaced, not emptied.
-        if let Err(error) = fs::remove_file(&path)
+        if let Err(error) = self.remove(name)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(error);
         }
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
-        Ok(self.handle(file))
+        Ok(self.handle(name, file))
     }
 
     fn create_sequential(&self, path: &str) -> io::Result<Arc<dyn storage::File>> {
@@ -193,7 +220,7 @@ impl storage::Storage for Disk {
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn storage::File>> {
         let file = OpenOptions::new().read(true).write(self.purpose == Purpose::Use).open(self.path.join(path))?;
-        Ok(self.handle(file))
+        Ok(self.handle(path, file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -202,15 +229,26 @@ impl storage::Storage for Disk {
             // A want of descriptors is to show now: the sync that follows must not fail.
             self.directory(directory)?;
         }
-        fs::rename(self.path.join(from), self.path.join(to))
+        fs::rename(self.path.join(from), self.path.join(to))?;
+        let mut wal = self.lock.wal.lock();
+        if let Some(inode) = wal.remove(from).filter(|_| is_of_wal(to)) {
+            wal.insert(to.to_owned(), inode);
+        }
+        Ok(())
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
+        self.lock.wal.lock().remove(path);
         fs::remove_file(self.path.join(path))
     }
 
     fn sync_directory(&self, directory: &str) -> io::Result<()> {
-        self.directory(directory)?.sync_all()
+        let open = self.directory(directory)?;
+        if self.purpose == Purpose::Use && OWN_DIRECTORIES.contains(&directory) {
+            // Nothing that is confirmed depends on it, and a full disk may refuse.
+            let _ = self.stamp.lock().renew(&self.path);
+        }
+        open.sync_all()
     }
 }
 
@@ -221,20 +259,24 @@ struct Lock {
     /// Locked itself, since people remove a file that they take for a stale lock.
     directory: File,
     /// What earlier releases heed, and network file systems can lock.
-    file: File,
+    _file: File,
+    /// The inodes of the WAL's files by their paths, until the broker itself takes them away. People take them for logs that can go.
+    wal: Mutex<BTreeMap<String, u64>>,
 }
 
 impl Lock {
-    /// Fails if the next start would not find a file, because the directory was emptied or another one has its place.
+    /// Fails if the next start would not find a file, because somebody has removed it, or another directory has the place of this one.
     fn check_place(&self, file: &File) -> io::Result<()> {
         let own = self.directory.metadata()?;
         let is_replaced = match fs::metadata(&self.path) {
             Ok(there) => (there.dev(), there.ino()) != (own.dev(), own.ino()),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        let is_removed = |file: &File| file.metadata().is_ok_and(|file| file.nlink() == 0);
-        if is_replaced || is_removed(&self.file) && is_removed(file) {
-            return Err(io::Error::other("the data directory was emptied, moved or replaced while the broker ran"));
+        if is_replaced {
+            return Err(io::Error::other("the data directory was removed, moved or replaced while the broker ran"));
+        }
+        if file.metadata().is_ok_and(|file| file.nlink() == 0 && self.wal.lock().values().any(|it| *it == file.ino())) {
+            return Err(io::Error::other("somebody has removed the file while the broker ran"));
         }
         Ok(())
     }
@@ -573,6 +615,31 @@ mod tests {
         assert!(disk.list("wal").unwrap().is_empty());
         assert_eq!(disk.remove("wal/a").unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_eq!(disk.open("wal/a").unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_file_of_the_wal_is_not_synced_that_somebody_else_has_removed() {
+        let directory = Directory::new();
+        let disk = Disk::open(&directory.0).unwrap();
+        let [own, other] = ["wal/a", "wal/b"].map(|path| disk.create(path).unwrap());
+        disk.remove("wal/a").unwrap();
+        own.sync().unwrap();
+        disk.rename("wal/b", "wal/c").unwrap();
+        fs::remove_file(directory.0.join("wal/c")).unwrap();
+        other.sync().unwrap_err();
+        disk.disown();
+        other.sync().unwrap();
+    }
+
+    #[test]
+    fn a_stamp_with_two_names_is_one() {
+        let directory = Directory::new();
+        Disk::open(&directory.0).unwrap().create("wal/a").unwrap();
+        fs::write(directory.0.join("stamp-1"), "").unwrap();
+        fs::hard_link(directory.0.join("stamp-1"), directory.0.join("stamp-2")).unwrap();
+        let disk = Disk::open(&directory.0).unwrap();
+        disk.sync_directory("wal").unwrap();
+        assert_eq!(disk.list("").unwrap().iter().filter(|name| name.starts_with("stamp-")).count(), 1);
     }
 
     #[test]

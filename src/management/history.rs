@@ -119,7 +119,12 @@ impl History {
             history: Self::new(budget_bytes),
             report: Some(Report::MemoryOnly { folder: folder.to_path_buf(), reason: error.to_string() }),
         };
-        let error = match Disk::open(folder, budget_bytes) {
+        let opened = match Disk::open(folder, budget_bytes) {
+            // What passes is no reason to give up the store.
+            Err(DiskError::Io(_)) => Disk::open(folder, budget_bytes),
+            opened => opened,
+        };
+        let error = match opened {
             Ok((disk, memory)) => {
                 let report = disk.remove_former().then(|| Report::Former { folder: folder.to_path_buf() });
                 return Opened { history: Self::from_parts(memory, Some(disk)), report };

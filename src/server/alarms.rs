@@ -57,7 +57,7 @@ pub(super) struct Alarms {
     changing: Mutex<()>,
     usage: Mutex<Usage>,
     /// Held by whoever looks at the disk, so that an older look does not undo a newer one.
-    disk_check: Mutex<()>,
+    disk_check: Mutex<DiskCheck>,
     /// Bytes in use above which there is an alarm; 0 while the machine's memory is not known.
     memory_limit: AtomicU64,
     /// Bytes in use, as of the last look.
@@ -212,14 +212,8 @@ pub(super) fn start(shared: &Arc<Shared>, config: &Config, cluster: Option<&Arc<
     tracing::info!(limit_mib = limit >> 20, "with less free disk space than this publishers will be blocked");
     shared.alarms.disk_limit.store(limit, Ordering::Relaxed);
     // Before the first client comes.
-    if measure_headroom(shared, cluster.map(AsRef::as_ref), data_dir).is_some() {
-        shared.tasks.spawn(watch_disk(
-            Arc::clone(shared),
-            cluster.cloned(),
-            data_dir.clone(),
-            storage.disk_check_interval,
-        ));
-    }
+    measure_headroom(shared, cluster.map(AsRef::as_ref), data_dir);
+    shared.tasks.spawn(watch_disk(Arc::clone(shared), cluster.cloned(), data_dir.clone(), storage.disk_check_interval));
 }
 
 async fn watch_memory(shared: Arc<Shared>, interval: Duration) {
@@ -298,17 +292,26 @@ pub(super) fn is_below(directory: &Path, limit: u64) -> bool {
     free_space(directory).is_ok_and(|free| free < limit)
 }
 
-/// Bytes free; none when they cannot be measured.
+/// What the system has said of the free space.
+#[derive(Debug, Default)]
+struct DiskCheck {
+    /// Bytes, when it last told.
+    free: Option<u64>,
+    is_failing: bool,
+}
+
+/// Bytes free; none if they could never be measured.
 fn check_disk(shared: &Shared, data_dir: &Path) -> Option<u64> {
-    let _checking = shared.alarms.disk_check.lock();
-    let free = match free_space(data_dir) {
-        Ok(free) => free,
+    let mut check = shared.alarms.disk_check.lock();
+    match free_space(data_dir) {
+        Ok(free) => *check = DiskCheck { free: Some(free), is_failing: false },
+        Err(_) if check.is_failing => {}
         Err(error) => {
-            tracing::error!(%error, "the free disk space cannot be measured: there is no disk alarm");
-            shared.alarms.set(Cause::FreeSpace, false, &shared.broker);
-            return None;
+            tracing::error!(%error, "the free disk space cannot be measured: until it can, the disk alarm stays as it is");
+            check.is_failing = true;
         }
-    };
+    }
+    let free = check.free?;
     shared.alarms.disk_free.store(free, Ordering::Relaxed);
     let (_, limit) = shared.alarms.disk();
     let alarm = free < limit;
@@ -327,7 +330,11 @@ fn check_disk(shared: &Shared, data_dir: &Path) -> Option<u64> {
 /// Looks at the disk by the clock, and whenever the log or publishers have taken much.
 async fn watch_disk(shared: Arc<Shared>, cluster: Option<Arc<Cluster>>, data_dir: PathBuf, interval: Duration) {
     let (headroom, mut awaited) = (shared.broker.headroom(), None);
-    while let Some(free) = measure_headroom(&shared, cluster.as_deref(), &data_dir) {
+    loop {
+        let Some(free) = measure_headroom(&shared, cluster.as_deref(), &data_dir) else {
+            tokio::time::sleep(interval).await;
+            continue;
+        };
         awaited = awaited.or_else(|| Some(Instant::now())).filter(|_| headroom.is_awaited());
         // Not for those who had only used up what the last look had found.
         let is_lacking = awaited.is_some_and(|since| since.elapsed() >= CHECK_MIN);
@@ -346,7 +353,6 @@ async fn watch_disk(shared: Arc<Shared>, cluster: Option<Arc<Cluster>>, data_dir
         tokio::time::sleep(LOOK_PAUSE).await;
         let _ = tokio::time::timeout(pause, headroom.look_wanted()).await;
     }
-    shared.alarms.set(Cause::Headroom, false, &shared.broker);
 }
 
 /// Bytes that are free for messages, here and on most nodes; none when they cannot be measured.

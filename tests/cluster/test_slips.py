@@ -4,6 +4,7 @@ import select
 import shutil
 import signal
 import subprocess
+import time
 
 import pika
 import pytest
@@ -11,7 +12,7 @@ import pytest
 from nodes import BINARY, Cluster, Node
 from test_budgets import fill
 from test_joining import does, keep_a_message, names, queues, refuses, start_by_itself, wait_until_it_serves
-from test_operation import ctl, eventually
+from test_operation import check, ctl, eventually
 from test_standing_in import channel_at
 
 
@@ -73,7 +74,7 @@ def test_to_remove_the_lock_lets_no_second_broker_in(alone: Node):
     fill(channel_at(alone), "q", 1)
 
 
-@pytest.mark.parametrize("slip", ["rm -r a/*", "rm -r a", "cp -a a b; mv a old; mv b a"])
+@pytest.mark.parametrize("slip", ["rm -r a/*", "rm -r a", "rm a/wal/*", "cp -a a b; mv a old; mv b a"])
 def test_nothing_is_confirmed_into_a_directory_that_is_gone(alone: Node, slip: str):
     channel = channel_at(alone)
     subprocess.run(slip, shell=True, cwd=alone.data.parent)
@@ -81,6 +82,48 @@ def test_nothing_is_confirmed_into_a_directory_that_is_gone(alone: Node, slip: s
         fill(channel, "q", 1)
     assert alone.process.wait(20) != 0
     alone.process = None
+
+
+def test_a_backup_that_is_copied_over_the_data_is_refused(alone: Node):
+    def run(command: str) -> None:
+        subprocess.run(command, shell=True, cwd=alone.data.parent, check=True)
+
+    alone.end(signal.SIGTERM)
+    run("cp -a a backup")
+    start_alone(alone)
+    channel_at(alone).queue_purge("q")
+    alone.end()
+    run("cp -a backup/. a")
+    verified = subprocess.run([BINARY, "log", "verify", "--data-dir", alone.data], capture_output=True, text=True)
+    assert verified.returncode != 0 and "copied into another" in verified.stderr
+    alone.start(None)
+    assert_ends(alone, "copied into another")
+    run("mv a mixed; cp -a backup a")
+    start_alone(alone)
+    assert channel_at(alone).basic_get("q")[0]
+
+
+def test_the_disk_alarm_outlives_a_failure_to_measure():
+    with Cluster("a", begins=False) as cluster:
+        node = cluster.nodes["a"]
+        node.environment["WARREN_STORAGE__DISK_FREE_LIMIT"] = "1000000GiB"
+        (real := cluster.folder / "real").mkdir()
+        node.data.symlink_to(real)
+        start_alone(node)
+        time.sleep(1)
+        (loop := cluster.folder / "loop").symlink_to(node.data)
+        loop.rename(node.data)
+        eventually(lambda: "cannot be measured" in cluster.says("a"), True)
+        assert check(node, "local-alarms") == 503
+
+
+@pytest.mark.parametrize("note", ["reset", "join", "force_boot.confirmed"])
+def test_an_order_that_cannot_be_looked_for_is_not_passed_over(note: str):
+    with Cluster("a", begins=False) as cluster:
+        (node := cluster.nodes["a"]).data.mkdir()
+        (node.data / note).symlink_to(note)
+        cluster.start("a")
+        assert_ends(node, "symbolic links")
 
 
 def test_tools_notice_that_there_is_no_log(alone: Node):

@@ -67,7 +67,7 @@ pub(super) fn open_log(
     founding: Founding,
 ) -> Result<Option<(Log, Writer, bool)>, LogError> {
     // The node would vote without what it has promised to keep.
-    if data_dir.join(log::PEERS).exists() && log::missing_wal(&**disk).is_some() {
+    if is_noted(data_dir, log::PEERS)? && log::missing_wal(&**disk).is_some() {
         note_damage(data_dir).map_err(|error| LogError::Io { path: DAMAGED.to_owned(), action: "write", error })?;
     }
     let mut waiting = Waiting::default();
@@ -93,7 +93,7 @@ pub(super) fn open_log(
         found_on(&log, &mut writer, &alone(founder))?;
         tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
     }
-    if data_dir.join(FORCED).exists() {
+    if is_noted(data_dir, FORCED)? {
         go_on_alone(data_dir, &log, &mut writer, founder)?;
     }
     let is_shared = log.has_peers() || log.group(ALL).is_some_and(|group| is_shared(&group));
@@ -101,7 +101,7 @@ pub(super) fn open_log(
         // Until it is known who is there, nothing that is damaged is given up.
         log.set_copies(Copies::Away);
     }
-    if is_shared && data_dir.join(DAMAGED).exists() {
+    if is_shared && is_noted(data_dir, DAMAGED)? {
         log.give_up(ALL);
     }
     let is_damaged = is_shared && log.group(ALL).is_some_and(|group| group.is_broken);
@@ -115,6 +115,11 @@ pub(super) fn open_log(
     Ok(Some((log, writer, is_damaged || is_unfinished)))
 }
 
+/// Whether there is such a file. A failure to look is not its absence: an order that is missed would hit a later start.
+fn is_noted(data_dir: &Path, name: &str) -> Result<bool, LogError> {
+    data_dir.join(name).try_exists().map_err(|error| LogError::Io { path: name.to_owned(), action: "look for", error })
+}
+
 /// Sees to it that the data are those of the node with this name, unless an operator has it go on alone with them.
 ///
 /// # Errors
@@ -125,6 +130,7 @@ pub(super) fn check_name(data_dir: &Path, name: &str) -> Result<(), String> {
     let noted = match noted_name(data_dir) {
         Ok(Some(noted)) if noted != name => noted,
         Ok(_) => return Ok(()),
+        Err(error) if error.raw_os_error().is_some() => return Err(format!("{}: {error}", path.display())),
         Err(error) => {
             tracing::warn!(
                 "{}: {error}; it is written anew if this node belongs to its cluster as {name}",
@@ -195,7 +201,7 @@ pub(super) fn confirm_force_boot(data_dir: &Path) -> io::Result<()> {
 /// When the disk refuses.
 pub(in crate::server) fn doubt_force_boot(data_dir: &Path) -> io::Result<()> {
     let confirmed = data_dir.join(FORCED);
-    if confirmed.exists() { std::fs::rename(confirmed, data_dir.join(FORCE_BOOT)) } else { Ok(()) }
+    if confirmed.try_exists()? { std::fs::rename(confirmed, data_dir.join(FORCE_BOOT)) } else { Ok(()) }
 }
 
 /// Some node leads: an order to go on alone would split the cluster at the next start.
@@ -266,7 +272,7 @@ pub(super) fn remember(
 }
 
 pub(super) fn note_destination(data_dir: &Path, wanted: Option<&Destination>) -> io::Result<()> {
-    if destination(data_dir).as_ref() == wanted {
+    if destination(data_dir).is_ok_and(|noted| noted.as_ref() == wanted) {
         return Ok(());
     }
     let line = wanted.map(|it| (it.named.clone(), it.cluster.to_string()));
@@ -274,11 +280,16 @@ pub(super) fn note_destination(data_dir: &Path, wanted: Option<&Destination>) ->
 }
 
 /// None as well if the file is damaged: it is written anew once the node belongs to a cluster.
-pub(super) fn destination(data_dir: &Path) -> Option<Destination> {
-    let note = read_note(data_dir, DESTINATION).inspect_err(|error| tracing::warn!("{error}; it is not heeded"));
-    let (named, cluster) = note.ok()?.pop_first()?;
-    let cluster = cluster.parse().inspect_err(|error| tracing::warn!("{DESTINATION}: {error}; it is not heeded"));
-    Some(Destination { cluster: cluster.ok()?, named })
+pub(super) fn destination(data_dir: &Path) -> Result<Option<Destination>, LogError> {
+    let note = read_note(data_dir, DESTINATION);
+    if matches!(&note, Err(LogError::Io { error, .. }) if error.raw_os_error().is_some()) {
+        return note.map(|_| None);
+    }
+    let mut note = note.inspect_err(|error| tracing::warn!("{error}; it is not heeded")).unwrap_or_default();
+    Ok(note.pop_first().and_then(|(named, cluster)| {
+        let cluster = cluster.parse().inspect_err(|error| tracing::warn!("{DESTINATION}: {error}; it is not heeded"));
+        Some(Destination { cluster: cluster.ok()?, named })
+    }))
 }
 
 fn write_note(data_dir: &Path, name: &str, nodes: &[(String, String)]) -> io::Result<()> {
@@ -325,19 +336,19 @@ fn read_note(data_dir: &Path, name: &str) -> Result<BTreeMap<String, String>, Lo
 /// Removes what a node has whose last process was told to join others or to be reset. Whether it was the latter, which lasts until
 /// [`end_reset`]. The order goes last: a crash leaves it for the next start.
 pub(super) fn give_up_as_ordered(data_dir: &Path) -> Result<bool, LogError> {
-    if [JOIN, RESET].iter().any(|order| data_dir.join(order).exists()) {
+    let (is_joining, is_reset) = (is_noted(data_dir, JOIN)?, is_noted(data_dir, RESET)?);
+    if is_joining || is_reset {
         // It is of other queues from now on. What is left of it is forgotten within a minute.
         let _ = std::fs::remove_dir_all(data_dir.join(super::super::charts::FOLDER));
     }
-    if data_dir.join(JOIN).exists() {
+    if is_joining {
         // An earlier release leaves the note of the cluster that the node gives up.
-        let named = destination(data_dir).filter(|it| !it.named.is_empty());
+        let named = destination(data_dir)?.filter(|it| !it.named.is_empty());
         note_destination(data_dir, named.as_ref()).map_err(not_carried_out(JOIN))?;
         let renamed =
             remove_all(data_dir).and_then(|()| std::fs::rename(data_dir.join(JOIN), data_dir.join(REMEMBERED)));
         renamed.and_then(|()| std::fs::File::open(data_dir)?.sync_all()).map_err(not_carried_out(JOIN))?;
     }
-    let is_reset = data_dir.join(RESET).exists();
     if is_reset {
         remove_all(data_dir).and_then(|()| remember(data_dir, None, &[])).map_err(not_carried_out(RESET))?;
     }

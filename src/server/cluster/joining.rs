@@ -55,7 +55,7 @@ impl Acquaintances {
             seeds,
             names_nobody,
             remembered: if names_nobody { data::remembered(&config.node.data_dir)? } else { BTreeMap::new() },
-            destination: Mutex::new(if names_nobody { data::destination(&config.node.data_dir) } else { None }),
+            destination: Mutex::new(if names_nobody { data::destination(&config.node.data_dir)? } else { None }),
             port: cluster.listen.first().expect("a node of a cluster listens").port(),
         })
     }

@@ -688,6 +688,7 @@ impl Cluster {
     fn begin_with_nothing(&self) -> Result<(), ServerError> {
         // That begins with notes, also on a disk that is full.
         log::release_reserve(&*self.disk);
+        self.disk.disown();
         self.remember_others().and_then(|()| data::remove_all(&self.data_dir)).map_err(|error| {
             ServerError::Cluster(format!("{}: its data cannot be removed: {error}", self.data_dir.display()))
         })
