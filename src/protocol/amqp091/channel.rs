@@ -549,7 +549,7 @@ impl Channel {
         arguments: &FieldTable,
     ) -> Result<ConsumerId, Exception> {
         let charge = turn.consumers.charge(&turn.settings.consumer_budget, (tag, queue), arguments)?;
-        let consumer = turn.consumers.add(self.reference, tag, queue, no_ack, charge);
+        let consumer = turn.consumers.add(self.reference, tag, queue, no_ack, charge)?;
         self.tags.insert(tag.clone(), consumer);
         self.count_consumers();
         Ok(consumer)

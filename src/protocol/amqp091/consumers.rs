@@ -1,7 +1,7 @@
 //! The consumers of one connection, found by the serial their deliveries carry.
 
 use super::content;
-use crate::model::exception::Exception;
+use crate::model::exception::{Exception, ReplyCode};
 use crate::model::hash::IdMap;
 use crate::model::ids::{ChannelRef, ConsumerId};
 use crate::model::names::{ConsumerTag, QueueName};
@@ -29,9 +29,14 @@ pub(super) struct Consumers {
 }
 
 impl Consumers {
-    pub(super) fn next_serial(&mut self) -> u32 {
-        self.last_serial += 1;
-        self.last_serial
+    /// # Errors
+    ///
+    /// There are no more. One that is used again would take the place of a channel or consumer that is still there; with 320 clients connect again.
+    pub(super) fn next_serial(&mut self) -> Result<u32, Exception> {
+        let text = "this connection has had as many channels and consumers as can be numbered: connect again";
+        self.last_serial =
+            self.last_serial.checked_add(1).ok_or_else(|| Exception::new(ReplyCode::ConnectionForced, text))?;
+        Ok(self.last_serial)
     }
 
     /// Takes from the budget what one more consumer needs.
@@ -60,14 +65,14 @@ impl Consumers {
         queue: &QueueName,
         no_ack: bool,
         charge: Charge,
-    ) -> ConsumerId {
+    ) -> Result<ConsumerId, Exception> {
+        let serial = self.next_serial()?;
         self.bytes += charge.bytes;
-        let serial = self.next_serial();
         let prefix = content::deliver_prefix(channel.number, tag.as_str());
         let id = ConsumerId { connection: channel.connection, serial, channel: channel.number };
         let consumer = Consumer { id, tag: tag.clone(), queue: queue.clone(), no_ack, prefix, charge };
         self.by_serial.insert(serial, consumer);
-        id
+        Ok(id)
     }
 
     /// All of them, in no order that means anything.
@@ -81,5 +86,17 @@ impl Consumers {
 
     pub(super) fn remove(&mut self, consumer: ConsumerId) {
         self.bytes -= self.by_serial.remove(&consumer.serial).map_or(0, |consumer| consumer.charge.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_serial_is_used_again() {
+        let mut consumers = Consumers { last_serial: u32::MAX - 1, ..Consumers::default() };
+        let serials = [(); 3].map(|()| consumers.next_serial().map_err(|refused| refused.code.code()));
+        assert_eq!(serials, [Ok(u32::MAX), Err(320), Err(320)]);
     }
 }

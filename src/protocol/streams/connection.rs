@@ -494,6 +494,10 @@ impl Connection {
             }
             key::DECLARE_PUBLISHER => return self.declare_publisher(command, fields, requests),
             key::DELETE_PUBLISHER => self.delete_publisher(command, fields.octet()?, requests),
+            key::SUBSCRIBE if self.next_serial == u32::MAX => {
+                let why = "it has had as many subscriptions as can be numbered";
+                (self.reason, self.state) = (Some(why.to_owned()), State::Closed);
+            }
             key::SUBSCRIBE => return self.subscribe(command, fields, requests),
             key::UNSUBSCRIBE => self.unsubscribe(command, fields.octet()?, requests),
             key::METADATA if Fields(fields.0).long()? as usize > FOUND_MAX.max(self.settings.partitions_max) => {

@@ -28,7 +28,10 @@ impl Connection {
             Ok(charge) => charge,
             Err(text) => return self.fail(Exception::not_allowed(text), (0, 0), now, requests),
         };
-        let serial = self.consumers.next_serial();
+        let serial = match self.consumers.next_serial() {
+            Ok(serial) => serial,
+            Err(exception) => return self.fail(exception, ids, now, requests),
+        };
         let reference = ChannelRef { connection: self.id, serial, number };
         let record = self.record.open_channel(number);
         self.channels.insert(number, Box::new(Channel::new(reference, self.settings.default_prefetch, record, charge)));
