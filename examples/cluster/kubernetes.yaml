@@ -49,8 +49,7 @@ spec:
       labels: { app: warren }
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "15692" }
     spec:
-      # For preStop (600 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment. A pod is
-      # ready before it has caught up: where that can take longer, raise both numbers.
+      # For preStop (600 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment.
       terminationGracePeriodSeconds: 660
       # Two nodes on one machine fail together.
       affinity:
@@ -81,9 +80,9 @@ spec:
             httpGet: { path: /metrics, port: metrics }
             periodSeconds: 2
             failureThreshold: 1800
-          # Fails while this node is drained, or no node leads.
+          # Fails until this node has caught up, so updates and evictions wait for that; and while it is drained, or no node leads.
           readinessProbe:
-            httpGet: { path: /api/health/checks/ready-to-serve-clients, port: management }
+            httpGet: { path: "/api/health/checks/ready-to-serve-clients?caught_up=true", port: management }
             periodSeconds: 5
           # Of this process alone: a node that cannot reach the others is not better for a restart.
           livenessProbe:

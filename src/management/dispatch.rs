@@ -227,6 +227,7 @@ async fn dispatch(
         read = management.bodies.read(body, max.min(management.settings.body_max), &sender) => read?,
         () = management.node.pause(BODY_PATIENCE_MS) => return Err(Failure::timed_out()),
     };
+    once_resumed(management, route).await;
     // The caller decides when the body ends: what counts is who it is then.
     let topology = management.broker.topology();
     let identity = identity.as_of_now(&topology, management.now()).ok_or_else(Failure::wrong_credentials)?;
@@ -250,6 +251,13 @@ async fn dispatch(
     tokio::select! {
         answer = acting_for(Some(user), (endpoint.handler)(call)) => answer,
         () = patience => Err(Failure::unavailable(unfinished(management, route.patience_ms()))),
+    }
+}
+
+/// Waits for the consumers that come back to a new leader, where an answer may count them: tools remove what has none.
+async fn once_resumed(management: &Management, route: &Route) {
+    if ["/api/queues", "/api/consumers", "/api/overview"].iter().any(|top| route.path.starts_with(top)) {
+        management.broker.wait_until_resumed().await;
     }
 }
 

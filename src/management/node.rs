@@ -209,6 +209,8 @@ pub struct NodeReport {
     pub has_stalled: bool,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,
+    /// It lacks something that the leader had at its start. Earlier releases do not tell.
+    pub is_catching_up: bool,
 }
 
 impl NodeReport {

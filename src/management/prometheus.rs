@@ -82,6 +82,19 @@ pub struct Own {
     pub now_ms: u64,
 }
 
+impl Own {
+    fn of(management: &super::Management, target: &super::Target) -> Self {
+        Self {
+            node_name: target.name.to_string(),
+            cluster_names: management.cluster_names(),
+            version: management.settings.version.clone(),
+            facts: target.node.facts(),
+            nodes: management.node.cluster(),
+            now_ms: management.now().0,
+        }
+    }
+}
+
 fn unknown_registry() -> Answer {
     Answer::with(StatusCode::NOT_FOUND, Content::Text("text/plain", "Unknown Registry".to_owned()))
 }
@@ -99,6 +112,11 @@ pub(super) fn answer(call: &Call) -> Result<Answer, Failure> {
     };
     if !takes_text(&call.headers) {
         return Err(Failure::not_acceptable());
+    }
+    // Sums over all nodes would count the broker once for each.
+    if *call.target.name != *call.management.settings.node_name {
+        let text = plan::without_broker(&Own::of(&call.management, &call.target), endpoint, &call.query);
+        return Ok(Answer::with(StatusCode::OK, Content::Text(CONTENT_TYPE, text)));
     }
     let (mut writer, mut size) = (Writer::new(&call.management, endpoint, &call.query)?, 0);
     let pieces = std::iter::from_fn(move || {

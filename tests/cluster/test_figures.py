@@ -1,21 +1,23 @@
 """What Prometheus and the API are told of each node is true of that one, whichever leads, and whether any does."""
 
+import contextlib
 import re
+import subprocess
 import time
 import urllib.error
 import urllib.request
 
 import pytest
 
-from nodes import Node, get
+from nodes import BINARY, Node, get
 from test_charts import cluster  # noqa: F401
 from test_minority import done, leave_alone
-from test_operation import ctl, eventually, one_that
+from test_operation import check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
 
-def scrape(node: Node, path: str = "") -> dict[str, float]:
-    with urllib.request.urlopen(f"http://{node.host}:{node.metrics}/metrics{path}", timeout=10) as answer:
+def scrape(node: Node, path: str = "", port: int | None = None) -> dict[str, float]:
+    with urllib.request.urlopen(f"http://{node.host}:{port or node.metrics}/metrics{path}", timeout=10) as answer:
         lines = [line.rpartition(" ") for line in answer.read().decode().splitlines() if line and line[0] != "#"]
     return {series: float(value) for series, _, value in lines}
 
@@ -130,3 +132,39 @@ def test_a_check_says_which_node_does_not_count_and_names_its_own_without_a_lead
     assert urllib.request.urlopen(options, timeout=10).status == 200
     leave_alone(cluster, asked)
     assert f"rabbit@{asked.name}" in ctl(asked, "check_running").stdout
+
+
+def test_the_ports_of_the_api_count_each_message_once(cluster):
+    publisher(cluster.leader(), 5)
+    eventually(lambda: sum(scrape(node, port=node.http).get("rabbitmq_queue_messages", 0) for node in cluster.running()), 5)
+
+
+def test_the_next_leader_shows_no_queue_without_its_consumers_or_its_age(cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    channel = publisher(follower, 5)
+    channel.queue_declare("used", durable=True)
+    for _ in range(500):
+        channel.basic_consume("used", print)
+    leader.end()
+    counts = []
+    while len(counts) < 20:
+        with contextlib.suppress(OSError):
+            counts.append(get(follower, "queues/%2F/used").get("consumers"))
+    assert 0 not in counts
+    eventually(lambda: scrape(cluster.leader()).get("rabbitmq_queue_oldest_message_age_seconds", 0) > 1, True)
+
+
+def test_nobody_counts_on_a_leader_that_is_being_drained(cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    eventually(lambda: check(follower, "node-is-quorum-critical"), 200)
+    # It does not answer when it is closed, and the lead stays meanwhile.
+    silent = connect(leader.amqp)
+    with subprocess.Popen([BINARY, "ctl", "--data-dir", leader.data, "drain"]):
+        eventually(lambda: check(leader, "is-in-service"), 503)
+        assert check(follower, "node-is-quorum-critical") != 200 and silent.is_open
+
+
+def test_a_minority_calls_no_queue_empty(cluster):
+    publisher(last := cluster.leader(), 0)
+    leave_alone(cluster, last)
+    assert "messages" not in get(last, "queues/%2F/q")

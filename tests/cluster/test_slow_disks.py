@@ -1,13 +1,16 @@
 """Disks that take seconds for a sync, or for ever."""
 
 import contextlib
+import shutil
 import subprocess
+import time
 
 import pytest
 
 from nodes import BINARY, Cluster, Node, fetch
 from test_cluster import patiently
 from test_disks import body, with_small_files
+from test_figures import scrape
 from test_operation import check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
@@ -81,3 +84,25 @@ def test_the_log_is_written_less_often_on_disks_with_a_quota():
         leader.end()
         with connect(cluster.leader().amqp) as connection:
             assert connection.channel().queue_declare("q-0", passive=True).method.message_count == 4000 * len(runs)
+
+
+@pytest.mark.parametrize("disk", ["kept", "lost"])
+def test_a_node_is_not_ready_before_it_has_caught_up(cluster: Cluster, disk: str):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    follower.end()
+    if disk == "lost":
+        shutil.rmtree(follower.data)
+    with connect(leader.amqp) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("many", durable=True)
+        for number in range(200):
+            channel.basic_publish("", "many", body(number), PERSISTENT)
+    with slow(follower, 0.5, "/segments/"):
+        cluster.start(follower.name)
+        eventually(lambda: check(follower, "ready-to-serve-clients"), 200, seconds=60)
+        # Longer than it takes one that lacks nothing.
+        time.sleep(3)
+        assert [check(node, "ready-to-serve-clients?caught_up=true") for node in (leader, follower)] == [200, 503]
+        assert scrape(follower)[f'rabbitmq_cluster_node_entries_behind{{node="rabbit@{follower.name}"}}'] > 0
+    eventually(lambda: check(follower, "ready-to-serve-clients?caught_up=true"), 200, seconds=60)

@@ -25,6 +25,13 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
             numbers.add(Number::ConsumersReadyMs, passed);
         }
     }
+    let head_arrived = match (machine.head_arrival(), numbers.get(Number::HeadArrived)) {
+        (Some(arrival), _) => now.0 - arrival.age_ms(now).min(now.0),
+        (None, _) if counts.ready == 0 => 0,
+        // It is from before the start, and not read yet. Without any age no alert would tell of a queue that nobody reads.
+        (None, 0) => now.0,
+        (None, earlier) => earlier,
+    };
     for (number, value) in [
         (Number::Used, now.0),
         (Number::ConsumersReady, u64::from(machine.has_waiting_consumer())),
@@ -33,7 +40,7 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
         (Number::Consumers, counts.consumers),
         (Number::ReadyBytes, counts.ready_bytes),
         (Number::UnackedBytes, counts.unacked_bytes),
-        (Number::HeadArrived, machine.head_arrival().map_or(0, |arrival| now.0 - arrival.age_ms(now).min(now.0))),
+        (Number::HeadArrived, head_arrived),
         (
             Number::HeadTimestamp,
             machine.head_message().and_then(|head| head.properties().timestamp).unwrap_or_default(),

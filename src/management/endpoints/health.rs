@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
-use super::super::node::{ClusterNode, NodeFacts, Part};
+use super::super::node::{ClusterNode, NodeFacts, NodeReport, Part};
 
 /// Entries that a node may lack and still go on at once when another one is gone.
 const BEHIND_MAX: u64 = 100;
@@ -75,9 +75,16 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let nodes = call.management.node.cluster();
     let voters = nodes.iter().filter(|node| node.part.is_voter());
+    // The one that leads makes no report to itself.
+    let own = NodeReport {
+        facts: call.management.node.facts(),
+        service: call.management.node.service(),
+        ..NodeReport::default()
+    };
     let want = |node: &ClusterNode| {
+        let report = if node.name == call.management.settings.node_name { Some(&own) } else { node.report.as_ref() };
         // The one that is asked may go with its full disk.
-        let report = node.report.as_ref().filter(|_| node.name != *call.target.name);
+        let report = report.filter(|_| node.name != *call.target.name);
         let (away, behind) = ((!node.is_running).then_some("away"), (node.behind >= BEHIND_MAX).then_some("behind"));
         // It is about to be stopped.
         let drained = report.filter(|report| report.service.drained).map(|_| "drained");
@@ -181,7 +188,18 @@ pub(crate) async fn ready_to_serve(call: Call) -> Result<Answer, Failure> {
     if !call.target.node.listeners().iter().any(|listener| listener.protocol.starts_with("amqp")) {
         return Ok(Answer::unhealthy(json!({}), "No AMQP listener is active"));
     }
+    // No address of its own: a leader of an earlier release would answer 404, and the update to this one would stand still.
+    if call.query.is_true("caught_up") && is_catching_up(&call) {
+        return Ok(Answer::unhealthy(json!({}), "The node is still catching up"));
+    }
     below_connection_limit(call).await
+}
+
+/// Whether the node lacks something that it missed before its start.
+fn is_catching_up(call: &Call) -> bool {
+    let nodes = call.management.node.cluster();
+    let asked = nodes.iter().find(|node| node.name == *call.target.name && node.part != Part::Leads);
+    asked.is_some_and(|node| node.report.as_ref().is_none_or(|report| report.is_catching_up))
 }
 
 /// There is room for another connection.

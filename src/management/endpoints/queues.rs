@@ -194,7 +194,8 @@ fn put_minority(map: &mut Map<String, Value>, leaderless: &Leaderless, queue: &Q
     map.insert("state".into(), "minority".into());
     map.get_mut("leader").into_iter().for_each(|leader| *leader = Value::Null);
     let messages = leaderless.recalled.as_ref().and_then(|recalled| recalled.messages(queue));
-    map.extend(messages.map(|messages| ("messages".to_owned(), messages.into())));
+    // Other nodes may have some, and tools remove what has none.
+    map.extend(messages.filter(|messages| *messages > 0).map(|messages| ("messages".to_owned(), messages.into())));
 }
 
 /// What policies say; `none` stands for one that is not there.

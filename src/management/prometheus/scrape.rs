@@ -150,14 +150,7 @@ impl Scrape {
         let now_ms = management.now().0;
         Self {
             sums: Sums::of(management, &topology, now_ms),
-            own: Own {
-                node_name: management.settings.node_name.clone(),
-                cluster_names: management.cluster_names(),
-                version: management.settings.version.clone(),
-                facts: management.node.facts(),
-                nodes: management.node.cluster(),
-                now_ms,
-            },
+            own: Own::of(management, &management.target()),
             management: Arc::clone(management),
             topology,
             endpoint,

@@ -138,6 +138,8 @@ pub(super) struct Cluster {
     is_unwritable: AtomicBool,
     /// Or it waits for a disk that does not answer.
     has_stalled: AtomicBool,
+    /// The term and the position of the leader's last entry when this process first heard of that: so much it has missed.
+    goal: std::sync::OnceLock<(u64, u64)>,
     links: Links,
     clients: Clients,
     guests: Guests,
@@ -225,7 +227,6 @@ impl Cluster {
         let founding = if is_reset { Founding::Anew } else { acquaintances.founding(name) };
         let opened = open_log(data_dir, disk, options, &founder, founding).map_err(failed)?;
         let (log, writer, is_damaged) = opened.ok_or_else(|| was_alone(data_dir))?;
-        let replica = Replica::open(node, process, log.clone(), writer);
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
             let links = Links::default();
@@ -242,12 +243,13 @@ impl Cluster {
                 allegiance: divergence::Allegiance::default(),
                 diverged,
                 detector: Mutex::new(Detector::new(node.0, observer.clock().now().0)),
-                journal: Arc::new(Journal::shared(replica, run)),
+                journal: Arc::new(Journal::shared(Replica::open(node, process, log.clone(), writer), run)),
                 log,
                 unasked: excerpts::Unasked::default(),
                 disk: Arc::clone(disk),
                 is_unwritable: AtomicBool::new(false),
                 has_stalled: AtomicBool::new(false),
+                goal: std::sync::OnceLock::new(),
                 links,
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
                 guests: Guests::default(),
@@ -760,6 +762,11 @@ impl Cluster {
         report.is_broken = self.log.is_broken(ALL);
         report.has_stalled = self.has_stalled.load(Ordering::Relaxed);
         report.facts.disk_alarm |= report.has_stalled;
+        if cluster.is_some() {
+            let _ = self.goal.set((term, position));
+        }
+        report.is_catching_up =
+            self.goal.get().is_none_or(|goal| (term, position) < *goal) || !data::is_whole(&self.log);
         // A broker knows how much of what is resident is free.
         report.facts.memory_alarm = self.house().map_or(report.facts.memory_alarm, |it| it.shared.alarms.are_set().0);
         let live = report.facts.log.live_bytes;
@@ -785,6 +792,9 @@ impl Cluster {
         let behind = self.position().saturating_sub(report.position);
         let alarms = |report: &NodeReport| (report.facts.memory_alarm, report.facts.disk_alarm);
         let (memory, disk) = alarms(&report);
+        if self.leader() == Some(Node(node)) {
+            let _ = self.goal.set((report.term, report.position));
+        }
         let before = self.reports.lock().insert(node, (report, behind));
         if before.map(|(report, _)| alarms(&report)).unwrap_or_default() != (memory, disk) {
             tracing::warn!(node = self.name_of(Node(node)), memory, disk, "the alarms of another node have changed");
@@ -815,6 +825,7 @@ impl Cluster {
         let is_taken_out = leader.is_none() && self.is_taken_out();
         let (refusals, position) = (self.refusals.lock().clone(), self.position());
         let reports = self.reports.lock();
+        let of_leader = leader.and_then(|leader| reports.get(&leader.0)).map_or(0, |(report, _)| report.position);
         let mut places = self.links.places();
         places.push(self.own.clone());
         places.sort();
@@ -835,8 +846,13 @@ impl Cluster {
             let has_lost_all = part == Part::Votes && empty.contains(&node);
             let is_running = is_own || alive.contains(&node) && report.is_some() && !has_lost_all;
             // One that is away falls behind without a word. Of one that has said nothing, nothing is known to be there.
-            let behind =
-                if is_running { behind } else { position.saturating_sub(report.as_ref().map_or(0, |it| it.position)) };
+            let behind = if is_own {
+                of_leader.saturating_sub(position)
+            } else if is_running {
+                behind
+            } else {
+                position.saturating_sub(report.as_ref().map_or(0, |it| it.position))
+            };
             let has_other_data = refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
             ClusterNode { name: format!("rabbit@{name}"), address, part, is_running, has_other_data, behind, report }
         };

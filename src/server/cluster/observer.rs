@@ -150,6 +150,7 @@ impl Observer {
             live_bytes: None,
             filling_bytes: None,
             is_broken: false,
+            is_catching_up: false,
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,
