@@ -238,9 +238,6 @@ class Member(Reader):
             offset = len(self.oracle.stream)
             self.oracle.updated(self.subscription, bool(body[5]), offset)
             self.link.send(key | wire.RESPONSE, body[:4] + struct.pack(">H", OK) + wire.at(offset))
-        elif key == wire.CLOSE and b"no answer to a consumer update" in body:
-            # Another one has begun before it was back with the next leader.
-            self.leave()
         else:
             super().hear(key, body)
 

@@ -22,7 +22,7 @@ from traffic import connect
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "crash"))
 sys.path.append(str(pathlib.Path(__file__).parents[1] / "streams/python"))
 from streaming import Kept, Reader  # noqa: E402
-from wire import FIRST, NEXT, STATISTICS, Client, texts  # noqa: E402
+from wire import CONSUMER_UPDATE, FIRST, NEXT, PARTITIONS, STATISTICS, Client, texts  # noqa: E402
 
 SEED = int(os.environ.get("SEED") or random.SystemRandom().randrange(1 << 32))
 SMALL_FILES = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
@@ -411,3 +411,23 @@ def test_a_consumer_that_does_not_read_a_large_message_makes_room_for_one_that_d
         *_, body = next(channel.consume("q", inactivity_timeout=60))
         assert len(body) == 14_000_000
     eventually(lambda: "the client does not read a large message" in cluster.says(node.name), True)
+
+
+def test_a_member_that_does_not_answer_is_dropped_without_a_word_and_orders_may_be_texts():
+    with Cluster("a", begins=False) as cluster:
+        node, (port,) = cluster.nodes["a"], free_ports(1)
+        node.options = ["--stream-port", str(port)]
+        cluster.start("a")
+        channel = connect(cluster.leader().amqp).channel()
+        channel.exchange_declare("super", durable=True)
+        with StreamClient(port) as client:
+            for order, name in enumerate("sam"):
+                client.create(name)
+                channel.queue_bind(name, "super", name, {"x-stream-partition-order": str(order)})
+            assert client.ask(PARTITIONS, texts("super"))[4:] == texts(*"sam")
+            client.subscribe("s", name="group", **{"single-active-consumer": "true"})
+            assert client.read()[0] == CONSUMER_UPDATE
+            time.sleep(2.5)
+            ctl(node, "activate_stream_consumer", "--stream", "s", "--reference", "group")
+            # After a `Close` the Java client never connects again.
+            assert client.socket.recv(1) == b""

@@ -225,9 +225,6 @@ impl Session {
     }
 }
 
-/// Values that a reader of a stream may want: each message is compared with them.
-const FILTER_VALUES_MAX: usize = 255;
-
 /// Arguments of consumers that only queues of some types understand.
 const ARGUMENTS_OF_TYPES: [(&str, QueueType); 4] = [
     ("x-stream-offset", QueueType::Stream),
@@ -242,12 +239,6 @@ fn check_consumer_arguments(queue_type: QueueType, arguments: &FieldTable) -> Re
             return Err(ArgumentError::WrongType { name: "x-priority", queue_type });
         }
         OffsetSpec::of(arguments).map_err(|reason| ArgumentError::Invalid { name: OFFSET, reason })?;
-        if let Some(FieldValue::Array(values)) = arguments.find("x-stream-filter")
-            && values.len() > FILTER_VALUES_MAX
-        {
-            let reason = format!("\"at most {FILTER_VALUES_MAX} values\"");
-            return Err(ArgumentError::Invalid { name: "x-stream-filter", reason });
-        }
     }
     let mut integers = vec![("x-priority", i64::MIN)];
     if queue_type == QueueType::Quorum {

@@ -381,7 +381,11 @@ impl Session {
             .filter_map(|binding| {
                 let Destination::Queue(queue) = &binding.destination else { return None };
                 self.stream(queue).ok()?;
-                let order = binding.arguments.find(PARTITION_ORDER).and_then(FieldValue::as_integer);
+                let order = binding.arguments.find(PARTITION_ORDER).and_then(|order| {
+                    // As forms and Terraform write it.
+                    let FieldValue::LongString(text) = order else { return order.as_integer() };
+                    std::str::from_utf8(text).ok()?.parse().ok()
+                });
                 Some((order.unwrap_or(i64::MAX), queue.clone()))
             })
             .collect();

@@ -846,7 +846,7 @@ impl Connection {
 
     pub(super) fn handle(&mut self, event: Event, now: Timestamp) {
         match event {
-            Event::Stream(event) => self.stream_event(*event, now),
+            Event::Stream(event) => self.stream_event(*event),
             Event::LoggedIn if self.state == State::LoggingIn => {
                 self.respond(self.awaited, code::OK, |_| {});
                 let (frame_max, heartbeat) = (self.settings.frame_max, u32::from(self.settings.heartbeat));

@@ -22,7 +22,7 @@ impl OffsetSpec {
         let refused = |value: String| Err(format!("{{invalid_stream_offset_arg,{{{value}}}}}"));
         match value {
             FieldValue::Timestamp(seconds) => Ok(Self::Since(Timestamp(seconds.saturating_mul(1000)))),
-            FieldValue::LongString(text) => match &text[..] {
+            FieldValue::LongString(text) | FieldValue::Binary(text) => match &text[..] {
                 b"first" => Ok(Self::First),
                 b"last" => Ok(Self::Last),
                 b"next" => Ok(Self::Next),

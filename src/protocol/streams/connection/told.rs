@@ -3,14 +3,13 @@
 use std::ops::Range;
 
 use super::super::wire::{RESPONSE, code, frame, key, put_count, put_delivery, put_string};
-use super::{Asked, Connection, Joining, Publisher, Subscription};
-use crate::model::ids::Timestamp;
+use super::{Asked, Connection, Joining, Publisher, State, Subscription};
 use crate::model::names::QueueName;
 use crate::model::statistics::{StreamPublisher, StreamTotal};
 use crate::model::stream::{Address, ChunkDelivery, ChunkStatistics, Handle, StreamAnswer, StreamEvent, StreamRefusal};
 
 impl Connection {
-    pub(super) fn stream_event(&mut self, event: StreamEvent, now: Timestamp) {
+    pub(super) fn stream_event(&mut self, event: StreamEvent) {
         match event {
             StreamEvent::Answer { number, answer } => self.answer(number, answer),
             StreamEvent::Confirmed { publisher, .. } | StreamEvent::Lost { publisher, .. }
@@ -51,7 +50,8 @@ impl Connection {
             StreamEvent::Overdue { subscription: Handle { id: subscription, .. } } => {
                 self.record.streams.lock().readers.remove(&subscription);
                 self.reason = Some(format!("no answer to an update of subscription {subscription}"));
-                self.say_goodbye(code::STREAM_NOT_AVAILABLE, "no answer to a consumer update", now);
+                // Without a word: after a `Close` the Java client never connects again.
+                self.state = State::Closed;
             }
             StreamEvent::Gone { stream, id } => {
                 self.publishers.retain(|_, publisher| publisher.id != id);
