@@ -19,6 +19,7 @@ use crate::model::narrow::narrow;
 use crate::model::request::{Delivery, Event, Incarnations};
 
 use super::headroom::Headroom;
+use super::replies::{ReplyBudget, WaitingReplies};
 
 /// Bytes of credit that the connections which publish at the same time have together, unless they are so many that each has
 /// the least. The same for deliveries that are not written to their sockets; there only connections count that have more than the least.
@@ -47,6 +48,7 @@ pub struct CreditPool {
     /// part. A shard counts its part once a turn.
     own: AtomicI64,
     is_memory_short: AtomicBool,
+    replies: ReplyBudget,
     pub(super) headroom: Arc<Headroom>,
 }
 
@@ -59,6 +61,7 @@ impl Default for CreditPool {
             delivery_share: AtomicI64::new(POOL_BYTES),
             own: AtomicI64::new(0),
             is_memory_short: AtomicBool::new(false),
+            replies: ReplyBudget::default(),
             headroom: Arc::default(),
         }
     }
@@ -68,6 +71,11 @@ impl CreditPool {
     /// Says whether there is a memory alarm, on any node.
     pub fn set_memory_short(&self, is_short: bool) {
         self.is_memory_short.store(is_short, Ordering::Relaxed);
+    }
+
+    /// While so many bytes of direct replies wait for their requesters, each of those has room for few.
+    pub fn limit_replies(&self, bytes_max: u64) {
+        self.replies.limit(bytes_max);
     }
 
     fn change(&self, by: i64) {
@@ -143,8 +151,8 @@ pub struct Outbox {
     returned: AtomicI64,
     /// How often shards were told of credit.
     refills: AtomicU64,
-    /// Bytes of direct replies in `events`.
-    replies: AtomicUsize,
+    /// Locked before `events`.
+    replies: Mutex<WaitingReplies>,
     relay: Relay,
 }
 
@@ -179,7 +187,7 @@ impl Outbox {
             starved: AtomicBool::new(false),
             returned: AtomicI64::new(0),
             refills: AtomicU64::new(0),
-            replies: AtomicUsize::new(0),
+            replies: Mutex::default(),
             relay: Relay::default(),
         }
     }
@@ -235,24 +243,28 @@ impl Outbox {
         self.notify.notify_one();
     }
 
-    /// Adds a direct reply, unless more than so many bytes of them wait.
-    pub(super) fn push_reply(&self, delivery: Delivery, bytes_max: usize) -> bool {
-        let cost = delivery.cost;
-        if self.replies.fetch_add(cost, Ordering::Relaxed) > bytes_max {
-            self.replies.fetch_sub(cost, Ordering::Relaxed);
-            return false;
+    /// Adds a direct reply, as soon as there is credit for it.
+    pub(super) fn push_reply(&self, delivery: Delivery) {
+        let mut waiting = self.replies.lock();
+        waiting.push(delivery, &self.pool.replies);
+        self.release_replies(&mut waiting, self.delivering.load(Ordering::SeqCst));
+    }
+
+    /// As many as there is credit for, of which so many bytes are `spent`.
+    fn release_replies(&self, waiting: &mut WaitingReplies, mut spent: i64) {
+        while spent < self.delivery_share()
+            && let Some(delivery) = waiting.pop(&self.pool.replies)
+        {
+            spent += signed(delivery.cost);
+            self.spend_delivery_credit(delivery.cost);
+            self.push_one(Event::Deliver { queue: QueueId::DIRECT_REPLY, delivery });
         }
-        self.push_one(Event::Deliver { queue: QueueId::DIRECT_REPLY, delivery });
-        true
     }
 
     /// Takes everything in exchange for an empty list.
     pub fn take(&self, events: &mut Vec<Event>) {
         assert!(events.is_empty(), "what was taken before is handled before more is taken");
         mem::swap(&mut *self.events.lock(), events);
-        if self.replies.load(Ordering::Relaxed) != 0 {
-            self.replies.store(0, Ordering::Relaxed);
-        }
     }
 
     /// Gives back memory beyond `keep` events.
@@ -389,6 +401,7 @@ impl Outbox {
         if left < SHARE_MIN && left + bytes >= SHARE_MIN {
             self.pool.change_delivering(-1);
         }
+        self.release_replies(&mut self.replies.lock(), left);
         if !self.starved.load(Ordering::SeqCst) {
             return false;
         }
@@ -416,6 +429,7 @@ impl Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
+        while self.replies.get_mut().pop(&self.pool.replies).is_some() {}
         if *self.delivering.get_mut() >= SHARE_MIN {
             self.pool.change_delivering(-1);
         }

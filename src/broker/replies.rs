@@ -1,6 +1,8 @@
 //! Direct reply-to: where replies go without a queue, from the replier's session straight into the requester's outbox.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
 
@@ -11,10 +13,62 @@ use crate::model::request::Delivery;
 
 use super::outbox::Outbox;
 
-/// Bytes of direct replies that may wait for a requester that does not read; more are dropped (they are at-most-once).
-pub(super) const REPLIES_MAX: usize = 1024 * 1024;
-/// The same for those of a commit, which come all at once.
-pub(super) const COMMITTED_REPLIES_MAX: usize = 4 * REPLIES_MAX;
+/// Bytes of direct replies that may wait for the delivery credit of a connection; more are dropped (they are at-most-once).
+const WAITING_MAX: u64 = 64 * 1024 * 1024;
+/// So many may whatever others have.
+const WAITING_MIN: u64 = 4 * 1024 * 1024;
+
+/// Bytes of the replies that wait for any connection, and how many may.
+#[derive(Debug)]
+pub(super) struct ReplyBudget {
+    bytes: AtomicU64,
+    bytes_max: AtomicU64,
+}
+
+impl Default for ReplyBudget {
+    fn default() -> Self {
+        Self { bytes: AtomicU64::new(0), bytes_max: AtomicU64::new(u64::MAX) }
+    }
+}
+
+impl ReplyBudget {
+    pub(super) fn limit(&self, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+}
+
+/// Replies for which a connection has no delivery credit yet, in their order.
+#[derive(Debug, Default)]
+pub(super) struct WaitingReplies {
+    replies: VecDeque<Delivery>,
+    bytes: u64,
+    has_dropped: bool,
+}
+
+impl WaitingReplies {
+    /// Adds one, unless too many wait.
+    pub(super) fn push(&mut self, reply: Delivery, all: &ReplyBudget) {
+        let is_crowded = || all.bytes.load(Ordering::Relaxed) >= all.bytes_max.load(Ordering::Relaxed);
+        if self.bytes < WAITING_MIN || self.bytes < WAITING_MAX && !is_crowded() {
+            self.bytes += reply.cost as u64;
+            all.bytes.fetch_add(reply.cost as u64, Ordering::Relaxed);
+            self.replies.push_back(reply);
+        } else if !std::mem::replace(&mut self.has_dropped, true) {
+            let (connection, bytes) = (reply.consumer.connection.0, self.bytes);
+            tracing::warn!(connection, bytes, "direct replies are dropped: their requester has not read so many bytes");
+        }
+    }
+
+    pub(super) fn pop(&mut self, all: &ReplyBudget) -> Option<Delivery> {
+        let reply = self.replies.pop_front()?;
+        self.bytes -= reply.cost as u64;
+        all.bytes.fetch_sub(reply.cost as u64, Ordering::Relaxed);
+        if self.replies.is_empty() {
+            self.replies.shrink_to(4);
+        }
+        Some(reply)
+    }
+}
 
 #[derive(Debug)]
 struct Requester {
@@ -39,20 +93,17 @@ impl ReplyRegistry {
     }
 
     /// Hands a reply over; replies nobody waits for are dropped.
-    pub(super) fn deliver(&self, token: &str, message: Message, bytes_max: usize) {
+    pub(super) fn deliver(&self, token: &str, message: &Message) {
         if let Some(requester) = self.0.get(token) {
-            requester.outbox.push_reply(
-                Delivery {
-                    consumer: requester.consumer,
-                    index: MessageIndex(0),
-                    cost: message.cost(),
-                    redelivered: false,
-                    durably: false,
-                    is_of_stream: false,
-                    message,
-                },
-                bytes_max,
-            );
+            requester.outbox.push_reply(Delivery {
+                consumer: requester.consumer,
+                index: MessageIndex(0),
+                cost: message.cost(),
+                redelivered: false,
+                durably: false,
+                is_of_stream: false,
+                message: message.clone(),
+            });
         }
     }
 }
@@ -60,4 +111,50 @@ impl ReplyRegistry {
 /// The token in the name of an instance of the pseudo queue.
 pub(super) fn token_of(name: &[u8]) -> Option<&str> {
     std::str::from_utf8(name).ok()?.strip_prefix(REPLY_TO)?.strip_prefix('.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::outbox::CreditPool;
+    use super::*;
+    use crate::model::ids::ConnectionId;
+    use crate::model::message::{Envelope, Properties};
+
+    const MIB: usize = 1 << 20;
+
+    /// A requester with credit for one reply, which is sent a hundred of a MiB.
+    fn flooded(pool: &Arc<CreditPool>) -> Outbox {
+        let outbox = Outbox::new(0, MIB as u64).sharing(pool);
+        let reply = Delivery {
+            consumer: ConsumerId { connection: ConnectionId(1), channel: 1, serial: 1 },
+            index: MessageIndex(0),
+            cost: MIB,
+            redelivered: false,
+            durably: false,
+            is_of_stream: false,
+            message: Message::new(&mut Vec::new(), Envelope::default(), &Properties::parse(&[0, 0]).unwrap(), &[]),
+        };
+        (0..100).for_each(|_| outbox.push_reply(reply.clone()));
+        outbox
+    }
+
+    fn read(outbox: &Outbox) -> usize {
+        let next = || {
+            let mut events = Vec::new();
+            outbox.take(&mut events);
+            assert!(events.len() <= 1, "beyond the credit");
+            events.pop().inspect(|_| _ = outbox.return_delivery_credit(MIB))
+        };
+        std::iter::from_fn(next).count()
+    }
+
+    #[test]
+    fn replies_wait_for_credit_within_the_limits_of_one_and_of_all() {
+        let pool = Arc::new(CreditPool::default());
+        pool.limit_replies(74 * MIB as u64);
+        drop(flooded(&pool));
+        let all = [(); 3].map(|()| flooded(&pool));
+        assert_eq!(all.each_ref().map(read), [1 + 64, 1 + 10, 1 + 4]);
+        assert_eq!(read(&flooded(&pool)), 1 + 64);
+    }
 }

@@ -16,6 +16,8 @@ pub struct Output {
     /// Bytes of the front (first chunk, or the tail when there are no chunks) already written.
     written: usize,
     length: usize,
+    /// So many of them may be deliveries under credit.
+    credited: usize,
     /// Bytes of the last buffer that was given back: the next one begins with room for as many, and is not copied as it grows.
     expected: usize,
 }
@@ -37,6 +39,18 @@ impl Output {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.length == 0
+    }
+
+    /// Those of them that no credit bounds, at least. One delivery may be larger than any limit of answers, and its consumer has to be
+    /// heard while it works on the one before.
+    #[must_use]
+    pub fn uncredited(&self) -> usize {
+        self.length - self.credited
+    }
+
+    /// What was added since it had this `length` is a delivery under credit.
+    pub fn credit_from(&mut self, length: usize) {
+        self.credited += self.length - length;
     }
 
     /// Bytes that the buffer being filled takes in memory.
@@ -70,11 +84,13 @@ impl Output {
         self.finish_tail();
         let piece = self.chunks.pop_front()?.slice(std::mem::take(&mut self.written)..);
         self.length -= piece.len();
+        self.credited = self.credited.min(self.length);
         Some(piece)
     }
 
     fn advance(&mut self, mut taken: usize) {
         self.length -= taken.min(self.length);
+        self.credited = self.credited.min(self.length);
         taken += self.written;
         while let Some(front) = self.chunks.front() {
             if taken < front.len() {

@@ -17,7 +17,9 @@ use crate::model::stream::{Nodes, StreamAnswer, StreamEvent};
 
 /// Bytes of frames that wait, above which the socket is not read.
 const WAITING_MAX: usize = 1024 * 1024;
-/// Bytes that wait for the client's node, from which on direct replies are dropped.
+/// Likewise of what waits for the client's node besides deliveries: while that has no room for one, it still passes on requests.
+const ANSWERS_MAX: usize = 16 * 1024 * 1024;
+/// Bytes that wait for a node which returns no credit for direct replies, from which on those are dropped.
 const REPLIES_MAX: usize = 4 * 1024 * 1024;
 /// How long the client's node has for the end of a connection that this one wants closed.
 const PARTING_MS: u64 = 10_000;
@@ -49,6 +51,7 @@ pub struct RemoteClient {
     is_closed: bool,
     deadline: Option<Timestamp>,
     has_pulses: bool,
+    credits_replies: bool,
     next_pulse: Option<Timestamp>,
     reason: Option<String>,
 }
@@ -71,6 +74,7 @@ impl RemoteClient {
             is_closed: false,
             deadline: None,
             has_pulses: true,
+            credits_replies: true,
             next_pulse: None,
             reason: None,
         }
@@ -85,6 +89,11 @@ impl RemoteClient {
     /// Its link cannot fall silent.
     pub fn send_no_pulses(&mut self) {
         self.has_pulses = false;
+    }
+
+    /// Its node is of an earlier release.
+    pub fn expect_no_credit_for_replies(&mut self) {
+        self.credits_replies = false;
     }
 
     fn read(&mut self, requests: &mut Vec<Request>) {
@@ -194,7 +203,7 @@ impl FrontEnd for RemoteClient {
         Vec::new()
     }
 
-    fn handle(&mut self, mut event: Event, now: Timestamp, _: &mut Vec<Request>) {
+    fn handle(&mut self, mut event: Event, now: Timestamp, requests: &mut Vec<Request>) {
         match &event {
             Event::Internal(_) => return,
             Event::Stream(inner) => return self.send_of_streams(&event, inner),
@@ -212,9 +221,13 @@ impl FrontEnd for RemoteClient {
                 return;
             }
             Event::Confirm { .. } => return self.confirm(&event),
-            Event::Deliver { queue, delivery } if *queue != QueueId::DIRECT_REPLY => self.delivered += delivery.cost,
-            // A direct reply. Those take no credit, and come at most once.
-            Event::Deliver { .. } if self.output.len() >= REPLIES_MAX => return,
+            Event::Deliver { queue: QueueId::DIRECT_REPLY, delivery } if !self.credits_replies => {
+                requests.push(Request::DeliveriesSent { bytes: delivery.cost });
+                if self.output.len() >= REPLIES_MAX {
+                    return;
+                }
+            }
+            Event::Deliver { delivery, .. } => self.delivered += delivery.cost,
             Event::Answer { answer: Answer::Got { message, .. }, .. } => self.delivered += message.cost(),
             Event::Answer { channel, answer: Answer::ChannelClosed } => {
                 self.verdicts.retain(|(serial, _), _| *serial != channel.serial);
@@ -234,7 +247,6 @@ impl FrontEnd for RemoteClient {
             | Event::Reads { .. }
             | Event::VhostOpened
             | Event::SecretUpdated
-            | Event::Deliver { .. }
             | Event::Return { .. }
             | Event::Answer { .. }
             | Event::PublishRefused { .. }
@@ -274,7 +286,8 @@ impl FrontEnd for RemoteClient {
     }
 
     fn wants_input(&self) -> bool {
-        !self.is_closed && (!self.frames.has_next() || self.frames.waiting() < WAITING_MAX)
+        let is_heard = self.output.len() < self.delivered + ANSWERS_MAX;
+        !self.is_closed && is_heard && (!self.frames.has_next() || self.frames.waiting() < WAITING_MAX)
     }
 
     fn is_alarmed(&self) -> bool {

@@ -326,6 +326,15 @@ mod replays {
     }
 
     #[test]
+    fn a_node_that_takes_no_answers_is_not_heard() {
+        let mut leader = RemoteClient::new(&Arc::default());
+        leader.output().append_shared(&vec![0; 16 << 20].into());
+        assert!(!leader.wants_input());
+        leader.output().take_piece();
+        assert!(leader.wants_input());
+    }
+
+    #[test]
     fn a_broker_that_tells_no_incarnations_voids_those_from_before() {
         let mut session = session();
         let told = crate::model::request::Incarnations { user: Some(7), newest_queue: None };

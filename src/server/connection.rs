@@ -176,6 +176,9 @@ pub(super) async fn converse(
     if stream.socket().is_none() {
         protocol.send_no_pulses();
     }
+    if !guest.credits_replies {
+        protocol.expect_no_credit_for_replies();
+    }
     protocol.keep_input(&std::mem::take(&mut first));
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {

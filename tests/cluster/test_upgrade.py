@@ -10,9 +10,11 @@ import time
 import pytest
 
 from nodes import BINARY, Cluster, Node, free_ports
+from test_budgets import receives
 from test_clients_stay import Publisher as Steady
 from test_cluster import begin
 from test_operation import ctl
+from test_replies import requester
 from test_streams import StreamClient
 from traffic import PERSISTENT, check, connect
 
@@ -54,6 +56,12 @@ def test_node_after_node(old, new, order):
                 assert channel.basic_get("mixed", auto_ack=True)[2] == node.name.encode()
                 channel.queue_delete("mixed")
                 channel.connection.close()
+            # More than their credit, which earlier releases do not return.
+            for client, address, got in map(requester, cluster.running()):
+                for _ in range(6):
+                    client.basic_publish("", address, b" " * 500_000)
+                receives(client, got, 6)
+                client.connection.close()
             for name, port in ports.items():
                 with StreamClient(port) as client:
                     client.create(stream := node.name + name)

@@ -23,7 +23,7 @@ use super::super::auth::{Access, ResourceKind};
 use super::super::authority::Authority;
 use super::super::envelope::{Envelope, Recipients, by_shard};
 use super::super::firehose::{self, TracePlace};
-use super::super::replies::{COMMITTED_REPLIES_MAX, REPLIES_MAX, token_of};
+use super::super::replies::token_of;
 use super::Session;
 use super::routes::{Found, Route, Routed};
 use super::transaction::{Commit, Transaction};
@@ -128,13 +128,6 @@ impl Session {
         let prepared = self.prepare(request.channel, request.message)?;
         request.message = prepared.message;
         self.check_topics(&request.message, &prepared.more_keys)?;
-        if !request.transactional && requester_of(&request.message).is_some() {
-            if self.topology.has_tracing {
-                self.trace(request.channel, &request.message, &prepared.more_keys, &[]);
-            }
-            self.reply_directly(publish_of(request, None, None), REPLIES_MAX, events);
-            return Ok(());
-        }
         let lot = self.lot_of(&request);
         let route = self.route(&request.message, &prepared.more_keys, prepared.expiration_ms, lot)?;
         if self.topology.has_tracing {
@@ -332,6 +325,7 @@ impl Session {
             copies: OnceLock::new(),
             streams: OnceLock::new(),
             queues: queues.len(),
+            requesters: if message.exchange().is_empty() { requesters_of(&keys) } else { Vec::new() },
             exchange,
         };
         let is_kept = targets.cacheable && more_keys.is_empty() && token_of(message.routing_key()).is_none();
@@ -384,7 +378,15 @@ impl Session {
         route: &Found,
         events: &mut Vec<Event>,
     ) {
-        let Found { recipients, queues, exchange, .. } = route;
+        let Found { recipients, queues, requesters, exchange, .. } = route;
+        requesters.iter().for_each(|token| self.broker.replies.deliver(token, &publish.message));
+        if recipients.is_empty() && !requesters.is_empty() {
+            // A reply counts as routed, whether or not somebody waits.
+            if let PublishOrigin::Channel { sequence, .. } = publish.origin {
+                events.push(Event::Routed { channel, sequence, verdicts: 0 });
+            }
+            return;
+        }
         self.run.count(exchange, *queues);
         let Some((last, others)) = recipients.split_last() else {
             self.count_unroutable(channel, exchange, mandatory);
@@ -474,19 +476,20 @@ impl Session {
         }
     }
 
-    /// Replies to a requester without a queue. It counts as routed, whether or not somebody waits.
-    fn reply_directly(&self, Publish { message, origin, .. }: Publish, bytes_max: usize, events: &mut Vec<Event>) {
-        self.broker.replies.deliver(requester_of(&message).expect("it is a reply"), message.clone(), bytes_max);
-        if let PublishOrigin::Channel { channel, sequence } = origin {
-            events.push(Event::Routed { channel, sequence, verdicts: 0 });
-        }
-    }
-
     fn commit_one(&mut self, channel: ChannelRef, held: HeldPublish, events: &mut Vec<Event>) {
-        if requester_of(&held.publish.message).is_some() {
-            return self.reply_directly(held.publish, COMMITTED_REPLIES_MAX, events);
+        if held.mandatory && self.has_lost_its_queues(&held.route) {
+            self.run.count(&held.route.exchange, 0);
+            self.count_unroutable(channel, &held.route.exchange, true);
+            return self.unroutable(channel, held.publish, true, events);
         }
         self.deliver_to(channel, held.publish, held.mandatory, &held.route, events);
+    }
+
+    /// Whether a route of some time ago leads nowhere now.
+    fn has_lost_its_queues(&self, route: &Found) -> bool {
+        let mut queues = route.recipients.iter().flat_map(|(_, recipients)| recipients.iter());
+        let are_gone = self.vhost.as_ref().is_some_and(|vhost| queues.all(|queue| vhost.names.get(&queue).is_none()));
+        are_gone && route.requesters.is_empty()
     }
 
     /// Begins to send what a transaction held. Requests wait until all of it is sent.
@@ -557,9 +560,12 @@ impl Session {
     }
 }
 
-/// The token of the channel for which a message is a direct reply.
-fn requester_of(message: &Message) -> Option<&str> {
-    message.exchange().is_empty().then(|| token_of(message.routing_key())).flatten()
+/// The tokens among the keys of a publish to the default exchange, each once.
+fn requesters_of(keys: &[&[u8]]) -> Vec<String> {
+    let mut tokens: Vec<String> = keys.iter().filter_map(|key| token_of(key)).map(str::to_owned).collect();
+    tokens.sort_unstable();
+    tokens.dedup();
+    tokens
 }
 
 /// Only bindings lead to an internal exchange.

@@ -31,6 +31,8 @@ pub(super) struct Found {
     pub(super) streams: OnceLock<usize>,
     /// How many queues they are.
     pub(super) queues: usize,
+    /// The tokens of the channels for which it is a direct reply, each once.
+    pub(super) requesters: Vec<String>,
     /// Of the exchange that was published to.
     pub(super) exchange: Arc<ExchangeStatistics>,
 }
@@ -77,7 +79,9 @@ impl Found {
     /// Where it lies, which other publishes may share, and the bytes of memory that it takes.
     pub(super) fn place_and_memory(self: &Arc<Self>) -> (usize, u64) {
         let queues: u64 = narrow(self.queues * size_of::<QueueId>(), "a list in memory");
-        (Arc::as_ptr(self).addr(), queues + ROUTE_COST)
+        let tokens =
+            self.requesters.capacity() * size_of::<String>() + self.requesters.iter().map(String::len).sum::<usize>();
+        (Arc::as_ptr(self).addr(), queues + tokens as u64 + ROUTE_COST)
     }
 }
 

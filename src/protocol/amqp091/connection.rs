@@ -35,8 +35,8 @@ const SILENCE_MS: u64 = 3_000;
 /// The longest wait for the client's close-ok.
 const CLOSE_TIMEOUT_MS: u64 = 30_000;
 
-/// Bytes that wait for the socket, above which it is not read and direct replies are dropped: a client that sends without
-/// reading would otherwise fill the memory with answers. Far above the credit of deliveries.
+/// Bytes that wait for the socket besides deliveries, above which it is not read: a client that sends without reading would otherwise
+/// fill the memory with answers.
 const OUTPUT_MAX: usize = 4 * 1024 * 1024;
 
 const HEARTBEAT_FRAME: [u8; HEARTBEAT_LENGTH] = [HEARTBEAT, 0, 0, 0, 0, 0, 0, FRAME_END];
@@ -187,7 +187,7 @@ impl Connection {
     #[must_use]
     pub fn wants_input(&self) -> bool {
         self.kept < self.kept_max()
-            && self.output.len() < OUTPUT_MAX
+            && self.output.uncredited() < OUTPUT_MAX
             && !matches!(self.state, State::LoggingIn | State::OpeningVhost | State::Silent | State::Closed)
     }
 
@@ -734,18 +734,18 @@ impl Connection {
     }
 
     fn on_deliver(&mut self, queue: QueueId, delivery: &Delivery) {
-        if queue != QueueId::DIRECT_REPLY {
-            self.delivered += delivery.cost;
-        }
-        if queue == QueueId::DIRECT_REPLY && self.output.len() >= OUTPUT_MAX {
-            return;
-        }
+        self.delivered += delivery.cost;
         let number = delivery.consumer.channel;
         let Some(consumer) = self.consumers.find(delivery.consumer.serial) else { return };
         let Some(channel) = self.channels.get_mut(&number).filter(|channel| channel.phase == Phase::Open) else {
             return;
         };
+        let before = self.output.len();
         channel.deliver(consumer, &mut self.output, self.limit, queue, delivery);
+        // A leader of an earlier release sends replies without credit.
+        if queue != QueueId::DIRECT_REPLY {
+            self.output.credit_from(before);
+        }
     }
 
     fn note_confirming(&mut self, number: u16) {

@@ -168,6 +168,7 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         connected_at: Some(clock.now()),
         seed: seed.rotate_left(32),
         sends_receipts: true,
+        credits_replies: true,
         advertised: (P::PROTOCOL == Protocol::Stream).then(|| advertising::here(&cluster.observer.streams, &link)),
         ..Guest::new(&link, id)
     };
@@ -806,6 +807,18 @@ impl<P: Relayed> Client<P> {
         Ok(is_heard)
     }
 
+    /// Whether the node that leads is to be heard, and the frame for which room is wanted.
+    fn look_for_room(&mut self) -> (bool, Option<crate::relay::Incoming>) {
+        let (waiting, incoming) = (self.protocol.output().len(), self.session.incoming());
+        // Behind a large delivery come the confirms without which the client could not publish on.
+        let is_short = incoming.as_ref().is_none_or(|frame| frame.length < OUTPUT_LOW);
+        let fits = waiting < OUTPUT_MAX || is_short && self.protocol.output().uncredited() < OUTPUT_MAX;
+        // What comes through a pipe is in memory already, and what is not read is to take no room from others.
+        let needs_room = !matches!(self.link, Some(Stream::Pipe(_))) && waiting < OUTPUT_MAX;
+        let incoming = incoming.filter(|_| needs_room);
+        (self.room.admits(incoming, waiting) && fits, incoming)
+    }
+
     async fn wait(
         &mut self,
         era: &mut watch::Receiver<Era>,
@@ -820,11 +833,7 @@ impl<P: Relayed> Client<P> {
         if is_heard && self.stream.has_input() {
             return Ok(Wake::Client);
         }
-        let waiting = self.protocol.output().len();
-        // What comes through a pipe is in memory already, and what is not read is to take no room from others.
-        let needs_room = !matches!(self.link, Some(Stream::Pipe(_))) && waiting < OUTPUT_MAX;
-        let incoming = self.session.incoming().filter(|_| needs_room);
-        let has_room = self.room.admits(incoming, waiting) && waiting < OUTPUT_MAX;
+        let (has_room, incoming) = self.look_for_room();
         if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
         }

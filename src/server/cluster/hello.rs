@@ -142,6 +142,9 @@ pub(in crate::server) struct Guest {
     /// Likewise [`Relay::sends_receipts`].
     #[serde(default)]
     pub(in crate::server) sends_receipts: bool,
+    /// Likewise: it returns credit for direct replies.
+    #[serde(default)]
+    pub(in crate::server) credits_replies: bool,
     /// Likewise [`Relay::incarnations`].
     #[serde(default)]
     pub(in crate::server) incarnations: Option<Incarnations>,
@@ -175,6 +178,7 @@ impl Guest {
             resumes: false,
             has_replica: false,
             sends_receipts: false,
+            credits_replies: false,
             incarnations: None,
             advertised: None,
             leader: None,

@@ -20,7 +20,7 @@ impl Connection {
     /// Whether there is something to be done by `go_on` before the socket is read, and it can be done.
     #[must_use]
     pub fn can_go_on(&self) -> bool {
-        let has_frames = self.has_frames() && self.output.len() < OUTPUT_MAX;
+        let has_frames = self.has_frames() && self.output.uncredited() < OUTPUT_MAX;
         has_frames || !self.held.is_empty() && self.state != State::Header && self.wants_input()
     }
 
@@ -80,7 +80,7 @@ impl Connection {
             }
             let is_publish = channel.kept.front().is_some_and(Kept::is_publish);
             // A few bytes can ask for a message of any size.
-            let is_enough = requests.len() >= self.requests_max || self.output.len() >= OUTPUT_MAX;
+            let is_enough = requests.len() >= self.requests_max || self.output.uncredited() >= OUTPUT_MAX;
             if self.blocked && is_publish || is_enough && !channel.kept.is_empty() {
                 return self.hold_back(number);
             }

@@ -124,7 +124,7 @@ fn a_shutdown_while_the_client_closes_still_answers_close_ok() {
 }
 
 #[test]
-fn a_requester_that_does_not_read_does_not_fill_the_memory() {
+fn replies_return_credit_like_other_deliveries() {
     let mut connection = running();
     let channel = open(&mut connection, 1);
     let consumer = consume(&mut connection, channel, "replies");
@@ -143,10 +143,12 @@ fn a_requester_that_does_not_read_does_not_fill_the_memory() {
         };
         connection.handle(Event::Deliver { queue: QueueId::DIRECT_REPLY, delivery }, NOW, &mut Vec::new());
     }
-    assert!(connection.output().len() < 17 * 1024 * 1024);
     assert!(!connection.wants_input(), "answers to more requests would come on top");
     written(&mut connection);
     assert!(connection.wants_input());
+    let mut requests = Vec::new();
+    connection.return_credit(1, &mut requests);
+    assert!(matches!(requests[..], [Request::DeliveriesSent { bytes }] if bytes == 10_000 * message.cost()));
 }
 
 #[test]
