@@ -423,6 +423,15 @@ impl RemoteSession {
         None
     }
 
+    /// Those of readers that have ended go before the list grows: a client that reads nothing can make any number.
+    fn add_referral(&mut self, referred: Box<Referred>) {
+        if self.referrals.len() == self.referrals.capacity() {
+            self.referrals = std::iter::from_fn(|| self.take_referral()).collect();
+            self.referrals.reserve(self.referrals.len());
+        }
+        self.referrals.push_back(referred);
+    }
+
     /// Passes on what this node has read for a referral: to the client, and how far that is to the other node.
     pub fn answer_referral(&mut self, referred: &Referred, read: (Vec<Delivery>, Progress), events: &mut Vec<Event>) {
         let (deliveries, progress) = read;
@@ -457,7 +466,7 @@ impl RemoteSession {
         if let StreamEvent::Referred { referred, last_chunk } = event {
             let mut referred = referred.clone();
             referred.referral.last_chunk = *last_chunk;
-            self.referrals.push_back(referred);
+            self.add_referral(referred);
         } else if let StreamEvent::Activity { subscription, .. } = event
             && let Some(place) = self.referrals.iter().position(|it| it.consumer.serial == subscription.serial)
             && let Some(referred) = self.referrals.remove(place)
@@ -811,7 +820,7 @@ impl RemoteSession {
             Event::Synced { number } => return self.synced(*number, now),
             Event::Stream(event) => self.hear_of_streams(event, now),
             Event::Deliver { queue, delivery } => self.note_delivery(*queue, delivery),
-            Event::Referred(referred) => return self.referrals.push_back(referred.clone()),
+            Event::Referred(referred) => return self.add_referral(referred.clone()),
             Event::Routed { channel, sequence, .. } => return self.returned(channel.serial, *sequence),
             Event::LoginRefused
             | Event::Return { .. }

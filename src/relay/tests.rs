@@ -326,6 +326,27 @@ mod replays {
     }
 
     #[test]
+    fn referrals_of_readers_that_are_gone_do_not_pile_up() {
+        use crate::model::ids::{ConsumerId, QueueId};
+        use crate::model::stream::{Referral, Referred};
+        let mut session = session();
+        for serial in 100..1100 {
+            let referral =
+                Referral { from: 0, to: 1, credit: 1, values: Vec::new(), match_unfiltered: false, last_chunk: 0 };
+            let consumer = ConsumerId { connection: CHANNEL.connection, serial, channel: 1 };
+            hear(
+                &mut session,
+                &Event::Referred(Box::new(Referred { stream: QueueId(1), name: "s".into(), consumer, referral })),
+            );
+        }
+        let (mut leader, mut requests) = (RemoteClient::new(&Arc::default()), Vec::new());
+        while let Some(piece) = session.output().take_piece() {
+            leader.receive(&piece, Timestamp(0), &mut requests);
+        }
+        assert!(requests.iter().filter(|request| matches!(request, Request::Progress { .. })).count() > 990);
+    }
+
+    #[test]
     fn a_node_that_takes_no_answers_is_not_heard() {
         let mut leader = RemoteClient::new(&Arc::default());
         leader.output().append_shared(&vec![0; 16 << 20].into());

@@ -30,7 +30,7 @@ const INITIAL_FRAME_MAX: u32 = 8192;
 const REFUSAL_MS: u64 = 3_000;
 /// The longest wait for the client's answer to `Close`.
 const CLOSE_TIMEOUT_MS: u64 = 10_000;
-/// Bytes that wait for the socket besides deliveries, above which it is not read.
+/// Bytes that wait for the socket, above which it is not read.
 const OUTPUT_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of what a reader says of itself: its name, and the values that it wants.
 const PROPERTIES_MAX: usize = 8 * 1024;
@@ -220,7 +220,7 @@ impl Connection {
     }
 
     pub(super) fn wants_input(&self) -> bool {
-        !self.waits() && self.output.uncredited() < OUTPUT_MAX
+        !self.waits() && self.output.len() < OUTPUT_MAX
     }
 
     /// Others have had their turn.

@@ -885,8 +885,13 @@ impl<P: Relayed> Client<P> {
 /// Sees to it that the node that leads gets what a client has said last. That ends the link when it has read all; if this one did
 /// before, its next answer would meet a reset, and it would read no more.
 async fn end_link(mut link: Stream, output: &mut Output) -> io::Result<()> {
+    let mut has_answers = true;
     while !output.is_empty() {
-        link.ready(Interest::WRITABLE).await?;
+        // It takes no requests while too many answers wait.
+        if ready(Some(&link), has_answers, true).await? {
+            let read = with_read_buffer(false, |buffer| link.try_read(buffer));
+            unless_blocked(read.map(|length| has_answers = length > 0))?;
+        }
         unless_blocked(link.send(output))?;
     }
     link.shutdown().await?;

@@ -2,7 +2,7 @@
 //! and a client has to be able to leave.
 
 use super::super::channel::{Channel, Kept};
-use super::{Connection, Phase, SILENCE_MS, State, connection_close_ok};
+use super::{Connection, OUTPUT_MAX, Phase, SILENCE_MS, State, connection_close_ok};
 use crate::model::ids::Timestamp;
 use crate::model::request::Request;
 
@@ -49,7 +49,9 @@ impl Connection {
         if self.state == State::Ending {
             self.send(0, &connection_close_ok());
             self.state = State::Ended;
-            self.deadline = Some(now.plus(SILENCE_MS));
+            // Large deliveries in front of it have a second for each MiB.
+            let reading_ms = self.output.len().saturating_sub(OUTPUT_MAX) / 1024;
+            self.deadline = Some(now.plus(SILENCE_MS + reading_ms as u64));
         }
     }
 }

@@ -124,6 +124,17 @@ fn a_shutdown_while_the_client_closes_still_answers_close_ok() {
 }
 
 #[test]
+fn a_client_that_closes_has_time_to_read_a_large_delivery() {
+    let mut connection = running();
+    connection.output().append_shared(&vec![0; 14 << 20].into());
+    connection.output().credit_from(0);
+    assert!(connection.wants_input());
+    connection.receive(&method(0, (10, 50), &[0, 200, 0, 0, 0, 0, 0]), NOW, &mut Vec::new());
+    connection.handle(Event::ConnectionClosed, NOW, &mut Vec::new());
+    assert_eq!(connection.deadline(), Some(NOW.plus(3_000 + 10_240)));
+}
+
+#[test]
 fn replies_return_credit_like_other_deliveries() {
     let mut connection = running();
     let channel = open(&mut connection, 1);

@@ -95,9 +95,7 @@ impl Connection {
             shown.credits -= 1;
             shown.offset = chunk.first + messages - 1;
         }
-        let before = self.output.len();
         put_delivery(&mut self.output, subscription, self.deliver_version, chunk);
-        self.output.credit_from(before);
     }
 
     pub(super) fn answer(&mut self, number: u32, answer: StreamAnswer) {
