@@ -19,7 +19,8 @@ const COLUMNS: Column<Queue>[] = [
     sort: 'messages',
     isNumber: true,
     onPhone: true,
-    cell: (queue) => count(queue.messages),
+    // The API leaves a 0 out, which tools would take for an empty queue; here it says whose disk is meant.
+    cell: (queue) => count(queue.messages ?? (queue.type === 'stream' ? undefined : 0)),
   },
 ];
 
