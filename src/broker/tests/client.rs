@@ -66,6 +66,7 @@ pub(super) struct Channel {
 
 pub(super) struct Client {
     pub(super) id: ConnectionId,
+    broker: Arc<Broker>,
     pub(super) session: Session,
     pub(super) outbox: Arc<Outbox>,
     pub(super) requests: Vec<Request>,
@@ -88,6 +89,7 @@ impl Client {
         assert!(matches!(events[..], [Event::LoggedIn, Event::VhostOpened]), "{events:?}");
         Self {
             id,
+            broker: Arc::clone(broker),
             session,
             outbox,
             requests: Vec::new(),
@@ -249,6 +251,14 @@ impl Client {
             }
             Event::Return { channel, message } => {
                 let number = number_of(&message);
+                if self.channel(channel).mode == Mode::Transaction {
+                    // Its queues may have gone before the commit.
+                    let topology = self.broker.topology();
+                    let names = &topology.vhost(&"/".into()).unwrap().names;
+                    let is_reached =
+                        |queue: &QueueId| names.get(queue).is_some() || oracle.seen.contains(&(*queue, number));
+                    oracle.expected.get_mut(&number).unwrap().retain(is_reached);
+                }
                 assert!(oracle.expected[&number].is_empty(), "a routable message is returned");
                 assert!(self.channel(channel).returned.insert(number), "returned twice");
             }
