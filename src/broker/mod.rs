@@ -14,6 +14,7 @@ mod arguments;
 mod auth;
 mod authority;
 mod bodies;
+mod budget;
 mod chunks;
 mod claims;
 pub mod definitions;
@@ -236,7 +237,7 @@ pub struct Broker {
     /// What the shards share.
     common: shard::Common,
     /// Bytes of publishes that open transactions hold.
-    transactions: Arc<session::Transactions>,
+    transactions: Arc<budget::Budget>,
     replies: ReplyRegistry,
     /// The connections that front ends have made known.
     pub registry: Registry,

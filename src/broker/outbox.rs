@@ -18,8 +18,9 @@ use crate::model::ids::QueueId;
 use crate::model::narrow::narrow;
 use crate::model::request::{Delivery, Event, Incarnations};
 
+use super::budget::Budget;
 use super::headroom::Headroom;
-use super::replies::{ReplyBudget, WaitingReplies};
+use super::replies::WaitingReplies;
 
 /// Bytes of credit that the connections which publish at the same time have together, unless they are so many that each has
 /// the least. The same for deliveries that are not written to their sockets; there only connections count that have more than the least.
@@ -48,7 +49,7 @@ pub struct CreditPool {
     /// part. A shard counts its part once a turn.
     own: AtomicI64,
     is_memory_short: AtomicBool,
-    replies: ReplyBudget,
+    replies: Budget,
     pub(super) headroom: Arc<Headroom>,
 }
 
@@ -61,7 +62,7 @@ impl Default for CreditPool {
             delivery_share: AtomicI64::new(POOL_BYTES),
             own: AtomicI64::new(0),
             is_memory_short: AtomicBool::new(false),
-            replies: ReplyBudget::default(),
+            replies: Budget::default(),
             headroom: Arc::default(),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
 
@@ -11,31 +10,13 @@ use crate::model::message::Message;
 use crate::model::names::REPLY_TO;
 use crate::model::request::Delivery;
 
+use super::budget::Budget;
 use super::outbox::Outbox;
 
 /// Bytes of direct replies that may wait for the delivery credit of a connection; more are dropped (they are at-most-once).
 const WAITING_MAX: u64 = 64 * 1024 * 1024;
 /// So many may whatever others have.
 const WAITING_MIN: u64 = 4 * 1024 * 1024;
-
-/// Bytes of the replies that wait for any connection, and how many may.
-#[derive(Debug)]
-pub(super) struct ReplyBudget {
-    bytes: AtomicU64,
-    bytes_max: AtomicU64,
-}
-
-impl Default for ReplyBudget {
-    fn default() -> Self {
-        Self { bytes: AtomicU64::new(0), bytes_max: AtomicU64::new(u64::MAX) }
-    }
-}
-
-impl ReplyBudget {
-    pub(super) fn limit(&self, bytes_max: u64) {
-        self.bytes_max.store(bytes_max, Ordering::Relaxed);
-    }
-}
 
 /// Replies for which a connection has no delivery credit yet, in their order.
 #[derive(Debug, Default)]
@@ -47,11 +28,10 @@ pub(super) struct WaitingReplies {
 
 impl WaitingReplies {
     /// Adds one, unless too many wait.
-    pub(super) fn push(&mut self, reply: Delivery, all: &ReplyBudget) {
-        let is_crowded = || all.bytes.load(Ordering::Relaxed) >= all.bytes_max.load(Ordering::Relaxed);
-        if self.bytes < WAITING_MIN || self.bytes < WAITING_MAX && !is_crowded() {
+    pub(super) fn push(&mut self, reply: Delivery, all: &Budget) {
+        if self.bytes < WAITING_MIN || self.bytes < WAITING_MAX && all.bytes() < all.bytes_max() {
             self.bytes += reply.cost as u64;
-            all.bytes.fetch_add(reply.cost as u64, Ordering::Relaxed);
+            all.take(reply.cost as u64);
             self.replies.push_back(reply);
         } else if !std::mem::replace(&mut self.has_dropped, true) {
             let (connection, bytes) = (reply.consumer.connection.0, self.bytes);
@@ -59,10 +39,10 @@ impl WaitingReplies {
         }
     }
 
-    pub(super) fn pop(&mut self, all: &ReplyBudget) -> Option<Delivery> {
+    pub(super) fn pop(&mut self, all: &Budget) -> Option<Delivery> {
         let reply = self.replies.pop_front()?;
         self.bytes -= reply.cost as u64;
-        all.bytes.fetch_sub(reply.cost as u64, Ordering::Relaxed);
+        all.give_back(reply.cost as u64);
         if self.replies.is_empty() {
             self.replies.shrink_to(4);
         }

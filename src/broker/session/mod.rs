@@ -48,7 +48,6 @@ use batch::ShardBatch;
 use copies::{Copies, Pacing};
 use deferred::Deferred;
 use routes::RouteCache;
-pub(super) use transaction::Transactions;
 use transaction::{Commit, HeldBytes, Transaction};
 use waiting::Waiting;
 

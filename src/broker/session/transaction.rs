@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::model::ids::ChannelRef;
 use crate::model::request::Settlement;
 
+use super::super::budget::Budget;
 use super::super::headroom::Earmark;
 use super::publishing::HeldPublish;
 
@@ -15,39 +16,16 @@ const HELD_MAX: u64 = 256 * 1024 * 1024;
 /// So many it may hold whatever others do.
 const HELD_MIN: u64 = 1024 * 1024;
 
-/// What the transactions of all connections hold, and may hold, in bytes.
-#[derive(Debug)]
-pub(in crate::broker) struct Transactions {
-    bytes: AtomicU64,
-    bytes_max: AtomicU64,
-}
-
-impl Default for Transactions {
-    fn default() -> Self {
-        Self { bytes: AtomicU64::new(0), bytes_max: AtomicU64::new(u64::MAX) }
-    }
-}
-
-impl Transactions {
-    pub(in crate::broker) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
-    }
-
-    pub(in crate::broker) fn limit(&self, bytes_max: u64) {
-        self.bytes_max.store(bytes_max, Ordering::Relaxed);
-    }
-}
-
 /// Bytes held by the transactions of one connection, and by those of all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeldBytes {
     connection: Arc<AtomicU64>,
-    all: Arc<Transactions>,
+    all: Arc<Budget>,
 }
 
 impl HeldBytes {
     /// Of a new connection, among `all`.
-    pub(super) fn new(all: &Arc<Transactions>) -> Self {
+    pub(super) fn new(all: &Arc<Budget>) -> Self {
         Self { connection: Arc::default(), all: Arc::clone(all) }
     }
 
@@ -83,8 +61,7 @@ impl Transaction {
         let (place, memory) = publish.route().place_and_memory();
         let is_first = self.routes.insert(place);
         let bytes = publish.memory() + if is_first { memory } else { 0 };
-        let (own, all_max) =
-            (self.held.connection.load(Ordering::Relaxed), self.held.all.bytes_max.load(Ordering::Relaxed));
+        let (own, all_max) = (self.held.connection.load(Ordering::Relaxed), self.held.all.bytes_max());
         if own + bytes > HELD_MAX {
             return Err(format!("the transactions of a connection may hold {HELD_MAX} bytes of publishes"));
         }
@@ -96,7 +73,7 @@ impl Transaction {
         self.bytes += bytes;
         self.copied += copied;
         self.held.connection.fetch_add(bytes, Ordering::Relaxed);
-        self.held.all.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.held.all.take(bytes);
         self.publishes.push(publish);
         Ok(())
     }
@@ -123,6 +100,6 @@ pub(super) struct Commit {
 impl Drop for Transaction {
     fn drop(&mut self) {
         self.held.connection.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.held.all.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.held.all.give_back(self.bytes);
     }
 }
