@@ -5,7 +5,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use warren::broker::definitions::{Change, decode_snapshot, encode_snapshot};
+use warren::definitions::{Change, decode_snapshot, encode_snapshot};
 
 const HEADER_LENGTH: usize = 40;
 

@@ -13,7 +13,7 @@ use warren::model::ids::{ConnectionId, QueueId, Timestamp};
 use warren::model::request::{Event, Request};
 use warren::model::stream::{StreamAnswer, StreamAsk, StreamEvent, StreamOrder};
 use warren::protocol::streams::{Advertised, Connection, StreamSettings};
-use warren::queue::stream::{Chunk, Content, Packed};
+use warren::stream::{Chunk, Content, Packed};
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 

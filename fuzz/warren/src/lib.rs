@@ -4,19 +4,23 @@
 #![allow(dead_code, unused_imports, unreachable_pub)]
 
 #[path = "../../../src/broker/mod.rs"]
-pub mod broker;
+mod broker;
 #[path = "../../../src/log/mod.rs"]
 pub mod log;
 #[path = "../../../src/model/mod.rs"]
 pub mod model;
-pub mod oauth2;
+mod oauth2;
 #[path = "../../../src/protocol/mod.rs"]
 pub mod protocol;
 #[path = "../../../src/queue/mod.rs"]
-pub mod queue;
+mod queue;
 #[path = "../../../src/raft/mod.rs"]
-pub mod raft;
+mod raft;
 #[path = "../../../src/relay/mod.rs"]
-pub mod relay;
+mod relay;
 #[path = "../../../src/routing/mod.rs"]
 pub mod routing;
+
+// Code is generated for all that can be reached from outside.
+pub use broker::definitions;
+pub use queue::stream;
