@@ -399,7 +399,8 @@ fn partition_index(call: &Call<'_>, super_stream: &str, stream: &str) -> Result<
     let bindings = call.client.find(&path(&["exchanges", call.vhost(), super_stream, "bindings", "source"]))?;
     let bindings = bindings.unwrap_or_default();
     let binding = bindings.as_array().into_iter().flatten().find(|binding| binding["destination"] == stream);
-    Ok(binding.and_then(|binding| binding["arguments"]["x-stream-partition-order"].as_i64()))
+    let order = binding.map(|binding| &binding["arguments"]["x-stream-partition-order"]);
+    Ok(order.and_then(|order| order.as_i64().or_else(|| order.as_str()?.parse().ok())))
 }
 
 /// The consumers of the group that the options name.
