@@ -253,12 +253,19 @@ impl Outbox {
 
     /// As many as there is credit for, of which so many bytes are `spent`.
     fn release_replies(&self, waiting: &mut WaitingReplies, mut spent: i64) {
+        let mut events = None;
         while spent < self.delivery_share()
             && let Some(delivery) = waiting.pop(&self.pool.replies)
         {
             spent += signed(delivery.cost);
             self.spend_delivery_credit(delivery.cost);
-            self.push_one(Event::Deliver { queue: QueueId::DIRECT_REPLY, delivery });
+            events
+                .get_or_insert_with(|| self.events.lock())
+                .push(Event::Deliver { queue: QueueId::DIRECT_REPLY, delivery });
+        }
+        if let Some(events) = events {
+            drop(events);
+            self.wake();
         }
     }
 

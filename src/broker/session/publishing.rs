@@ -504,11 +504,12 @@ impl Session {
     /// Sends some of what the transaction held that commits, as far as there is credit for it.
     pub(super) fn go_on_committing(&mut self, events: &mut Vec<Event>) {
         let Some(mut commit) = self.committing.take() else { return };
-        // Replies, and what has no queue, are gathered for no shard.
+        // Replies, and what has no queue or has lost them, are gathered for no shard.
         let (begun, mut taken) = (self.gathered, 0);
         while (self.gathered - begun).max(taken) < COMMIT_BYTES && self.copies.is_none() && self.has_credit() {
             let Some(held) = commit.publishes.next() else { return self.end_commit(commit, events) };
-            taken += held.publish.message.cost();
+            let recipients = held.route.queues + held.route.requesters.len();
+            taken += held.publish.message.cost() + recipients.saturating_sub(1) * RECIPIENT_COST;
             self.commit_one(commit.channel, held, events);
         }
         self.committing = Some(commit);
@@ -529,7 +530,8 @@ impl Session {
         let Some(commit) = self.committing.take() else { return };
         let mut events = Vec::new();
         for held in commit.publishes {
-            self.commit_one(commit.channel, held, &mut events);
+            // Nor to return anything to, so it is not looked whether the queues are still there.
+            self.deliver_to(commit.channel, held.publish, held.mandatory, &held.route, &mut events);
             events.clear();
         }
         commit.settlements.into_iter().for_each(|settlement| self.settle(settlement));

@@ -513,6 +513,25 @@ fn a_commit_waits_for_credit_and_requests_for_the_commit() {
 }
 
 #[test]
+fn a_commit_counts_the_queues_that_it_finds_gone() {
+    let mut bench = Bench::new(1);
+    bench.queues(100);
+    let mut requests = transactional((0..1000).map(|_| bench.request("amq.fanout", "", NO_PROPERTIES)).collect());
+    bench.client.session.submit(&mut requests, &mut Vec::new(), NOW);
+    for queue in (0..100).map(|number| QueueName::new(&format!("q{number}"))) {
+        bench.ask(Ask::DeleteQueue { queue, if_unused: false, if_empty: false });
+    }
+    requests.push(Request::Ask { channel: bench.channel, ask: Ask::Commit { settlements: Vec::new() } });
+    let mut returned = Vec::new();
+    for _ in 0..20 {
+        let mut events = Vec::new();
+        bench.client.session.submit(&mut requests, &mut events, NOW);
+        returned.push(events.iter().filter(|event| matches!(event, Event::Return { .. })).count());
+    }
+    assert!(returned.iter().sum::<usize>() == 1000 && returned.iter().all(|in_turn| *in_turn < 100), "{returned:?}");
+}
+
+#[test]
 fn a_route_that_takes_long_is_the_last_of_its_turn() {
     let mut bench = Bench::new(1);
     let mut requests = bench.slow_publishes(3);
