@@ -138,6 +138,7 @@ impl Adopted {
             through,
             listed,
             checkpoint,
+            set_bytes: known.checkpoint.set_bytes(),
             group,
         };
         let mut chunks = known.chunks;

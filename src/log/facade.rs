@@ -209,7 +209,15 @@ impl Log {
             Shared::prepare,
             Shared::prepare_small,
         ];
-        let others = [Shared::trim, Shared::remove_filed, Shared::rewrite, Shared::file, Shared::merge];
+        let others = [
+            Shared::trim,
+            Shared::remove_filed,
+            Shared::rewrite,
+            Shared::file,
+            Shared::merge,
+            Shared::join,
+            Shared::weigh,
+        ];
         let (mut no_space, mut is_short) = (None, self.shared.reserve().restore() > 0);
         for (number, step) in of_wal.into_iter().chain(others).enumerate() {
             self.shared.step_edges.fetch_add(1, Ordering::Relaxed);
@@ -608,6 +616,29 @@ impl Shared {
         match is_full.then(|| merge::choose_for_space(&candidates, file_bytes, file_bytes)).flatten() {
             Some(chosen) => self.merge_these(maintenance, &[chosen], u64::MAX),
             None => merged,
+        }
+    }
+
+    /// Merges segments that have crumbs of the same logs: each takes memory, and time at a start, however little it has.
+    fn join(&self, maintenance: &mut Maintenance) -> Step {
+        let (flushed, candidates) = {
+            let index = &self.state.lock().index;
+            (index.flushed, index.candidates())
+        };
+        let needed = TIGHT_FILES * self.options.wal_file_bytes + 2 * self.options.segment_bytes;
+        if maintenance.joined_at.replace(flushed) == Some(flushed)
+            || self.disk.free_bytes().is_some_and(|free| free < needed)
+        {
+            return Ok(None);
+        }
+        let count_logs = |numbers: &[u64]| self.state.lock().index.count_logs(numbers);
+        let Some(chosen) = merge::choose_crumbs(&candidates, self.options.segment_bytes, count_logs) else {
+            return Ok(None);
+        };
+        match self.merge_these(maintenance, &chosen, 0) {
+            // The entries are as safe where they are: nobody is to wait for that space.
+            Err(CommitError::NoSpace { .. }) => Ok(None),
+            done => done.inspect(|_| maintenance.joined_at = None),
         }
     }
 

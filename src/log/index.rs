@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use roaring::RoaringTreemap;
+use roaring::{MultiOps as _, RoaringTreemap};
 
 use super::abridged;
 use super::batch::{LogChange, Range};
@@ -17,6 +17,8 @@ use crate::model::hash::IdMap;
 const UNSIZED_ENTRIES: usize = 16;
 /// Such entries between two that are wanted for which one read is better than two.
 const UNSIZED_GAP: u64 = 64;
+/// Runs of fewer bytes are crumbs.
+const CRUMB_BYTES: u64 = 8 * 1024;
 
 /// Chunks of a log that follow each other in one segment, with no index of another segment between.
 #[derive(Clone, Debug)]
@@ -24,7 +26,7 @@ pub(super) struct Run {
     pub(super) segment: u64,
     pub(super) first: u64,
     pub(super) last: u64,
-    /// Bytes and entries, live or dead.
+    /// Bytes and entries that it was made with, or that lived when it was weighed.
     bytes: u64,
     entries: u64,
     live: u64,
@@ -40,7 +42,11 @@ impl Run {
         (live > 0).then(|| Self { segment, first, last, bytes, entries, live, places: places.into_boxed_slice() })
     }
 
-    /// An estimate: entries of a run are taken to be of one size.
+    fn is_unweighed(&self) -> bool {
+        (1..self.entries).contains(&self.live)
+    }
+
+    /// An estimate: entries that have died since it was weighed are taken to be of the mean size.
     pub(super) fn live_bytes(&self) -> u64 {
         let share = u128::from(self.bytes) * u128::from(self.live) / u128::from(self.entries.max(1));
         u64::try_from(share).unwrap_or(u64::MAX).min(self.bytes)
@@ -61,6 +67,8 @@ pub(super) struct LogState {
     pub(super) listed: u64,
     /// The segment with its newest checkpoint; 0 is none.
     pub(super) checkpoint: u64,
+    /// Bytes of the live set in that.
+    pub(super) set_bytes: u64,
     /// Of a group's own log.
     pub(super) group: Option<Box<Group>>,
     /// Whether it is a stream is not asked before it has entries in this segment, or a later one.
@@ -93,7 +101,7 @@ impl LogState {
         let start = self.runs.partition_point(|run| run.last < first);
         let end = self.runs.partition_point(|run| run.first <= last).max(start);
         for run in &self.runs[start..end] {
-            subtract(segments, run.segment, run.live, run.live_bytes());
+            subtract(segments, run);
             places.extend(run.places.iter().map(|place| (run.segment, *place)));
         }
         places.sort_by_key(|(segment, place)| (place.first, *segment));
@@ -114,15 +122,21 @@ impl LogState {
 pub(super) struct SegmentState {
     /// Bytes of its files.
     pub(super) length: u64,
-    /// Bytes of all that is not records, and of records.
+    /// Bytes of all that is neither records nor live sets, and of records.
     footer: u64,
     data: u64,
     /// Entries, checkpoints and notes of dropped logs.
     units: u64,
     live_entries: u64,
     live_bytes: u64,
-    /// Checkpoints that no newer one supersedes.
+    /// Runs with live entries, and the live bytes of those that are crumbs.
+    runs: u64,
+    crumb_bytes: u64,
+    /// Something has died in one of them since it was weighed.
+    is_unweighed: bool,
+    /// Checkpoints that no newer one supersedes, and the bytes of their live sets.
     current: u64,
+    set_bytes: u64,
     /// The logs it has entries or checkpoints of.
     logs: RoaringTreemap,
     /// Logs whose entries and checkpoints in older segments are void, as long as there are such segments.
@@ -143,7 +157,24 @@ impl SegmentState {
         // Stretches of a WAL file lie in each other, and each weighs what is in it of the others as well.
         let records = u128::from(self.live_bytes.min(self.data)) * u128::from(self.length)
             / u128::from(self.data.max(self.length).max(1));
-        u64::try_from(records + share).unwrap_or(u64::MAX)
+        u64::try_from(records + share + u128::from(self.set_bytes)).unwrap_or(u64::MAX)
+    }
+
+    fn add(&mut self, run: &Run) {
+        self.live_entries += run.live;
+        let bytes = run.live_bytes();
+        self.live_bytes += bytes;
+        self.crumb_bytes += if bytes < CRUMB_BYTES { bytes } else { 0 };
+        self.runs += u64::from(run.live > 0);
+        self.is_unweighed |= run.is_unweighed();
+    }
+
+    fn subtract(&mut self, run: &Run) {
+        self.live_entries = self.live_entries.saturating_sub(run.live);
+        let bytes = run.live_bytes();
+        self.live_bytes = self.live_bytes.saturating_sub(bytes);
+        self.crumb_bytes = self.crumb_bytes.saturating_sub(if bytes < CRUMB_BYTES { bytes } else { 0 });
+        self.runs = self.runs.saturating_sub(u64::from(run.live > 0));
     }
 }
 
@@ -155,6 +186,9 @@ pub(super) struct Candidate {
     pub(super) useful: u64,
     /// Bytes that it may take to copy what is useful: of a shared payload all is copied as long as one entry has it.
     pub(super) copied: u64,
+    pub(super) runs: u64,
+    /// Most of what lives in it is in small runs.
+    pub(super) is_of_crumbs: bool,
     pub(super) damaged: bool,
 }
 
@@ -355,10 +389,8 @@ impl Index {
             }
             let removed = state.live.remove_range(range.first.max(run.first)..=last.min(run.last));
             if removed > 0 {
-                let before = run.live_bytes();
-                run.live = run.live.saturating_sub(removed);
+                change(&mut self.segments, run, |run| run.live = run.live.saturating_sub(removed));
                 emptied |= run.live == 0;
-                subtract(&mut self.segments, run.segment, removed, before - run.live_bytes());
             }
         }
         if emptied {
@@ -390,11 +422,9 @@ impl Index {
         let Some(state) = state else { return false };
         self.touched.entry(log).or_default();
         for run in &state.runs {
-            subtract(&mut self.segments, run.segment, run.live, run.live_bytes());
+            subtract(&mut self.segments, run);
         }
-        if let Some(segment) = self.segments.get_mut(&state.checkpoint) {
-            segment.current = segment.current.saturating_sub(1);
-        }
+        supersede(&mut self.segments, &state);
         if let Some(files) = state.files {
             self.streams.remove(&log);
             self.dropped_files.entry(log).or_default().extend(files.list);
@@ -523,8 +553,10 @@ impl Index {
         }
         for log in &footer.logs {
             let Some(state) = self.logs.get_mut(&log.log) else { continue };
-            if log.checkpoint.is_some() {
-                make_current(&mut self.segments, state, number);
+            if let Some(checkpoint) = &log.checkpoint {
+                supersede(&mut self.segments, state);
+                (state.checkpoint, state.set_bytes) = (number, checkpoint.set_bytes());
+                make_current(&mut self.segments, state);
             }
             state.add_places(&mut self.segments, log.chunks.iter().map(|chunk| (number, chunk.place)).collect());
         }
@@ -538,10 +570,11 @@ impl Index {
         let own_bytes = |place: ChunkPlace| if footer.identity.keeps_wal { place.length } else { place.weight };
         let own = places().filter(|place| place.part == Part::Own).map(|place| u64::from(own_bytes(place))).sum();
         let shared = places().map(|place| u64::from(place.weight.abs_diff(place.length))).sum();
+        let sets = footer.logs.iter().flat_map(|log| &log.checkpoint).map(Checkpoint::set_bytes).sum();
         let mut state = SegmentState {
             length: footer.file_length + footer.wal_length,
             // What a WAL file has besides is of no use to anybody.
-            footer: footer.file_length.saturating_sub(own),
+            footer: footer.file_length.saturating_sub(own).saturating_sub(sets),
             data,
             damaged: footer.damaged,
             has_wal: footer.wal_length > 0,
@@ -564,12 +597,8 @@ impl Index {
 
     /// Puts a recovered log's chunks in their places. Its live set is complete.
     pub(super) fn adopt(&mut self, log: LogId, mut state: LogState, places: Vec<(u64, ChunkPlace)>) {
-        let checkpoint = state.checkpoint;
         self.has_groups |= state.group.is_some();
-        state.checkpoint = 0;
-        if checkpoint != 0 {
-            make_current(&mut self.segments, &mut state, checkpoint);
-        }
+        make_current(&mut self.segments, &state);
         state.add_places(&mut self.segments, places);
         self.logs.insert(log, state);
     }
@@ -607,9 +636,42 @@ impl Index {
             length: segment.length,
             useful: segment.useful(),
             copied: (segment.useful() + segment.shared).min(segment.length),
+            runs: segment.runs,
+            is_of_crumbs: segment.crumb_bytes > segment.live_bytes / 2,
             damaged: segment.damaged,
         };
         self.segments.iter().map(candidate).collect()
+    }
+
+    /// Of how many logs some segments have something.
+    pub(super) fn count_logs(&self, segments: &[u64]) -> u64 {
+        segments.iter().map(|number| &self.segments[number].logs).union().len()
+    }
+
+    /// The next segment behind one, round about, that is to be weighed; and its length. It counts as weighed from now on.
+    pub(super) fn take_unweighed(&mut self, behind: u64) -> Option<(u64, u64)> {
+        let due = self.segments.iter_mut().filter(|(_, segment)| segment.is_unweighed && !segment.damaged);
+        let (number, segment) = due.min_by_key(|(number, _)| (**number <= behind, **number))?;
+        segment.is_unweighed = false;
+        Some((*number, segment.length))
+    }
+
+    pub(super) fn note_unweighed(&mut self, segment: u64) {
+        self.segments.get_mut(&segment).into_iter().for_each(|segment| segment.is_unweighed = true);
+    }
+
+    /// The runs of a log in a segment that are to be weighed.
+    pub(super) fn unweighed_runs(&self, log: LogId, segment: u64) -> Vec<Run> {
+        self.runs_from(log, 0).iter().filter(|run| run.segment == segment && run.is_unweighed()).cloned().collect()
+    }
+
+    /// In the run that begins at `first`, so many entries and bytes lived a moment ago. By how many bytes that is less than was thought.
+    pub(super) fn set_weight(&mut self, log: LogId, first: u64, weight: (u64, u64)) -> u64 {
+        let Some(LogState { runs, .. }) = self.logs.get_mut(&log) else { return 0 };
+        let Ok(at) = runs.binary_search_by_key(&first, |run| run.first) else { return 0 };
+        let before = runs[at].live_bytes();
+        change(&mut self.segments, &mut runs[at], |run| (run.entries, run.bytes) = weight);
+        before.saturating_sub(runs[at].live_bytes())
     }
 
     /// Bytes of segments, and of their live entries.
@@ -648,28 +710,35 @@ impl Index {
     }
 }
 
-fn make_current(segments: &mut BTreeMap<u64, SegmentState>, state: &mut LogState, number: u64) {
+/// The checkpoint that a log has had counts no more.
+fn supersede(segments: &mut BTreeMap<u64, SegmentState>, state: &LogState) {
     if let Some(segment) = segments.get_mut(&state.checkpoint) {
         segment.current = segment.current.saturating_sub(1);
+        segment.set_bytes = segment.set_bytes.saturating_sub(state.set_bytes);
     }
-    if let Some(segment) = segments.get_mut(&number) {
+}
+
+fn make_current(segments: &mut BTreeMap<u64, SegmentState>, state: &LogState) {
+    if let Some(segment) = segments.get_mut(&state.checkpoint) {
         segment.current += 1;
+        segment.set_bytes += state.set_bytes;
     }
-    state.checkpoint = number;
 }
 
 fn add(segments: &mut BTreeMap<u64, SegmentState>, run: &Run) {
-    if let Some(segment) = segments.get_mut(&run.segment) {
-        segment.live_entries += run.live;
-        segment.live_bytes += run.live_bytes();
-    }
+    segments.get_mut(&run.segment).into_iter().for_each(|segment| segment.add(run));
 }
 
-fn subtract(segments: &mut BTreeMap<u64, SegmentState>, number: u64, entries: u64, bytes: u64) {
-    if let Some(segment) = segments.get_mut(&number) {
-        segment.live_entries = segment.live_entries.saturating_sub(entries);
-        segment.live_bytes = segment.live_bytes.saturating_sub(bytes);
-    }
+fn subtract(segments: &mut BTreeMap<u64, SegmentState>, run: &Run) {
+    segments.get_mut(&run.segment).into_iter().for_each(|segment| segment.subtract(run));
+}
+
+/// Changes a run, and with it the sums of its segment.
+fn change(segments: &mut BTreeMap<u64, SegmentState>, run: &mut Run, change: impl FnOnce(&mut Run)) {
+    let Some(segment) = segments.get_mut(&run.segment) else { return change(run) };
+    segment.subtract(run);
+    change(run);
+    segment.add(run);
 }
 
 fn survivors(live: &RoaringTreemap, first: u64, last: u64) -> Survivors {

@@ -23,6 +23,11 @@ const GAIN_MIN: u64 = 8;
 const SMALL_COUNT: usize = 8;
 /// Segments merged at once: each has a read buffer.
 const SEGMENTS_MAX: usize = 64;
+/// How many runs a segment of crumbs has to have, and how many are joined at once: WAL files wait for their flush meanwhile.
+const CRUMBS_MIN: u64 = 256;
+const CRUMBS_MAX: u64 = 64 * 1024;
+/// So many have to become one.
+const CRUMBS_GAIN: u64 = 4;
 /// Logs looked at while the lock is held.
 const LOGS_AT_ONCE: usize = 256;
 /// Bytes read at once of each segment.
@@ -55,6 +60,28 @@ pub(super) fn choose(candidates: &[Candidate], segment_bytes: u64) -> Vec<u64> {
         chosen.into_iter().take_while(fits).take(SEGMENTS_MAX).map(|chosen| chosen.number).collect();
     numbers.sort_unstable();
     numbers
+}
+
+/// Chooses segments of crumbs that follow each other, once there are as many as can become one: until then they may be consumed.
+/// `count_logs` says of how many logs some segments have something.
+pub(super) fn choose_crumbs(
+    candidates: &[Candidate],
+    segment_bytes: u64,
+    count_logs: impl Fn(&[u64]) -> u64,
+) -> Option<Vec<u64>> {
+    let has_crumbs = |it: &&Candidate| !it.damaged && it.runs >= CRUMBS_MIN && it.is_of_crumbs;
+    let (mut numbers, mut bytes, mut runs) = (Vec::new(), 0, 0);
+    for next in candidates.iter().filter(has_crumbs).filter(|it| it.copied <= segment_bytes / CRUMBS_GAIN) {
+        if bytes + next.copied > segment_bytes || runs + next.runs > CRUMBS_MAX || numbers.len() == SEGMENTS_MAX {
+            if numbers.len() as u64 >= CRUMBS_GAIN && count_logs(&numbers) * CRUMBS_GAIN <= runs {
+                return Some(numbers);
+            }
+            (numbers, bytes, runs) = (Vec::new(), 0, 0);
+        }
+        numbers.push(next.number);
+        (bytes, runs) = (bytes + next.copied, runs + next.runs);
+    }
+    None
 }
 
 /// Chooses for a disk that is nearly full: the segment that gives back most for what it takes to copy, which is `bytes_max` at most. Small

@@ -45,6 +45,7 @@ mod tail;
 mod tests;
 mod verify;
 mod wal;
+mod weighing;
 mod writer;
 mod written;
 

@@ -23,6 +23,7 @@ use super::segment;
 use super::state::{Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
 use super::wal::{self, BatchPlace, Fresh, PrepareError, WalFile, WalWriter};
+use super::weighing::Weighing;
 use super::writer::Writer;
 use super::{CommitError, LogError, Options, RecoveredLog, Report, Severity};
 use crate::model::hash::IdMap;
@@ -75,6 +76,8 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
             next_segment: adopted.next_segment,
             next_sequence: replay.next_sequence,
             unfiled_at: None,
+            joined_at: None,
+            weighing: Weighing::default(),
         }),
         rebuilt: Mutex::default(),
         renaming: Mutex::default(),

@@ -16,6 +16,7 @@ use super::repair::{Repair, is_loss};
 use super::segment::{self, Damage, Load, Name, Part, Reading, Reference};
 use super::storage::{File, Storage};
 use super::wal::{self, BatchPlace, Fresh, WalFile};
+use super::weighing::Weighing;
 use super::{CommitError, Copies, LogError, Options, Report, SyncMode};
 use crate::model::hash::IdMap;
 use crate::model::statistics::WalStatistics;
@@ -66,6 +67,9 @@ pub(super) struct Maintenance {
     pub(super) next_sequence: u64,
     /// There was no space to file a stream when this was the last WAL file that was flushed.
     pub(super) unfiled_at: Option<u64>,
+    /// Likewise no crumbs were to be joined.
+    pub(super) joined_at: Option<u64>,
+    pub(super) weighing: Weighing,
 }
 
 /// A WAL file that waits to be flushed.

@@ -737,6 +737,17 @@ fn ten_million_recovered_messages_take_some_megabytes() {
 }
 
 #[test]
+fn messages_that_have_a_chunk_each_do_not_get_a_block_each() {
+    let members = (1..=1000).map(|first| Members::Dense(IndexRange { first, last: first }));
+    let chunks = members.map(|members| ColdChunk { lane: 0, members, bytes: 12, length: 100, expires: None }).collect();
+    let queue = RecoveredQueue { next_index: 1001, chunks, ..RecoveredQueue::default() };
+    let fifo = Fifo::recovered(Arc::default(), Timestamp(0), queue);
+    assert_eq!((fifo.counts().ready, fifo.counts().ready_bytes), (1000, 12_000));
+    assert!(fifo.memory() < 2000, "{}", fifo.memory());
+    fifo.check_invariants();
+}
+
+#[test]
 fn chunks_of_priorities_that_are_one_to_the_queue_are_joined() {
     let mut disk = Disk::default();
     for index in 1..=600u64 {

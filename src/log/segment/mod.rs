@@ -172,6 +172,11 @@ pub(super) struct Filed {
 }
 
 impl Checkpoint {
+    /// Bytes that its live set takes in a footer.
+    pub(super) fn set_bytes(&self) -> u64 {
+        if self.live.is_empty() { 0 } else { self.live.serialized_size() as u64 }
+    }
+
     pub(super) fn is_abridged(&self) -> bool {
         self.listed < self.through
     }

@@ -77,7 +77,7 @@ impl Reference {
     }
 
     /// The bytes of the payload's record that are there for one of those who have it.
-    pub(super) fn share(&self) -> u32 {
+    pub(in crate::log) fn share(&self) -> u32 {
         self.length.saturating_add(HEADER_LENGTH as u32).div_ceil(self.sharers.max(1))
     }
 

@@ -198,3 +198,51 @@ fn files_stay_below_twice_what_lives() {
         }
     }
 }
+
+#[test]
+fn small_entries_do_not_keep_the_space_of_large_ones() {
+    let mut store = Store::new();
+    let mut deaths = Batch::default();
+    for first in (1..1200).step_by(3) {
+        let mut batch = Batch::default();
+        for (index, size) in (first..).zip([50_000, 100, 100]) {
+            batch.append(&head(7, index), &[&payload(7, index, size)], &[]);
+        }
+        store.commit(&batch);
+        deaths.settle(LogId(7), &[Range { first, last: first }]);
+    }
+    store.commit(&deaths);
+    flush(&store.log, &mut store.writer);
+    assert!(store.log.usage().segments < 2 * MIB, "{:?} of 20 MB", store.log.usage());
+    let small: Vec<u64> = (1..=1200).filter(|index| index % 3 != 1).collect();
+    assert_eq!(store.log.read_each(LogId(7), &small).expect("the disk works").entries.len(), 800);
+}
+
+#[test]
+fn a_few_entries_do_not_keep_the_space_of_checkpoints_that_count_no_more() {
+    let Opened { log, mut writer, .. } = open(&MemoryDisk::new());
+    for first in (0..400).map(|round| round * 1000 + 1) {
+        (first..first + 20).step_by(2).for_each(|index| append(&mut writer, 7, index..index + 1, 8));
+        settle(&mut writer, 7, first + 18, first + 18);
+        flush(&log, &mut writer);
+    }
+    let usage = log.usage();
+    assert!(usage.segments < 5 * usage.live / 2, "{usage:?}");
+}
+
+#[test]
+fn crumbs_of_many_logs_are_joined() {
+    let mut store = Store::new();
+    for _ in 0..30 {
+        let mut batch = Batch::default();
+        store.append(1000..1900, 1, &mut batch);
+        store.commit(&batch);
+    }
+    assert_at_most(store.written(), 3.5);
+    store.disk.kill();
+    let opened = Log::open(Arc::new(store.disk.clone()), SMALL).expect("the log opens");
+    let chunks: usize = opened.logs.iter().map(|log| log.chunks.len()).sum();
+    assert!(chunks <= 900 * 13, "{chunks} chunks");
+    store.log = opened.log;
+    assert!((1000..1900).all(|log| store.read_all(log) == 30));
+}

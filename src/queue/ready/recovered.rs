@@ -9,6 +9,11 @@ use crate::model::message::MESSAGE_OVERHEAD;
 
 /// Messages in a block that is made of several chunks.
 const BLOCK_MESSAGES_MAX: usize = 256;
+/// Chunks that follow each other become one block as long as they weigh no more together, in bytes: messages that have come one by one
+/// among those of other queues have a chunk each.
+const JOINED_MEMORY_MAX: u64 = 64 * 1024;
+/// So many blocks at the head of a lane are not joined: after a change of the leader all queues read theirs at once.
+const HEAD_BLOCKS: usize = 4;
 
 /// The cold blocks, each with its lane, ascending within each lane.
 pub(super) fn blocks(chunks: Vec<ColdChunk>, priority_max: u8) -> Vec<(u8, ColdBlock)> {
@@ -17,26 +22,30 @@ pub(super) fn blocks(chunks: Vec<ColdChunk>, priority_max: u8) -> Vec<(u8, ColdB
         .filter_map(|chunk| Some((chunk.lane.min(priority_max), chunk.members.ends()?, chunk)))
         .collect();
     chunks.sort_by_key(|(lane, ends, _)| (*lane, ends.first));
-    let mut blocks = Vec::with_capacity(chunks.len());
-    let mut overlapping: Vec<ColdChunk> = Vec::new();
+    let mut blocks: Vec<(u8, ColdBlock)> = Vec::with_capacity(chunks.len());
+    let mut together: Vec<ColdChunk> = Vec::new();
     let mut reach: Option<(u8, u64)> = None;
+    let (mut count, mut memory) = (0, 0);
     for (lane, ends, chunk) in chunks {
+        (count, memory) = (count + chunk.count(), memory + chunk.weight().memory);
+        let is_behind_head = blocks.iter().nth_back(HEAD_BLOCKS - 1).is_some_and(|(other, _)| *other == lane);
+        let fits = is_behind_head && count <= BLOCK_MESSAGES_MAX as u64 && memory <= JOINED_MEMORY_MAX;
         if let Some((before, last)) = reach
-            && (before != lane || last < ends.first)
+            && (before != lane || last < ends.first && !fits)
         {
-            join(before, &mut overlapping, &mut blocks);
-            reach = None;
+            join(before, &mut together, &mut blocks);
+            (reach, count, memory) = (None, chunk.count(), chunk.weight().memory);
         }
         reach = Some((lane, reach.map_or(ends.last, |(_, last)| last.max(ends.last))));
-        overlapping.push(chunk);
+        together.push(chunk);
     }
     if let Some((lane, _)) = reach {
-        join(lane, &mut overlapping, &mut blocks);
+        join(lane, &mut together, &mut blocks);
     }
     blocks
 }
 
-/// Turns chunks of one lane whose indexes overlap into blocks whose indexes do not: the priorities of their messages are
+/// Turns chunks of one lane into blocks whose indexes do not overlap. Theirs may: the priorities of their messages are
 /// one to the queue. What is known of the chunks together is known of the blocks together; single blocks get their share
 /// of the bytes, until they are loaded.
 fn join(lane: u8, chunks: &mut Vec<ColdChunk>, blocks: &mut Vec<(u8, ColdBlock)>) {
@@ -75,13 +84,16 @@ impl ColdChunk {
         Weight { bytes: all.bytes / count, memory: all.memory / count }
     }
 
-    /// What its messages weigh once they are loaded, roughly.
-    fn weight(&self) -> Weight {
-        let count = match &self.members {
+    fn count(&self) -> u64 {
+        match &self.members {
             Members::Dense(range) => range.last.saturating_sub(range.first) + 1,
             Members::Sparse(indexes) => indexes.len() as u64,
-        };
-        Weight { bytes: self.bytes, memory: count * MESSAGE_OVERHEAD as u64 + self.length.max(self.bytes) }
+        }
+    }
+
+    /// What its messages weigh once they are loaded, roughly.
+    fn weight(&self) -> Weight {
+        Weight { bytes: self.bytes, memory: self.count() * MESSAGE_OVERHEAD as u64 + self.length.max(self.bytes) }
     }
 }
 
