@@ -51,6 +51,8 @@ use super::{Broker, BrokerSettings, ShardCell, tell};
 
 /// Changes in the log after which the next snapshot is due, at least; it is more when there is much to write.
 const SNAPSHOT_CHANGES_MIN: u64 = 1000;
+/// Bytes of a snapshot for which a round of maintenance goes without one: a large one for each WAL file would cost more than the messages.
+const SNAPSHOT_REST_BYTES: usize = 32 * 1024;
 /// So many bytes count as one more change: each that concerns a user has all of the user's permissions.
 const BYTES_AS_CHANGE: usize = 1024;
 /// Entries of the definitions' log read at once.
@@ -119,6 +121,8 @@ pub(super) struct DefinitionsLog {
     has_snapshot: bool,
     /// Changes have left the WAL that no snapshot has.
     is_due: bool,
+    /// Rounds of maintenance for which that is no reason to store another one.
+    rest: usize,
     /// Other nodes have it: a snapshot is an entry of it, behind which all that comes before is dead. What damages it here is not
     /// there, so it needs no second place.
     is_shared: bool,
@@ -167,7 +171,9 @@ impl Broker {
             snapshot_changes,
             dead_through: stored.keep_after,
             has_snapshot: through > 0,
-            is_due: false,
+            // The start has flushed the WAL, and the stop may have come during a rest.
+            is_due: since_snapshot > 0 && through > 0 && is_complete,
+            rest: 0,
             is_shared: false,
         };
         let journal = Arc::new(Journal::new(opened.writer));
@@ -366,7 +372,8 @@ impl Broker {
         let mut log = self.definitions.lock();
         let many = log.since_snapshot >= SNAPSHOT_CHANGES_MIN.max(log.snapshot_changes);
         log.is_due |= have_left_the_wal && log.since_snapshot > 0 && !log.is_shared;
-        let due = many || log.is_due;
+        log.rest = log.rest.saturating_sub(1);
+        let due = many || log.is_due && log.rest == 0;
         drop(log);
         match due.then(|| self.store_definitions()) {
             None => Ok(false),
@@ -414,7 +421,7 @@ impl Broker {
         tell(&stored.reports);
         let keep_after = stored.keep_after;
         log.has_snapshot = true;
-        log.is_due = false;
+        (log.is_due, log.rest) = (false, snapshot.len() / SNAPSHOT_REST_BYTES);
         let dead = Range { first: log.dead_through + 1, last: keep_after };
         log.dead_through = log.dead_through.max(keep_after);
         drop(log);

@@ -76,6 +76,22 @@ fn define_guest(broker: &Broker) {
 }
 
 #[test]
+fn large_definitions_are_not_stored_anew_with_each_wal_file() {
+    let broker = broker(1, Limits::default());
+    let set = |name, text: String| {
+        broker.set_parameter(None, "", name, text.into()).unwrap();
+        while broker.write_log().unwrap_or(true) {
+            while broker.log.maintain().unwrap().worked {}
+        }
+    };
+    set("large", "x".repeat(330 * 1024));
+    broker.store_definitions().unwrap();
+    set("small", String::new());
+    let stored: Vec<usize> = (1..30).filter(|round| broker.store_definitions_if_due(*round < 5).unwrap()).collect();
+    assert_eq!(stored, [10]);
+}
+
+#[test]
 fn messages_whose_queue_is_lost_stay_until_somebody_lets_them_go() {
     use crate::log::{Batch, Log, LogId, METADATA, entry};
     let disk = MemoryDisk::default();
