@@ -49,13 +49,13 @@ impl Budget {
     }
 }
 
+/// A place in a line. It is kept, whatever else the connection does meanwhile.
+type Awaited = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send + Sync>>;
+
 /// Of a connection for which a frame of medium size comes.
 enum Turn {
-    /// It keeps its place in the line, whatever else the connection does meanwhile.
-    Awaited(Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send + Sync>>),
-    Had {
-        _permit: OwnedSemaphorePermit,
-    },
+    Awaited(Awaited),
+    Had { _permit: OwnedSemaphorePermit },
 }
 
 /// The room of one connection: for one frame at a time.
@@ -64,6 +64,8 @@ pub(super) struct Room {
     /// With the number of its frame.
     taken: Option<(u64, OwnedSemaphorePermit)>,
     /// Likewise.
+    awaited: Option<(u64, Awaited)>,
+    /// Likewise.
     turn: Option<(u64, Turn)>,
     /// When it is looked whether the client keeps others waiting.
     due: Option<Instant>,
@@ -71,7 +73,7 @@ pub(super) struct Room {
 
 impl Room {
     pub(super) fn new(budget: &Budget) -> Self {
-        Self { budget: budget.clone(), taken: None, turn: None, due: None }
+        Self { budget: budget.clone(), taken: None, awaited: None, turn: None, due: None }
     }
 
     /// Whether more may be read of what comes, while so many bytes wait for the client. Gives back what is not needed any more.
@@ -84,6 +86,7 @@ impl Room {
             PATIENCE + PATIENCE_EACH * narrow(taken.num_permits(), "it was asked for so")
         };
         self.due = unread.map(|(_, taken)| self.due.unwrap_or_else(|| Instant::now() + patience(taken)));
+        self.awaited.take_if(|(number, _)| !is_taken(*number));
         self.turn.take_if(|(number, _)| !is_taken(*number));
         match incoming {
             Some(Incoming { length: LARGE.., .. }) => self.taken.as_ref().is_some_and(|(number, _)| is_taken(*number)),
@@ -98,6 +101,8 @@ impl Room {
             return true;
         }
         let Some(Incoming { number, length: length @ LARGE.. }) = incoming else { return true };
+        // What was put aside for it is free again.
+        self.awaited = None;
         let Ok(mut room) = Arc::clone(&self.budget.left).try_acquire_many_owned(self.budget.count(length)) else {
             return false;
         };
@@ -139,9 +144,17 @@ impl Room {
         }
         let wanted = incoming.filter(|incoming| incoming.length >= LARGE && self.taken.is_none());
         let Some(Incoming { number, length }) = wanted else { return std::future::pending().await };
-        let _waits = self.budget.waiters.subscribe();
-        let taken = Arc::clone(&self.budget.left).acquire_many_owned(self.budget.count(length)).await;
-        self.taken = Some((number, taken.expect("it is never closed")));
+        let budget = &self.budget;
+        let (_, awaited) = self.awaited.get_or_insert_with(|| {
+            let (left, count, waits) = (Arc::clone(&budget.left), budget.count(length), budget.waiters.subscribe());
+            let awaited = async move {
+                let _waits = waits;
+                left.acquire_many_owned(count).await
+            };
+            (number, Box::pin(awaited))
+        });
+        self.taken = Some((number, awaited.await.expect("it is never closed")));
+        self.awaited = None;
     }
 }
 
@@ -162,7 +175,8 @@ mod tests {
             () = other.take(incoming) => panic!("there is no room"),
             is_overdue = async { is_overdue() } => assert!(is_overdue),
         }
-        assert!(!is_overdue(), "the other one is gone");
+        other.admits(None, 0);
+        assert!(!is_overdue(), "the other one wants nothing any more");
     }
 
     #[test]
@@ -183,6 +197,15 @@ mod tests {
             }
         }
         room.admits(incoming, 0)
+    }
+
+    #[tokio::test]
+    async fn who_does_other_things_while_it_waits_for_room_is_not_overtaken() {
+        let (budget, frame) = (Budget::new(0), Some(Incoming { number: 1, length: LARGE }));
+        let [mut first, mut busy, mut late] = [(); 3].map(|()| Room::new(&budget));
+        assert!(is_admitted(&mut first, frame).await && !is_admitted(&mut busy, frame).await);
+        drop(first);
+        assert!(!is_admitted(&mut late, frame).await && is_admitted(&mut busy, frame).await);
     }
 
     #[tokio::test]
