@@ -477,7 +477,19 @@ impl Pieces {
 /// Writes to standard output what may draw on a terminal; a reader that went away (`| head`) is no failure.
 pub(crate) fn print_drawing(text: &str) {
     let mut output = std::io::stdout().lock();
-    let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+    let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+    if let Some(error) = written.err().filter(|error| error.kind() != std::io::ErrorKind::BrokenPipe) {
+        *UNPRINTED.lock() = Some(error);
+    }
+}
+
+/// Why something could not be written to standard output.
+static UNPRINTED: parking_lot::Mutex<Option<std::io::Error>> = parking_lot::Mutex::new(None);
+
+/// # Errors
+/// Not all was written that was printed: a listing is cut short on a disk that is full.
+pub(super) fn check_printed() -> Result<(), CtlError> {
+    UNPRINTED.lock().take().map_or(Ok(()), |cause| Err(CtlError::file("standard output", cause)))
 }
 
 #[cfg(test)]

@@ -106,6 +106,14 @@ fn export_to(call: &Call<'_>, file: &str) -> Done {
         return Err(CtlError::BadArgument(format!("Directory {} does not exist", folder.display())));
     }
     call.banner(&format!("Exporting definitions in JSON to a file at \"{file}\" ..."));
+    if std::fs::metadata(file).is_ok_and(|found| !found.is_file()) {
+        // A pipe or a device is not to be replaced.
+        let mut output = File::options().write(true).open(file).map_err(|cause| CtlError::file(file, cause))?;
+        return write_export(call, &mut output);
+    }
+    // Nor a link: whoever reads the backup may know it by its own name.
+    let real = std::fs::canonicalize(file).ok();
+    let file = real.as_deref().and_then(Path::to_str).unwrap_or(file);
     let part = format!("{file}.part");
     let written = write_part(call, &part, file);
     if written.is_err() {
@@ -117,10 +125,14 @@ fn export_to(call: &Call<'_>, file: &str) -> Done {
 fn write_part(call: &Call<'_>, part: &str, file: &str) -> Done {
     let fail = |cause| CtlError::file(file, cause);
     let mut output = private(part).map_err(fail)?;
-    let streamed = call.client.stream(&api_path(call), None, &mut |bytes| output.write_all(bytes));
-    streamed.map_err(|error| missing_vhost(call, error))?;
+    write_export(call, &mut output)?;
     output.sync_all().map_err(fail)?;
     std::fs::rename(part, file).map_err(fail)
+}
+
+fn write_export(call: &Call<'_>, output: &mut File) -> Done {
+    let streamed = call.client.stream(&api_path(call), None, &mut |bytes| output.write_all(bytes));
+    streamed.map(drop).map_err(|error| missing_vhost(call, error))
 }
 
 /// A file only its owner may read: it will hold password hashes.

@@ -1,6 +1,8 @@
 //! Answers of a node while none leads. They may be out of date: good for whoever wants to look, and no ground for a verb to
 //! decide on, or to wait no longer.
 
+use super::error::CtlError;
+
 /// Each such answer has it, with why none leads.
 pub(super) const HEADER: &str = "x-warren-no-leader";
 
@@ -27,4 +29,9 @@ const SHOWING: &[&str] = &[
 /// Whether a verb makes do with what one node has read.
 pub(super) fn only_shows(verb: &str) -> bool {
     verb.starts_with("list_") || SHOWING.contains(&verb)
+}
+
+/// Whether a request was refused because none leads.
+pub(super) fn is_why(error: &CtlError) -> bool {
+    matches!(error, CtlError::Refused { status: 503, reason } if reason.starts_with("no node leads"))
 }

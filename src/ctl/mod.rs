@@ -152,7 +152,7 @@ fn attempt(
         (verb.run)(&call)?;
     }
     call.end();
-    Ok(())
+    client::check_printed()
 }
 
 /// Refuses a node's name beside the address or the directory of another one: the command would be carried out there.

@@ -11,6 +11,7 @@ use super::client::path;
 use super::error::{CtlError, code};
 use super::format::{Empty, Formatter, Rows};
 use super::health::stopped;
+use super::leaderless;
 use super::quorum::delete_as_follower;
 use super::target::TargetPlace;
 use super::upgrade::HAND_OVER;
@@ -225,7 +226,7 @@ fn await_answer(call: &Call<'_>, continues: &dyn Fn() -> Done) -> Done {
     let began = Instant::now();
     loop {
         continues()?;
-        match alive(call) {
+        match alive(call).and_then(|()| unless_stopped(call)) {
             Ok(()) => return Ok(()),
             Err(
                 error @ (CtlError::Unreachable { .. }
@@ -242,6 +243,12 @@ fn await_answer(call: &Call<'_>, continues: &dyn Fn() -> Done) -> Done {
         }
         call.client.pause(PAUSE);
     }
+}
+
+/// After `stop_app` the broker has yet to start.
+fn unless_stopped(call: &Call<'_>) -> Done {
+    let refusal = stopped(call)?.map(|reason| CtlError::Refused { status: 503, reason });
+    refusal.filter(|refusal| !leaderless::is_why(refusal)).map_or(Ok(()), Err)
 }
 
 fn timed_out(call: &Call<'_>, timeout: Duration) -> CtlError {
@@ -556,7 +563,12 @@ fn await_online_nodes(call: &Call<'_>) -> Done {
         format!("Will wait for at least {needed} nodes to join the cluster of {node}. Timeout: {seconds} seconds.")
     });
     let began = Instant::now();
-    while online_nodes(call)?.len() < needed {
+    let online = || {
+        online_nodes(call)
+            .map(|nodes| nodes.len())
+            .or_else(|error| leaderless::is_why(&error).then_some(0).ok_or(error))
+    };
+    while online()? < needed {
         if began.elapsed() >= limit {
             let node = call.node();
             let text = format!("Error: timed out while waiting. Not enough nodes joined {node}'s cluster.");

@@ -2,6 +2,7 @@
 
 use super::call::Call;
 use super::error::{CtlError, code};
+use super::leaderless;
 use super::node::{NodeChange, set_state};
 use super::verb::{Done, Group, Tool, Verb};
 
@@ -57,6 +58,11 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
     let began = std::time::Instant::now();
     loop {
         let asked = call.client.get("/api/nodes");
+        // The node has waited for an election before it says that.
+        if asked.as_ref().is_err_and(leaderless::is_why) {
+            eprintln!("Warning: the node is under maintenance, and no node leads");
+            return Ok(());
+        }
         let is_silent = matches!(asked, Err(CtlError::Unreachable { .. }));
         let nodes = asked.unwrap_or_default();
         let running = || nodes.as_array().into_iter().flatten().filter(|node| node["running"] == true);

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import urllib.parse
 
-from support import TIMEOUT, URI, Broker, CtlTest, program
+from support import BINARY, TIMEOUT, URI, Broker, CtlTest, program
 
 
 class Program(CtlTest):
@@ -306,6 +306,7 @@ class Settings(CtlTest):
         self.fails(69, "stop_app", "check_port_listener", management)
         self.works("is_running", out=".*is not running or has not fully booted yet.*")
         self.works("ping")
+        self.fails(75, "stop_app", "await_startup", "-t", "1")
         self.works("start_app")
         self.works("check_local_alarms")
 
@@ -419,3 +420,21 @@ class Settings(CtlTest):
                 return bool(client.recv(1))
         except OSError:
             return False
+
+
+class Output(CtlTest):
+    def test_what_cannot_be_printed_is_a_failure(self):
+        with open("/dev/full", "w") as full:
+            command = [BINARY, "ctl", *self.broker.target(), "list_users"]
+            done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=TIMEOUT)
+        self.assertTrue(done.returncode and "No space left" in done.stderr, done)
+
+    def test_an_export_goes_where_a_link_leads(self):
+        with tempfile.TemporaryDirectory() as folder:
+            backup, link, pipe = (pathlib.Path(folder, name) for name in ("backup", "link", "pipe"))
+            backup.write_text("{}")
+            link.symlink_to(backup)
+            self.works("export_definitions", str(link))
+            self.assertIn("users", json.loads(backup.read_text()))
+            pipe.symlink_to("/proc/self/fd/1")
+            self.assertIn("users", self.works("-q", "export_definitions", str(pipe)).json())
