@@ -55,12 +55,15 @@ fn is_of_definitions(path: &str) -> bool {
 }
 
 /// Whether a request is to be served to its end although its client goes: half an import leaves queues without their bindings,
-/// and a node that has half joined or left a cluster serves nobody.
+/// a node that has half joined or left a cluster serves nobody, and one that is half out of service keeps its clients.
 #[must_use]
 pub fn outlives_its_client(request: &Request<Body>) -> bool {
     let path = request.uri().path();
     request.method() == Method::POST && is_of_definitions(path)
-        || matches!(path, "/api/warren/join" | "/api/warren/definitions")
+        || matches!(
+            path,
+            "/api/warren/join" | "/api/warren/definitions" | "/api/warren/maintenance" | "/api/warren/app/stopped"
+        )
 }
 
 /// What a connection may ask for.

@@ -289,6 +289,10 @@ pub struct Reloaded {
     pub needs_restart: Vec<&'static str>,
 }
 
+/// RabbitMQ's texts.
+pub(super) const MAINTENANCE: &str = "Node was put into maintenance mode";
+pub(super) const SHUTDOWN: &str = "broker forced connection closure with reason 'shutdown'";
+
 /// Why the node does not serve clients, if it does not. A start begins with none of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceState {
@@ -305,6 +309,16 @@ impl ServiceState {
     #[must_use]
     pub fn is_closed(self) -> bool {
         self.suspended || self.drained || self.stopped
+    }
+
+    /// What those are closed with who are connected, if they have to go.
+    #[must_use]
+    pub fn dismissal(self) -> Option<&'static str> {
+        match self {
+            Self { stopped: true, .. } => Some(SHUTDOWN),
+            Self { drained: true, .. } => Some(MAINTENANCE),
+            Self { .. } => None,
+        }
     }
 
     /// Why nobody can connect.

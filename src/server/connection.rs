@@ -214,6 +214,10 @@ fn join(shared: &Shared, id: ConnectionId, (link, facts): (&Link, ConnectionFact
     let outbox = Outbox::new(shared.publish_credit, shared.delivery_credit.max(least)).with_relay(relay);
     let outbox = Arc::new(outbox.sharing(shared.broker.credit_pool()));
     let record = shared.broker.registry.add(id, facts, &outbox);
+    // It was accepted before its socket was closed, and was not known when the others were told.
+    if let Some(text) = shared.listening.state().dismissal().filter(|_| !id.is_relayed()) {
+        outbox.push_one(Event::ForceClose { text: text.to_owned() });
+    }
     shared.alarms.tell(&outbox);
     tell_accepted(id, link);
     Joined { record, outbox }

@@ -9,14 +9,11 @@ use crate::model::statistics::QueueNumber;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
-use super::super::node::{Order, Part, ServiceState};
+use super::super::node::{MAINTENANCE, Order, Part, SHUTDOWN, ServiceState};
 
 /// How long closed connections have to be gone, and how often that is looked at, in milliseconds.
 const GONE_WITHIN_MS: u64 = 5_000;
 const LOOK_MS: u64 = 20;
-/// RabbitMQ's texts.
-const MAINTENANCE: &str = "Node was put into maintenance mode";
-const SHUTDOWN: &str = "broker forced connection closure with reason 'shutdown'";
 
 async fn set(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answer, Failure> {
     let mut state = call.target.node.service();
@@ -25,7 +22,7 @@ async fn set(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answ
     Ok(Answer::done())
 }
 
-/// Closes all connections of the node that was asked.
+/// Closes all connections of the node that was asked. One that the broker comes to know later looks at the state of its node itself.
 fn tell_connections(call: &Call, text: &str) {
     let all = call.management.broker.registry.all();
     all.iter().filter(|it| it.id.node() == call.target.number).for_each(|connection| connection.close(text));

@@ -85,6 +85,8 @@ struct Client<P> {
     link: Option<Stream>,
     /// Or to the stand-in of this one.
     is_with_stand_in: bool,
+    /// Nothing has come on it yet, so that broker may not know of the client.
+    is_link_new: bool,
     /// That node sends pulses on it.
     has_pulses: bool,
     /// When the link counts as broken unless something comes; none while it is not read.
@@ -187,6 +189,7 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         place,
         link: None,
         is_with_stand_in: false,
+        is_link_new: false,
         has_pulses: false,
         link_deadline: None,
         finding: None,
@@ -309,6 +312,10 @@ impl<P: Relayed> Client<P> {
             match wake {
                 Wake::Client | Wake::Link => {
                     let length = if matches!(wake, Wake::Client) { self.read()? } else { self.read_from_link() };
+                    // Input comes before the timer, and may never pause.
+                    if self.timer.is_elapsed() && matches!(wake, Wake::Client) {
+                        self.tick();
+                    }
                     // Others wait on this thread.
                     if length >= FLOOD {
                         let_others_run().await;
@@ -365,9 +372,25 @@ impl<P: Relayed> Client<P> {
             tracing::warn!(target: TARGET, connection, %peer, "not all that a client has sent could be taken in time");
         }
         if is_through || is_hopeless || is_late {
-            self.events.push(Event::Shutdown { text: farewell.ending.text.to_owned() });
-            self.session.note_sent_away();
-            (self.farewell, self.leaves_at) = (None, Some(now + LEAVING));
+            let text = farewell.ending.text;
+            self.take_leave(text);
+        }
+    }
+
+    fn take_leave(&mut self, text: &str) {
+        self.events.push(Event::Shutdown { text: text.to_owned() });
+        self.session.note_sent_away();
+        (self.farewell, self.leaves_at) = (None, Some(Instant::now() + LEAVING));
+    }
+
+    /// The broker has spoken, so it knows the client, and closes it if this node goes out of service. That may have happened already.
+    fn note_heard(&mut self, now: Timestamp) {
+        self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS));
+        if std::mem::take(&mut self.is_link_new)
+            && !self.protocol.is_ending()
+            && let Some(text) = self.cluster.observer.service().dismissal()
+        {
+            self.take_leave(text);
         }
     }
 
@@ -527,7 +550,7 @@ impl<P: Relayed> Client<P> {
             None => self.break_off(),
             Some(_) if self.session.is_turned_away() => self.break_off(),
             Some(0) => {}
-            Some(_) => self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS)),
+            Some(_) => self.note_heard(now),
         }
         is_open.unwrap_or_default()
     }
@@ -708,7 +731,7 @@ impl<P: Relayed> Client<P> {
     }
 
     fn meet(&mut self, link: Stream, leading: Leading) {
-        (self.link, self.linked_at) = (Some(link), self.clock.now());
+        (self.link, self.linked_at, self.is_link_new) = (Some(link), self.clock.now(), true);
         self.session.set_leading(leading, self.protocol.deliveries());
         self.session.meet(self.clock.now(), &mut self.events);
         self.session.tell_news();

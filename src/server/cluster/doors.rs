@@ -107,6 +107,17 @@ impl Cluster {
             // Whoever ends it is told by the end.
             _ = passage::pass_on(client, tunnel) => {}
             () = replaced(self, leader) => {}
+            () = self.stays_leaderless() => {}
+        }
+    }
+
+    /// Returns when a request would not wait any longer for a node to lead. A minority never sees that one is replaced.
+    async fn stays_leaderless(&self) {
+        let mut view = self.view();
+        while view.wait_for(|view| view.leader.is_none()).await.is_ok() {
+            if timeout(PATIENCE, view.wait_for(|view| view.leader.is_some())).await.is_err() {
+                return;
+            }
         }
     }
 
