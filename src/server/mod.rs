@@ -14,6 +14,7 @@ mod cluster;
 mod commit_delay;
 mod connection;
 mod definitions;
+mod dialing;
 mod host;
 mod http;
 mod http_backend;

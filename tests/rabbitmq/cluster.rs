@@ -13,7 +13,7 @@ fn nodes_that_know_a_cookie_are_a_cluster() {
     let cluster = loaded.config.cluster;
     let peers: Vec<_> = cluster.peers.iter().map(|(name, address)| format!("{name}={address}")).collect();
     assert_eq!(peers, ["one=one:25672", "two=two:25672"]);
-    assert_eq!(cluster.listen, ["0.0.0.0:25672".parse().expect("an address")]);
+    assert_eq!(cluster.listen, ["[::]:25672".parse().expect("an address")]);
     assert_eq!(cluster.secret.expect("the cookie").expose(), "crumbs");
 }
 

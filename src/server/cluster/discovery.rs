@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use crate::config::Loaded;
 
 use super::hello::{Greeting, HelloError, Purpose, Reply};
-use super::{Cluster, NODES_MAX, links};
+use super::{Cluster, NODES_MAX, links, number_of};
 
 /// Between two looks at the name.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -26,10 +26,12 @@ pub(super) async fn own_address(Loaded { config, host, .. }: &Loaded) -> Option<
         let own = if is_anywhere { format!("{host}:{}", listen.port()) } else { listen.to_string() };
         return Some(named.unwrap_or(own));
     }
+    // With ip_nonlocal_bind. The address is one for documentation, which no machine has.
+    let binds_any = listen.ip().is_unspecified() && UdpSocket::bind("192.0.2.213:0").is_ok();
     let is_own = |address: &&SocketAddr| {
         let is_heard =
             listen.ip() == address.ip() || listen.ip().is_unspecified() && (listen.is_ipv6() || address.is_ipv4());
-        is_heard && UdpSocket::bind((address.ip(), 0)).is_ok()
+        is_heard && UdpSocket::bind((address.ip(), 0)).is_ok() && (!binds_any || is_source(address))
     };
     let mut told = None;
     loop {
@@ -43,6 +45,13 @@ pub(super) async fn own_address(Loaded { config, host, .. }: &Loaded) -> Option<
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Whether this machine would speak to an address from that very one. So it does to the first of each of its networks.
+fn is_source(address: &SocketAddr) -> bool {
+    let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" });
+    let source = socket.and_then(|socket| socket.connect(address).and_then(|()| socket.local_addr()));
+    source.is_ok_and(|source| source.ip() == address.ip())
 }
 
 /// Asks who is at addresses of the name where no node is known to be, as long as this one runs.
@@ -86,6 +95,10 @@ async fn ask(cluster: &Cluster, address: SocketAddr) -> Result<(), HelloError> {
         return Err(HelloError::Refused(reason));
     }
     cluster.meet(&from.name, &from.address);
+    if !cluster.links.is_reached(number_of(&from.name)) {
+        // It tells the address that it had at its start.
+        cluster.meet(&from.name, &address.to_string());
+    }
     Ok(())
 }
 

@@ -31,6 +31,7 @@ use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
 use crate::raft::{Beat, Frame};
 
+use super::super::dialing;
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
 use super::frames::{self, BEAT, GROUPS, Incoming, LOST, Outgoing, REPORT, SAMPLES, Waiting};
@@ -53,6 +54,8 @@ const TELL_AGAIN_MS: u64 = 60_000;
 /// How often, and how often in a row, it is looked whether a process has ended.
 const ENDING: Duration = Duration::from_millis(10);
 const ENDINGS: usize = 50;
+/// Name servers that work answer sooner.
+const QUICK_LOOKUP: Duration = Duration::from_secs(1);
 /// Less than a greeting may take.
 const CALLING_BACK: Duration = Duration::from_secs(2);
 /// A node that takes nothing for so long is connected to anew.
@@ -77,7 +80,9 @@ struct Link {
     addresses: Vec<String>,
     /// Where its connection comes from and goes to, while there is one.
     reached: Option<(SocketAddr, SocketAddr)>,
-    /// That the last connection went to.
+    /// Where the last connection went to.
+    was_at: Option<SocketAddr>,
+    /// That it went to.
     process: u64,
     /// That connection ends when this is dropped.
     kept: Option<oneshot::Sender<()>>,
@@ -106,6 +111,7 @@ impl Links {
             name: name.to_owned(),
             addresses: vec![address.to_owned()],
             reached: None,
+            was_at: None,
             process: 0,
             kept: None,
             version: 0,
@@ -165,9 +171,17 @@ impl Links {
         self.0.lock().get(&node).is_some_and(|link| link.reached.is_some() && link.process != process)
     }
 
+    pub(super) fn is_reached(&self, node: u16) -> bool {
+        self.0.lock().get(&node).is_some_and(|link| link.reached.is_some())
+    }
+
+    fn was_at(&self, node: u16) -> Option<SocketAddr> {
+        self.0.lock().get(&node)?.was_at
+    }
+
     fn note_reached(&self, node: u16, ends: Option<(SocketAddr, SocketAddr)>) {
         if let Some(link) = self.0.lock().get_mut(&node) {
-            link.reached = ends;
+            (link.reached, link.was_at) = (ends, ends.map(|(_, to)| to).or(link.was_at));
         }
     }
 
@@ -253,7 +267,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
     let (mut told, mut attempt, mut second_since) = (String::new(), 0, None);
     // A node that was forgotten and met again has another task.
     while let Some(name) = cluster.links.name_of(node).filter(|_| !waiting.is_closed()) {
-        let opened = open(&cluster, node, attempt, (Purpose::Frames, None)).await;
+        let opened = reopen(&cluster, node, attempt).await;
         match &opened {
             Err(HelloError::Refused(_)) if cluster.forget_if_left(node) => break,
             Ok(_) | Err(HelloError::Io(_) | HelloError::TimedOut | HelloError::Replaced(_)) => {
@@ -304,6 +318,18 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
     cluster.refusals.lock().remove(&node);
 }
 
+/// The connection for frames. Name servers fail when networks do: then the node is tried first where it was.
+async fn reopen(cluster: &Cluster, node: u16, attempt: usize) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
+    if let Some((name, was_at)) = cluster.links.address_of(node, attempt).zip(cluster.links.was_at(node))
+        && dialing::look_up(name, QUICK_LOOKUP).await.is_err()
+        // Somebody else may have the address by now, whose refusal means nothing.
+        && let Ok(opened) = open_at(cluster, node, was_at.to_string(), (Purpose::Frames, None)).await
+    {
+        return Ok(opened);
+    }
+    open(cluster, node, attempt, (Purpose::Frames, None)).await
+}
+
 /// A connection to a node that lets this one in.
 pub(super) async fn open(
     cluster: &Cluster,
@@ -313,6 +339,15 @@ pub(super) async fn open(
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let gone = || HelloError::Refused("the node was taken out of the cluster".to_owned());
     let address = cluster.links.address_of(node, attempt).ok_or_else(gone)?;
+    open_at(cluster, node, address, (purpose, guest)).await
+}
+
+async fn open_at(
+    cluster: &Cluster,
+    node: u16,
+    address: String,
+    (purpose, guest): (Purpose, Option<Guest>),
+) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     let history =
         || matches!(purpose, Purpose::Frames | Purpose::Excerpts).then(|| cluster.history()).unwrap_or_default();
     let greeting = || Greeting::new(cluster.introduction(), purpose, guest).meant_for(node, history());
@@ -349,8 +384,7 @@ pub(super) async fn ask_at(
     address: &str,
     greeting: impl FnOnce() -> Greeting,
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
-    let connected = tokio::time::timeout(WRITE_TIMEOUT, TcpStream::connect(address));
-    let socket = connected.await.map_err(|_| HelloError::TimedOut)??;
+    let socket = dialing::connect(address, WRITE_TIMEOUT).await?;
     prepare(&socket);
     hello::greet(&cluster.keys.load_full(), socket, &greeting()).await
 }
@@ -452,7 +486,7 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
 
 /// Whether a node can be reached that asks if it could join. It is about to give up its data for that.
 async fn call_back(Introduction { name, address, .. }: &Introduction) -> Result<(), String> {
-    let why = match tokio::time::timeout(CALLING_BACK, TcpStream::connect(address)).await {
+    let why = match tokio::time::timeout(CALLING_BACK, dialing::connect(address, CALLING_BACK)).await {
         Ok(Ok(_)) => return Ok(()),
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),

@@ -75,7 +75,7 @@ pub(super) fn translate(translator: &mut Translator<'_>) {
         translator.set("cluster.dns", line.origin.clone(), RawValue::Text(name));
     }
     let interface = conf.get(INTERFACE).and_then(|line| Some((line.origin.clone(), translator.text(line)?)));
-    let (origin, host) = interface.unwrap_or_else(|| (Origin::Environment(PORT.to_owned()), "0.0.0.0".to_owned()));
+    let (origin, host) = interface.unwrap_or_else(|| (Origin::Environment(PORT.to_owned()), "::".to_owned()));
     let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
     translator.set_list("cluster.listen", place, vec![(origin, address)]);
 }
