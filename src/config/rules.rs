@@ -250,8 +250,8 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
     for (key, _) in files.into_iter().filter(|(_, file)| has_files && file.is_none()) {
         problems.value(&origins.of(key), key, "has to be set: certificate_file, key_file and ca_file go together");
     }
-    if has_files && cluster.secret.is_some() {
-        let key = "cluster.secret";
+    let secrets = [("cluster.secret", &cluster.secret), ("cluster.accepted_secret", &cluster.accepted_secret)];
+    for (key, _) in secrets.into_iter().filter(|(_, secret)| has_files && secret.is_some()) {
         problems.value(&origins.of(key), key, "is set and so are certificates: nodes know each other by one of them");
     }
     if cluster.dns.is_empty() && !cluster.peers.is_empty() && !cluster.peers.contains_key(&config.node.name) {

@@ -215,6 +215,9 @@ schema! {
         /// encrypts what nodes tell each other.
         secret: Option<Secret> = "", OptionalPassword;
 
+        /// While cluster.secret is being changed from node to node: the other one. Whoever knows it is a node as well.
+        accepted_secret: Option<Secret> = "", OptionalPassword;
+
         /// Instead of cluster.secret: the certificate that this node shows to the others, in PEM, one for servers. It is read
         /// again when it changes.
         certificate_file: Option<PathBuf> = "", OptionalFile;

@@ -135,6 +135,7 @@ impl TargetNode for Process {
             process.adjustments.lock().note(&order);
             match order {
                 Order::Reload => {
+                    process.tls.read_again();
                     let reload = spawn_blocking(move || reload::reload(&process.shared, &process));
                     reload.await.unwrap_or_else(|error| Err(error.to_string())).map(|reloaded| json!(reloaded))
                 }

@@ -73,7 +73,7 @@ fn merge(now: &Loaded, new: &Loaded) -> (Config, Reloaded) {
     (merged, reloaded)
 }
 
-/// Reads the sources of the configuration again, and has the broker do what they say.
+/// Reads the sources of the configuration again, and has the broker do what they say. Its caller has the certificates read.
 ///
 /// # Errors
 /// All that is wrong with them; then nothing has changed.

@@ -67,6 +67,45 @@ def test_nodes_know_each_other_by_certificates():
         for node in cluster.running():
             assert [check(node, f"certificate-expiration/{years}/years") for years in (0, 100)] == [200, 503]
 
+        # A renewal from the wrong authority would keep new clients of all others from the one that leads.
+        theirs.server(leader := cluster.leader().name)
+        eventually(lambda: "certificate_file does not do for cluster.ca_file" in cluster.says(leader), True)
+        connect(one_that(cluster, "follows").amqp).close()
+
+
+def test_the_secret_is_changed_from_node_to_node():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        for secret, accepted in ("test", "new"), ("new", "test"), ("new", ""):
+            for node in cluster.nodes.values():
+                node.end(signal.SIGTERM)
+                node.environment = {"WARREN_CLUSTER__ACCEPTED_SECRET": accepted}
+                node.start(cluster.peers, secret)
+                cluster.wait_for_voters(3)
+        assert not any("secret is not that of this node" in cluster.says(name) for name in "abc")
+        node.end()
+        node.environment = {"WARREN_CLUSTER__ACCEPTED_SECRET": "new"}
+        node.start(cluster.peers, "test")
+        eventually(lambda: "secret is not that of this node" in cluster.says("a"), True)
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can give a process names of its own")
+def test_a_node_whose_name_cannot_be_looked_up_is_tried_where_it_was():
+    with Cluster(begins=False) as cluster:
+        hosts, sources, c = cluster.folder / "hosts", cluster.folder / "nsswitch.conf", cluster.nodes["c"]
+        hosts.write_text("127.0.0.1 c.test\n")
+        sources.write_text("hosts: files\n")
+        cluster.peers = cluster.peers.replace("c=127.0.0.1", "c=c.test")
+        mounts = f"mount --bind {hosts} /etc/hosts && mount --bind {sources} /etc/nsswitch.conf"
+        for node in cluster.nodes.values():
+            node.within = ["unshare", "--mount", "sh", "-c", f'{mounts} && exec "$0" "$@"']
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        hosts.write_text("")
+        c.end()
+        cluster.start("c")
+        cluster.wait_for_voters(3)
+
 
 def test_versions_that_do_not_overlap_are_told_on_both_sides():
     """Between the two is somebody who has `a` greet as a much later release would."""

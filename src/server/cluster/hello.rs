@@ -370,7 +370,7 @@ mod tests {
     }
 
     async fn meet(one: &[u8], other: &[u8]) -> (Result<Reply, HelloError>, Result<Greeting, HelloError>) {
-        let (one, other) = (Keys::new(one).unwrap(), Keys::new(other).unwrap());
+        let (one, other) = (Keys::new(one, None).unwrap(), Keys::new(other, None).unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let greeting = async {

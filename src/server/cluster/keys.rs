@@ -3,7 +3,7 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,7 +18,7 @@ use rustls::pki_types::{
 };
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, ResolvesServerCert};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, RootCertStore,
@@ -28,13 +28,15 @@ use rustls::{
 use crate::config;
 use crate::model::tls::ServerCertificate;
 
-use super::super::key_files::{self, Reading};
+use super::super::key_files::{self, KeyFiles, Reading};
 use super::super::tls::{self, Fingerprint};
 use super::Cluster;
 use super::hello::HelloError;
 
 /// Between two looks at the files of certificates.
 const RENEWAL: Duration = Duration::from_secs(2);
+/// Before the same files are tried again: there may have been no descriptor for them, or their time had not begun.
+const RETRY: Duration = Duration::from_secs(60);
 /// Whoever connects sees what was made of the secret, and may try others: each attempt costs a tenth of a second.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(200_000).expect("it is more than 0");
 const SALT: &[u8] = b"warren: the key of a cluster";
@@ -47,49 +49,80 @@ pub(super) struct Keys {
     pub(super) server: Arc<ServerConfig>,
     /// None where there is a secret instead.
     pub(super) certificate: Option<ServerCertificate>,
+    /// That with those behind it, as they are shown.
+    chain: Vec<CertificateDer<'static>>,
     verifier: Arc<NodeVerifier>,
 }
 
+/// What a certificate has to be. One that would shut the node out does not take the place of one that does not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Demand {
+    Readable,
+    /// By this node's own authorities, now.
+    Accepted,
+}
+
 impl Keys {
-    /// Takes its time.
+    /// Takes its time. Who knows the `accepted` secret is a node as well.
     ///
     /// # Errors
     ///
     /// When the library cannot do what it should.
-    pub(super) fn new(secret: &[u8]) -> Result<Self, Error> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let mut key = KEY_HEADER.to_vec();
-        key.resize(KEY_HEADER.len() + 32, 0);
-        pbkdf2::derive(PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret, &mut key[KEY_HEADER.len()..]);
-        let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key)))?;
-        let public =
-            key.public_key().ok_or_else(|| Error::General("a key has no public half".to_owned()))?.into_owned();
+    pub(super) fn new(secret: &[u8], accepted: Option<&[u8]>) -> Result<Self, Error> {
+        let (key, public) = derive(secret)?;
+        let accepted = accepted.map(derive).transpose()?.map(|(_, public)| public);
         let shown = Arc::new(CertifiedKey::new(vec![CertificateDer::from(public.to_vec())], key));
         let client = Arc::new(AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&shown)));
-        Self::with(Trust::Key(public), client, Arc::new(AlwaysResolvesServerRawPublicKeys::new(shown)))
+        let trust = Trust::Keys(accepted.into_iter().chain([public]).collect());
+        Self::with(trust, client, Arc::new(AlwaysResolvesServerRawPublicKeys::new(shown)))
     }
 
     /// Those that the process begins with.
     pub(super) async fn first(settings: &config::Cluster) -> Result<Self, String> {
-        Self::of(settings, Reading::First).await
+        match Self::of(settings, Reading::First, Demand::Accepted).await {
+            // The others may have another ca_file.
+            Err(_) => Self::of(settings, Reading::First, Demand::Readable).await,
+            keys => keys,
+        }
     }
 
     /// From the secret, or from the files.
-    async fn of(settings: &config::Cluster, reading: Reading) -> Result<Self, String> {
+    async fn of(settings: &config::Cluster, reading: Reading, demand: Demand) -> Result<Self, String> {
         let settings = settings.clone();
-        let read = move || {
-            let read = key_files::load("cluster", reading, |files| tls::read_for_nodes(&settings, files));
-            let keys = match read.map_err(|error| error.to_string())? {
-                Some((shown, said, authorities)) => {
-                    let shown = Arc::new(SingleCertAndKey::from(shown));
-                    Self::with(Trust::Authorities(authorities), Arc::clone(&shown) as _, shown)
-                        .map(|keys| Self { certificate: Some(said), ..keys })
-                }
-                None => Self::new(settings.secret.as_ref().expect("one of them is set").expose().as_bytes()),
-            };
-            keys.map_err(|error| error.to_string())
+        let make = move |files: &mut KeyFiles| {
+            let keys = Self::read(&settings, files)?;
+            match keys.fault().filter(|_| demand == Demand::Accepted) {
+                Some(error) => Err(format!("cluster.certificate_file does not do for cluster.ca_file: {error}")),
+                None => Ok(keys),
+            }
         };
+        let read = move || key_files::load("cluster", reading, make);
         tokio::task::spawn_blocking(read).await.map_err(|error| error.to_string())?
+    }
+
+    fn read(settings: &config::Cluster, files: &mut KeyFiles) -> Result<Self, String> {
+        let keys = match tls::read_for_nodes(settings, files).map_err(|error| error.to_string())? {
+            Some((shown, said, authorities)) => {
+                let (chain, shown) = (shown.cert.clone(), Arc::new(SingleCertAndKey::from(shown)));
+                Self::with(Trust::Authorities(authorities), Arc::clone(&shown) as _, shown).map(|keys| Self {
+                    certificate: Some(said),
+                    chain,
+                    ..keys
+                })
+            }
+            None => {
+                let [secret, accepted] =
+                    [&settings.secret, &settings.accepted_secret].map(|it| Some(it.as_ref()?.expose().as_bytes()));
+                Self::new(secret.expect("one of them is set"), accepted)
+            }
+        };
+        keys.map_err(|error| error.to_string())
+    }
+
+    /// Why this node would not let itself in now.
+    fn fault(&self) -> Option<Error> {
+        let (own, others) = self.chain.split_first()?;
+        self.verifier.check(own, others, UnixTime::now()).err()
     }
 
     fn with(
@@ -110,7 +143,7 @@ impl Keys {
             .with_cert_resolver(server);
         // Nodes connect once, and stay.
         server.send_tls13_tickets = 0;
-        Ok(Self { client: Arc::new(client), server: Arc::new(server), certificate: None, verifier })
+        Ok(Self { client: Arc::new(client), server: Arc::new(server), certificate: None, chain: Vec::new(), verifier })
     }
 
     /// What it means that a handshake has failed.
@@ -119,19 +152,35 @@ impl Keys {
             _ if !matches!(error, Error::InvalidCertificate(_) | Error::AlertReceived(_)) => {
                 HelloError::Foreign(error.to_string())
             }
-            Trust::Key(_) => HelloError::Secret,
+            Trust::Keys(_) => HelloError::Secret,
             Trust::Authorities(_) => HelloError::Certificate(error.to_string()),
         }
     }
 }
 
+/// The key that follows from a secret, and its public half.
+fn derive(secret: &[u8]) -> Result<(Arc<dyn SigningKey>, SubjectPublicKeyInfoDer<'static>), Error> {
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let mut key = KEY_HEADER.to_vec();
+    key.resize(KEY_HEADER.len() + 32, 0);
+    pbkdf2::derive(PBKDF2_HMAC_SHA256, ROUNDS, SALT, secret, &mut key[KEY_HEADER.len()..]);
+    let key = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key)))?;
+    let public = key.public_key().ok_or_else(|| Error::General("a key has no public half".to_owned()))?.into_owned();
+    Ok((key, public))
+}
+
 /// Reads certificates again when their files change: each client of a node that follows needs a handshake.
 pub(super) async fn renew(cluster: Arc<Cluster>, settings: config::Cluster) {
-    let mut known = Fingerprint::for_nodes(&settings);
+    // The start may have made do with what the process before had.
+    let (mut known, mut failed_at) = (Fingerprint::for_nodes(&settings), Some(Instant::now()));
     loop {
         tokio::time::sleep(RENEWAL).await;
-        if std::mem::replace(&mut known, Fingerprint::for_nodes(&settings)) != known {
-            match Keys::of(&settings, Reading::Again).await {
+        let has_changed = std::mem::replace(&mut known, Fingerprint::for_nodes(&settings)) != known;
+        if has_changed || failed_at.is_some_and(|at| at.elapsed() >= RETRY) {
+            let demand = if cluster.keys.load().fault().is_none() { Demand::Accepted } else { Demand::Readable };
+            let read = Keys::of(&settings, Reading::Again, demand).await;
+            failed_at = read.is_err().then(Instant::now);
+            match read {
                 Ok(keys) => cluster.keys.store(Arc::new(keys)),
                 Err(error) => tracing::error!("{error}: the certificates in use stay"),
             }
@@ -142,8 +191,8 @@ pub(super) async fn renew(cluster: Arc<Cluster>, settings: config::Cluster) {
 /// Who is a node.
 #[derive(Debug)]
 enum Trust {
-    /// Who has the same one.
-    Key(SubjectPublicKeyInfoDer<'static>),
+    /// Who has one of them.
+    Keys(Vec<SubjectPublicKeyInfoDer<'static>>),
     /// Who has a server's certificate from one of them. Its name says nothing: nodes are found by addresses that change.
     Authorities(RootCertStore),
 }
@@ -157,8 +206,8 @@ struct NodeVerifier {
 impl NodeVerifier {
     fn check(&self, shown: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         match &self.trust {
-            Trust::Key(public) if shown.as_ref() == public.as_ref() => Ok(()),
-            Trust::Key(_) => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
+            Trust::Keys(all) if all.iter().any(|public| shown.as_ref() == public.as_ref()) => Ok(()),
+            Trust::Keys(_) => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
             Trust::Authorities(roots) => {
                 verify_server_cert_signed_by_trust_anchor(&shown.try_into()?, roots, chain, now, self.algorithms.all)
             }
@@ -172,7 +221,13 @@ impl NodeVerifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         match &self.trust {
-            Trust::Key(public) => verify_tls13_signature_with_raw_key(message, public, signature, &self.algorithms),
+            Trust::Keys(all) => {
+                let public = all
+                    .iter()
+                    .find(|public| shown.as_ref() == public.as_ref())
+                    .ok_or(CertificateError::UnknownIssuer)?;
+                verify_tls13_signature_with_raw_key(message, public, signature, &self.algorithms)
+            }
             Trust::Authorities(_) => verify_tls13_signature(message, shown, signature, &self.algorithms),
         }
     }
@@ -215,7 +270,7 @@ impl ServerCertVerifier for NodeVerifier {
     }
 
     fn requires_raw_public_keys(&self) -> bool {
-        matches!(self.trust, Trust::Key(_))
+        matches!(self.trust, Trust::Keys(_))
     }
 }
 
@@ -256,6 +311,6 @@ impl ClientCertVerifier for NodeVerifier {
     }
 
     fn requires_raw_public_keys(&self) -> bool {
-        matches!(self.trust, Trust::Key(_))
+        matches!(self.trust, Trust::Keys(_))
     }
 }

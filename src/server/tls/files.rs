@@ -78,13 +78,13 @@ enum Sessions {
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::server) struct Fingerprint(Vec<Option<Version>>);
 
-/// Where a file lies on the disk, its size, and when it was written.
+/// Where a file lies on the disk, its size, and when it was written or given to somebody else to read.
 #[derive(Debug, PartialEq, Eq)]
 struct Version {
     device: u64,
     inode: u64,
     bytes: u64,
-    modified: (i64, i64),
+    changed: (i64, i64),
 }
 
 /// A file, and the key that names it.
@@ -118,8 +118,8 @@ impl Fingerprint {
     fn of_paths<'a>(paths: impl Iterator<Item = &'a Path>) -> Self {
         let look = |path: &Path| {
             let found = std::fs::metadata(path).ok()?;
-            let modified = (found.mtime(), found.mtime_nsec());
-            Some(Version { device: found.dev(), inode: found.ino(), bytes: found.len(), modified })
+            let changed = (found.ctime(), found.ctime_nsec());
+            Some(Version { device: found.dev(), inode: found.ino(), bytes: found.len(), changed })
         };
         Self(paths.map(look).collect())
     }

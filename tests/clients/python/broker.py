@@ -90,6 +90,9 @@ class Broker:
             self.kill()
             raise AssertionError(f"the broker ignored SIGTERM for {STOP_SECONDS} s\n{self.log()}") from None
 
+    def ctl(self, *words: str) -> None:
+        subprocess.run([broker_binary(), "ctl", "--data-dir", self._directory / "data", *words], check=True, timeout=30)
+
     def signal(self, number: int) -> None:
         self._process.send_signal(number)
 

@@ -310,13 +310,17 @@ def test_new_files_are_used_and_broken_ones_are_not(site):
         connection.channel().queue_declare("", exclusive=True)
 
 
-def test_sighup_reads_the_files(site):
+@pytest.mark.parametrize("how", ["SIGHUP", "reload"])
+def test_the_files_are_read_on_request(site, how):
     site.start(reload="0s")
     before = peer_serial(site)
     new = site.authority.server("new", "localhost")
     shutil.copy(new[1], site.key)
     shutil.copy(new[0], site.certificate)
-    site.broker.signal(signal.SIGHUP)
+    if how == "SIGHUP":
+        site.broker.signal(signal.SIGHUP)
+    else:
+        site.broker.ctl("reload")
     wait_until(lambda: peer_serial(site) != before, "the new certificate")
     site.wait_for_log("TLS files read again")
 
