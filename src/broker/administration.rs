@@ -214,6 +214,11 @@ impl Broker {
         self.apply(Operation::SetPermission { user: user.clone(), vhost: vhost.clone(), permission })
     }
 
+    /// Gives a user permissions in those of the vhosts that are there, as one change: each has all of the user written.
+    pub fn grant(&self, user: &UserName, permissions: Vec<(VhostName, Permission)>) -> Outcome {
+        self.apply(Operation::Grant { user: user.clone(), permissions })
+    }
+
     /// Gives a user permissions for a topic exchange, or takes them away.
     pub fn set_topic_permission(
         &self,

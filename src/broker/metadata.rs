@@ -120,6 +120,7 @@ impl Metadata {
             Operation::SetTracing { vhost, tracing } => self.set_tracing(&vhost, tracing),
             Operation::SetUser { user, kept } => Ok(self.set_user(user, kept)),
             Operation::RemoveUser { user } => Ok(self.remove_user(&user)),
+            Operation::Grant { user, permissions } => self.grant(&user, permissions),
             Operation::SetPermission { user, vhost, permission } => self.set_permission(&user, vhost, permission),
             Operation::SetTopicPermission { user, vhost, exchange, permission } => {
                 self.set_topic_permission(&user, (vhost, exchange), permission)

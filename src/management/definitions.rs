@@ -130,7 +130,19 @@ async fn carry_out(management: &Management, plan: Plan, before: View) -> Report 
     let mut refusals = Vec::with_capacity(plan.items.len());
     // Those that may drop messages come together, and behind the exchanges and bindings that are to take these.
     let mut policies = BTreeMap::<_, Vec<_>>::new();
+    let mut grants = BTreeMap::<_, Vec<_>>::new();
     for item in &plan.items {
+        if let Item::Permission(user, vhost, permission) = item {
+            grants.entry(user).or_default().push((vhost.clone(), permission.clone()));
+        }
+    }
+    for item in &plan.items {
+        if let Item::Permission(user, ..) = item
+            && let Some(permissions) = grants.remove(user)
+        {
+            // What is refused of them is tried again by its item, which tells why.
+            let _ = management.broker.grant(user, permissions);
+        }
         if let Item::Policy(vhost, kind, policy) = item
             && before.has_queue_for(vhost, *kind, policy)
         {

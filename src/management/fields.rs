@@ -49,9 +49,21 @@ fn text(bytes: &[u8]) -> Value {
     }
 }
 
-/// The `arguments` of a definition; none where they are no object.
+/// A field that may be left out, or be null. Templates easily make a number of a text, which is not to count as left out.
+pub(crate) fn optional_text<'a>(object: &'a Map<String, Value>, key: &str) -> Result<Option<&'a str>, Failure> {
+    let value = object.get(key).filter(|value| !value.is_null());
+    value.map(|value| value.as_str().ok_or_else(|| Failure::bad_request(format!("{key} has to be a text")))).transpose()
+}
+
+/// The `arguments` of a definition; none where they are empty in any way.
 pub(crate) fn arguments_of(definition: &Map<String, Value>) -> Result<FieldTable, Failure> {
-    definition.get("arguments").and_then(Value::as_object).map_or_else(|| Ok(FieldTable::default()), json_to_arguments)
+    match definition.get("arguments").filter(|value| !value.is_null() && *value != "") {
+        Some(Value::Object(arguments)) => json_to_arguments(arguments),
+        Some(other) if !other.as_array().is_some_and(Vec::is_empty) => {
+            Err(Failure::bad_request("arguments have to be an object"))
+        }
+        Some(_) | None => Ok(FieldTable::default()),
+    }
 }
 
 /// As [`json_to_table`], with no more values than a method may have.

@@ -149,6 +149,12 @@ impl Metadata {
         Existed::of(removed)
     }
 
+    pub(super) fn grant(&mut self, user: &UserName, permissions: Vec<(VhostName, Permission)>) -> Outcome {
+        let mut user = self.user(user)?;
+        user.permissions.extend(permissions.into_iter().filter(|(vhost, _)| self.vhost(vhost).is_some()));
+        Ok(self.put_user(user))
+    }
+
     pub(super) fn set_permission(
         &mut self,
         user: &UserName,

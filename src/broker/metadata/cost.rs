@@ -1,6 +1,8 @@
 //! What queues, exchanges, bindings and parameters take of memory, in bytes, and whether there is room for more. They cannot be paged out, and no
 //! alarm holds up those who make them. The numbers are measured: `tests/amqp/hoarding.rs` holds them to what the process grows by.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use crate::model::entity::{Binding, Destination, ExchangeKind};
@@ -8,6 +10,7 @@ use crate::model::expression::{self, MEMORY_MAX};
 use crate::model::names::{ExchangeName, QueueName, VhostName};
 use crate::model::table::{FieldTable, FieldValue};
 
+use super::super::Limits;
 use super::super::policy::{OPERATOR_POLICY, POLICY};
 use super::super::topology::{Topology, VhostTopology};
 use super::{Metadata, PREDECLARED, Refusal};
@@ -116,6 +119,34 @@ pub fn check(topology: &Topology, costs: &[(&VhostName, u64)], memory_max: u64) 
     } else {
         Ok(())
     }
+}
+
+/// Whether the `[limits]` of the configuration allow so many more queues and exchanges in vhosts, which may be new themselves.
+///
+/// # Errors
+/// The key of one that does not, its value, and how many there would be.
+pub fn check_counts(
+    topology: &Topology,
+    new: &BTreeMap<&VhostName, (usize, usize)>,
+    limits: &Limits,
+) -> Result<(), String> {
+    let check = |key: &str, max: usize, had: usize, more: usize| match had + more {
+        all if more > 0 && (1..all).contains(&max) => Err(format!("limits.{key} is {max}, and there would be {all}")),
+        _ => Ok(()),
+    };
+    let (mut vhosts, mut all_queues, mut all_exchanges) = (0, 0, 0);
+    for (name, (queues, exchanges)) in new {
+        let vhost = topology.vhost(name);
+        let had = vhost.map_or((0, PREDECLARED.len()), |vhost| (vhost.queues.size(), vhost.exchanges.size()));
+        check("queues_per_vhost", limits.queues_per_vhost, had.0, *queues)
+            .and_then(|()| check("exchanges_per_vhost", limits.exchanges_per_vhost, had.1, *exchanges))
+            .map_err(|text| format!("{text} in vhost '{name}'"))?;
+        vhosts += usize::from(vhost.is_none());
+        (all_queues, all_exchanges) = (all_queues + queues, all_exchanges + exchanges);
+    }
+    check("vhosts", limits.vhosts, topology.vhosts.size(), vhosts)?;
+    check("queues", limits.queues, topology.queue_count(), all_queues)?;
+    check("exchanges", limits.exchanges, topology.exchange_count() + vhosts * PREDECLARED.len(), all_exchanges)
 }
 
 impl Metadata {

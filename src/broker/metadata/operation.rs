@@ -40,6 +40,11 @@ pub(in crate::broker) enum Operation {
     RemoveUser {
         user: UserName,
     },
+    /// Gives a user permissions in those of the vhosts that are there.
+    Grant {
+        user: UserName,
+        permissions: Vec<(VhostName, Permission)>,
+    },
     /// Gives a user a permission, or takes it away. So do the two below.
     SetPermission {
         user: UserName,

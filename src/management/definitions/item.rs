@@ -286,7 +286,9 @@ impl Item {
                 broker.put_user(user, wanted.kept()).map_err(told)?;
             }
             Self::Permission(user, vhost, permission) => {
-                broker.set_permission(user, vhost, Some(permission.clone())).map_err(told)?;
+                if broker.own_user(user).is_none_or(|user| user.permissions.get(vhost) != Some(permission)) {
+                    broker.set_permission(user, vhost, Some(permission.clone())).map_err(told)?;
+                }
             }
             Self::TopicPermission(user, vhost, exchange, permission) => {
                 broker.set_topic_permission(user, vhost, exchange, Some(permission.clone())).map_err(told)?;

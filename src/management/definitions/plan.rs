@@ -18,7 +18,7 @@ use super::super::answer::Failure;
 use super::super::call::map_of;
 use super::super::endpoints::users::Wanted;
 use super::super::endpoints::{exchanges, limits, parameters, permissions, queues, vhosts};
-use super::super::fields::arguments_of;
+use super::super::fields::{arguments_of, optional_text};
 use super::super::passwords::PasswordRules;
 use super::document::{objects, text};
 use super::export::limits_of;
@@ -176,13 +176,13 @@ impl Plan {
         plan.note_policies_without_queues(ground);
     }
 
-    /// Whether there is memory for all that is new: half an import would leave queues without their bindings.
+    /// Whether memory and limits allow all that is new: half an import would leave queues without their bindings.
     ///
     /// # Errors
     /// How much it needs, and the limit.
     pub(super) fn check_room(&self, broker: &Broker, now: &View) -> Result<(), Failure> {
         self.check_room_for_parameters(broker, now)?;
-        let (topology, mut costs) = (broker.topology(), BTreeMap::new());
+        let (topology, mut costs, mut counts) = (broker.topology(), BTreeMap::new(), BTreeMap::new());
         for item in self.items.iter().filter(|item| item.current(now).is_none()) {
             let (vhost, cost) = match item {
                 Item::Vhost(vhost, ..) => (vhost, cost::of_new_vhost()),
@@ -197,7 +197,11 @@ impl Plan {
                 Item::Global(..) | Item::Policy(..) | Item::Parameter(..) => continue,
             };
             *costs.entry(vhost).or_default() += cost;
+            let (queues, exchanges) = counts.entry(vhost).or_insert((0, 0));
+            *queues += usize::from(matches!(item, Item::Queue(..)));
+            *exchanges += usize::from(matches!(item, Item::Exchange(..)));
         }
+        cost::check_counts(&topology, &counts, &broker.limits()).map_err(Failure::bad_request)?;
         let (needed, taken) = (costs.values().sum::<u64>(), topology.memory);
         cost::check(&topology, &Vec::from_iter(costs), broker.limits().definition_bytes).map_err(|refusal| {
             Failure::bad_request(format!("{refusal}: all take {taken} now, and the import needs {needed} more"))
@@ -560,7 +564,7 @@ impl Plan {
                 "queue" | "q" => Destination::Queue(QueueName::new(to)),
                 _ => Destination::Exchange(ExchangeName::new(to)),
             };
-            let key = binding.get("routing_key").and_then(Value::as_str).unwrap_or_default();
+            let key = optional_text(binding, "routing_key")?.unwrap_or_default();
             exchanges::check_name("routing_key", key)?;
             let request = BindingRequest {
                 source: ExchangeName::new(source),

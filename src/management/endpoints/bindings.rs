@@ -17,7 +17,7 @@ use crate::model::table::FieldTable;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, decode, decode_form};
-use super::super::fields::{arguments_of, table_to_json};
+use super::super::fields::{arguments_of, optional_text, table_to_json};
 use super::super::listing;
 use super::super::turns::{Extent, InTurn};
 use super::exchanges::{begin, check_name, exchange_name};
@@ -192,7 +192,7 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn post(call: Call) -> Result<Answer, Failure> {
     let pair = pair(&call)?;
     let object = call.object()?;
-    let key = object.get("routing_key").and_then(Value::as_str).unwrap_or_default();
+    let key = optional_text(&object, "routing_key")?.unwrap_or_default();
     check_name("routing_key", key)?;
     let request = BindingRequest {
         source: pair.source.clone(),

@@ -29,15 +29,12 @@ pub(crate) async fn of_user(call: Call) -> Result<Answer, Failure> {
 
 /// The permissions that `chosen` picks, by vhost and user.
 pub(crate) fn all(call: &Call, chosen: impl Fn(&User, &VhostName) -> bool) -> Vec<Value> {
-    let mut found = Vec::new();
-    for (vhost, _) in call.topology.vhosts() {
-        for user in call.topology.users() {
-            if let Some(permission) = user.permissions.get(vhost).filter(|_| chosen(user, vhost)) {
-                found.push(render(user, vhost, permission));
-            }
-        }
-    }
-    found
+    let of_users =
+        call.topology.users().into_iter().flat_map(|user| user.permissions.iter().map(move |one| (user, one)));
+    let mut found: Vec<_> =
+        of_users.filter(|(user, (vhost, _))| chosen(user, vhost) && call.topology.vhost(vhost).is_some()).collect();
+    found.sort_by_key(|(_, (vhost, _))| *vhost);
+    found.into_iter().map(|(user, (vhost, permission))| render(user, vhost, permission)).collect()
 }
 
 fn render(user: &User, vhost: &VhostName, permission: &Permission) -> Value {

@@ -11,6 +11,7 @@ use crate::model::names::UserName;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, map_of};
+use super::super::fields::optional_text;
 use super::super::listing;
 use super::super::passwords::PasswordRules;
 
@@ -86,10 +87,10 @@ impl Wanted {
         default: HashAlgorithm,
         rules: &PasswordRules,
     ) -> Result<Self, Failure> {
-        let text = |key: &str| object.get(key).and_then(Value::as_str);
+        let text = |key: &str| optional_text(object, key);
         let tags = object.get("tags").ok_or_else(|| Failure::bad_request("tags_not_present"))?;
         let tags = tags_of_user(tags)?;
-        let password = match (text("password"), text("password_hash")) {
+        let password = match (text("password")?, text("password_hash")?) {
             (Some(_), Some(_)) => {
                 return Err(Failure::bad_request("both_password_and_password_hash_are_provided"));
             }
@@ -100,7 +101,7 @@ impl Wanted {
             (None, Some(hash)) => {
                 let not_base64 = || Failure::bad_request(Value::Array(vec!["not_base64".into(), hash.into()]));
                 let bytes = STANDARD.decode(hash).map_err(|_| not_base64())?;
-                let algorithm = match text("hashing_algorithm") {
+                let algorithm = match text("hashing_algorithm")? {
                     None => default,
                     Some(name) => HashAlgorithm::from_name(name)
                         .ok_or_else(|| Failure::bad_request(format!("the hashing algorithm {name} is not known")))?,
@@ -194,7 +195,7 @@ pub(crate) async fn delete(call: Call) -> Result<Answer, Failure> {
 
 pub(crate) async fn bulk_delete(call: Call) -> Result<Answer, Failure> {
     let object = call.object_with(&["users"])?;
-    let users = object.get("users").and_then(Value::as_array);
+    let users = object.get("users").and_then(Value::as_array).filter(|names| names.iter().all(Value::is_string));
     let users = users.ok_or_else(|| Failure::bad_request("users have to be a list of names"))?;
     for user in users.iter().filter_map(Value::as_str) {
         call.management.broker.delete_user(&UserName::new(user));

@@ -130,3 +130,20 @@ class Weights(Case):
                 channel.queue_bind(queue, "x", str(weight))
         with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "406.* takes 256 bindings to one destination"):
             channel.queue_bind("a", "x", "257")
+
+
+class Tenants(Case):
+    cost, are_alike = Twins.cost, Twins.are_alike
+
+    def test_one_user_for_each_and_one_for_all(self):
+        names = [f"tenant{number}" for number in range(3000)]
+        users = [{"name": name, "password_hash": "", "tags": ""} for name in [*names, "all"]]
+        self.post("definitions", {"vhosts": [{"name": name} for name in names], "users": users})
+
+        def granting(user: str | None) -> float:
+            permissions = [{"user": user or name, "vhost": name, "configure": "", "write": "", "read": ""} for name in names]
+            return self.cost(self.post, "definitions", {"permissions": permissions})
+
+        self.are_alike(granting, None, "all")
+        self.are_alike(lambda path: self.cost(self.get, path), "users", "users/tenant1/permissions")
+        self.assertEqual([row["vhost"] for row in self.get("users/all/permissions")], sorted(names))

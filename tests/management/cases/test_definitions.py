@@ -455,3 +455,41 @@ class RoundTrip(Case):
         self.assertEqual(self.get(f"queues/{self.vhost}/q")["operator_policy"], "o")
         self.broker.connect(self.vhost, f"{self.vhost}.user", "p").close()
         self.assertEqual(self.take("q"), ["kept"])
+
+
+class ConfiguredLimits(Case):
+    LIMITS = {"queues": 3, "queues_per_vhost": 2, "exchanges": 26, "exchanges_per_vhost": 12, "vhosts": 3}
+    OPTIONS = tuple(f"--set=limits.{key}={value}" for key, value in LIMITS.items())
+
+    def test_an_import_beyond_them_changes_nothing(self) -> None:
+        def some(kind: str, *counts: int) -> dict:
+            places = [(vhost, number) for vhost, count in zip(("/", "new"), counts) for number in range(count)]
+            more = {"type": "direct"} if kind == "exchanges" else {}
+            return {"vhosts": [{"name": "new"}], kind: [{"vhost": vhost, "name": f"n{number}", "durable": True, **more} for vhost, number in places]}
+
+        before = self.get("definitions")
+        for definitions, reason in [
+            (some("queues", 2, 2), "limits.queues is 3, and there would be 4"),
+            (some("queues", 3), "limits.queues_per_vhost is 2, and there would be 3 in vhost '/'"),
+            (some("exchanges", 3, 2), "limits.exchanges is 26, and there would be 27"),
+            (some("exchanges", 0, 6), "limits.exchanges_per_vhost is 12, and there would be 13 in vhost 'new'"),
+            ({"vhosts": [{"name": "new"}, {"name": "more"}]}, "limits.vhosts is 3, and there would be 4"),
+        ]:
+            self.refused("POST", "definitions", definitions, 400, reason)
+        self.assertEqual(self.get("definitions"), before)
+        for _ in range(2):
+            self.post("definitions", some("queues", 2, 1) | some("exchanges", 2, 2))
+        self.put("permissions/new/guest", dict.fromkeys(("configure", "write", "read"), ""))
+        self.assertEqual((len(self.get("queues")), len(self.get("exchanges"))), (3, 26))
+
+
+class WrongTypes(Case):
+    def test_a_field_of_the_wrong_type_does_not_count_as_left_out(self) -> None:
+        user, queue = self.user("u"), f"queues/{self.vhost}/q"
+        self.refused("PUT", f"users/{user}", {"password": 123456, "tags": ""}, 400, "password has to be a text")
+        self.refused("POST", "users/bulk-delete", {"users": [user, 7]}, 400, "users have to be a list of names")
+        self.connect(user)
+        self.refused("PUT", queue, {"arguments": '{"x-queue-type": "quorum"}'}, 400, "arguments have to be an object")
+        for empty in [], "", None:
+            self.put(queue, {"arguments": empty})
+        self.refused("POST", f"bindings/{self.vhost}/e/amq.direct/q/q", {"routing_key": 10}, 400, "routing_key has to be a text")
