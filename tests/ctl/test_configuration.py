@@ -64,8 +64,8 @@ class Configured(CtlTest):
         self.assertEqual(self.rows("list_operator_policies", "-p", "/"), [])
         refused = re.escape("cannot create vhost 'third': vhost limit of 3 is reached")
         self.fails(69, refused, "add_vhost", "third")
-        told = self.works("import_definitions", "-", stdin='{"vhosts": [{"name": "third"}]}').out
-        self.assertRegex(told, f"  skipped vhost 'third': {refused}\n")
+        third = '{"vhosts": [{"name": "third"}]}'
+        self.fails(65, "limits.vhosts is 3, and there would be 4", "import_definitions", "-", stdin=third)
 
     def test_a_new_vhost_has_its_users(self):
         guest = {"user": "guest", "configure": ".*", "write": ".*", "read": ".*"}
