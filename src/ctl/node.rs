@@ -563,20 +563,22 @@ fn await_online_nodes(call: &Call<'_>) -> Done {
         format!("Will wait for at least {needed} nodes to join the cluster of {node}. Timeout: {seconds} seconds.")
     });
     let began = Instant::now();
-    let online = || {
-        online_nodes(call)
-            .map(|nodes| nodes.len())
-            .or_else(|error| leaderless::is_why(&error).then_some(0).ok_or(error))
-    };
-    while online()? < needed {
+    loop {
+        let failure = match online_nodes(call) {
+            Ok(nodes) if nodes.len() >= needed => return Ok(()),
+            Ok(_) => {
+                let node = call.node();
+                let text = format!("Error: timed out while waiting. Not enough nodes joined {node}'s cluster.");
+                CtlError::failed(code::SOFTWARE, text)
+            }
+            Err(error) if leaderless::is_why(&error) => error,
+            Err(error) => return Err(error),
+        };
         if began.elapsed() >= limit {
-            let node = call.node();
-            let text = format!("Error: timed out while waiting. Not enough nodes joined {node}'s cluster.");
-            return Err(CtlError::failed(code::SOFTWARE, text));
+            return Err(failure);
         }
         call.client.pause(PAUSE);
     }
-    Ok(())
 }
 
 fn join_cluster(call: &Call<'_>) -> Done {

@@ -63,7 +63,8 @@ def test_a_minority_ends_what_it_has_passed_on_and_its_tools_wait_for_the_others
         assert kept.sock.recv(1) == b""
         waiting = pool.submit(ctl, node, "await_online_nodes", "3")
         assert ctl(node, "await_startup").returncode == 0
-        assert "timed out while waiting" in ctl(node, "await_online_nodes", "3", "-t", "1").stderr
+        assert "no node leads" in ctl(node, "await_online_nodes", "3", "-t", "4").stderr
+        assert not waiting.done()
         for other in others:
             other.signal(signal.SIGCONT)
         assert waiting.result().returncode == 0, waiting.result()
