@@ -22,6 +22,7 @@ mod filling;
 mod group;
 mod history;
 mod leader;
+pub mod link;
 mod member;
 mod message;
 mod pace;
@@ -48,7 +49,7 @@ use work::{Asks, Work};
 
 /// A frame that is none: whoever sent it is not to be listened to any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frame for groups has something in it that is no letter")]
+#[error("another node has sent something that is no frame, or no letter")]
 pub struct BadFrame;
 
 /// Why records were not proposed. They are void.

@@ -29,12 +29,13 @@ use crate::broker::Letter;
 use crate::management::{LinkFacts, NodeReport};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
+use crate::raft::link::{BEAT, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES};
 use crate::raft::{Beat, Frame};
 
 use super::super::dialing;
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
-use super::frames::{self, BEAT, GROUPS, Incoming, LOST, Outgoing, REPORT, SAMPLES, Waiting};
+use super::frames::{self, Incoming, Outgoing, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
 use super::meter::{Counter, Meter};
 use super::strangers::Strangers;
@@ -211,12 +212,14 @@ impl Links {
 
     /// A connection to a process of a node begins. What waits was for one that is not there any more. The receiver tells
     /// when it is to end.
-    fn begin(&self, node: u16, process: u64, waiting: &mut Waiting) -> oneshot::Receiver<()> {
+    fn begin(&self, node: u16, process: u64, waiting: &Waiting) -> oneshot::Receiver<()> {
         let (kept, ended) = oneshot::channel();
-        if let Some(link) = self.0.lock().get_mut(&node) {
+        let mut links = self.0.lock();
+        if let Some(link) = links.get_mut(&node) {
             (link.process, link.kept) = (process, Some(kept));
-            waiting.clear();
         }
+        // Also of a node that is forgotten by now: the rest of a frame is none.
+        waiting.sender.lock().clear();
         ended
     }
 
@@ -231,7 +234,7 @@ impl Links {
     /// and it may have another disk.
     pub(super) fn send(&self, Frame { to, process, pieces }: Frame) {
         if let Some(link) = self.0.lock().get(&to.0).filter(|link| link.process == process) {
-            link.outgoing.send(pieces);
+            link.outgoing.with(|sender| _ = sender.send(pieces));
         }
     }
 
@@ -251,13 +254,13 @@ impl Links {
 
     pub(super) fn send_samples(&self, node: u16, samples: &Bytes) {
         if let Some(link) = self.0.lock().get(&node) {
-            link.outgoing.send_samples(samples);
+            link.outgoing.with(|sender| sender.send_samples(samples));
         }
     }
 
     fn put(&self, node: u16, kind: u8, body: Vec<u8>) {
         if let Some(link) = self.0.lock().get(&node) {
-            link.outgoing.send_ahead(kind, body);
+            link.outgoing.with(|sender| sender.send_ahead(kind, body));
         }
     }
 }
@@ -292,11 +295,12 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
                 told.clear();
                 cluster.follow_named(&reply.from);
                 reply.others.iter().for_each(|(name, address)| cluster.hear_of(name, address));
-                let ended = cluster.links.begin(node, reply.from.process, &mut waiting);
+                let ended = cluster.links.begin(node, reply.from.process, &waiting);
+                let part_bytes = if reply.version >= hello::PARTS { PART_BYTES } else { usize::MAX };
                 cluster.report();
                 tokio::select! {
                     // Whatever ends it, the next attempt tells why.
-                    _ = waiting.write_to(&mut stream, reply.version >= hello::PARTS) => {}
+                    _ = waiting.write_to(&mut stream, part_bytes) => {}
                     _ = ended => attempt = 0,
                 }
                 cluster.links.note_reached(node, None);
@@ -633,15 +637,15 @@ mod tests {
     #[test]
     fn what_was_made_for_one_process_does_not_reach_the_next() {
         let (links, node) = (Links::default(), number_of("b"));
-        let mut waiting = links.add("b", "b:25672").unwrap();
+        let waiting = links.add("b", "b:25672").unwrap();
         let send = |process| links.send(Frame { to: Node(node), process, pieces: Vec::new() });
-        links.begin(node, 7, &mut waiting);
+        links.begin(node, 7, &waiting);
         send(7);
-        assert_eq!(waiting.len(), 1);
-        links.begin(node, 8, &mut waiting);
+        assert_eq!(waiting.sender.lock().frames(), 1);
+        links.begin(node, 8, &waiting);
         send(7);
-        assert_eq!(waiting.len(), 0);
+        assert_eq!(waiting.sender.lock().frames(), 0);
         send(8);
-        assert_eq!(waiting.len(), 1);
+        assert_eq!(waiting.sender.lock().frames(), 1);
     }
 }
