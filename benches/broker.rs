@@ -74,6 +74,7 @@ fn broker() -> Arc<Broker> {
         expire_at_head_only: false,
         transient_nonexclusive_queues: true,
         relaxed_redeclaration: false,
+        replicate_transient: warren::broker::Replicated::Confirmed,
         node_name: "bench".to_owned(),
         anonymous_user: None,
         loopback_users: Vec::new(),

@@ -54,8 +54,8 @@ pub use sources::{DEFAULT_FILE, Flag, Sources};
 pub use types::{
     AlternativeName, AuthBackend, DefaultOperatorPolicy, DefaultQueueType, DefaultUser, DefaultVhostLimits, Expiry,
     FreeLimit, FurtherResourceServer, HighWatermark, HttpMethod, IntrospectionAuth, LogFormat, LogLevel, LoginFrom,
-    LogonType, Mechanism, Network, Permission, PolicyScope, ResourceServerLogin, Secret, Sync, TlsCertificate,
-    TlsCipher, TlsVerify, TlsVersion, TokenAlgorithm, User,
+    LogonType, Mechanism, Network, Permission, PolicyScope, Replicated, ResourceServerLogin, Secret, Sync,
+    TlsCertificate, TlsCipher, TlsVerify, TlsVersion, TokenAlgorithm, User,
 };
 pub use written::Written;
 

@@ -92,7 +92,7 @@ pub use crate::routing::{check_binding, check_exchange_arguments};
 
 use crate::log::{Batch, CommitError, Log, LogError, LogId, METADATA, Report, Severity, Storage};
 use crate::model::entity::{Queue, QueueOptions, QueueType};
-use crate::model::ids::{ChannelRef, ConnectionId, ConnectionNumbers, MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{ConnectionId, ConnectionNumbers, MessageIndex, QueueId, Timestamp};
 use crate::model::names::{UserName, VhostName};
 use crate::model::narrow::narrow;
 use crate::model::policy::AppliedPolicy;
@@ -139,6 +139,8 @@ pub struct BrokerSettings {
     pub transient_nonexclusive_queues: bool,
     /// Whether quorum queues may be declared again as classic ones.
     pub relaxed_redeclaration: bool,
+    /// Of no account for a node that is alone.
+    pub replicate_transient: Replicated,
     /// As error texts name it.
     pub node_name: String,
     /// Users who may only log in from this host.
@@ -150,6 +152,16 @@ pub struct BrokerSettings {
     pub limits: Limits,
     /// What a vhost begins with.
     pub vhost_defaults: VhostDefaults,
+}
+
+/// Which messages that are not persistent are kept like persistent ones where several nodes are one broker: clients outlive a leader, and nothing
+/// would tell them of a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replicated {
+    None,
+    /// Those whose publishers are told that they were taken: by a confirm, or the answer to a commit.
+    Confirmed,
+    All,
 }
 
 /// Upper bounds; 0 is none.
@@ -204,8 +216,8 @@ struct ShardCell {
     state: Mutex<Shard>,
     /// Up to where records of queues can be read back. It does not wait behind the mailbox: what fills that waits for memory.
     flushed: Mailbox<(QueueId, MessageIndex)>,
-    /// New queues, and who has asked for them.
-    declared: Mailbox<(Arc<Queue>, Option<ChannelRef>)>,
+    /// New queues.
+    declared: Mailbox<Arc<Queue>>,
     /// Wakes the shard's own task: work is left, or an earlier alarm is set.
     wake: Notify,
     /// The shard's `held`, as of its last turn.
@@ -483,7 +495,7 @@ impl Broker {
         // Last, so that the shard has all queues that the mail or this snapshot knows of.
         let mut declared = VecDeque::new();
         cell.declared.take_all(&mut declared);
-        declared.into_iter().for_each(|(queue, ask)| state.create(queue, ask, now));
+        declared.into_iter().for_each(|queue| state.create(queue, now));
         state.turn(now, &topology);
         Some(state)
     }
@@ -616,8 +628,8 @@ impl Broker {
     /// Leaves something for a shard's own task.
     fn post(&self, shard: u16, envelope: Envelope) {
         if let Some(cell) = self.shards.get(usize::from(shard)) {
-            if let Envelope::Create { queue, ask } = &envelope {
-                cell.declared.push(&mut vec![(Arc::clone(queue), *ask)]);
+            if let Envelope::Create { queue, .. } = &envelope {
+                cell.declared.push(&mut vec![Arc::clone(queue)]);
             }
             cell.mailbox.push(&mut vec![envelope]);
             cell.wake.notify_one();

@@ -269,7 +269,8 @@ impl Broker {
         logs.remove(&METADATA.0);
         let shares = settings.memory_budget / u64::from(count);
         let origins = logs.remove(&ORIGINS.0);
-        let common = Common { is_shared: definitions.is_shared, known: known.map(Arc::new), ..Common::default() };
+        let common =
+            if definitions.is_shared { Common::shared(settings.replicate_transient, known) } else { Common::default() };
         common.tracking.set_limit(settings.limits.tracking_bytes);
         let (mut claimed, mut unused) = (Claimed::of(&claims), Unused::default());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
@@ -331,9 +332,7 @@ impl Broker {
         if !unknown.is_empty() {
             broker.submit(Submission { batch: unknown, ..Submission::default() });
         }
-        for shard in 0..count {
-            broker.drive(shard, now);
-        }
+        (0..count).for_each(|shard| broker.drive(shard, now));
         Ok(broker)
     }
 

@@ -1,10 +1,10 @@
 //! A message as the log keeps it: the payload of its entry.
 //!
 //! ```text
-//! version u8 | exchange length u8 | key length u8 | reserved u8 | properties length u32 | history length u32
+//! version u8 | exchange length u8 | key length u8 | flags u8 | properties length u32 | history length u32
 //! history of deaths, exchange, routing key, properties, body
 //! ```
-//! All numbers are little-endian. The index, the time and the expiry are the entry's own.
+//! All numbers are little-endian. The index, the time and the expiry are the entry's own. Flag 1: it was promoted; earlier releases pass that over.
 
 use bytes::Bytes;
 
@@ -18,6 +18,7 @@ use crate::queue::{DeathHistory, Loaded};
 /// The version this code writes, and the newest it reads.
 const VERSION: u8 = 1;
 const PREFIX_LENGTH: usize = 12;
+const PROMOTED: u8 = 1;
 /// Larger bodies keep the buffer they were read in, which is much larger only for smaller ones.
 const SHARED_BODY_MIN: usize = 64 * 1024;
 
@@ -45,6 +46,7 @@ pub(super) fn append(batch: &mut Batch, head: &Head, message: &Message, deaths: 
     prefix[0] = VERSION;
     prefix[1] = narrow(key_start, "the name of an exchange is a short string");
     prefix[2] = narrow(properties_start - key_start, "a routing key is a short string");
+    prefix[3] = if message.is_promoted() { PROMOTED } else { 0 };
     prefix[4..8].copy_from_slice(&length_bytes(body_start - properties_start));
     prefix[8..12].copy_from_slice(&length_bytes(history.len()));
     let large = match message.body() {
@@ -57,7 +59,7 @@ pub(super) fn append(batch: &mut Batch, head: &Head, message: &Message, deaths: 
 /// The message of an entry. `scratch` is a reused buffer.
 pub(super) fn read(stored: &Stored, scratch: &mut Vec<u8>) -> Result<Loaded, StoredError> {
     let (prefix, rest) = stored.payload.split_first_chunk::<PREFIX_LENGTH>().ok_or(StoredError::Short)?;
-    let [version, exchange, key, _, p0, p1, p2, p3, h0, h1, h2, h3] = *prefix;
+    let [version, exchange, key, flags, p0, p1, p2, p3, h0, h1, h2, h3] = *prefix;
     if version != VERSION {
         return Err(StoredError::Version(version));
     }
@@ -76,6 +78,9 @@ pub(super) fn read(stored: &Stored, scratch: &mut Vec<u8>) -> Result<Loaded, Sto
         Message::new(scratch, envelope, &properties, body)
     };
     message.set_arrived(Timestamp(stored.head.time));
+    if flags & PROMOTED != 0 {
+        message.promote();
+    }
     let deaths = if history.is_empty() { None } else { Some(DeathHistory::decode(history)?.into()) };
     let deadline = stored.head.deadline;
     Ok(Loaded {

@@ -56,6 +56,7 @@ pub(super) fn settings(shards: u16) -> BrokerSettings {
         expire_at_head_only: false,
         transient_nonexclusive_queues: true,
         relaxed_redeclaration: false,
+        replicate_transient: super::Replicated::Confirmed,
         node_name: "test".into(),
         anonymous_user: None,
         loopback_users: Vec::new(),

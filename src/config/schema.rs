@@ -21,8 +21,8 @@ use super::tls::CertificateTable;
 use super::types::{
     AlternativeName, AuthBackend, DefaultOperatorPolicy, DefaultQueueType, DefaultUser, DefaultVhostLimits, Expiry,
     FreeLimit, FurtherResourceServer, HighWatermark, HttpMethod, IntrospectionAuth, LogFormat, LogLevel, LoginFrom,
-    LogonType, Mechanism, Network, ResourceServerLogin, Secret, Sync, TlsCertificate, TlsCipher, TlsVerify, TlsVersion,
-    TokenAlgorithm, User,
+    LogonType, Mechanism, Network, Replicated, ResourceServerLogin, Secret, Sync, TlsCertificate, TlsCipher, TlsVerify,
+    TlsVersion, TokenAlgorithm, User,
 };
 use super::units::{GIB, KIB, MIB};
 use super::users::{DefaultUserTable, UserTable};
@@ -202,6 +202,15 @@ schema! {
         /// Where this node listens for the others: ["0.0.0.0:25672"]. Without cluster.peers and cluster.dns it is a cluster of one,
         /// which others join with `join_cluster`; they reach it there, or by its node.name if that is 0.0.0.0.
         listen: Vec<SocketAddr> = "", List::of(Endpoint);
+
+        /// Which messages that are not persistent are kept like persistent ones, at their cost: those whose publishers ask for a confirm or
+        /// commit a transaction, all, or none. Durable classic queues lose the others when another node leads. The node that leads goes by its own value.
+        replicate_transient: Replicated = "confirmed", OneOf::<Replicated>::NEW;
+
+        /// When the clients of another voter have had at least twice the traffic of the leader's own for so long, that one leads: what they send
+        /// and get then crosses no further network. All clients wait for a moment each time. It takes cluster.replicate_transient = "all". The node
+        /// that leads goes by its own value. "0s": never.
+        balance_after: Option<Duration> = "0s", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
         /// Whether a node that reaches no majority lets clients in, answers declarations of what is there and has streams read, all as its
         /// own disk has it. With false it closes all clients after 10 seconds, and new ones at once.

@@ -387,6 +387,13 @@ choices! {
         Head = "head",
     }
 
+    /// Which messages that are not persistent a cluster keeps like persistent ones.
+    pub enum Replicated {
+        None = "none",
+        Confirmed = "confirmed",
+        All = "all",
+    }
+
     /// How much is logged.
     pub enum LogLevel {
         Error = "error",

@@ -209,7 +209,7 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
         _ if is_member && call.arguments.has("all-queues") => return lead(call, &[node.to_owned()]),
         leader if is_member => format!(
             "{leader} leads all queues: with --all-queues {node} takes over all of them, and durable classic queues \
-             lose the messages that are not persistent"
+             lose the messages that are neither persistent nor kept by cluster.replicate_transient"
         ),
         _ if nodes(call)?.iter().any(|it| it["name"] == node && it["cluster_part"] == "non_voter") => {
             format!("unknown_member: {node} is a non-voter; grow has it vote again")

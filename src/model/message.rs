@@ -28,7 +28,7 @@ pub struct Message {
     head: Arc<[u8]>,
     large_body: Option<Arc<Vec<Bytes>>>,
     key_start: u8,
-    /// `PERSISTENT`, `PRIORITISED`, `STUB`, `RECORDED`.
+    /// `PERSISTENT`, `PRIORITISED`, `STUB`, `RECORDED`, `PROMOTED`.
     flags: u8,
     priority: u8,
     key_length: u8,
@@ -38,7 +38,7 @@ pub struct Message {
     arrived: u32,
 }
 
-/// Its delivery mode is 2.
+/// See [`Message::is_persistent`].
 const PERSISTENT: u8 = 1;
 /// It has a priority.
 const PRIORITISED: u8 = 2;
@@ -46,6 +46,8 @@ const PRIORITISED: u8 = 2;
 const STUB: u8 = 4;
 /// See [`Message::is_recorded`].
 const RECORDED: u8 = 8;
+/// See [`Message::promote`].
+const PROMOTED: u8 = 16;
 
 /// When a message came into its queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,6 +155,9 @@ impl Message {
         let mut message = Self::assemble(scratch, envelope, properties, inline, None);
         message.large_body.clone_from(&self.large_body);
         message.body_length = self.body_length;
+        if self.is_promoted() {
+            message.promote();
+        }
         message
     }
 
@@ -292,10 +297,24 @@ impl Message {
         MESSAGE_OVERHEAD + self.body_start as usize + self.body_length as usize
     }
 
-    /// Whether delivery-mode is 2.
+    /// Whether delivery-mode is 2, or it was promoted.
     #[must_use]
     pub fn is_persistent(&self) -> bool {
         self.flags & PERSISTENT != 0
+    }
+
+    /// Has it kept like a persistent one, and so all that is rewritten of it. Its properties stay as they are.
+    #[inline]
+    pub fn promote(&mut self) {
+        if !self.is_persistent() {
+            self.flags |= PERSISTENT | PROMOTED;
+        }
+    }
+
+    /// Whether it is persistent by that alone.
+    #[must_use]
+    pub fn is_promoted(&self) -> bool {
+        self.flags & PROMOTED != 0
     }
 
     /// Notes when this handle came into its queue.

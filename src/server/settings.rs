@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::broker::{self, PasswordHash, Permission};
-use crate::config::{Config, DefaultQueueType, Expiry, Mechanism, Secret, Sync};
+use crate::config::{Config, DefaultQueueType, Expiry, Mechanism, Replicated, Secret, Sync};
 use crate::log::{self, Keeping, SyncMode};
 use crate::model::entity::QueueType;
 use crate::model::ids::ConnectionNumbers;
@@ -31,6 +31,11 @@ pub(super) fn broker(config: &Config) -> Result<broker::BrokerSettings, getrando
         expire_at_head_only: config.queues.expire == Expiry::Head,
         transient_nonexclusive_queues: config.compatibility.transient_nonexclusive_queues,
         relaxed_redeclaration: config.queues.relaxed_redeclaration,
+        replicate_transient: match config.cluster.replicate_transient {
+            Replicated::None => broker::Replicated::None,
+            Replicated::Confirmed => broker::Replicated::Confirmed,
+            Replicated::All => broker::Replicated::All,
+        },
         node_name: config.node_name(),
         loopback_users: config.defaults.loopback_only.iter().map(|name| UserName::new(name)).collect(),
         memory_budget: config.storage.memory_budget,

@@ -273,14 +273,23 @@ def a_stream_client_does_not_hear_that_its_stream_is_another(_cluster: Cluster, 
     client.subscribe()
 
 
-def a_message_that_is_not_persistent_is_overtaken_in_the_log(_cluster: Cluster, leader: Node, node: Node) -> None:
+def left_of_three_whose_confirms_are_lost(leader: Node, node: Node) -> list[bytes]:
+    """The second alone is persistent."""
     (channel, port), other = holder_with_port(leader, node), channel_at(node)
     unconfirmed = channel.connection.channel()
     with last_words_lost(leader, node, port):
         for body, properties in ((b"1", None), (b"2", PERSISTENT), (b"3", None)):
             unconfirmed.basic_publish("", "work", body, properties)
         eventually(lambda: count_at(other, "work"), 3)
-    assert [unconfirmed.basic_get("work")[2] for _ in range(3)] == [b"2", b"3", None]
+    return list(iter(lambda: unconfirmed.basic_get("work")[2], None))
+
+
+def messages_that_are_all_replicated_are_there_once(_cluster: Cluster, leader: Node, node: Node) -> None:
+    assert left_of_three_whose_confirms_are_lost(leader, node) == [b"1", b"2", b"3"]
+
+
+def a_message_that_is_not_persistent_is_overtaken_in_the_log(_cluster: Cluster, leader: Node, node: Node) -> None:
+    assert left_of_three_whose_confirms_are_lost(leader, node) == [b"2", b"3"]
 
 
 def a_message_dies_at_once_and_its_confirm_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
@@ -354,8 +363,10 @@ def a_client_does_not_hear_that_it_is_closed(_cluster: Cluster, leader: Node, no
 
 def a_get_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
     (idle, port), other = idle_with_port(leader, node), channel_at(leader)
-    for _ in range(2):
-        other.basic_publish("", "work", b"")
+    # Without a confirm: one that is kept would come back to its queue, as if no get had been done.
+    with other.connection.channel() as unconfirmed:
+        for _ in range(2):
+            unconfirmed.basic_publish("", "work", b"")
     with network.unanswered(node, port), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
         idle.basic_get("work", auto_ack=True)
     assert other.queue_declare("work", passive=True).method.message_count == 1
@@ -593,6 +604,7 @@ FAULTS = [
     a_reader_does_not_hear_that_its_stream_is_deleted,
     a_stream_client_hears_nothing_of_what_it_has_written,
     a_stream_client_does_not_hear_that_its_stream_is_another,
+    messages_that_are_all_replicated_are_there_once,
     a_message_that_is_not_persistent_is_overtaken_in_the_log,
     a_message_dies_at_once_and_its_confirm_is_lost,
     a_client_ends_while_the_leader_cannot_be_told,
@@ -617,11 +629,12 @@ FAULTS = [
     all_start_on_disks_that_are_full,
     strangers_hold_connections_open,
 ]
+OPTIONS = {messages_that_are_all_replicated_are_there_once: ["--set", "cluster.replicate_transient=all"]}
 
 
 def try_fault(fault) -> None:
     """In a process of its own."""
-    with network.remote_cluster("abc") as cluster:
+    with network.remote_cluster("abc", *OPTIONS.get(fault, [])) as cluster:
         cluster.wait_for_voters(3)
         leader = cluster.leader()
         try:

@@ -201,12 +201,13 @@ def test_nothing_is_left_of_a_broker_whose_node_follows(cluster):
 
     leader = cluster.leader()
     channel = connect(leader.amqp).channel()
-    channel.confirm_delivery()
     channel.queue_declare("in memory", durable=True)
     channel.basic_consume("in memory", lambda *_: None)
     before = resident_mib(leader)
     for _ in range(100):
+        # With a confirm it would go to the disk.
         channel.basic_publish("", "in memory", bytes(500_000))
+        channel.queue_declare("in memory", passive=True)
     assert resident_mib(leader) > before + 45
     eventually(lambda: threads_of_log(leader), ["log", "reader", "reader"])
     # One that is never answered to its end.

@@ -202,15 +202,19 @@ export function Grow({ node: { name } }: { node: Node }) {
 
 const maintenance = (node: Node) => at`warren/maintenance?node=${node.name}`;
 
+/** What the node that leads has in its memory alone. */
+const LEADERS_OWN = [
+  'what recent-history exchanges remember',
+  'messages in durable classic queues that are neither persistent nor kept by cluster.replicate_transient',
+];
+
 function drain(node: Node): void {
   const { name } = node;
   ask({
     title: `Take ${name} out of service?`,
     effects: [
       'the connections of all clients that are connected to it; those of other nodes stay',
-      ...(node.cluster_part === 'leader'
-        ? ['messages that are not persistent or whose queue is not durable, as another node leads from then on']
-        : []),
+      ...(node.cluster_part === 'leader' ? LEADERS_OWN : []),
     ],
     note: 'It takes no new ones until it is taken back into service, or started again.',
     actions: [{ what: `Taking ${name} out of service`, method: 'POST', path: maintenance(node), cli: [['drain']] }],
@@ -222,7 +226,7 @@ function drain(node: Node): void {
 function lead({ name }: Node): void {
   ask({
     title: `Have ${name} lead?`,
-    effects: ['messages in durable classic queues that are not persistent'],
+    effects: LEADERS_OWN,
     note: 'It takes over all queues and streams, within a moment. Clients keep their connections.',
     actions: [{ what: `Having ${name} lead`, method: 'POST', path: at`nodes/${name}/lead` }],
     verb: 'Have it lead',

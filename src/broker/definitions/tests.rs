@@ -34,6 +34,7 @@ fn settings() -> BrokerSettings {
         expire_at_head_only: true,
         transient_nonexclusive_queues: true,
         relaxed_redeclaration: false,
+        replicate_transient: crate::broker::Replicated::Confirmed,
         node_name: "test".into(),
         anonymous_user: None,
         loopback_users: Vec::new(),

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use crate::model::request::UNASKED;
+use crate::queue::PublishOrigin;
+
+use super::super::Replicated;
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
 use super::super::stirred::StirredFlags;
@@ -22,6 +26,7 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) tracking: Arc<TrackingBudget>,
     /// Several nodes are one broker.
     pub(in crate::broker) is_shared: bool,
+    pub(in crate::broker) replicate_transient: Replicated,
     /// Consumers are coming back from another leader.
     pub(in crate::broker) is_resuming: Arc<AtomicBool>,
     /// Since when clients can come, in milliseconds; `u64::MAX` while they cannot. Queues expire for no other time.
@@ -32,6 +37,25 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) uncommitted: Arc<Uncommitted>,
 }
 
+impl Common {
+    /// For a broker of several nodes.
+    pub(in crate::broker) fn shared(replicate_transient: Replicated, known: Option<Known>) -> Self {
+        Self { is_shared: true, replicate_transient, known: known.map(Arc::new), ..Self::default() }
+    }
+
+    /// Whether a message that comes from there is kept like a persistent one, whatever it says itself.
+    #[inline]
+    pub(super) fn promotes(&self, origin: PublishOrigin) -> bool {
+        match self.replicate_transient {
+            Replicated::None => false,
+            Replicated::Confirmed => {
+                matches!(origin, PublishOrigin::Channel { sequence, .. } if sequence & UNASKED == 0)
+            }
+            Replicated::All => true,
+        }
+    }
+}
+
 impl Default for Common {
     fn default() -> Self {
         Self {
@@ -40,6 +64,7 @@ impl Default for Common {
             unacked: Arc::default(),
             tracking: Arc::default(),
             is_shared: false,
+            replicate_transient: Replicated::None,
             is_resuming: Arc::default(),
             open_since: Arc::default(),
             known: None,

@@ -45,7 +45,7 @@ impl Shard {
     /// Has the queue's machine take a message, and adds its record to the turn's batch. What comes of it is left in the
     /// effects, for `after`.
     #[inline(always)]
-    pub(super) fn put(&mut self, queue: QueueId, publish: Publish, now: Timestamp) -> Put {
+    pub(super) fn put(&mut self, queue: QueueId, mut publish: Publish, now: Timestamp) -> Put {
         let Some(owned) = self.queues.get_mut(&queue) else { return self.put_into_stream(queue, publish) };
         self.unrouted.note_arrival(queue);
         let origin = publish.origin;
@@ -53,6 +53,9 @@ impl Shard {
             && let Some(channel) = origin.channel().filter(|channel| !publishers.is_last(*channel))
         {
             self.publishing.note(channel, owned);
+        }
+        if self.common.promotes(origin) {
+            publish.message.promote();
         }
         let durably = owned.machine.is_logged(&publish.message);
         // What the log does not keep was in the queue if a later publish was. It is gone like all of its kind, and would come out of order.
@@ -118,8 +121,9 @@ impl Shard {
             (Some(a), Some(b)) => Arc::ptr_eq(a, b),
             _ => false,
         };
-        let shared =
-            matches!(&self.last_logged, Some((last, of_last)) if last.is_same(&message) && same_deaths(of_last));
+        // Another handle on it may have come without a confirm.
+        let is_same = |last: &Message| last.is_same(&message) && last.is_promoted() == message.is_promoted();
+        let shared = matches!(&self.last_logged, Some((last, of_last)) if is_same(last) && same_deaths(of_last));
         if !shared || !self.batch.append_again(head) {
             stored::append(&mut self.batch, head, &message, deaths.as_deref());
             self.last_logged = Some((message, deaths));

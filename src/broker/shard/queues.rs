@@ -28,15 +28,15 @@ pub(super) struct Leaving {
 
 impl Shard {
     /// Comes before any turn that could route to it: what a shard sends to itself passes its inbox.
-    pub(in crate::broker) fn create(&mut self, queue: Arc<Queue>, ask: Option<ChannelRef>, now: Timestamp) {
+    pub(in crate::broker) fn create(&mut self, queue: Arc<Queue>, now: Timestamp) {
         if queue.queue_type() == QueueType::Stream {
             return self.create_stream(queue);
         }
         let durability = match (queue.options.quorum, queue.durable) {
             (Some(_), _) => Durability::Whole,
             (None, true) => Durability::Durable,
-            // Its messages are to live as long as the node of its client does.
-            (None, false) if ask.is_some_and(|channel| channel.connection.is_relayed()) => Durability::Whole,
+            // Its messages are to live as long as it does, which is longer than a leader.
+            (None, false) if self.common.is_shared => Durability::Whole,
             (None, false) => Durability::Transient,
         };
         let machine = Fifo::new(Arc::new(queue.options.clone()), durability, now);

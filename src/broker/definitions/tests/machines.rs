@@ -19,6 +19,7 @@ fn other_settings() -> BrokerSettings {
         expire_at_head_only: false,
         transient_nonexclusive_queues: false,
         relaxed_redeclaration: true,
+        replicate_transient: crate::broker::Replicated::None,
         node_name: "other".into(),
         anonymous_user: Some("ann".into()),
         loopback_users: vec!["ann".into(), "bob".into()],
