@@ -42,9 +42,14 @@ pub(super) enum Fault {
     /// A voter becomes a learner or a non-voter, or a non-voter a learner.
     Reassign,
     ClientGone,
+    ResetLink,
+    /// It carries less than there is to send.
+    SlowLink,
 }
 
 impl Fault {
+    /// They are in histories with links only, and all others in all.
+    pub(super) const OF_LINKS: [Self; 2] = [Self::ResetLink, Self::SlowLink];
     pub(super) const ALL: [Self; 24] = [
         Self::LostFrame,
         Self::DelayedFrame,
@@ -133,6 +138,7 @@ impl World {
         match fault {
             Fault::LostFrame | Fault::DelayedFrame | Fault::DoubledFrame | Fault::OvertakingFrame => {}
             Fault::Partition | Fault::OneWay | Fault::Flapping => self.divide(fault, at, until),
+            Fault::ResetLink | Fault::SlowLink => self.trouble_links(fault, at, until),
             Fault::Kill | Fault::Crash => {
                 machine.down_until = until;
                 self.end(at, if fault == Fault::Kill { End::Kill } else { End::Crash });

@@ -177,8 +177,8 @@ impl World {
         let mut claims = Claims { continues: true, connections: process.claims.values().flatten().cloned().collect() };
         watch(0, &(self.beat, at, process.view.standing, &claims.connections));
         self.mutation.change_claims(&mut claims);
-        let settings =
-            BrokerSettings { memory_budget: 20_000, connections: process.numbers.clone(), ..settings(shards) };
+        let (connections, replicate_transient) = (process.numbers.clone(), self.mutation.replicate_transient());
+        let settings = BrokerSettings { memory_budget: 20_000, connections, replicate_transient, ..settings(shards) };
         let shared = (process.log.clone(), Arc::clone(&process.journal));
         let broker = match Broker::lead(settings, Arc::new(machine.drive.disk.clone()), shared, claims, machine.now) {
             Ok(broker) => broker,

@@ -192,6 +192,7 @@ impl World {
 
     pub(super) fn end(&mut self, at: usize, end: End) {
         watch(0, &(self.beat, at, end));
+        self.disconnect_all(at);
         let machine = &mut self.machines[at];
         let life = machine.process.as_ref().map_or(0, |process| process.life);
         if let Some(Process { guest, stream_guest, house, log, .. }) = machine.process.take() {
@@ -417,6 +418,7 @@ impl World {
         let mut outcome = Ok(());
         for errand in errands {
             match errand {
+                Errand::Send(frame) if self.has_links => self.send_on_link(at, frame),
                 Errand::Send(frame) => self.send(at, &frame),
                 Errand::Ask(question) => {
                     let Process { log, journal, view, .. } = self.process(at);

@@ -2,7 +2,7 @@
 //! while clients work, then none: in a bounded time all nodes have to be alike and all queues empty. The oracle judges what clients
 //! hear and what logs have as it happens.
 //!
-//! What `src/server/cluster` does with tasks and sockets is done here in steps, by `machine`, `network`, `house`, `stand_in` and `guest`.
+//! What `src/server/cluster` does with tasks and sockets is done here in steps, by `machine`, `network`, `links`, `house`, `stand_in` and `guest`.
 
 mod audit;
 mod chronicle;
@@ -10,6 +10,7 @@ mod client;
 mod faults;
 mod guest;
 mod house;
+mod links;
 mod machine;
 mod mutations;
 mod network;
@@ -60,6 +61,8 @@ struct World {
     begins_anew: bool,
     /// Nodes that know of no leader have stand-ins, and some clients mostly read.
     has_stand_ins: bool,
+    /// Frames cross connections, where otherwise each fares by itself.
+    has_links: bool,
     machines: Vec<Machine>,
     /// So many of them begin the cluster.
     founders: usize,
@@ -129,6 +132,7 @@ impl World {
             relapses: 0,
             begins_anew: false,
             has_stand_ins: false,
+            has_links: false,
             machines,
             founders,
             network: Network::default(),
@@ -156,6 +160,7 @@ impl World {
                 continue;
             }
             match self.dice.below(12) {
+                0..=2 if self.has_links => self.read_links(at),
                 0..=2 => self.receive(at),
                 3 | 4 => self.write(at),
                 5 | 6 => self.maintain(at),

@@ -4,8 +4,8 @@ use std::panic;
 
 use super::guest::Door;
 use super::tally::Tally;
-use super::{AMQP, BOTH, SEEDS, run_with, stand_in};
-use crate::broker::{Broker, Journal, Relay};
+use super::{AMQP, BOTH, SEEDS, links, run_with, stand_in};
+use crate::broker::{Broker, Journal, Relay, Replicated};
 use crate::model::claim::Claims;
 use crate::model::request::{Ask, Event, Request};
 use crate::model::stream::{OffsetSpec, ReaderState, StreamAsk, StreamEvent, StreamOrder, Turn};
@@ -35,6 +35,10 @@ pub(super) enum Mutation {
     TrustsWhatIsWritten,
     /// Nobody says how many deliveries a reader holds that comes to a stand-in, or from one.
     ForgetsUnsettled,
+    /// A leader has messages that are not persistent in its memory alone.
+    ForgetsTransient,
+    /// A connection between nodes begins with what was left of the one before.
+    SendsTheRestOfAFrame,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,10 @@ impl Flaw {
 impl Mutation {
     pub(super) fn relay(self, incarnations: crate::model::request::Incarnations) -> Relay {
         Relay { has_replica: true, sends_receipts: self != Self::AwaitsNoReceipts, incarnations: Some(incarnations) }
+    }
+
+    pub(super) fn replicate_transient(self) -> Replicated {
+        if self == Self::ForgetsTransient { Replicated::None } else { Replicated::Confirmed }
     }
 
     pub(super) fn change_claims(self, claims: &mut Claims) {
@@ -100,6 +108,7 @@ impl Mutation {
             Self::None | Self::ForgetsOrigins | Self::DropsClaims | Self::AwaitsNoReceipts => return,
             Self::RepeatsOffsets | Self::NeverRegroups | Self::Resumes(_) => return,
             Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
+            Self::ForgetsTransient | Self::SendsTheRestOfAFrame => return,
             Self::ConfirmsAppendsEarly => {
                 |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
             }
@@ -195,5 +204,16 @@ fn a_stand_in_that_promises_too_much_is_found() {
     ];
     for (mutation, verdict) in all {
         is_found_in(|seed| stand_in::run_with(seed, mutation), mutation, verdict);
+    }
+}
+
+#[test]
+fn a_frame_that_a_link_spoils_and_a_transient_message_that_is_lost_are_found() {
+    let all = [
+        (Mutation::SendsTheRestOfAFrame, "is not the next that was sent"),
+        (Mutation::ForgetsTransient, "was confirmed and is lost"),
+    ];
+    for (mutation, verdict) in all {
+        is_found_in(|seed| links::run_with(seed, mutation), mutation, verdict);
     }
 }

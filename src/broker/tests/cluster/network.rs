@@ -7,10 +7,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::faults::Fault;
+use super::links::Link;
 use super::tally::Seen;
 use super::{World, node, place};
 use crate::broker::Letter;
 use crate::log::{Log, LogId, Replicas};
+use crate::raft::link::Sender;
 use crate::raft::{Beat, Change, Frame, Past, Status};
 
 /// So much time passes for the detector in a beat. Like all patience here its own is shorter than a server's, so that short histories reach it.
@@ -20,6 +22,9 @@ const DETECTOR_BEAT_MS: u64 = 400;
 pub(super) struct Network {
     flying: Vec<Flying>,
     pub(super) barriers: Vec<Barrier>,
+    /// In place of what is flying: the connections from one node to another, and what the next one begins with.
+    pub(super) links: BTreeMap<(usize, usize), Link>,
+    pub(super) left_over: BTreeMap<(usize, usize), Sender>,
 }
 
 #[derive(Clone)]
@@ -109,6 +114,9 @@ impl World {
 
     /// A node looks who is there, and tells the others that it is.
     pub(super) fn detect(&mut self, at: usize) {
+        if self.has_links {
+            self.connect(at);
+        }
         let (now, process) = (self.detector_ms(), self.process_mut(at));
         let changes = process.detector.tick(process.term().is_some(), now);
         self.note_changes(at, changes);
@@ -120,6 +128,10 @@ impl World {
         let status = Status { past: Past::of(&process.log), leads: process.is_open(), leader, is_fresh: false };
         for (to, beat) in process.detector.beats(status, now) {
             let to = place(crate::raft::Node(to));
+            if self.has_links {
+                self.beat_on_link(at, to, &beat);
+                continue;
+            }
             if !self.is_awake(to) || !self.is_open(at, to) {
                 continue;
             }
@@ -139,7 +151,7 @@ impl World {
         self.note_changes(at, change);
     }
 
-    fn note_changes(&self, at: usize, changes: impl IntoIterator<Item = Change>) {
+    pub(super) fn note_changes(&self, at: usize, changes: impl IntoIterator<Item = Change>) {
         for change in changes {
             self.process(at).journal.tell(match change {
                 Change::Gone(node) => Letter::Gone(node),

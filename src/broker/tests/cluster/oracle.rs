@@ -89,6 +89,8 @@ pub(super) struct Oracle {
     states: BTreeMap<u64, Committed>,
     /// By kind, whether somebody was told that the queue is there: all rely on that.
     pub(super) declared: [bool; 3],
+    /// Every other message is not persistent. All that is promised holds of those as well.
+    pub(super) has_transient: bool,
     pub(super) chronicle: Chronicle,
     pub(super) tally: Tally,
 }
@@ -99,7 +101,8 @@ impl Oracle {
         let number = self.last();
         watch(number, &("published", kind, size, publisher));
         let mut raw = Vec::new();
-        Properties { delivery_mode: Some(2), ..Properties::default() }.encode(&mut raw);
+        let delivery_mode = Some(if self.has_transient && number.is_multiple_of(2) { 1 } else { 2 });
+        Properties { delivery_mode, ..Properties::default() }.encode(&mut raw);
         let envelope = Envelope { exchange: b"", routing_key: kind.name().as_bytes() };
         (number, Message::new(&mut Vec::new(), envelope, &Properties::parse(&raw).unwrap(), &body(number, size)))
     }

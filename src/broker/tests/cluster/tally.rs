@@ -35,6 +35,11 @@ pub(super) enum Seen {
     /// A disk was lost while nodes disagreed about who belongs to the cluster.
     LostDiskInDisagreement,
     FilledFromSegments,
+    /// A frame was lost as too many waited for its connection, or when that ended.
+    NoCredit,
+    LostWithLink,
+    LinkTimedOut,
+    BeatWentAhead,
     ComparedLogs,
     /// The same while the stream had files of its own.
     Filed,
