@@ -374,6 +374,8 @@ impl<P: FrontEnd> Driver<P> {
                 continue;
             }
             match self.wait_at_rest().await? {
+                // That has begun during the wait. What it did now could be delivered, and never confirmed.
+                Wake::Readable if self.is_for_next_leader() => {}
                 Wake::Readable => {
                     let length = self.read()?;
                     self.work(self.shared.clock.now());
