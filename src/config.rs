@@ -85,6 +85,11 @@ pub struct Loaded {
 #[derive(Clone, Debug, Default)]
 pub struct Origins(BTreeMap<String, Origin>);
 
+/// Whether a name is that of a key, or of a part of it.
+fn is_within(name: &str, key: &str) -> bool {
+    name.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}
+
 impl Origins {
     /// The origin of a key, such as `amqp.port`, or of a part of one: `users[0].name`. A part that
     /// has no place of its own has that of what it is in.
@@ -102,10 +107,16 @@ impl Origins {
         }
     }
 
+    /// Has these keys as a later reading has them.
+    pub fn take_over(&mut self, keys: &[&str], later: Self) {
+        let is_taken = |name: &str| keys.iter().any(|key| is_within(name, key));
+        self.0.retain(|name, _| !is_taken(name));
+        self.0.extend(later.0.into_iter().filter(|(name, _)| is_taken(name)));
+    }
+
     /// Notes a value's place and those of its parts, and forgets those of an earlier value.
     fn set(&mut self, key: &str, raw: &Raw) {
-        let part = |name: &str| name.strip_prefix(key).is_some_and(|rest| rest.starts_with(['.', '[']));
-        self.0.retain(|name, _| !part(name));
+        self.0.retain(|name, _| !is_within(name, key));
         self.note(key.to_owned(), raw);
     }
 

@@ -51,10 +51,7 @@ impl Written {
     pub fn take_over(&mut self, keys: &[&str], later: &Self) {
         self.values.retain(|(path, _)| !keys.contains(&path.as_str()));
         self.values.extend(later.values.iter().filter(|(path, _)| keys.contains(&path.as_str())).cloned());
-        let is_taken = |name: &str| {
-            keys.iter()
-                .any(|key| name.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '['])))
-        };
+        let is_taken = |name: &str| keys.iter().any(|key| super::is_within(name, key));
         self.secrets.0.retain(|name, _| !is_taken(name));
         self.secrets.0.extend(later.secrets.0.clone().into_iter().filter(|(name, _)| is_taken(name)));
     }

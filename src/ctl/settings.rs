@@ -75,7 +75,13 @@ fn reload(call: &Call<'_>) -> Done {
             lines.extend(keys(list).iter().map(|key| format!("{word}: {}\n", key.as_str().unwrap_or_default())));
         }
         if lines.is_empty() { "nothing has changed\n".to_owned() } else { lines.concat() }
-    })
+    })?;
+    let unusable: Vec<&str> =
+        report["unusable"].as_array().into_iter().flatten().filter_map(|it| it.as_str()).collect();
+    if unusable.is_empty() {
+        return Ok(());
+    }
+    Err(CtlError::failed(code::DATA, format!("the certificates in use stay:\n{}", unusable.join("\n"))))
 }
 
 /// What the memory watermark takes.

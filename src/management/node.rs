@@ -287,6 +287,9 @@ pub struct Reloaded {
     pub changed: Vec<&'static str>,
     /// The keys whose other value needs a restart.
     pub needs_restart: Vec<&'static str>,
+    /// What is wrong with TLS files whose certificates stay as they were.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unusable: Vec<String>,
 }
 
 /// RabbitMQ's texts.
@@ -346,7 +349,7 @@ pub struct Certificate {
 pub enum Order {
     /// Every configuration key with its value and where it comes from, secrets left out.
     Configuration,
-    /// Reads the configuration again; answers with [`Reloaded`]. After an error nothing has changed.
+    /// Reads the configuration again; answers with [`Reloaded`]. After an error no key has changed.
     Reload,
     /// Logs what is as important as this and more; an error names what is allowed.
     SetLogLevel(String),

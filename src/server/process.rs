@@ -135,8 +135,9 @@ impl TargetNode for Process {
             process.adjustments.lock().note(&order);
             match order {
                 Order::Reload => {
-                    process.tls.read_again();
-                    let reload = spawn_blocking(move || reload::reload(&process.shared, &process));
+                    let reload =
+                        move || reload::with_certificates(reload::reload(&process.shared, &process), &process.tls);
+                    let reload = spawn_blocking(reload);
                     reload.await.unwrap_or_else(|error| Err(error.to_string())).map(|reloaded| json!(reloaded))
                 }
                 Order::SetMemoryLimit(bytes) => {

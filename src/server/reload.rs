@@ -10,6 +10,7 @@ use crate::logging::Logging;
 use crate::management::Reloaded;
 
 use super::process::Process;
+use super::tls::Certificates;
 use super::{ServerError, Shared, alarms, settings, signals};
 
 /// Takes one key's value over.
@@ -73,7 +74,16 @@ fn merge(now: &Loaded, new: &Loaded) -> (Config, Reloaded) {
     (merged, reloaded)
 }
 
-/// Reads the sources of the configuration again, and has the broker do what they say. Its caller has the certificates read.
+/// Has the certificates read behind the configuration, whatever came of that: one that was renewed is not to wait for another key's mistake.
+pub(super) fn with_certificates(
+    reloaded: Result<Reloaded, String>,
+    certificates: &Certificates,
+) -> Result<Reloaded, String> {
+    let unusable = certificates.read_again();
+    reloaded.map(|reloaded| Reloaded { unusable, ..reloaded })
+}
+
+/// Reads the sources of the configuration again, and has the broker do what they say.
 ///
 /// # Errors
 /// All that is wrong with them; then nothing has changed.
@@ -114,6 +124,8 @@ pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloa
     loaded.written.take_over(&reloaded.changed, &new.written);
     if reloaded.needs_restart.is_empty() {
         loaded.origins = new.origins;
+    } else {
+        loaded.origins.take_over(&reloaded.changed, new.origins);
     }
     for key in &reloaded.changed {
         tracing::info!(key, "configuration read again: changed");
@@ -138,14 +150,16 @@ pub(super) fn watch(shared: &Arc<Shared>, process: &Arc<Process>) {
     tasks.spawn(async move {
         loop {
             signals::hangup().await;
-            let (shared, process, process_tls) = (Arc::clone(&shared), Arc::clone(&process), process.tls.clone());
-            match spawn_blocking(move || reload(&shared, &process)).await {
-                Ok(Err(error)) => tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is"),
-                Ok(Ok(_)) => {}
-                Err(error) => tracing::error!(%error, "SIGHUP: the configuration was not read"),
+            let (shared, process) = (Arc::clone(&shared), Arc::clone(&process));
+            let read = move || {
+                if let Err(error) = reload(&shared, &process) {
+                    tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is");
+                }
+                process.tls.read_again();
+            };
+            if let Err(error) = spawn_blocking(read).await {
+                tracing::error!(%error, "SIGHUP: the configuration was not read");
             }
-            // A certificate that was renewed is not to wait for another key's mistake; and nothing is said of it before that.
-            process_tls.read_again();
         }
     });
 }

@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::{ServerConfig, ServerConnection};
 use tokio::net::TcpStream;
-use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -41,8 +41,8 @@ pub(super) struct Tls {
     section: &'static str,
     current: ArcSwap<Current>,
     handshakes: Handshakes,
-    /// The files are to be read again.
-    asked: Notify,
+    /// Files that were tried last and could not be used: that is told once, not every few seconds. Held while they are read.
+    refused: Mutex<Option<Fingerprint>>,
 }
 
 /// The certificates of each protocol. Where a protocol has none of its own, it shares those of `[tls]`.
@@ -77,13 +77,9 @@ impl Certificates {
         errors
     }
 
-    /// Has the files read again, by the tasks that watch them.
-    pub(super) fn read_again(&self) {
-        let all = self.all();
-        if all.is_empty() {
-            tracing::debug!("SIGHUP: there are no TLS files to read again");
-        }
-        all.iter().for_each(|tls| tls.asked.notify_one());
+    /// Reads the files again, which waits for the disk. What is wrong with those that stay as they were; the log has that as well.
+    pub(super) fn read_again(&self) -> Vec<String> {
+        self.all().iter().filter_map(|tls| tls.renew()).map(|error| error.to_string()).collect()
     }
 
     /// Each of them once.
@@ -128,7 +124,7 @@ impl Tls {
             section,
             current: ArcSwap::from_pointee(current),
             handshakes: Handshakes::default(),
-            asked: Notify::new(),
+            refused: Mutex::default(),
         })))
     }
 
@@ -151,13 +147,23 @@ impl Tls {
         &self.handshakes
     }
 
-    /// Reads the files anew. Connections that exist keep what they have.
-    ///
-    /// # Errors
-    /// As in [`Self::open`]; then nothing has changed.
-    pub(super) fn reload(&self) -> Result<(), TlsError> {
-        self.current.store(Arc::new(Current::read(&self.settings, self.section, Reading::Again)?));
-        Ok(())
+    /// Reads the files anew, and logs what came of it. Connections that exist keep what they have. Why nothing has changed, if so.
+    fn renew(&self) -> Option<TlsError> {
+        let mut refused = self.refused.lock();
+        let found = Fingerprint::of(&self.settings);
+        match Current::read(&self.settings, self.section, Reading::Again) {
+            Ok(current) => {
+                self.current.store(Arc::new(current));
+                *refused = None;
+                tracing::info!("TLS files read again: new connections use them");
+                None
+            }
+            Err(error) => {
+                *refused = Some(found);
+                tracing::error!(%error, "TLS files cannot be used: the certificates in use stay");
+                Some(error)
+            }
+        }
     }
 
     /// What is known of a connection after its handshake.
@@ -187,8 +193,10 @@ impl Tls {
         Some(name.ok_or_else(|| format!("no {} found in the client certificate", self.settings.login_from.name())))
     }
 
+    /// Whether the files are neither those in use nor those that were refused.
     fn has_changed(&self) -> bool {
-        Fingerprint::of(&self.settings) != self.current.load().fingerprint
+        let found = Fingerprint::of(&self.settings);
+        found != self.current.load().fingerprint && self.refused.lock().as_ref() != Some(&found)
     }
 }
 
@@ -202,52 +210,18 @@ impl Current {
     }
 }
 
-/// Looks after changed files, for as long as the broker runs, and whenever [`Certificates::read_again`] asks for it.
+/// Looks after changed files, for as long as the broker runs.
 pub(super) fn watch(certificates: &Certificates) {
     for tls in certificates.all() {
-        tokio::spawn(watch_one(tls));
-    }
-}
-
-async fn watch_one(tls: Arc<Tls>) {
-    let interval = tls.settings.reload_interval;
-    // What was tried last and could not be used: it is told once, not every few seconds.
-    let mut refused = None;
-    loop {
-        let asked = tokio::select! {
-            () = tls.asked.notified() => true,
-            () = pause(interval) => false,
-        };
-        let (looking, before) = (Arc::clone(&tls), refused.take());
-        match spawn_blocking(move || look(&looking, asked, before)).await {
-            Ok(after) => refused = after,
-            Err(_) => return,
-        }
-    }
-}
-
-/// One look at the files. `refused` are those that could not be used the last time; returns those of this time.
-fn look(tls: &Tls, asked: bool, refused: Option<Fingerprint>) -> Option<Fingerprint> {
-    let found = Fingerprint::of(&tls.settings);
-    if !asked && (refused.as_ref() == Some(&found) || !tls.has_changed()) {
-        return refused;
-    }
-    match tls.reload() {
-        Ok(()) => {
-            tracing::info!("TLS files read again: new connections use them");
-            None
-        }
-        Err(error) => {
-            tracing::error!(%error, "TLS files cannot be used: the certificates in use stay");
-            Some(found)
-        }
-    }
-}
-
-async fn pause(interval: Option<Duration>) {
-    match interval {
-        Some(interval) => tokio::time::sleep(interval).await,
-        None => std::future::pending().await,
+        let Some(interval) = tls.settings.reload_interval else { continue };
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(interval).await;
+                let tls = Arc::clone(&tls);
+                // It fails only when the runtime ends.
+                let _ = spawn_blocking(move || tls.has_changed().then(|| tls.renew())).await;
+            }
+        });
     }
 }
 

@@ -511,6 +511,17 @@ def test_new_certificates_are_shown(configured, part):
     eventually(shown, expected, seconds=10)
 
 
+@pytest.mark.parametrize("part", ["leads", "follows"])
+def test_a_reload_fails_for_a_key_that_cannot_be_used(configured, part):
+    cluster, authority, _ = configured
+    node = one_that(cluster, part)
+    (cluster.folder / f"{node.name}.key").write_text("none")
+    done = ctl(node, "reload")
+    authority.server(node.name)
+    assert done.returncode == 65 and "the certificates in use stay" in done.stderr and f"{node.name}.key" in done.stderr, done
+    assert ctl(node, "reload").returncode == 0
+
+
 def test_a_node_tells_when_its_own_certificates_expire(configured):
     cluster, authority, _ = configured
     node = one_that(cluster, "follows")

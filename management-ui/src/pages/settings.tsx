@@ -15,6 +15,12 @@ interface Value {
   origin: string;
 }
 
+interface Reloaded {
+  changed: string[];
+  needs_restart: string[];
+  unusable?: string[];
+}
+
 export function SettingsPage() {
   const isAllowed = may.administrate.value;
   const live = useLive<Record<string, Value>>(isAllowed ? 'warren/environment' : null);
@@ -38,9 +44,10 @@ export function SettingsPage() {
             action={reload}
             verb="Reload the file"
             after={(answer) => {
-              const { changed, needs_restart } = answer as { changed: string[]; needs_restart: string[] };
+              const { changed, needs_restart, unusable } = answer as Reloaded;
               const restart = needs_restart.length ? `; ${needs_restart.join(', ')} need a restart` : '';
-              tell(`${changed.length ? `Changed ${changed.join(', ')}` : 'Nothing has changed'}${restart}`);
+              const kept = unusable ? `; the certificates in use stay: ${unusable.join('; ')}` : '';
+              tell(`${changed.length ? `Changed ${changed.join(', ')}` : 'Nothing has changed'}${restart}${kept}`);
             }}
           >
             <span class="hidden">Keys that can change do so at once.</span>

@@ -96,8 +96,7 @@ impl Observer {
         self.amqp.store(Arc::new(settings::amqp(&loaded.config)));
         reloaded.iter().for_each(|reloaded| self.adjustments.lock().note_reload(reloaded, &loaded));
         drop(loaded);
-        self.certificates.read_again();
-        reloaded
+        reload::with_certificates(reloaded, &self.certificates)
     }
 
     /// Does what operators want of this node while it follows.

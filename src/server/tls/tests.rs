@@ -278,11 +278,11 @@ async fn an_acceptor_uses_the_certificates_of_the_moment() {
     assert!(ping(address, &new).await.is_err());
     std::fs::copy(&new, &certificate).expect("a copy");
     // With the old key the new certificate is of no use: nothing changes.
-    assert!(look(&tls, false, None).is_some());
-    assert!(tls.reload().is_err());
+    assert!(tls.has_changed() && tls.renew().is_some());
+    assert!(!tls.has_changed() && tls.renew().is_some());
     std::fs::copy(&new_key, &key).expect("a copy");
     assert!(tls.has_changed());
-    assert_eq!(look(&tls, false, None), None);
+    assert!(tls.renew().is_none());
     assert!(!tls.has_changed());
     assert_eq!(ping(address, &new).await.expect("an answer"), b"ping");
     assert!(tls.handshakes().failed.load(Ordering::Relaxed) >= 1);
