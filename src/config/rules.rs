@@ -11,7 +11,7 @@ use super::rabbitmq::is_rabbitmq;
 use super::raw::Raw;
 use super::schema::Config;
 use super::sources::reason;
-use super::types::{Mechanism, Secret, TlsVerify};
+use super::types::{Mechanism, Replicated, Secret, TlsVerify};
 use super::written::ReadSecrets;
 
 /// Why a file with a password is not empty.
@@ -436,6 +436,11 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
         warnings.push(format!("oauth2.introspection_endpoint is not https: {risk}"));
     }
     warnings.extend(logins::warnings(config));
+    if config.cluster.balance_after.is_some() && config.cluster.replicate_transient != Replicated::All {
+        let why = "each change of the leader could lose messages";
+        warnings
+            .push(format!("cluster.balance_after has no effect unless cluster.replicate_transient is \"all\": {why}"));
+    }
     if config.amqp.addresses().is_empty() && config.amqps_addresses().is_empty() {
         warnings.push("amqp.port is -1: no client can connect".to_owned());
     }

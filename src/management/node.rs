@@ -211,6 +211,10 @@ pub struct NodeReport {
     pub is_broken: bool,
     /// It lacks something that the leader had at its start. Earlier releases do not tell.
     pub is_catching_up: bool,
+    /// Bytes that have passed between its clients and the nodes that led since its process began. Earlier releases do not tell.
+    pub client_bytes: Option<u64>,
+    /// The certificate that it shows to other nodes is about to end, or has. Earlier releases do not tell.
+    pub certificate_ends: bool,
 }
 
 impl NodeReport {

@@ -222,7 +222,7 @@ impl Node for Process {
 
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>> {
         let (cluster, node) = (self.cluster.clone(), node.to_owned());
-        Box::pin(async move { cluster.ok_or(ALONE)?.transfer(&node).await })
+        Box::pin(async move { cluster.ok_or(ALONE)?.transfer(&node, "an operator wants another node to lead").await })
     }
 
     fn salt(&self) -> [u8; 4] {

@@ -27,6 +27,7 @@ macro_rules! keys {
 
 /// The keys that can change, which then hold for connections, virtual hosts and so on that are new.
 static KEYS: &[(&str, Take)] = keys![
+    cluster.balance_after,
     cluster.read_in_minority,
     cluster.replace_voter_after,
     amqp.heartbeat,

@@ -489,7 +489,9 @@ impl<P: Relayed> Client<P> {
             if unless_blocked(outcome).is_err() {
                 return self.break_off();
             }
-            if self.protocol.is_ending() && self.session.output().len() < before {
+            let written = before - self.session.output().len();
+            self.cluster.clients.count_traffic(written);
+            if self.protocol.is_ending() && written > 0 {
                 self.patience = Some(Instant::now() + CLOSING);
             }
             if !self.session.can_go_on() {
@@ -552,7 +554,9 @@ impl<P: Relayed> Client<P> {
             Some(0) => {}
             Some(_) => self.note_heard(now),
         }
-        is_open.unwrap_or_default()
+        let length = is_open.unwrap_or_default();
+        self.cluster.clients.count_traffic(length);
+        length
     }
 
     /// The link has ended. The client waits for the next node that leads, unless the same one turns out to go on.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -108,6 +108,8 @@ pub(super) struct Clients {
     pub(super) is_memory_short: AtomicBool,
     /// Of their connections and channels, whichever brokers they have had.
     pub(super) churn: Arc<ChurnStatistics>,
+    /// Bytes on their links, either way. What they read of this node's own streams is not among them.
+    pub(super) traffic: AtomicU64,
     pub(super) large: Budget,
     pub(super) bodies: Arc<dyn Bodies>,
 }
@@ -139,6 +141,7 @@ impl Clients {
             send_timeout: config.memory.send_timeout,
             is_memory_short: AtomicBool::new(false),
             churn: Arc::default(),
+            traffic: AtomicU64::new(0),
             large: Budget::new(settings::watermark(config)),
             bodies: Arc::new(SharedBodies::default()),
         }
@@ -146,6 +149,12 @@ impl Clients {
 
     pub(super) fn numbers(&self) -> &ConnectionNumbers {
         &self.numbers
+    }
+
+    pub(super) fn count_traffic(&self, bytes: usize) {
+        if bytes > 0 {
+            self.traffic.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
     }
 
     /// Whether nobody has to wait for their claims: none has spoken with a node that leads yet, or they end with this process.

@@ -20,7 +20,7 @@ pub(in crate::server) struct House {
     pub(super) management: Arc<Management>,
     /// In which it leads.
     pub(super) term: u64,
-    /// The node that an operator has chosen to lead, while that is under way.
+    /// The node that was chosen to lead, while that is under way.
     pub(super) chosen: Mutex<Option<String>>,
 }
 

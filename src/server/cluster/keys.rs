@@ -37,6 +37,8 @@ use super::hello::HelloError;
 const RENEWAL: Duration = Duration::from_secs(2);
 /// Before the same files are tried again: there may have been no descriptor for them, or their time had not begun.
 const RETRY: Duration = Duration::from_secs(60);
+/// So long before the end of its certificate a node gives the lead away: its own clients need it to reach the next leader.
+const ENDING: Duration = Duration::from_secs(60);
 /// Whoever connects sees what was made of the secret, and may try others: each attempt costs a tenth of a second.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(200_000).expect("it is more than 0");
 const SALT: &[u8] = b"warren: the key of a cluster";
@@ -121,8 +123,19 @@ impl Keys {
 
     /// Why this node would not let itself in now.
     fn fault(&self) -> Option<Error> {
+        self.fault_in(Duration::ZERO)
+    }
+
+    fn fault_in(&self, time: Duration) -> Option<Error> {
         let (own, others) = self.chain.split_first()?;
-        self.verifier.check(own, others, UnixTime::now()).err()
+        let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + time);
+        self.verifier.check(own, others, then).err()
+    }
+
+    /// Whether its certificate, or one behind that, is about to end or has. Each new client of another node needs a handshake with the one that leads.
+    pub(super) fn is_ending(&self) -> bool {
+        use CertificateError::{Expired, ExpiredContext};
+        matches!(self.fault_in(ENDING), Some(Error::InvalidCertificate(Expired | ExpiredContext { .. })))
     }
 
     fn with(

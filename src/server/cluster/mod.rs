@@ -12,6 +12,7 @@
 //! cluster when all are there and none has anything, and whoever leads takes in those who have nothing.
 
 mod answering;
+mod balancing;
 mod client;
 mod clients;
 mod custody;
@@ -876,6 +877,7 @@ impl Cluster {
         self.house.send_replace(Some(Arc::clone(&house)));
         house.shared.tasks.spawn(Arc::clone(self).oversee(Arc::clone(&house)));
         house.shared.tasks.spawn(Arc::clone(self).reconcile());
+        house.shared.tasks.spawn(Arc::clone(self).balance());
     }
 
     /// Lets nobody in any more, and tells nobody to go on here.

@@ -153,6 +153,8 @@ impl Observer {
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,
+            client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
+            certificate_ends: cluster.keys.load().is_ending(),
         }
     }
 

@@ -21,6 +21,8 @@ const AMPLE: u64 = 128 << 20;
 const ALONE_SHORT: u32 = 40;
 /// Looks for which a drained node waits for clients that do not answer its close: five seconds.
 const DRAINING: u32 = 20;
+/// Looks for which a node whose certificate ends waits to hear the same of the others: three seconds.
+const ENDING: u32 = 12;
 /// How long a node that gives way waits for its log, at most.
 const LAST_WRITE: Duration = Duration::from_millis(500);
 /// How long the queues stand still for a transfer: as long as the group proposes nothing for it.
@@ -47,11 +49,17 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter with disk space that is to lead next: one in service before others, then one with ample space, then the one that lacks least.
+/// The voter with disk space that is to lead next: one in service before others, then one whose certificate lasts, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm);
     able.min_by_key(|(node, report)| {
-        (report.service.drained, report.service.is_closed(), !has_ample_space(report), node.behind)
+        (
+            report.service.drained,
+            report.certificate_ends,
+            report.service.is_closed(),
+            !has_ample_space(report),
+            node.behind,
+        )
     })
 }
 
@@ -61,8 +69,17 @@ fn has_ample_space(report: &NodeReport) -> bool {
 
 /// Whether most voters are there and can write, without the one that leads.
 fn others_can_elect(nodes: &[ClusterNode]) -> bool {
+    are_most(nodes, |report| !report.facts.disk_alarm)
+}
+
+/// Whether that holds of most voters, without the one that leads. Otherwise it stays: only nodes whose certificates last could move their clients.
+fn most_certificates_last(nodes: &[ClusterNode]) -> bool {
+    are_most(nodes, |report| !report.certificate_ends)
+}
+
+fn are_most(nodes: &[ClusterNode], is_such: impl Fn(&NodeReport) -> bool) -> bool {
     let voters = nodes.iter().filter(|node| node.part.is_voter()).count();
-    heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm).count() > voters / 2
+    heard(nodes).filter(|(node, report)| node.part == Part::Votes && is_such(report)).count() > voters / 2
 }
 
 impl Cluster {
@@ -89,7 +106,7 @@ impl Cluster {
 
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>, house: Arc<House>) {
-        let (mut drained, mut was_short, mut alone_short) = (0_u32, false, 0);
+        let (mut drained, mut ending, mut was_short, mut alone_short) = (0_u32, 0_u32, false, 0);
         // Looks since the disks of the others have blocked publishers.
         let mut relieved = ALONE_SHORT;
         loop {
@@ -104,6 +121,7 @@ impl Cluster {
             // Not at the first look: who has asked for it gets an answer before.
             drained = if self.observer.adjustments.lock().service.drained { drained.saturating_add(1) } else { 0 };
             let is_drained = drained > 1 && (house.is_drained() || drained > DRAINING);
+            ending = if self.keys.load().is_ending() { ending.saturating_add(1) } else { 0 };
             let is_short = std::mem::replace(&mut was_short, house.shared.alarms.is_own_disk_short()) && was_short;
             alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
             relieved = if alarms(&nodes).disk { 0 } else { ALONE_SHORT.min(relieved + 1) };
@@ -114,8 +132,12 @@ impl Cluster {
             let is_short = is_short && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or cannot be read"
-            } else if is_drained && !report.service.drained && !house.shared.broker.is_stopping() {
+            } else if report.service.drained || house.shared.broker.is_stopping() {
+                continue;
+            } else if is_drained {
                 "this node is under maintenance"
+            } else if ending > ENDING && !report.certificate_ends && most_certificates_last(&nodes) {
+                "cluster.certificate_file ends within a minute, or has"
             } else {
                 continue;
             };
@@ -195,12 +217,12 @@ impl Cluster {
         tokio::time::timeout(time, self.deposed()).await.is_ok()
     }
 
-    /// Has the node with that name lead, once whoever wants that has an answer.
+    /// Has the node with that name lead, once whoever wants that has an answer. The log says `why`.
     ///
     /// # Errors
     ///
     /// Why it is not to.
-    pub(in crate::server) async fn transfer(self: Arc<Self>, name: &str) -> Result<(), String> {
+    pub(in crate::server) async fn transfer(self: Arc<Self>, name: &str, why: &str) -> Result<(), String> {
         let (heir, found) = (number_of(short_name(name)), self.nodes().into_iter().find(|node| node.name == name));
         if let Some(objection) = found.as_ref().map_or(Some("is not known"), objection) {
             return Err(format!("{name} cannot lead, it {objection}"));
@@ -215,7 +237,7 @@ impl Cluster {
             Some(chosen) => return Err(format!("{chosen} is about to lead: somebody has asked for that")),
             chosen => *chosen = Some(name.to_owned()),
         }
-        tracing::warn!(node = name, "an operator wants another node to lead");
+        tracing::warn!(node = name, "{why}");
         let name = name.to_owned();
         Arc::clone(&house.shared).tasks.spawn(async move {
             tokio::time::sleep(OVERSIGHT).await;
@@ -229,8 +251,8 @@ impl Cluster {
     }
 }
 
-/// Why a node that an operator has chosen is not to lead.
-fn objection(node: &ClusterNode) -> Option<&'static str> {
+/// Why a node that was chosen is not to lead.
+pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
     let Some(report) = node.report.as_ref().filter(|_| node.is_running) else { return Some("is away") };
     if node.part == Part::Abstains {
         Some("is a non-voter: grow has it vote again")
@@ -240,6 +262,8 @@ fn objection(node: &ClusterNode) -> Option<&'static str> {
         Some("takes no clients: it is drained, stopped or suspended")
     } else if report.facts.disk_alarm || report.facts.memory_alarm {
         Some("is short of disk space or memory")
+    } else if report.certificate_ends {
+        Some("has a cluster.certificate_file that ends within a minute, or has ended")
     } else {
         None
     }
@@ -259,7 +283,7 @@ mod tests {
         let node = |word: &str| {
             let mut report = NodeReport::default();
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
-            report.service.drained = word == "drained";
+            (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
@@ -278,9 +302,15 @@ mod tests {
 
     #[test]
     fn operators_cannot_choose_a_node_that_is_unwell() {
-        let nodes = nodes("well behind away drained disk memory");
+        let nodes = nodes("well behind away drained disk memory ending");
         let chosen = nodes[1..].iter().filter(|node| objection(node).is_none());
         assert_eq!(chosen.map(|node| &*node.name).collect::<Vec<_>>(), ["well", "behind"]);
+    }
+
+    #[test]
+    fn a_leader_whose_certificate_ends_stays_unless_those_of_most_voters_last() {
+        let others = ["well well", "well ending", "well away", "well well well ending"];
+        assert_eq!(others.map(|others| most_certificates_last(&nodes(others))), [true, false, false, true]);
     }
 
     #[test]
@@ -289,6 +319,8 @@ mod tests {
             ("behind well", false, false, Some("well")),
             ("well memory", true, false, Some("well")),
             ("drained behind", false, false, Some("behind")),
+            ("ending tight", false, false, Some("tight")),
+            ("drained ending", false, false, Some("ending")),
             ("tight behind", false, false, Some("behind")),
             ("disk drained", false, false, Some("drained")),
             ("disk disk", false, true, None),

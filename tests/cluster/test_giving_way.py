@@ -1,0 +1,76 @@
+"""A node that is well has another one lead: for the traffic there, or as its own certificate ends."""
+
+import signal
+import subprocess
+import time
+
+from nodes import BINARY, Cluster
+from test_operation import Authority, ctl, eventually
+from traffic import connect
+
+BALANCED = "most of the traffic for cluster.balance_after"
+
+
+def test_the_lead_goes_where_the_traffic_is_and_stays_there():
+    with Cluster(begins=False) as cluster:
+        a, b, c = cluster.nodes.values()
+        (file := cluster.folder / "broker.toml").touch()
+        for node in cluster.nodes.values():
+            node.options = ["--config", str(file), "--set", "cluster.replicate_transient=all"]
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        channels = {node: connect(node.amqp).channel() for node in (b, c)}
+        for node, channel in channels.items():
+            channel.confirm_delivery()
+            channel.queue_declare(node.name, durable=True, arguments={"x-max-length": 1})
+
+        def work(seconds: float, until=lambda: False) -> None:
+            """The clients of `c` have three times the traffic of those of `b`, which have enough against none."""
+            end = time.monotonic() + seconds
+            while time.monotonic() < end and not until():
+                for node, size in (b, 100_000), (c, 300_000):
+                    channels[node].basic_publish("", node.name, bytes(size))
+                time.sleep(0.05)
+
+        assert cluster.leader() is a
+        file.write_text('cluster.balance_after = "10s"')
+        for node in cluster.running():
+            node.signal(signal.SIGHUP)
+        work(8)
+        assert BALANCED not in cluster.says("a")
+        work(60, until=lambda: BALANCED in cluster.says("a"))
+        eventually(lambda: cluster.leader().name, "c")
+        work(14)
+        assert [cluster.says(name).count(BALANCED) for name in "abc"] == [1, 0, 0]
+
+
+def test_balancing_is_said_to_be_off_where_it_would_lose_messages(tmp_path):
+    (file := tmp_path / "broker.toml").write_text(
+        '[cluster]\nlisten = ["127.0.0.1:0"]\nsecret = "s"\nbalance_after = "5m"\n'
+    )
+    done = subprocess.run([BINARY, "config", "check", file], capture_output=True, text=True)
+    assert 'cluster.balance_after has no effect unless cluster.replicate_transient is "all"' in done.stdout + done.stderr, done
+
+
+def test_a_node_whose_certificate_ends_does_not_lead():
+    """New clients of all others would not get through to it."""
+    with Cluster(begins=False) as cluster:
+        authority = Authority(cluster.folder)
+        for name, node in cluster.nodes.items():
+            certificate, key = authority.server(name)
+            files = {"CERTIFICATE": certificate, "KEY": key, "CA": authority.file}
+            node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files.items()}
+            node.start(cluster.peers, secret="")
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        channel = connect(leader.amqp).channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        authority.server(leader.name, days=55 / 86_400)
+        eventually(lambda: cluster.leader() is leader, False)
+        assert "cluster.certificate_file ends within a minute" in cluster.says(leader.name)
+        channel.basic_publish("", "q", b"its clients have gone on")
+        transfer = ("transfer_leadership", "q", f"rabbit@{leader.name}", "--all-queues")
+        assert "cannot lead, it has a cluster.certificate_file that ends" in ctl(cluster.leader(), *transfer).stderr
+        authority.server(leader.name)
+        eventually(lambda: ctl(cluster.leader(), *transfer).returncode, 0)
