@@ -396,6 +396,14 @@ fn a_flag_goes_before_the_environment_before_the_file_before_the_default() {
 }
 
 #[test]
+fn a_list_outside_a_file_may_begin_with_an_address_of_ipv6() {
+    for list in ["[::1]:7, 127.0.0.1:8", r#"["[::1]:7", "127.0.0.1:8"]"#] {
+        let listen = load_with("", &[], &[("amqp.listen", list)]).unwrap().config.amqp.listen;
+        assert_eq!(listen.iter().map(ToString::to_string).collect::<Vec<_>>(), ["[::1]:7", "127.0.0.1:8"]);
+    }
+}
+
+#[test]
 fn variables_of_rabbitmq_are_taken_over_with_a_note() {
     let environment = [
         ("RABBITMQ_DEFAULT_USER", "u"),

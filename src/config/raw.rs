@@ -1,5 +1,6 @@
 //! Values as they were written, with the place each one came from, before a key gives them a type.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -94,18 +95,23 @@ impl Raw {
     /// The elements of a list. Outside a file a list is written `a,b` or, where elements have
     /// commas or are tables, as in TOML: `["a", "b"]`.
     pub(crate) fn list(&self) -> Option<Vec<Self>> {
+        // An address of IPv6 with its port begins with a bracket, too.
+        let is_address =
+            |text: &str| text.split(',').next().is_some_and(|first| first.trim().parse::<SocketAddr>().is_ok());
         match &self.value {
             RawValue::List(elements) => Some(elements.clone()),
             RawValue::Plain(text) if text.trim().is_empty() => Some(Vec::new()),
-            RawValue::Plain(text) if text.trim_start().starts_with('[') => match self.toml(text)? {
-                RawValue::List(elements) => Some(elements),
-                RawValue::Plain(_)
-                | RawValue::Text(_)
-                | RawValue::Integer(_)
-                | RawValue::Boolean(_)
-                | RawValue::Unusable(_)
-                | RawValue::Table(_) => None,
-            },
+            RawValue::Plain(text) if text.trim_start().starts_with('[') && !is_address(text) => {
+                match self.toml(text)? {
+                    RawValue::List(elements) => Some(elements),
+                    RawValue::Plain(_)
+                    | RawValue::Text(_)
+                    | RawValue::Integer(_)
+                    | RawValue::Boolean(_)
+                    | RawValue::Unusable(_)
+                    | RawValue::Table(_) => None,
+                }
+            }
             RawValue::Plain(text) => {
                 let element = |part: &str| Self::plain(self.origin.clone(), part.trim());
                 Some(text.split(',').map(element).collect())

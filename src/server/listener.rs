@@ -61,6 +61,10 @@ pub(super) fn open(listening: Listening, backlog: u32) -> Result<(TcpListener, S
 fn bind(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        // All addresses, whatever the system's default is: other nodes may know this one by one of IPv4.
+        rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    }
     socket.bind(address)?;
     socket.listen(backlog)
 }

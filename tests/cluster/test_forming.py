@@ -12,7 +12,7 @@ import time
 
 import pytest
 
-from nodes import Cluster, Node, free_ports
+from nodes import Cluster, Node, fetch, free_ports
 from test_operation import Authority, check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
@@ -48,6 +48,18 @@ def test_nodes_are_found_by_one_name():
         hosts.write_text(hosts.read_text().replace(".4 ", ".9 "))
         cluster.start("c")
         cluster.wait_for_voters(3)
+
+
+@pytest.mark.skipif(not can_mount() or not os.path.exists("/proc/sys/net/ipv6"), reason="it takes root, and IPv6")
+def test_all_addresses_are_those_of_ipv4_too_whatever_the_system_says():
+    with Cluster("a", begins=False) as cluster:
+        (node,) = cluster.nodes.values()
+        fetch("network")
+        node.within = ["unshare", "--net", "sh", "-c", 'ip link set lo up && echo 1 >/proc/sys/net/ipv6/bindv6only && exec "$0" "$@"']
+        node.options = ["--cluster-listen", f"[::]:{node.port}"]
+        node.start(None)
+        eventually(lambda: "\nready " in cluster.says("a"), True)
+        subprocess.run(["nsenter", "--net", f"--target={node.process.pid}", "bash", "-c", f": </dev/tcp/127.0.0.1/{node.port}"], check=True)
 
 
 def test_nodes_know_each_other_by_certificates():
