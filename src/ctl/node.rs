@@ -61,7 +61,7 @@ pub(crate) const VERBS: &[Verb] = &[
         "Closes the listeners and all connections, and fails every health check; the process goes on (start_app ends that)",
         stop_app,
     ),
-    Verb::new(Group::Nodes, "start_app", "", "Opens the listeners again", start_app),
+    Verb::new(Group::Nodes, "start_app", "", "Undoes stop_app", start_app),
     Verb::new(
         Group::Nodes,
         "reset",

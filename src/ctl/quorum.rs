@@ -180,7 +180,7 @@ fn add_member(call: &Call<'_>) -> Done {
         return Err(CtlError::plain(code::USAGE, text));
     }
     reply.success()?;
-    warn_of_learner(call, node)
+    warn_of_part(call, node)
 }
 
 fn delete_member(call: &Call<'_>) -> Done {
@@ -294,16 +294,19 @@ pub(super) fn grow_on(call: &Call<'_>, node: &str, strategy: &str) -> Done {
         "membership": call.arguments.option("membership").unwrap_or("promotable"),
     });
     done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)?;
-    warn_of_learner(call, node)
+    warn_of_part(call, node)
 }
 
-/// Nobody is made a voter on request.
-fn warn_of_learner(call: &Call<'_>, node: &str) -> Done {
-    let is_learner = |it: &Value| it["name"] == node && it["cluster_part"] == "learner";
-    if call.arguments.option("membership") == Some("voter") && nodes(call)?.iter().any(is_learner) {
+/// Nobody is made a voter on request, and `even` may do nothing.
+fn warn_of_part(call: &Call<'_>, node: &str) -> Done {
+    let (nodes, membership) = (nodes(call)?, call.arguments.option("membership"));
+    let is = |part: &str| nodes.iter().any(|it| it["name"] == node && it["cluster_part"] == part);
+    if is("learner") && membership == Some("voter") {
         eprintln!(
             "Warning: {node} is a learner: it votes once it has everything, if that makes the number of voters odd"
         );
+    } else if is("non_voter") && membership != Some("non_voter") {
+        eprintln!("Warning: {node} stays a non-voter: `even` does something only while the number of voters is even");
     }
     Ok(())
 }
@@ -384,7 +387,9 @@ fn changed(call: &Call<'_>, before: &[Value], leaving: Option<&str>) -> Done {
     let away: Vec<&str> = away.filter_map(|node| node["name"].as_str()).collect();
     let counting = counting(&nodes);
     if nodes.len() > 1 && counting < 3 {
-        let risk = if counting == 1 { "; what is confirmed is on one disk for sure, and on no other" } else { "" };
+        // A learner does not vote beside one other node.
+        let is_one = !nodes.iter().any(|node| node["cluster_part"] == "voter");
+        let risk = if is_one { "; what is confirmed is on one disk for sure, and on no other" } else { "" };
         eprintln!("Warning: fewer than three nodes count: the broker stops if one of those does{risk}");
     } else if !away.is_empty() && counting - away.len() <= counting / 2 + 1 {
         eprintln!(

@@ -423,7 +423,11 @@ def test_the_last_node_goes_on_alone_when_told_to():
         while "has the data of another cluster" not in cluster.says(last.name) + cluster.says(back.name):
             assert time.monotonic() < end, cluster.says(back.name)
             time.sleep(0.1)
+        # With the other one it is a second broker, whose log still names the first.
+        cluster.start(other.name)
+        eventually(lambda: "is of another cluster by now" in ctl(back, "join_cluster", f"rabbit@{last.name}").stderr, True)
         back.end()
+        other.end()
         for node in (back, other):
             shutil.rmtree(node.data)
             cluster.start(node.name)

@@ -9,7 +9,7 @@ import time
 import pika
 import pytest
 
-from nodes import BINARY, Cluster, Node
+from nodes import BINARY, Cluster, Node, free_ports, get
 from test_budgets import fill
 from test_joining import does, keep_a_message, names, queues, refuses, start_by_itself, wait_until_it_serves
 from test_operation import check, ctl, eventually
@@ -163,3 +163,24 @@ def test_a_join_outlives_its_command():
             command.kill()
         eventually(lambda: names(a), ["a", "b"])
         eventually(lambda: ctl(b, "check_running").returncode, 0)
+
+
+def test_a_cluster_that_is_beginning_names_the_node_that_listens_elsewhere():
+    with Cluster(begins=False) as cluster:
+        a, _, c = cluster.nodes.values()
+        named, (c.port,) = c.port, free_ports(1)
+        for name in cluster.nodes:
+            cluster.start(name)
+        eventually(lambda: f"c is not reached at 127.0.0.1:{named}" in cluster.says("a"), True)
+        assert "force_boot" not in cluster.says("a") + ctl(a, "cluster_status").stderr
+
+
+def test_a_reload_tells_where_a_value_is_from_although_another_needs_a_restart(tmp_path):
+    with Cluster("a", begins=False) as cluster:
+        (node,), file = cluster.nodes.values(), tmp_path / "broker.toml"
+        file.touch()
+        node.options = ["--config", str(file)]
+        start_alone(node)
+        file.write_text("limits.vhosts = 7\nqueues.shards = 3\n")
+        assert "needs a restart: queues.shards" in ctl(node, "reload").stdout
+        assert get(node, "warren/environment")["limits.vhosts"]["origin"] == f"{file}:1"

@@ -106,6 +106,9 @@ def test_no_node_stops_counting_that_the_others_need():
             told = ctl(leader, "shrink", name(node))
             assert told.returncode == 0 and "fewer than three nodes count" in told.stderr, told
         assert "last_node" in ctl(leader, "shrink", name(leader)).stderr
+        assert "stays a non-voter" in ctl(leader, "grow", name(needed), "even").stderr
+        assert "on one disk for sure" in ctl(leader, "grow", name(needed), "all").stderr
+        assert ctl(leader, "shrink", name(needed)).returncode == 0
         away.signal(signal.SIGCONT)
         eventually(lambda: len(having(cluster, "non_voter")), 2)
         changes(leader, "grow_to_count", "3", "all")

@@ -45,12 +45,18 @@ pub(crate) async fn suspend_listeners(call: Call) -> Result<Answer, Failure> {
     set(&call, |state| state.suspended = true).await
 }
 
-pub(crate) async fn resume_listeners(call: Call) -> Result<Answer, Failure> {
-    let state = call.target.node.service();
-    if let Some(reason) = state.reason().filter(|_| state.stopped) {
-        return Err(Failure::unavailable(reason));
+/// Opens the sockets, unless something keeps them closed that the change does not end: another command is for that.
+async fn reopen(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answer, Failure> {
+    let mut wanted = call.target.node.service();
+    change(&mut wanted);
+    match wanted.reason() {
+        Some(reason) => Err(Failure::unavailable(reason)),
+        None => set(call, |state| *state = wanted).await,
     }
-    set(&call, |state| (state.suspended, state.drained) = (false, false)).await
+}
+
+pub(crate) async fn resume_listeners(call: Call) -> Result<Answer, Failure> {
+    reopen(&call, |state| state.suspended = false).await
 }
 
 /// Maintenance: nobody can connect, and whoever is connected has to go elsewhere.
@@ -61,7 +67,7 @@ pub(crate) async fn drain(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn revive(call: Call) -> Result<Answer, Failure> {
-    resume_listeners(call).await
+    reopen(&call, |state| (state.suspended, state.drained) = (false, false)).await
 }
 
 /// The process goes on, and this API with it, but serves nobody.
@@ -71,8 +77,9 @@ pub(crate) async fn stop_app(call: Call) -> Result<Answer, Failure> {
     Ok(answer)
 }
 
+/// Like a restart it ends all that keeps clients out; of a broker that runs, nothing.
 pub(crate) async fn start_app(call: Call) -> Result<Answer, Failure> {
-    set(&call, |state| *state = ServiceState::default()).await
+    set(&call, |state| *state = if state.stopped { ServiceState::default() } else { *state }).await
 }
 
 /// Removes vhosts with all that is in them, users and parameters, and begins as a new broker does. `force`: even while it runs.

@@ -1,6 +1,7 @@
 //! How a cluster begins, and how nodes come to it and leave it: by their configuration, or because an operator says so.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::raft::{ALL, Members, Node, Past, Role};
 
 use super::super::ANSWERING;
 use super::super::adjustments::{Departure, Destination};
+use super::divergence::WHOSE_DATA;
 use super::hello::{Greeting, Introduction, Purpose};
 use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name};
 
@@ -77,6 +79,9 @@ impl Acquaintances {
 /// Where a node is that an operator names: `rabbit@host`, `host` or `host:port`.
 fn address_of(node: &str, usual_port: u16) -> String {
     let host = node.split_once('@').map_or(node, |(_, host)| host);
+    if host.parse::<Ipv6Addr>().is_ok() {
+        return format!("[{host}]:{usual_port}");
+    }
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port { host.to_owned() } else { format!("{host}:{usual_port}") }
 }
@@ -233,6 +238,16 @@ impl Cluster {
         members.id() == self.process && !self.has_led.load(Ordering::Relaxed) && voters < wanted
     }
 
+    /// Why nobody leads meanwhile. A node that is heard may listen elsewhere than it is looked for.
+    pub(super) fn who_is_to_begin(&self) -> String {
+        let unreached = self.links.places().into_iter().filter(|(name, _)| !self.links.is_reached(number_of(name)));
+        let look = |(name, address)| {
+            format!("; {name} is not reached at {address}: look at its cluster.listen, and at the network")
+        };
+        let unreached: String = unreached.map(look).collect();
+        format!("no node leads yet: the cluster is beginning, and waits until its first nodes all count{unreached}")
+    }
+
     /// Gives up all that this node has, which was taken out, and begins as a cluster of its own.
     pub(super) fn reset(&self) -> Result<Value, String> {
         if !self.acquaintances.names_nobody || self.house().is_some() {
@@ -273,7 +288,11 @@ impl Cluster {
     async fn find_other(&self, node: &str) -> Result<Option<Departure>, String> {
         let (members, address) = (self.members(), address_of(node, self.acquaintances.port));
         let mut places = members.labels().filter_map(|(.., label)| label.split_once('='));
-        if places.any(|(name, place)| name == short_name(node) || place == address) {
+        if let Some((name, _)) = places.find(|(name, place)| *name == short_name(node) || *place == address) {
+            // The log here does not know of that.
+            if let Some(why) = self.refusals.lock().get(&number_of(name)).filter(|why| why.contains(WHOSE_DATA)) {
+                return Err(format!("{node} is of another cluster by now: {why}"));
+            }
             let is_alone = members.iter().count() == 1;
             return if is_alone { Err(format!("{node} is this node itself")) } else { Ok(None) };
         }
@@ -388,8 +407,8 @@ mod tests {
 
     #[test]
     fn nodes_are_named_as_rabbitmq_does_or_by_their_addresses() {
-        let addresses = ["rabbit@a", "a.example", "rabbit@a:7", "10.0.0.1:7", "[::1]", "[::1]:7"];
-        let expected = ["a:25672", "a.example:25672", "a:7", "10.0.0.1:7", "[::1]:25672", "[::1]:7"];
+        let addresses = ["rabbit@a", "a.example", "rabbit@a:7", "10.0.0.1:7", "[::1]", "[::1]:7", "::1"];
+        let expected = ["a:25672", "a.example:25672", "a:7", "10.0.0.1:7", "[::1]:25672", "[::1]:7", "[::1]:25672"];
         assert_eq!(addresses.map(|node| address_of(node, 25672)), expected);
     }
 }

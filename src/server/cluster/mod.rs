@@ -532,7 +532,7 @@ impl Cluster {
         let (mut members, mut view) = (self.journal.members(), self.view());
         // Some may be known from the log already.
         members.mark_changed();
-        let (mut leaderless, mut told, mut with_space) = (0, Members::default(), None);
+        let (mut leaderless, mut forming, mut told, mut with_space) = (0, 0, Members::default(), None);
         let mut stall = stall::Stall::default();
         for count in 0_u64.. {
             // Where clocks agree, the beats of the others come while this thread is awake.
@@ -564,6 +564,10 @@ impl Cluster {
             }
             leaderless = if self.leader().is_some() { 0 } else { leaderless + 1 };
             self.note_leaderless(leaderless);
+            forming = if self.is_forming(&told) { forming + 1 } else { 0 };
+            if forming == LEADERLESS_BEATS {
+                tracing::warn!("{}", self.who_is_to_begin());
+            }
             if members.has_changed().unwrap_or(false) {
                 let before = std::mem::replace(&mut told, members.borrow_and_update().clone());
                 membership::tell_changes(&before, &told, self.acquaintances.names_nobody);
@@ -632,7 +636,12 @@ impl Cluster {
         let refusals: String = self.refusals.lock().iter().map(refused).collect();
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
         let unheard = self.detector.lock().unheard_leader().and_then(|node| self.links.name_of(node));
-        let why = if self.is_damaged() {
+        let is_forming = self.is_forming(&self.members());
+        let why = if self.is_taken_out() {
+            format!("no node leads that this one belongs to: it {TAKEN_OUT}")
+        } else if is_forming {
+            self.who_is_to_begin()
+        } else if self.is_damaged() {
             "no node leads, and this one has not got all that the others had: it waits for them".to_owned()
         } else if let Some(awaited) = self.awaited() {
             format!(
@@ -653,6 +662,7 @@ impl Cluster {
         // Nobody is left to wait for. With more voters that is mostly an election, or a network that is cut between two others.
         let members = self.members();
         let is_stuck = refusals.is_empty()
+            && !is_forming
             && members.voters().count() == 1
             && members.iter().count() > 1
             && members.voters().all(|voter| {

@@ -56,7 +56,9 @@ fn remaining<'a>(nodes: &'a [ClusterNode], name: &'a str) -> impl Iterator<Item 
 /// Why not.
 fn check_others(nodes: &[ClusterNode], name: &str) -> Result<(), String> {
     let voters = || remaining(nodes, name);
-    let away: Vec<&str> = voters().filter(|node| !node.is_running).map(|node| &*node.name).collect();
+    let named =
+        |node: &ClusterNode| node.name.clone() + if node.has_other_data { " (it runs, with other data)" } else { "" };
+    let away: Vec<String> = voters().filter(|node| !node.is_running).map(named).collect();
     if voters().next().is_none() {
         return Err(format!(
             "{name} is the only node that counts: reset the others first, or forget_cluster_node those that are gone; or grow on non-voters"
