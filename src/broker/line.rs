@@ -27,6 +27,15 @@ impl Line {
         self.queues.iter().copied()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.queues.len()
+    }
+
+    pub(super) fn retain(&mut self, stays: impl Fn(QueueId) -> bool) {
+        self.by_place.retain(|_, queue| stays(*queue));
+        self.queues.retain(|queue| stays(*queue));
+    }
+
     pub(super) fn first_place(&self) -> Option<Place> {
         self.by_place.keys().next().copied()
     }

@@ -26,6 +26,16 @@ struct Asked {
     place: Option<Place>,
 }
 
+/// The queues that are still to be asked since a connection was resumed.
+#[derive(Debug)]
+pub(super) struct Round {
+    refused: BTreeMap<Place, QueueId>,
+    /// The first place in the line of each channel, and how many more of that line may be asked.
+    heads: BTreeMap<(Place, u16), usize>,
+    /// Channels below whose limits it is this shard's turn.
+    turns: Vec<u16>,
+}
+
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) outbox: Arc<Outbox>,
@@ -43,14 +53,15 @@ pub(super) struct Link {
     pub(super) last_rejection: Option<u64>,
     /// Its consumers, and the queue each is on.
     pub(super) consumers: IdMap<ConsumerId, QueueId>,
-    /// Queues whose consumers the gate refused.
+    /// Queues whose consumers the gate refused, but for those in `limited`.
     refused: Line,
     asked: Option<Asked>,
     next_place: Place,
     /// By channel number.
     limits: BTreeMap<u16, LimitShare>,
-    /// Channels below whose limits this shard waits for room.
-    limited: BTreeSet<u16>,
+    /// Channels below whose limits this shard waits for room, and the queues for which it does. Those are asked only as far as there is
+    /// room: one acknowledgement makes it for one of thousands.
+    limited: BTreeMap<u16, Line>,
     /// [`Outbox::refills`] when its queues were last asked.
     refills: u64,
     /// Bytes of delivery credit that are spent, and that the outbox does not know of yet.
@@ -86,7 +97,7 @@ impl Link {
             asked: None,
             next_place: 0,
             limits: BTreeMap::new(),
-            limited: BTreeSet::new(),
+            limited: BTreeMap::new(),
             unbooked: 0,
             loading: 0,
             unloaded: Line::default(),
@@ -168,6 +179,24 @@ impl Link {
         false
     }
 
+    /// Whether it is the first to wait for room below the limit of this channel.
+    fn refuse_below_limit(&mut self, channel: u16, queue: QueueId) -> bool {
+        let (place, is_first) = (self.place_of(queue), !self.limited.contains_key(&channel));
+        self.limited.entry(channel).or_default().join(place, queue);
+        is_first
+    }
+
+    /// A channel may never have room again, while queues come and go.
+    pub(super) fn sweep_lines(&mut self) {
+        if self.limited.is_empty() {
+            return;
+        }
+        let consumed: BTreeSet<_> = self.consumers.iter().map(|(consumer, queue)| (consumer.channel, *queue)).collect();
+        for (channel, line) in &mut self.limited {
+            line.retain(|queue| consumed.contains(&(*channel, queue)));
+        }
+    }
+
     /// The one that it had, or the last.
     fn place_of(&mut self, queue: QueueId) -> Place {
         self.asked.filter(|asked| asked.queue == queue).and_then(|asked| asked.place).unwrap_or_else(|| {
@@ -176,8 +205,8 @@ impl Link {
         })
     }
 
-    /// All queues that were refused, to be asked in this order; and the channels for [`Self::end_round`].
-    pub(super) fn begin_round(&mut self, is_stream: impl Fn(QueueId) -> bool) -> (BTreeMap<Place, QueueId>, Vec<u16>) {
+    /// Queues that were refused are about to be asked again.
+    pub(super) fn begin_round(&mut self, is_stream: impl Fn(QueueId) -> bool) -> Round {
         // Shards are told of credit one after the other, and the first may have taken it all.
         let refills = self.outbox.refills();
         if std::mem::replace(&mut self.refills, refills) != refills {
@@ -187,15 +216,36 @@ impl Link {
             self.prepaid_stream = next.and_then(|at| streams().nth(at)).map(|stream| (stream, self.prepaid));
         }
         let has_turn = |channel: &u16| self.limits.get_mut(channel).is_some_and(LimitShare::begin_turn);
-        (self.refused.take(), self.limited.iter().copied().filter(has_turn).collect())
+        let turns = self.limited.keys().copied().filter(has_turn).collect();
+        let with_room = self.limited.iter().filter(|(channel, _)| self.limits[*channel].admits(true));
+        let heads = with_room.filter_map(|(channel, line)| Some(((line.first_place()?, *channel), line.len())));
+        Round { heads: heads.collect(), refused: self.refused.take(), turns }
+    }
+
+    /// The queue that has waited longest, of those that may get something through.
+    pub(super) fn next_in(&mut self, round: &mut Round) -> Option<(Place, QueueId)> {
+        let first = round.refused.keys().next().copied().unwrap_or(Place::MAX);
+        while let Some(head) = round.heads.first_entry().filter(|head| head.key().0 < first) {
+            let ((_, channel), left) = head.remove_entry();
+            if self.limits[&channel].admits(true) {
+                let line = self.limited.get_mut(&channel).expect("no channel ends in a round");
+                let next = line.pop();
+                round.heads.extend(line.first_place().filter(|_| left > 1).map(|place| ((place, channel), left - 1)));
+                return next;
+            }
+        }
+        round.refused.pop_first()
     }
 
     /// Whether all shards are to be resumed.
-    pub(super) fn end_round(&mut self, channels: Vec<u16>) -> bool {
+    pub(super) fn end_round(&mut self, round: Round) -> bool {
         (self.prepaid, self.asked) = (0, None);
         let mut is_passed_on = false;
-        for channel in channels {
+        for channel in round.turns {
             let share = self.limits.get_mut(&channel).expect("no channel ends in a round");
+            if self.limited[&channel].first_place().is_some() {
+                share.wait();
+            }
             is_passed_on |= share.end_turn();
             if !share.is_waiting() {
                 self.limited.remove(&channel);
@@ -260,10 +310,11 @@ impl Gate for LinkGate<'_> {
         {
             share.wait();
             // Whoever had the turn may have passed it on before this number was there to be seen.
-            if link.limited.insert(consumer.channel) && share.has_turn() {
+            let has_turn = share.has_turn();
+            if link.refuse_below_limit(consumer.channel, self.queue) && has_turn {
                 self.resumed.push(consumer.connection);
             }
-            return link.refuse(self.queue);
+            return false;
         }
         true
     }
@@ -313,5 +364,82 @@ impl Gate for LinkGate<'_> {
                 self.resumed.push(consumer.connection);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONNECTION: ConnectionId = ConnectionId(1);
+
+    /// One connection, and queues without an end: each has a consumer on the channel of its thousand.
+    struct Backlogs(IdMap<ConnectionId, Link>);
+
+    impl Backlogs {
+        /// Channels 1 and 2 may have one delivery each.
+        fn new(queues: impl Iterator<Item = u32>) -> Self {
+            let mut link = Link::new(Arc::new(Outbox::new(1 << 20, 1 << 20)), Arc::default());
+            for channel in [1, 2] {
+                let limit = Arc::new(ChannelLimit::default());
+                limit.set(1);
+                link.set_limit(channel, limit);
+            }
+            let mut backlogs = Self([(CONNECTION, link)].into_iter().collect());
+            for queue in queues.map(|number| QueueId(number.into())) {
+                backlogs.link().consumers.insert(consumer_of(queue), queue);
+                backlogs.deliver(queue);
+            }
+            backlogs
+        }
+
+        fn link(&mut self) -> &mut Link {
+            self.0.get_mut(&CONNECTION).unwrap()
+        }
+
+        fn deliver(&mut self, queue: QueueId) {
+            let mut resumed = Vec::new();
+            let mut gate = LinkGate::new(&mut self.0, &mut resumed, queue);
+            while gate.admits(consumer_of(queue)) {
+                gate.spend(consumer_of(queue), 1, AckMode::Manual);
+            }
+        }
+
+        /// The queues that are asked when these channels have acknowledged.
+        fn settle(&mut self, channels: &[u16]) -> Vec<u64> {
+            channels.iter().for_each(|channel| self.link().limits[channel].note_settled(1));
+            let (mut round, mut asked) = (self.link().begin_round(|_| false), Vec::new());
+            while let Some((place, queue)) = self.link().next_in(&mut round) {
+                self.link().begin_asking(queue, Some(place));
+                self.deliver(queue);
+                asked.push(queue.0);
+            }
+            assert!(!self.link().end_round(round), "no room is left");
+            asked
+        }
+    }
+
+    fn consumer_of(queue: QueueId) -> ConsumerId {
+        let (serial, channel) = (queue.0.try_into().unwrap(), (queue.0 / 1000).try_into().unwrap());
+        ConsumerId { connection: CONNECTION, serial, channel }
+    }
+
+    #[test]
+    fn an_acknowledgement_has_the_one_queue_asked_whose_turn_it_is() {
+        let mut backlogs = Backlogs::new(1000..3000);
+        assert!(backlogs.settle(&[]).is_empty());
+        for queue in (1000..2000).chain(1000..1005) {
+            assert_eq!(backlogs.settle(&[1]), [queue]);
+        }
+        assert_eq!(backlogs.settle(&[1, 2]), [2000, 1005], "they share the connection's credit");
+    }
+
+    #[test]
+    fn a_channel_without_room_forgets_queues_that_it_has_left() {
+        let mut backlogs = Backlogs::new(1000..2000);
+        backlogs.link().consumers.retain(|_, queue| queue.0 == 1500);
+        backlogs.link().sweep_lines();
+        assert_eq!(backlogs.link().limited[&1].len(), 1);
+        assert_eq!(backlogs.settle(&[1]), [1500]);
     }
 }

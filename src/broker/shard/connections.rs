@@ -219,7 +219,8 @@ impl Shard {
     /// Keeps what is noted of a connection in proportion to what it has. To be called before it may come to have more.
     pub(super) fn sweep_holdings(&mut self, connection: ConnectionId) {
         let link = self.links.get_mut(&connection).filter(|link| link.holdings.wants_sweep());
-        let Some(Link { holdings, consumers, .. }) = link else { return };
+        let Some(link) = link else { return };
+        let Link { holdings, consumers, .. } = &mut *link;
         self.work += holdings.len();
         let mut readers: BTreeMap<QueueId, BTreeSet<ConsumerId>> = BTreeMap::new();
         let exists = |queue| self.queues.contains_key(&queue) || self.streams.contains_key(&queue);
@@ -235,6 +236,7 @@ impl Shard {
             }
             holds
         });
+        link.sweep_lines();
     }
 
     /// How much is noted of where connections may have something.
@@ -270,11 +272,11 @@ impl Shard {
     /// Lets queues try again that this connection's consumers were refused by the gate.
     pub(super) fn resume(&mut self, connection: ConnectionId, now: Timestamp, topology: &Topology) {
         let Some(link) = self.links.get_mut(&connection) else { return };
-        let (queues, channels) = link.begin_round(|queue| self.streams.contains_key(&queue));
-        for (place, queue) in queues {
+        let mut round = link.begin_round(|queue| self.streams.contains_key(&queue));
+        while let Some((place, queue)) = self.links.get_mut(&connection).and_then(|link| link.next_in(&mut round)) {
             self.resume_in((Some(place), queue), connection, now, topology);
         }
-        if self.links.get_mut(&connection).is_some_and(|link| link.end_round(channels)) {
+        if self.links.get_mut(&connection).is_some_and(|link| link.end_round(round)) {
             self.resumed.push(connection);
         }
     }
