@@ -201,18 +201,12 @@ impl Operation {
         self.ask(Ask::Recover { settlements: Vec::new() }).await.map(|_| ())
     }
 
-    /// Says what is to become of messages that were taken, as a client does: a crash may undo it before [`Self::sync`].
+    /// Says what is to become of messages that were taken, as a client does: nobody waits for the disk, and a crash may undo it.
     pub(crate) async fn settle(&mut self, got: Vec<Got>, outcome: SettleOutcome) -> Result<(), Exception> {
         for message in got {
             self.submit(Request::Settle(Settlement { outcome, ..message.settlement }));
         }
         self.ask(Ask::Recover { settlements: Vec::new() }).await.map(|_| ())
-    }
-
-    /// Waits until all that was settled is durable.
-    pub(crate) async fn sync(&mut self) {
-        self.submit(Request::Sync { number: 1 });
-        while !self.take().await.iter().any(|event| matches!(event, Event::Synced { .. })) {}
     }
 
     fn submit(&mut self, request: Request) {

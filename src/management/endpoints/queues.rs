@@ -40,8 +40,6 @@ enum Detail {
 
 /// Bytes of messages behind which a `get` ends while its user is being sent other large answers.
 const GET_BYTES_FEW: usize = 1024 * 1024;
-/// How long its answer waits for the disk: longer than a node leads whom nobody hears.
-const SETTLING_MS: u64 = 2000;
 /// A queue that did nothing for so long is idle.
 const IDLE_MS: u64 = 10_000;
 
@@ -440,12 +438,6 @@ pub(crate) async fn take(mut call: Call) -> Result<Answer, Failure> {
     }
     if !taken.is_empty() {
         operation.settle(taken, wanted.outcome).await.map_err(refused)?;
-        // Who has them is not to get them again after a crash; but to take messages is also how a full disk is emptied.
-        tokio::select! {
-            biased;
-            () = operation.sync() => {}
-            () = call.management.node.pause(SETTLING_MS) => {}
-        }
     }
     Ok(Answer::lazy(shown.into()))
 }
