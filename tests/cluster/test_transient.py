@@ -14,7 +14,7 @@ import pytest
 from nodes import Cluster, Node
 from test_clients_stay import followers
 from test_joining import does
-from test_operation import eventually
+from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
 
 PUBLISHERS = 12
@@ -132,17 +132,49 @@ def test_the_node_that_leads_says_which_are_replicated():
         assert take_all(connect(c.amqp).channel(), "work") == [b"a plain", b"a confirmed", b"c confirmed"]
 
 
-def test_what_was_taken_over_http_does_not_come_again():
+def test_what_a_deep_queue_has_put_on_the_disk_is_delivered_once_whoever_leads():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
-        leader, node = cluster.leader(), followers(cluster)[0]
+        leader, (restarted, node) = cluster.leader(), followers(cluster)
+        with connect(node.amqp) as connection:
+            (channel := connection.channel()).queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+            channel.queue_declare("deep", durable=True)
+            for number in range(300):
+                channel.basic_publish("", "deep", str(number).encode().ljust(100_000))
+        restarted.end(signal.SIGTERM)
+        cluster.start(restarted.name)
+        cluster.wait_for_voters(3)
+        rounds = []
+        for heir in restarted, node, leader:
+            eventually(lambda: ctl(heir, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues").returncode, 0)
+            with connect(node.amqp) as connection:
+                rounds.append([int(body) for body in take_all(connection.channel(), "deep")])
+        assert rounds[1:] == [[], []]
+        assert rounds[0] and rounds[0] == list(range(rounds[0][0], 300))
+
+
+def test_what_the_broker_passes_on_by_itself_stays_as_safe_as_it_was():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = followers(cluster)[0]
         channel = connect(node.amqp).channel()
+        for queue in ("letters", "replayed", "moved"):
+            channel.queue_declare(queue, durable=True)
+        quorum = {"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"}
+        for queue in ("dying", "parked"):
+            channel.queue_declare(queue, durable=True, arguments=quorum | {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "letters"})
+            channel.basic_publish("", queue, b"m")
+            eventually(lambda: channel.queue_declare(queue, passive=True).method.message_count, 1)
+        channel.basic_reject(channel.basic_get("dying")[0].delivery_tag, requeue=False)
+        ask(node, "POST", "queues/%2F/parked/redrive", {"to": {"queue": "moved"}})
         channel.confirm_delivery()
-        channel.queue_declare("work", durable=True)
-        for body in (b"1", b"2", b"3"):
-            channel.basic_publish("", "work", body, PERSISTENT)
-        for expected in "12":
-            (got,) = json.loads(ask(leader, "POST", "queues/%2F/work/get", {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}))
-            assert got["payload"] == expected
-        leader.end()
-        assert take_all(channel, "work") == [b"3"]
+        channel.exchange_declare("history", "x-recent-history", durable=True)
+        channel.basic_publish("history", "", b"m")
+        channel.queue_bind("replayed", "history")
+
+        def counts() -> list[int]:
+            return [channel.queue_declare(queue, passive=True).method.message_count for queue in ("letters", "replayed", "moved")]
+
+        eventually(counts, [1, 1, 1])
+        does(node, "transfer_leadership", "dying", f"rabbit@{node.name}", "--all-queues")
+        assert counts() == [1, 1, 1]

@@ -348,8 +348,9 @@ impl Session {
                 exchange.arguments.find("x-recent-history-length").and_then(FieldValue::as_integer)
             });
         let length = length.and_then(|length| u32::try_from(length.min(u32::MAX.into())).ok()).unwrap_or(20);
-        let publish =
-            Publish { message: message.clone(), expiration_ms, origin: PublishOrigin::Untracked, deaths: None };
+        let mut message = message.clone();
+        self.broker.common.vouch_for(&mut message);
+        let publish = Publish { message, expiration_ms, origin: PublishOrigin::Untracked, deaths: None };
         let vhost = self.login()?.vhost.clone();
         let cost = publish.message.cost();
         self.gathered += cost;

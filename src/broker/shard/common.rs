@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use crate::model::message::Message;
 use crate::model::request::UNASKED;
 use crate::queue::PublishOrigin;
 
@@ -41,6 +42,13 @@ impl Common {
     /// For a broker of several nodes.
     pub(in crate::broker) fn shared(replicate_transient: Replicated, known: Option<Known>) -> Self {
         Self { is_shared: true, replicate_transient, known: known.map(Arc::new), ..Self::default() }
+    }
+
+    /// Has a message kept like a confirmed one that the broker passes on by itself, and answers for.
+    pub(in crate::broker) fn vouch_for(&self, message: &mut Message) {
+        if self.replicate_transient != Replicated::None {
+            message.promote();
+        }
     }
 
     /// Whether a message that comes from there is kept like a persistent one, whatever it says itself.

@@ -57,7 +57,7 @@ impl Shard {
         if self.common.promotes(origin) {
             publish.message.promote();
         }
-        let durably = owned.machine.is_logged(&publish.message);
+        let mut durably = owned.machine.is_logged(&publish.message);
         // What the log does not keep was in the queue if a later publish was. It is gone like all of its kind, and would come out of order.
         if let PublishOrigin::Channel { channel, sequence } = origin
             && let Some(known) = &self.common.known
@@ -69,6 +69,11 @@ impl Shard {
             // Many queues with little in each are much, too.
             owned.recording = true;
             owned.machine.record_all(true);
+        }
+        if owned.recording && self.common.is_shared && !durably {
+            // A transient record would be dropped by each node at its own start, and found by those that come to lead without one.
+            publish.message.promote();
+            durably = true;
         }
         let logged = (durably || owned.recording).then(|| (publish.message.clone(), publish.deaths.clone()));
         let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
@@ -96,13 +101,12 @@ impl Shard {
                 owned.last_record = index.0;
             }
             self.append(&head, message, deaths);
-            if let PublishOrigin::Channel { channel, sequence } = origin
-                && durably
-                && channel.connection.is_relayed()
-            {
-                origins::note(&mut self.output.origins, channel, queue, sequence);
-            }
             if durably {
+                if let PublishOrigin::Channel { channel, sequence } = origin
+                    && channel.connection.is_relayed()
+                {
+                    origins::note(&mut self.output.origins, channel, queue, sequence);
+                }
                 return Put::Durably;
             }
         }

@@ -182,6 +182,9 @@ impl Shard {
             Recorded::NotYet => history.must_arrive,
             Recorded::No => false,
         };
+        if history.must_arrive {
+            self.common.vouch_for(&mut letter.message);
+        }
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };

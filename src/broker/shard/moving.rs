@@ -132,7 +132,8 @@ impl Shard {
             if self.queues.get(&queue).is_some_and(|owned| owned.leaving.is_some()) {
                 continue;
             }
-            let (message, deaths) = (landing.message.clone(), landing.deaths.clone());
+            let (mut message, deaths) = (landing.message.clone(), landing.deaths.clone());
+            self.common.vouch_for(&mut message);
             let publish = Publish { message, expiration_ms: None, origin: PublishOrigin::Untracked, deaths };
             match self.put(queue, publish, now) {
                 Put::Durably | Put::Otherwise => fate.takers.push(queue),

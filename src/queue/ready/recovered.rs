@@ -42,6 +42,8 @@ pub(super) fn blocks(chunks: Vec<ColdChunk>, priority_max: u8) -> Vec<(u8, ColdB
     if let Some((lane, _)) = reach {
         join(lane, &mut together, &mut blocks);
     }
+    // A leader of an earlier release leaves records of messages that are not persistent, which have to end with them.
+    blocks.iter_mut().for_each(|(_, block)| block.recorded = true);
     blocks
 }
 
