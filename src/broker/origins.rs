@@ -7,7 +7,7 @@
 //!              these clients what they hold
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ const KNOWN_MS: u64 = 600_000;
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Publishes of one channel, one behind the other, that went to one queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Run {
     connection: ConnectionId,
     channel: u32,
@@ -39,13 +39,29 @@ pub(super) struct Run {
     last: u64,
 }
 
+impl Run {
+    fn way(&self) -> (ConnectionId, u32, QueueId) {
+        (self.connection, self.channel, self.queue)
+    }
+}
+
+/// Sorts runs, and makes one of those that touch.
+fn join(runs: &mut Vec<Run>) {
+    runs.sort_unstable();
+    runs.dedup_by(|run, before| {
+        let touches = run.way() == before.way() && run.first <= before.last.saturating_add(1);
+        if touches {
+            before.last = before.last.max(run.last);
+        }
+        touches
+    });
+}
+
 /// Adds a publish to those of a turn.
 pub(super) fn note(runs: &mut Vec<Run>, channel: ChannelRef, queue: QueueId, sequence: u64) {
     let ChannelRef { connection, serial, .. } = channel;
     match runs.last_mut() {
-        Some(run)
-            if (run.connection, run.channel, run.queue) == (connection, serial, queue) && run.last + 1 == sequence =>
-        {
+        Some(run) if run.way() == (connection, serial, queue) && run.last + 1 == sequence => {
             run.last = sequence;
         }
         _ => runs.push(Run { connection, channel: serial, queue, first: sequence, last: sequence }),
@@ -188,7 +204,8 @@ impl Origins {
 /// Publishes that are in their queues, although whoever published them may not know it.
 #[derive(Debug)]
 pub(super) struct Known {
-    runs: BTreeMap<(ConnectionId, u32, QueueId), Vec<(u64, u64)>>,
+    /// Joined. Some clients open a channel for each publish, so there may be millions.
+    runs: Vec<Run>,
     /// Nobody publishes them again after that.
     pub(super) until: Timestamp,
 }
@@ -200,8 +217,7 @@ impl Known {
         recovered: &RecoveredLog,
         now: Timestamp,
     ) -> Result<(Option<Self>, Option<Led>), LogError> {
-        let mut runs: BTreeMap<_, Vec<(u64, u64)>> = BTreeMap::new();
-        let mut led = None;
+        let (mut runs, mut joined, mut led) = (Vec::new(), 0, None);
         for chunk in &recovered.chunks {
             let read = log.read(ORIGINS, chunk.first, chunk.last)?;
             super::tell(&read.reports);
@@ -215,17 +231,29 @@ impl Known {
                     }
                     _ => continue,
                 };
-                for run in postcard::from_bytes::<Vec<Run>>(encoded).unwrap_or_default() {
-                    let known = runs.entry((run.connection, run.channel, run.queue)).or_default();
-                    match known.last_mut() {
-                        Some((_, last)) if *last + 1 == run.first => *last = run.last,
-                        _ => known.push((run.first, run.last)),
-                    }
-                }
+                runs.extend(postcard::from_bytes::<Vec<Run>>(encoded).unwrap_or_default());
+            }
+            if runs.len() > 2 * joined {
+                join(&mut runs);
+                joined = runs.len();
             }
         }
-        runs.values_mut().for_each(|runs| runs.sort_unstable());
+        join(&mut runs);
+        runs.shrink_to_fit();
         Ok(((!runs.is_empty()).then(|| Self { runs, until: now.plus(KNOWN_MS) }), led))
+    }
+
+    /// The little of it that [`Self::is_cancelled`] needs, for whoever never lets it go.
+    pub(super) fn cancellations(&self) -> Self {
+        let runs = self.runs.iter().filter(|run| (run.channel, run.queue) == (0, QueueId::NONE));
+        Self { runs: runs.copied().collect(), until: self.until }
+    }
+
+    /// Of the runs of a channel to a queue, the last that begins with this publish or before it.
+    fn run_at(&self, channel: ChannelRef, queue: QueueId, sequence: u64) -> Option<&Run> {
+        let way = (channel.connection, channel.serial, queue);
+        let after = self.runs.partition_point(|run| (run.way(), run.first) <= (way, sequence));
+        self.runs[..after].last().filter(|run| run.way() == way)
     }
 
     /// Whether a consumer has ended with its queue.
@@ -235,18 +263,13 @@ impl Known {
 
     /// Whether a queue has got a publish that came behind this one on its channel.
     pub(super) fn has_later(&self, channel: ChannelRef, queue: QueueId, sequence: u64) -> bool {
-        let Some(runs) = self.runs.get(&(channel.connection, channel.serial, queue)) else { return false };
-        let (asked, unasked) = runs.split_at(runs.partition_point(|(first, _)| first & UNASKED == 0));
-        asked.last().or_else(|| unasked.last()).is_some_and(|(_, last)| last ^ UNASKED > sequence ^ UNASKED)
+        let latest = [UNASKED - 1, u64::MAX].into_iter().find_map(|end| self.run_at(channel, queue, end));
+        latest.is_some_and(|run| run.last ^ UNASKED > sequence ^ UNASKED)
     }
 
     /// Whether a queue has got a publish.
     pub(super) fn has(&self, channel: ChannelRef, queue: QueueId, sequence: u64) -> bool {
-        let runs = self.runs.get(&(channel.connection, channel.serial, queue));
-        runs.is_some_and(|runs| {
-            let after = runs.partition_point(|(first, _)| *first <= sequence);
-            after > 0 && sequence <= runs[after - 1].1
-        })
+        self.run_at(channel, queue, sequence).is_some_and(|run| sequence <= run.last)
     }
 }
 
@@ -254,6 +277,27 @@ impl Known {
 mod tests {
     use super::*;
     use crate::log::Chunk;
+
+    #[test]
+    fn publishes_are_found_in_whatever_order_they_were_noted() {
+        let connection = ConnectionId(7);
+        let (channel, mut runs) = (|serial| ChannelRef { connection, serial, number: 1 }, Vec::new());
+        for sequence in [5, UNASKED, 2, 3, 1, 2] {
+            note(&mut runs, channel(2), QueueId(9), sequence);
+            note(&mut runs, channel(3), QueueId(9), UNASKED + 1);
+        }
+        let consumer = ConsumerId { connection, serial: 4, channel: 1 };
+        note_cancelled(&mut runs, consumer);
+        join(&mut runs);
+        let known = Known { runs, until: Timestamp(0) };
+        assert_eq!(known.runs.len(), 5);
+        assert!((0..8).filter(|sequence| known.has(channel(2), QueueId(9), *sequence)).eq([1, 2, 3, 5]));
+        assert!(!known.has(channel(2), QueueId(10), 1) && !known.has(channel(3), QueueId(9), 1));
+        let asked = [(2, 4), (2, 5), (2, UNASKED + 9), (3, UNASKED), (3, UNASKED + 1), (3, 1), (4, UNASKED)];
+        let later = asked.map(|(serial, sequence)| known.has_later(channel(serial), QueueId(9), sequence));
+        assert_eq!(later, [true, false, true, true, false, false, false]);
+        assert!(known.cancellations().is_cancelled(consumer) && known.cancellations().runs.len() == 1);
+    }
 
     #[test]
     fn what_earlier_leaders_have_written_counts_and_the_oldest_ends() {

@@ -310,7 +310,7 @@ impl Broker {
             recalled,
             loads: Loads::default(),
             bodies: SharedBodies::default(),
-            common,
+            common: Common { known: common.known.as_ref().map(|known| Arc::new(known.cancellations())), ..common },
             transactions: Arc::default(),
             replies: ReplyRegistry::default(),
             registry: Registry::default(),

@@ -155,7 +155,10 @@ pub(super) fn copy<'a>(
 pub(super) fn remove_files(shared: &Shared, numbers: &[u64]) -> Result<(), LogError> {
     shared.handles.forget(numbers);
     shared.manifest.strike_segments(numbers)?;
-    segment::remove(&*shared.disk, numbers)
+    let removed = segment::remove(&*shared.disk, numbers);
+    // A reader may have opened one meanwhile, which would keep its space.
+    shared.handles.forget(numbers);
+    removed
 }
 
 /// Puts a damaged segment where it can be looked at.

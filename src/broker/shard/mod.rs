@@ -276,7 +276,9 @@ impl Shard {
 
     /// When the next turn is due although nothing arrives.
     pub(super) fn next_alarm(&self) -> Option<Timestamp> {
-        self.alarms.first().map(|(at, _)| (*at).max(self.expiry_after))
+        let of_queues = self.alarms.first().map(|(at, _)| (*at).max(self.expiry_after));
+        // One idle shard would keep the origins in memory.
+        of_queues.into_iter().chain(self.common.known.as_ref().map(|known| known.until)).min()
     }
 
     /// What clients may publish again is taken for new.
