@@ -215,6 +215,8 @@ pub struct NodeReport {
     pub client_bytes: Option<u64>,
     /// The certificate that it shows to other nodes is about to end, or has. Earlier releases do not tell.
     pub certificate_ends: bool,
+    /// Its time, in milliseconds since the epoch. Earlier releases do not tell.
+    pub time_ms: Option<u64>,
 }
 
 impl NodeReport {

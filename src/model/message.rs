@@ -59,10 +59,12 @@ impl Arrival {
         Self((now.0 / ARRIVAL_UNIT_MS) as u32)
     }
 
-    /// How long ago it was, in milliseconds. Of an arrival more than a year ago, what is beyond whole such spans.
+    /// How long ago it was, in milliseconds. Of an arrival more than a year ago, what is beyond whole such spans. 0 if it is
+    /// less than a day ahead: it was noted by another clock.
     #[must_use]
     pub fn age_ms(self, now: Timestamp) -> u64 {
-        u64::from(Self::at(now).0.wrapping_sub(self.0)) * ARRIVAL_UNIT_MS
+        let between = |earlier: Self, later: Self| u64::from(later.0.wrapping_sub(earlier.0)) * ARRIVAL_UNIT_MS;
+        if between(Self::at(now), self) < 24 * 3_600_000 { 0 } else { between(self, Self::at(now)) }
     }
 }
 
@@ -593,6 +595,12 @@ mod tests {
 
     fn rest() -> impl Strategy<Value = Rest> {
         (option::of(vec(any::<u8>(), 0..300)), any::<Option<u8>>(), any::<Option<u8>>(), any::<Option<u64>>())
+    }
+
+    #[test]
+    fn a_message_from_a_clock_that_is_ahead_is_not_a_year_old() {
+        let arrival = Arrival::at(Timestamp(80_000));
+        assert_eq!([77_600, 80_000, 82_400].map(|now| arrival.age_ms(Timestamp(now))), [0, 0, 2400]);
     }
 
     proptest! {

@@ -49,6 +49,7 @@ mod space;
 mod stall;
 mod stand_in;
 mod strangers;
+mod timekeeping;
 mod upkeep;
 mod voters;
 
@@ -805,6 +806,7 @@ impl Cluster {
         let (memory, disk) = alarms(&report);
         if self.leader() == Some(Node(node)) {
             let _ = self.goal.set((report.term, report.position));
+            report.time_ms.into_iter().for_each(|time_ms| self.compare_time(time_ms));
         }
         let before = self.reports.lock().insert(node, (report, behind));
         if before.map(|(report, _)| alarms(&report)).unwrap_or_default() != (memory, disk) {

@@ -155,6 +155,7 @@ impl Observer {
             has_stalled: false,
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
             certificate_ends: cluster.keys.load().is_ending(),
+            time_ms: Some(self.clock.now().0),
         }
     }
 

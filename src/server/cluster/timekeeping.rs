@@ -1,0 +1,55 @@
+//! A node that was started before its system's clock was right. It would keep the wrong time, and when it came to lead, weeks later, take
+//! messages and segments of streams for so much older, or write deadlines that have passed.
+
+use super::super::clock::wall_clock;
+use super::{Cluster, number_of};
+
+/// A smaller error is not worth the connections of its clients.
+const ERROR_MIN_MS: u64 = 60_000;
+/// Clocks that differ by less agree: a report is some time on its way.
+const AGREEMENT_MS: u64 = 10_000;
+
+/// Whether two witnesses agree against a node's own time. One of them alone may be what is wrong.
+fn is_wrong(own_ms: u64, system_ms: u64, leader_ms: u64) -> bool {
+    own_ms.abs_diff(system_ms) >= ERROR_MIN_MS && system_ms.abs_diff(leader_ms) < AGREEMENT_MS
+}
+
+impl Cluster {
+    /// Has the process begin anew if so, when no other voter is away. Its time cannot be set: leases and timeouts are counted in it.
+    pub(super) fn compare_time(&self, leader_ms: u64) {
+        let (own_ms, system_ms) = (self.now_ms(), wall_clock().0);
+        if !is_wrong(own_ms, system_ms, leader_ms) {
+            return;
+        }
+        let there: Vec<u16> = self.detector.lock().alive().chain([number_of(&self.own.0)]).collect();
+        if !self.members().voters().all(|voter| there.contains(&voter.node.0)) || *self.begins_anew.borrow() {
+            return;
+        }
+        tracing::warn!(
+            seconds_ahead = self.clock.seconds_ahead(),
+            "the time of this node is wrong, by its system's clock and by the node that leads: it begins anew"
+        );
+        let uptime_ms = own_ms.saturating_sub(self.observer.started_ms);
+        self.observer.adjustments.lock().started_ms = Some(system_ms.saturating_sub(uptime_ms));
+        self.begins_anew.send_replace(true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_takes_both_the_system_and_the_leader() {
+        for (own, system, leader, expected) in [
+            (3600, 7200, 7199, true),
+            (7260, 7200, 7200, true),
+            (7259, 7200, 7200, false),
+            (7200, 3600, 7200, false),
+            (7200, 7200, 3600, false),
+            (0, 3600, 7200, false),
+        ] {
+            assert_eq!(is_wrong(own * 1000, system * 1000, leader * 1000), expected, "{own} {system} {leader}");
+        }
+    }
+}
