@@ -5,7 +5,7 @@ import subprocess
 import time
 
 from nodes import BINARY, Cluster
-from test_operation import Authority, ctl, eventually
+from test_operation import Authority, ctl, eventually, one_that
 from traffic import connect
 
 BALANCED = "most of the traffic for cluster.balance_after"
@@ -34,13 +34,13 @@ def test_the_lead_goes_where_the_traffic_is_and_stays_there():
 
         assert cluster.leader() is a
         file.write_text('cluster.balance_after = "10s"')
+        began = time.monotonic()
         for node in cluster.running():
             node.signal(signal.SIGHUP)
-        work(8)
-        assert BALANCED not in cluster.says("a")
-        work(60, until=lambda: BALANCED in cluster.says("a"))
+        work(68, until=lambda: BALANCED in cluster.says("a"))
+        assert time.monotonic() - began > 8
         eventually(lambda: cluster.leader().name, "c")
-        work(14)
+        work(17)
         assert [cluster.says(name).count(BALANCED) for name in "abc"] == [1, 0, 0]
 
 
@@ -52,16 +52,21 @@ def test_balancing_is_said_to_be_off_where_it_would_lose_messages(tmp_path):
     assert 'cluster.balance_after has no effect unless cluster.replicate_transient is "all"' in done.stdout + done.stderr, done
 
 
+def start_with_certificates(cluster: Cluster) -> Authority:
+    authority = Authority(cluster.folder)
+    for name, node in cluster.nodes.items():
+        certificate, key = authority.server(name)
+        files = {"CERTIFICATE": certificate, "KEY": key, "CA": authority.file}
+        node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files.items()}
+        node.start(cluster.peers, secret="")
+    cluster.wait_for_voters(3)
+    return authority
+
+
 def test_a_node_whose_certificate_ends_does_not_lead():
     """New clients of all others would not get through to it."""
     with Cluster(begins=False) as cluster:
-        authority = Authority(cluster.folder)
-        for name, node in cluster.nodes.items():
-            certificate, key = authority.server(name)
-            files = {"CERTIFICATE": certificate, "KEY": key, "CA": authority.file}
-            node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files.items()}
-            node.start(cluster.peers, secret="")
-        cluster.wait_for_voters(3)
+        authority = start_with_certificates(cluster)
         leader = cluster.leader()
         channel = connect(leader.amqp).channel()
         channel.confirm_delivery()
@@ -74,3 +79,17 @@ def test_a_node_whose_certificate_ends_does_not_lead():
         assert "cannot lead, it has a cluster.certificate_file that ends" in ctl(cluster.leader(), *transfer).stderr
         authority.server(leader.name)
         eventually(lambda: ctl(cluster.leader(), *transfer).returncode, 0)
+
+
+def test_a_voter_that_was_away_when_the_certificate_of_the_leader_ended_comes_back():
+    with Cluster(begins=False) as cluster:
+        authority = start_with_certificates(cluster)
+        leader, away = cluster.leader(), one_that(cluster, "follows")
+        away.end(signal.SIGTERM)
+        authority.server(leader.name, days=15 / 86_400)
+        time.sleep(16)
+        away.start(cluster.peers, secret="")
+        eventually(lambda: ctl(away, "check_running").returncode, 0)
+        connect(away.amqp).channel().queue_declare("q", durable=True)
+        time.sleep(5)
+        assert 1 <= cluster.says(away.name).count("certificate expired") <= 3

@@ -166,8 +166,20 @@ impl Keys {
                 HelloError::Foreign(error.to_string())
             }
             Trust::Keys(_) => HelloError::Secret,
-            Trust::Authorities(_) => HelloError::Certificate(error.to_string()),
+            Trust::Authorities(_) => HelloError::Certificate(timeless(error)),
         }
+    }
+}
+
+/// The library's text without the present second in it: a reason is logged whenever it is another one.
+fn timeless(error: &Error) -> String {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext};
+    match error {
+        Error::InvalidCertificate(ExpiredContext { .. }) => "invalid peer certificate: certificate expired".to_owned(),
+        Error::InvalidCertificate(NotValidYetContext { .. }) => {
+            "invalid peer certificate: certificate not valid yet".to_owned()
+        }
+        other => other.to_string(),
     }
 }
 

@@ -49,13 +49,13 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter with disk space that is to lead next: one in service before others, then one whose certificate lasts, one with ample space, then the one that lacks least.
+/// The voter with disk space that is to lead next: one whose certificate lasts before others, as nobody could connect to those; then one in service, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm);
     able.min_by_key(|(node, report)| {
         (
-            report.service.drained,
             report.certificate_ends,
+            report.service.drained,
             report.service.is_closed(),
             !has_ample_space(report),
             node.behind,
@@ -69,17 +69,18 @@ fn has_ample_space(report: &NodeReport) -> bool {
 
 /// Whether most voters are there and can write, without the one that leads.
 fn others_can_elect(nodes: &[ClusterNode]) -> bool {
-    are_most(nodes, |report| !report.facts.disk_alarm)
+    are_most(nodes, |node| node.is_running && node.report.as_ref().is_some_and(|report| !report.facts.disk_alarm))
 }
 
 /// Whether that holds of most voters, without the one that leads. Otherwise it stays: only nodes whose certificates last could move their clients.
+/// One that is away counts by what it said last: it cannot come back to a leader whose certificate has ended.
 fn most_certificates_last(nodes: &[ClusterNode]) -> bool {
-    are_most(nodes, |report| !report.certificate_ends)
+    are_most(nodes, |node| node.report.as_ref().is_none_or(|report| !report.certificate_ends))
 }
 
-fn are_most(nodes: &[ClusterNode], is_such: impl Fn(&NodeReport) -> bool) -> bool {
+fn are_most(nodes: &[ClusterNode], is_such: impl Fn(&ClusterNode) -> bool) -> bool {
     let voters = nodes.iter().filter(|node| node.part.is_voter()).count();
-    heard(nodes).filter(|(node, report)| node.part == Part::Votes && is_such(report)).count() > voters / 2
+    nodes.iter().filter(|node| node.part == Part::Votes && is_such(node)).count() > voters / 2
 }
 
 impl Cluster {
@@ -309,8 +310,8 @@ mod tests {
 
     #[test]
     fn a_leader_whose_certificate_ends_stays_unless_those_of_most_voters_last() {
-        let others = ["well well", "well ending", "well away", "well well well ending"];
-        assert_eq!(others.map(|others| most_certificates_last(&nodes(others))), [true, false, false, true]);
+        let others = ["well well", "well ending", "well away", "ending away", "well well well ending"];
+        assert_eq!(others.map(|others| most_certificates_last(&nodes(others))), [true, false, true, false, true]);
     }
 
     #[test]
@@ -320,7 +321,7 @@ mod tests {
             ("well memory", true, false, Some("well")),
             ("drained behind", false, false, Some("behind")),
             ("ending tight", false, false, Some("tight")),
-            ("drained ending", false, false, Some("ending")),
+            ("drained ending", false, false, Some("drained")),
             ("tight behind", false, false, Some("behind")),
             ("disk drained", false, false, Some("drained")),
             ("disk disk", false, true, None),
