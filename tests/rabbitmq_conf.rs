@@ -767,6 +767,7 @@ fn what_is_not_there_is_found_before_the_start() {
             "ssl_options.certfile = /nonexistent/c.pem\nssl_options.keyfile = /nonexistent/k.pem",
             "tls.certificate_file: /nonexistent/c.pem: cannot be read: ",
         ),
+        ("listeners.tcp.default = 5672\nstream.listeners.tcp.1 = 5672", "amqp.port listens on [::]:5672 already"),
         (
             "listeners.tcp.default = 5672\nmanagement.tcp.port = 5672",
             "management.port: amqp.port listens on [::]:5672 already",

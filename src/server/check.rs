@@ -35,6 +35,9 @@ pub fn check(loaded: &Loaded) -> Vec<ConfigError> {
     let all: Vec<Listening> = [
         config.amqp.addresses(),
         config.amqps_addresses(),
+        config.stream.addresses(),
+        config.streams_addresses(),
+        config.cluster.listen.iter().map(|address| Listening { key: "cluster.listen", address: *address }).collect(),
         config.management.addresses(),
         if config.management_tls().is_configured() { config.management.tls_addresses() } else { Vec::new() },
         config.prometheus.addresses(),

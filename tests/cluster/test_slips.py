@@ -167,12 +167,12 @@ def test_a_join_outlives_its_command():
 
 def test_a_cluster_that_is_beginning_names_the_node_that_listens_elsewhere():
     with Cluster(begins=False) as cluster:
-        a, _, c = cluster.nodes.values()
+        a, b, c = cluster.nodes.values()
         named, (c.port,) = c.port, free_ports(1)
         for name in cluster.nodes:
             cluster.start(name)
         eventually(lambda: f"c is not reached at 127.0.0.1:{named}" in cluster.says("a"), True)
-        assert "force_boot" not in cluster.says("a") + ctl(a, "cluster_status").stderr
+        assert "force_boot" not in cluster.says("a") + ctl(a, "cluster_status").stderr + ctl(b, "cluster_status").stderr
 
 
 def test_a_reload_tells_where_a_value_is_from_although_another_needs_a_restart(tmp_path):

@@ -667,7 +667,9 @@ impl Cluster {
             && members.voters().count() == 1
             && members.iter().count() > 1
             && members.voters().all(|voter| {
-                voter.node.0 == number_of(&self.own.0) || self.detector.lock().process_of(voter.node.0).is_some()
+                // The process that has founded the cluster has lost nothing: it waits for the others.
+                voter.node.0 == number_of(&self.own.0)
+                    || self.detector.lock().process_of(voter.node.0).is_some_and(|process| process != members.id())
             });
         let way_out = if is_stuck {
             "; if that lasts since the only voter has lost data, force_boot has a node go on that has not"
