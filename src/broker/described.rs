@@ -148,24 +148,31 @@ pub(super) fn parameter(vhost: Option<&VhostName>, component: &str, name: &str, 
     }
 }
 
-pub(super) fn connection_created(facts: &ConnectionFacts) -> Notice {
-    let notice = Notice::new("connection.created");
-    of_peer(notice.text("name", &facts.name), facts)
+/// `node` is the broker's, and that of a connection which has come through no other.
+fn connection(key: &'static str, facts: &ConnectionFacts, node: &str) -> Notice {
+    let notice = Notice::new(key)
+        .text("name", &facts.name)
+        .text("node", facts.node.as_deref().unwrap_or(node))
+        .with("client_properties", FieldValue::Table((*facts.client_properties).clone()));
+    match facts.client_properties.find("connection_name").and_then(FieldValue::as_str) {
+        Some(name) => notice.text("user_provided_name", name),
+        None => notice,
+    }
+}
+
+pub(super) fn connection_created(facts: &ConnectionFacts, node: &str) -> Notice {
+    of_peer(connection("connection.created", facts, node), facts)
         .text("vhost", facts.vhost.as_ref().map_or("", VhostName::as_str))
         .text("user", facts.user.as_ref().map_or("", UserName::as_str))
         .with("timeout", FieldValue::I64(facts.heartbeat.into()))
         .with("frame_max", FieldValue::I64(facts.frame_max.into()))
         .with("channel_max", FieldValue::I64(facts.channel_max.into()))
-        .with("client_properties", FieldValue::Table((*facts.client_properties).clone()))
         .with("connected_at", FieldValue::I64(i64::try_from(facts.connected_at.0).unwrap_or(i64::MAX)))
         .by(facts.user.as_ref())
 }
 
-pub(super) fn connection_closed(facts: &ConnectionFacts) -> Notice {
-    Notice::new("connection.closed")
-        .text("name", &facts.name)
-        .with("client_properties", FieldValue::Table((*facts.client_properties).clone()))
-        .by(facts.user.as_ref())
+pub(super) fn connection_closed(facts: &ConnectionFacts, node: &str) -> Notice {
+    connection("connection.closed", facts, node).by(facts.user.as_ref())
 }
 
 /// A channel was opened or closed, as `key` says.

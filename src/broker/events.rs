@@ -18,6 +18,7 @@ use crate::routing::{Facts, Targets};
 
 use super::Broker;
 use super::envelope::by_shard;
+use super::metadata::Metadata;
 use recent::Recent;
 
 pub use recent::Since;
@@ -104,10 +105,6 @@ impl News {
             || self.recent.is_read(|| self.now().0)
     }
 
-    pub(super) fn set_bound(&self, is_bound: bool) {
-        self.is_bound.store(is_bound, Ordering::Relaxed);
-    }
-
     fn now(&self) -> Timestamp {
         self.clock.get().map_or(Timestamp(0), |clock| clock())
     }
@@ -160,11 +157,20 @@ pub(super) fn acting_as<T>(user: Option<UserName>, work: impl FnOnce() -> T) -> 
     ACTOR.sync_scope(user, work)
 }
 
+impl Metadata {
+    /// Has events described from now on if somebody is bound to their exchange.
+    pub(super) fn tell_news_of_bindings(&self) {
+        let is_bound = self.is_bound(&EVENT_VHOST.into(), &EVENT_EXCHANGE.into());
+        self.topology().news.is_bound.store(is_bound, Ordering::Relaxed);
+    }
+}
+
 impl Broker {
-    /// From where events have their time.
+    /// From where events have their time. Those of the broker's beginning have waited for that.
     pub fn set_clock(&self, clock: impl Fn() -> Timestamp + Send + Sync + 'static) {
         // Set once, when the server starts.
         let _ = self.news.clock.set(Box::new(clock));
+        self.metadata.lock().take_notices().into_iter().for_each(|notice| self.announce(notice));
     }
 
     /// Whether anybody wants to know of events.

@@ -394,6 +394,7 @@ impl Metadata {
             snapshot.names.remove_mut(&id);
             snapshot.streams -= u64::from(queue.queue_type() == QueueType::Stream);
             snapshot.queues.remove_mut(name);
+            Arc::make_mut(&mut snapshot.removed).add_queue(&queue.statistics);
         });
         Arc::make_mut(&mut self.topology.removed).add_queue(queue.queue_type(), &queue.statistics);
         self.refund(vhost, cost::of_queue(name, &queue.arguments));
@@ -430,6 +431,7 @@ impl Metadata {
         let statistics = self.vhost(vhost).and_then(|snapshot| snapshot.exchange_statistics.get(name)).cloned();
         if let Some(statistics) = statistics {
             Arc::make_mut(&mut self.topology.removed).add_exchange(&statistics);
+            self.change(vhost, |snapshot| Arc::make_mut(&mut snapshot.removed).add_exchange(&statistics));
         }
         self.change(vhost, |snapshot| {
             snapshot.routing.remove_exchange(name);

@@ -105,7 +105,7 @@ pub use recovery::OpenError;
 
 pub use bodies::SharedBodies;
 use envelope::{Envelope, LoadRequest};
-use events::{EVENT_EXCHANGE, EVENT_VHOST, News};
+use events::News;
 pub use headroom::Headroom;
 use journal::Submission;
 pub use journal::{Intake, Journal, Letter, Progress};
@@ -648,7 +648,7 @@ impl Broker {
             self.post(shard, envelope);
         }
         self.topology.store(Arc::new(metadata.topology().clone()));
-        self.news.set_bound(metadata.is_bound(&EVENT_VHOST.into(), &EVENT_EXCHANGE.into()));
+        metadata.tell_news_of_bindings();
         for notice in metadata.take_notices() {
             self.announce(notice);
         }

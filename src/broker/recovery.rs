@@ -30,7 +30,6 @@ use super::bodies::SharedBodies;
 use super::claims::Claimed;
 use super::definitions::{self, Change, DecodeError, FileError};
 use super::envelope::Envelope;
-use super::events::{EVENT_EXCHANGE, EVENT_VHOST};
 use super::journal::{Held, Journal, Submission};
 use super::loads::Loads;
 use super::long_mutex::LongMutex;
@@ -218,8 +217,12 @@ impl Broker {
         let streams =
             queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() == QueueType::Stream);
         claims.drop_contested(&streams.map(|stream| stream.id).collect());
+        // Listeners that stay are to hear of what has ended with the last leader.
+        metadata.tell_news_of_bindings();
         let has_removed_transient = metadata.end_transient(&claims);
         let (was_alone, taken) = (definitions.is_due, Taken::of(&claims.connections));
+        // The start has flushed the WAL.
+        definitions.is_due |= definitions.since_snapshot > 0 && is_complete && !log.has_peers();
         let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
         broker.resumption.lock().wait_for(returning);
@@ -295,7 +298,7 @@ impl Broker {
         }
 
         let news = Arc::clone(&metadata.topology().news);
-        news.set_bound(metadata.is_bound(&EVENT_VHOST.into(), &EVENT_EXCHANGE.into()));
+        metadata.tell_news_of_bindings();
         let topology = ArcSwap::from_pointee(metadata.topology().clone());
         let resumption = Mutex::new(Resumption::new(&claims, unused, &common.is_resuming));
         let broker = Arc::new(Self {

@@ -7,13 +7,15 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 
 use crate::model::ids::ConnectionId;
+use crate::model::names::VhostName;
 use crate::model::request::Event;
 use crate::model::statistics::{
     CHANNEL_COUNTERS_FROM, ChannelStatistics, ChurnNumber, ChurnStatistics, ClosedChannels, ClosedSum, ClosedTraffic,
-    ConnectionFacts, ConnectionRecord, StreamTotals, TrafficNumber, add_all,
+    ConnectionFacts, ConnectionRecord, StreamTotals, add_all,
 };
 
 use super::outbox::Outbox;
+use super::topology::Topology;
 
 /// A connection.
 #[derive(Clone, Debug)]
@@ -107,8 +109,8 @@ impl Registry {
             if self.connections.remove(&id).is_none() {
                 return;
             }
-            add_all(&mut closed.traffic, &connection.record.traffic.snapshot());
-            closed.traffic[TrafficNumber::Pending as usize] = 0;
+            closed.add_connection(&connection.record);
+            connection.record.closed_in_vhost.get().inspect(|part| part.lock().add_connection(&connection.record));
             drop(closed);
             self.churn.add_shared(ChurnNumber::ConnectionsClosed, 1);
         }
@@ -162,6 +164,22 @@ impl Registry {
             }
         }
         (totals, open)
+    }
+
+    /// What the connections and channels of each vhost have counted, those that are closed included.
+    pub fn vhost_totals<'a>(&self, topology: &'a Topology) -> impl Iterator<Item = (&'a VhostName, ClosedSum)> {
+        let _none_closes = self.closed.lock();
+        // Not by name: a connection may be of an earlier vhost that had it.
+        let parts =
+            topology.vhosts.iter().map(|(name, it)| (Arc::as_ptr(&it.closed), (name, it.closed.lock().clone())));
+        let mut totals: BTreeMap<_, _> = parts.collect();
+        for Registered { record, .. } in self.all() {
+            if let Some((_, sum)) = record.closed_in_vhost.get().and_then(|part| totals.get_mut(&Arc::as_ptr(part))) {
+                sum.add_connection(&record);
+                record.channels().iter().for_each(|channel| sum.add_channel(channel));
+            }
+        }
+        totals.into_values()
     }
 
     /// What all connections have received and sent together, those that are closed included, and how many are open.

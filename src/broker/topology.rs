@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 use serde_json::Value;
 
@@ -10,7 +11,7 @@ use crate::model::entity::{Exchange, Queue};
 use crate::model::ids::QueueId;
 use crate::model::message::Message;
 use crate::model::names::{ExchangeName, QueueName, UserName, VhostName};
-use crate::model::statistics::{ExchangeStatistics, RemovedSum};
+use crate::model::statistics::{ClosedSum, ExchangeStatistics, RemovedCounters, RemovedSum};
 use crate::model::vhost::{VhostLimits, VhostMetadata};
 use crate::routing::{Facts, RoutingTable, Targets};
 
@@ -49,6 +50,9 @@ pub struct VhostTopology {
     /// How many of the queues are streams.
     pub(super) streams: u64,
     pub exchange_statistics: HashTrieMapSync<ExchangeName, Arc<ExchangeStatistics>>,
+    pub removed: Arc<RemovedCounters>,
+    /// Of its clients; all its snapshots have the same.
+    pub(super) closed: Arc<Mutex<ClosedSum>>,
     pub metadata: Arc<VhostMetadata>,
     /// Messages are copied to the trace exchange.
     pub tracing: bool,

@@ -160,8 +160,12 @@ pub(crate) const NODE: Fields = &[
 /// A queue's values, in the order of `QUEUE`.
 #[must_use]
 pub(crate) fn queue_row(statistics: &QueueStatistics) -> [u64; 12] {
+    queue_row_by(|number| statistics.get(number))
+}
+
+/// The same of numbers that are kept in another way.
+pub(crate) fn queue_row_by(get: impl Fn(QueueNumber) -> u64) -> [u64; 12] {
     use QueueNumber as Number;
-    let get = |number| statistics.get(number);
     let (ready, unacked) = (get(Number::Ready), get(Number::Unacked));
     let delivered = [get(Number::Delivered), get(Number::DeliveredAutoAck), get(Number::Got), get(Number::GotAutoAck)];
     let [deliver, deliver_no_ack, got, got_no_ack] = delivered;
@@ -360,8 +364,8 @@ impl Rates {
     }
 }
 
-/// By how much a counter has grown in a second, from its samples with the newest first. Where it is less than before, it has begun anew, or is a
-/// sum of which a part has ended: how much it has grown then is not known.
+/// By how much a counter has grown in a second, from its samples with the newest first. Where it is less than before, it has begun anew:
+/// how much it has grown then is not known.
 fn growth(at_ms: &[u64], values: &[u64]) -> Option<f64> {
     let [newest_ms, .., oldest_ms] = *at_ms else { return None };
     let grown: f64 = values.windows(2).map(|pair| pair[0].saturating_sub(pair[1]) as f64).sum();

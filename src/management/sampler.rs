@@ -7,11 +7,13 @@ use crate::broker::{Topology, VhostTopology};
 use crate::model::entity::Queue;
 use crate::model::ids::QueueId;
 use crate::model::names::VhostName;
-use crate::model::statistics::ExchangeNumber;
+use crate::model::statistics::{ExchangeNumber, TrafficNumber};
 
 use super::Management;
 use super::history::{Round, Subject};
-use super::rates::{channel_row, churn_row, connection_row, exchange_row, node_row, other_node_row, queue_row};
+use super::rates::{
+    channel_row, churn_row, connection_row, exchange_row, node_row, other_node_row, queue_row, queue_row_by,
+};
 
 /// See the module's documentation. Kept between rounds for its memory.
 pub struct Sampler {
@@ -164,7 +166,7 @@ pub(super) fn vhost_row(sums: &VhostSums) -> [u64; 17] {
 }
 
 impl Management {
-    /// What queues, channels and connections of each vhost come to. What closed channels had counted is not in it.
+    /// What queues, channels and connections of each vhost come to, those that are gone included.
     pub(super) fn vhost_sums(&self) -> BTreeMap<VhostName, VhostSums> {
         let (topology, mut all) = (self.broker.topology(), BTreeMap::<VhostName, VhostSums>::new());
         for (vhost, snapshot) in topology.vhosts() {
@@ -174,7 +176,7 @@ impl Management {
         self.with_clients(&topology, all)
     }
 
-    /// The sums of queues, and what exchanges, channels and connections add to them.
+    /// The sums of queues, and what former queues, exchanges, channels and connections add to them.
     fn with_clients(
         &self,
         topology: &Topology,
@@ -182,22 +184,18 @@ impl Management {
     ) -> BTreeMap<VhostName, VhostSums> {
         for (vhost, snapshot) in topology.vhosts() {
             let sums = all.entry(vhost.clone()).or_default();
-            for statistics in snapshot.exchange_statistics.values() {
-                sums.messages[0] += exchange_row(statistics)[0];
-                let unroutable = [
-                    statistics.get(ExchangeNumber::ReturnedUnroutable),
-                    statistics.get(ExchangeNumber::DroppedUnroutable),
-                ];
-                add(&mut sums.messages[2..4], &unroutable);
+            sums.add_queue(&queue_row_by(|number| snapshot.removed.queues[number as usize]));
+            let exchanges = snapshot.exchange_statistics.values().map(|statistics| statistics.snapshot());
+            for numbers in exchanges.chain([snapshot.removed.exchanges]) {
+                use ExchangeNumber::{DroppedUnroutable, PublishIn, ReturnedUnroutable};
+                sums.messages[0] += numbers[PublishIn as usize];
+                add(&mut sums.messages[2..4], &[ReturnedUnroutable, DroppedUnroutable].map(|it| numbers[it as usize]));
             }
         }
-        for connection in self.broker.registry.all() {
-            let vhost = connection.record.facts.lock().vhost.clone();
-            let Some(sums) = vhost.and_then(|vhost| all.get_mut(&vhost)) else { continue };
-            add(&mut sums.traffic, &connection_row(&connection.record));
-            for channel in connection.record.channels() {
-                sums.messages[1] += channel_row(&channel.statistics.snapshot())[1];
-            }
+        for (vhost, totals) in self.broker.registry.vhost_totals(topology) {
+            let sums = all.entry(vhost.clone()).or_default();
+            sums.traffic = [TrafficNumber::Received, TrafficNumber::Sent].map(|number| totals.traffic[number as usize]);
+            sums.messages[1] = channel_row(&totals.channels)[1];
         }
         all
     }

@@ -480,6 +480,32 @@ pub struct RemovedSum {
     pub exchanges: [u64; ExchangeStatistics::COUNT],
 }
 
+/// The same of one vhost, of which there may be thousands: the counters alone.
+#[derive(Clone, Debug)]
+pub struct RemovedCounters {
+    /// The gauges are 0.
+    pub queues: [u64; QueueStatistics::COUNT],
+    pub exchanges: [u64; ExchangeStatistics::COUNT],
+}
+
+impl Default for RemovedCounters {
+    fn default() -> Self {
+        Self { queues: [0; QueueStatistics::COUNT], exchanges: [0; ExchangeStatistics::COUNT] }
+    }
+}
+
+impl RemovedCounters {
+    /// A queue is gone for good.
+    pub fn add_queue(&mut self, record: &QueueRecord) {
+        add_all(&mut self.queues[QUEUE_COUNTERS_FROM..], &record.numbers.snapshot()[QUEUE_COUNTERS_FROM..]);
+    }
+
+    /// An exchange is gone for good.
+    pub fn add_exchange(&mut self, statistics: &ExchangeStatistics) {
+        add_all(&mut self.exchanges, &statistics.snapshot());
+    }
+}
+
 /// What several queues come to.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueSum {
@@ -544,6 +570,8 @@ pub struct ConnectionRecord {
     pub streams: Mutex<StreamClients>,
     channels: Mutex<BTreeMap<u16, Arc<ChannelRecord>>>,
     closed: Arc<Mutex<ClosedSum>>,
+    /// The part of that which is its vhost's, once it has one. It changes only while the whole is locked.
+    pub closed_in_vhost: OnceLock<Arc<Mutex<ClosedSum>>>,
     churn: Arc<ChurnStatistics>,
     pub stream_totals: Arc<StreamTotals>,
 }
@@ -558,6 +586,19 @@ pub struct ClosedSum {
 impl Default for ClosedSum {
     fn default() -> Self {
         Self { channels: [0; ChannelStatistics::COUNT], traffic: [0; TrafficStatistics::COUNT] }
+    }
+}
+
+impl ClosedSum {
+    /// Adds the counters of a channel.
+    pub fn add_channel(&mut self, record: &ChannelRecord) {
+        add_all(&mut self.channels[CHANNEL_COUNTERS_FROM..], &record.statistics.snapshot()[CHANNEL_COUNTERS_FROM..]);
+    }
+
+    /// Adds those of a connection, without its channels.
+    pub fn add_connection(&mut self, record: &ConnectionRecord) {
+        add_all(&mut self.traffic, &record.traffic.snapshot());
+        self.traffic[TrafficNumber::Pending as usize] = 0;
     }
 }
 
@@ -742,8 +783,8 @@ impl ConnectionRecord {
         let mut channels = self.channels.lock();
         if channels.get(&record.number).is_some_and(|current| Arc::ptr_eq(current, record)) {
             channels.remove(&record.number);
-            let numbers = record.statistics.snapshot();
-            add_all(&mut closed.channels[CHANNEL_COUNTERS_FROM..], &numbers[CHANNEL_COUNTERS_FROM..]);
+            closed.add_channel(record);
+            self.closed_in_vhost.get().inspect(|part| part.lock().add_channel(record));
             self.churn.add_shared(ChurnNumber::ChannelsClosed, 1);
         }
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::backlog::Entry;
 use super::census::Census;
 use crate::model::ids::Timestamp;
+use crate::model::message::Message;
 
 /// Indexes that may be skipped in the window between two deliveries.
 const GAP_MAX: u64 = 64;
@@ -75,6 +76,12 @@ impl UnackedMap {
     pub(super) fn first_index(&self) -> Option<u64> {
         let in_window = (self.in_window > 0).then_some(self.base);
         in_window.into_iter().chain(self.stragglers.first_key_value().map(|(index, _)| *index)).min()
+    }
+
+    /// The message that has it.
+    pub(super) fn first(&self) -> Option<&Message> {
+        let first = self.stragglers.get(&self.first_index()?).or_else(|| self.window.front()?.as_ref());
+        first.map(|unacked| &unacked.entry.message)
     }
 
     /// Adds a message; no other has this index.

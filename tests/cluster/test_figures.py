@@ -7,6 +7,7 @@ import time
 import urllib.error
 import urllib.request
 
+import pika
 import pytest
 
 from nodes import BINARY, Node, get
@@ -168,3 +169,67 @@ def test_a_minority_calls_no_queue_empty(cluster):
     publisher(last := cluster.leader(), 0)
     leave_alone(cluster, last)
     assert "messages" not in get(last, "queues/%2F/q")
+
+
+def test_any_node_is_asked_how_another_one_is(cluster):
+    leader = cluster.leader()
+    asked, other = (node for node in cluster.running() if node is not leader)
+
+    def answers() -> list[int]:
+        found = []
+        for name in (leader.name, asked.name, other.name, "stranger"):
+            try:
+                found.append(get(asked, f"healthchecks/node/rabbit@{name}") == {"status": "ok"} and 200)
+            except urllib.error.HTTPError as error:
+                found.append(error.code)
+        return found
+
+    eventually(answers, [200, 200, 200, 404])
+    other.end()
+    eventually(answers, [200, 200, 503, 404])
+
+
+def test_a_vhost_keeps_what_its_former_clients_queues_and_exchanges_have_counted(cluster):
+    node = one_that(cluster, "follows")
+    channel = publisher(node, 0)
+    channel.exchange_declare("own", "fanout", auto_delete=True)
+    channel.queue_declare("own", exclusive=True)
+    channel.queue_bind("own", "own")
+    for _ in range(5):
+        channel.basic_publish("own", "", bytes(10_000))
+        channel.basic_ack(channel.basic_get("own")[0].delivery_tag)
+
+    def counted() -> list:
+        vhost = get(node, "vhosts/%2F")
+        numbers = [vhost.get("message_stats", {}).get(name) for name in ("publish", "confirm", "get", "ack")]
+        return [*numbers, vhost.get("recv_oct", 0) > 50_000]
+
+    eventually(counted, [5, 5, 5, 5, True])
+    channel.connection.close()
+    eventually(lambda: (get(node, "connections"), len(get(node, "queues"))), ([], 1))
+    assert counted() == [5, 5, 5, 5, True]
+
+
+def test_the_head_of_a_queue_is_as_old_as_what_a_consumer_sits_on(cluster):
+    channel = publisher(node := cluster.leader(), 0)
+    for timestamp in (1000, 1001, 1002):
+        channel.basic_publish("", "q", b"", pika.BasicProperties(timestamp=timestamp))
+    for tag, expected in zip([channel.basic_get("q")[0].delivery_tag for _ in range(2)], (1000, 1001)):
+        eventually(lambda: get(node, "queues/%2F/q")["head_message_timestamp"], expected)
+        channel.basic_ack(tag)
+    eventually(lambda: get(node, "queues/%2F/q")["head_message_timestamp"], 1002)
+
+
+def test_listeners_hear_of_the_exclusive_queues_that_end_with_a_leader(cluster):
+    leader, listener = cluster.leader(), publisher(one_that(cluster, "follows"), 0)
+    for key in ("connection.created", "queue.deleted"):
+        listener.queue_bind("q", "amq.rabbitmq.event", key)
+    events = listener.consume("q", auto_ack=True, inactivity_timeout=20)
+    owner = pika.BlockingConnection(pika.ConnectionParameters(port=leader.amqp, client_properties={"connection_name": "owner"}))
+    owner.channel().queue_declare("own", exclusive=True)
+    created = next(events)[1].headers
+    leader.end()
+    method, deleted, _ = next(events)
+    assert method and (method.routing_key, deleted.headers["name"]) == ("queue.deleted", "own")
+    assert deleted.headers["timestamp_in_ms"] >= created["timestamp_in_ms"]
+    assert (created["node"], created["user_provided_name"]) == (f"rabbit@{leader.name}", "owner")

@@ -127,12 +127,13 @@ impl Session {
             Authority::Token(_) | Authority::Remote(_) | Authority::Ended => None,
         };
         let permission = own.unwrap_or_default();
+        self.record.closed_in_vhost.get_or_init(|| Arc::clone(&vhost.closed));
         self.vhost = Some(vhost);
         let mut facts = self.record.facts.lock();
         facts.user = Some(user.name.clone());
         facts.vhost = Some(name.clone());
         if !self.was_announced {
-            self.broker.announce_with(|| described::connection_created(&facts));
+            self.broker.announce_with(|| described::connection_created(&facts, &self.broker.news.node));
         }
         drop(facts);
         self.login = Some(Login { user, vhost: name, permission, is_internal: false });

@@ -612,7 +612,8 @@ impl Session {
         if let Some(vhost) = self.counted.take() {
             self.broker.uncount_connection(self.connection.node(), self.user.as_ref().map(|user| &user.name), &vhost);
             if self.login.is_some() {
-                self.broker.announce_with(|| described::connection_closed(&self.record.facts.lock()));
+                let node = &self.broker.news.node;
+                self.broker.announce_with(|| described::connection_closed(&self.record.facts.lock(), node));
             }
         }
         let connection = self.connection;

@@ -32,6 +32,7 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
         (None, 0) => now.0,
         (None, earlier) => earlier,
     };
+    let head_timestamp = machine.head_timestamp(Some(numbers.get(Number::HeadTimestamp)).filter(|it| *it != 0));
     for (number, value) in [
         (Number::Used, now.0),
         (Number::ConsumersReady, u64::from(machine.has_waiting_consumer())),
@@ -41,10 +42,7 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
         (Number::ReadyBytes, counts.ready_bytes),
         (Number::UnackedBytes, counts.unacked_bytes),
         (Number::HeadArrived, head_arrived),
-        (
-            Number::HeadTimestamp,
-            machine.head_message().and_then(|head| head.properties().timestamp).unwrap_or_default(),
-        ),
+        (Number::HeadTimestamp, head_timestamp.unwrap_or_default()),
     ] {
         numbers.set(number, value);
     }

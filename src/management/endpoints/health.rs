@@ -224,13 +224,18 @@ pub(crate) async fn aliveness(call: Call) -> Result<Answer, Failure> {
     ok()
 }
 
-/// The old check of a node.
+/// The old check of a node, which may be another one than is asked.
 pub(crate) async fn node(call: Call) -> Result<Answer, Failure> {
-    needs_service(&call)?;
-    if call.names.first().is_some_and(|node| **node != *call.target.name) {
-        return Err(Failure::not_found());
-    }
-    ok()
+    let service = match call.names.first().filter(|name| ***name != *call.target.name) {
+        None => call.target.node.service(),
+        Some(name) if **name == *call.management.settings.node_name => call.management.node.service(),
+        Some(name) => {
+            let node = super::quorum::other_members(&call).into_iter().find(|node| *node.name == **name);
+            let ClusterNode { is_running, report, .. } = node.ok_or_else(Failure::not_found)?;
+            report.filter(|_| is_running).ok_or_else(|| Failure::unhealthy("nodedown"))?.service
+        }
+    };
+    service.reason().map_or_else(ok, |reason| Err(Failure::unhealthy(reason)))
 }
 
 /// No quorum queue is without a leader: there is none, or each has this node.

@@ -130,7 +130,7 @@ pub(super) fn other_members(call: &Call) -> Vec<ClusterNode> {
     nodes
 }
 
-fn is_member(call: &Call, node: &str) -> bool {
+pub(super) fn is_member(call: &Call, node: &str) -> bool {
     node == &*call.management.settings.node_name || other_members(call).iter().any(|other| other.name == node)
 }
 

@@ -192,7 +192,7 @@ async fn set_protection(call: &Call, protection: Protection) -> Result<Answer, F
 /// Vhosts run as long as the broker does: there is nothing to start.
 pub(crate) async fn start(call: Call) -> Result<Answer, Failure> {
     let node = call.name(1);
-    if node != call.management.settings.node_name {
+    if !super::quorum::is_member(&call, node) {
         return Err(Failure::bad_request(format!("Unknown node: {node}")));
     }
     call.vhost(0)?;

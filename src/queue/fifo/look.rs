@@ -8,6 +8,15 @@ use crate::model::names::ConsumerTag;
 use crate::model::statistics::QUORUM_PRIORITIES;
 
 impl Fifo {
+    /// The property `timestamp` of the first ready message or of the first unacknowledged one, whichever is earlier: a queue whose consumer
+    /// hangs is stuck as well. For one that is in the log alone it is what was told `before`.
+    #[must_use]
+    pub fn head_timestamp(&self, before: Option<u64>) -> Option<u64> {
+        let ready = (!self.ready.is_empty()).then(|| self.ready.head_message());
+        let held = self.unacked.first().map(|message| Some(message).filter(|message| !message.is_stub()));
+        ready.into_iter().chain(held).filter_map(|head| head.map_or(before, |it| it.properties().timestamp)).min()
+    }
+
     /// What only quorum queues have to tell.
     #[must_use]
     pub fn quorum_counts(&self) -> QuorumCounts {
