@@ -122,9 +122,11 @@ pub(super) struct DefinitionsLog {
     is_due: bool,
     /// Rounds of maintenance for which that is no reason to store another one.
     rest: usize,
-    /// Other nodes have it: a snapshot is an entry of it, behind which all that comes before is dead. What damages it here is not
-    /// there, so it needs no second place.
+    /// Other nodes have it, or may come to: a snapshot is an entry of it. What damages it here is not there, so all before that is dead;
+    /// a node without others keeps the snapshot before, as it would its file.
     is_shared: bool,
+    /// The last entry that the newest of those snapshots has.
+    shared_through: u64,
 }
 
 /// What a broker begins with.
@@ -174,6 +176,7 @@ impl Broker {
             is_due: since_snapshot > 0 && through > 0 && is_complete,
             rest: 0,
             is_shared: false,
+            shared_through: 0,
         };
         let journal = Arc::new(Journal::new(opened.writer));
         let claims = Claims::default();
@@ -208,7 +211,7 @@ impl Broker {
         tell(&reports);
         logs.retain(|found| found.log != ALL);
         let own = logs.iter().find(|log| log.log == METADATA);
-        let (mut metadata, definitions, is_complete) = read_shared_changes(&log, &*disk, own, &settings)?;
+        let (mut metadata, mut definitions, is_complete) = read_shared_changes(&log, &*disk, own, &settings)?;
         let origins = logs.iter().find(|log| log.log == ORIGINS);
         let (known, led) = origins.map_or(Ok((None, None)), |origins| Known::read(&log, origins, now))?;
         // Whose claim is void may hold nothing, and then comes back with its consumers and its turns like any other.
@@ -373,7 +376,7 @@ impl Broker {
     pub(super) fn store_definitions_if_due(&self, have_left_the_wal: bool) -> Result<bool, CommitError> {
         let mut log = self.definitions.lock();
         let many = log.since_snapshot >= SNAPSHOT_CHANGES_MIN.max(log.snapshot_changes);
-        log.is_due |= have_left_the_wal && log.since_snapshot > 0 && !log.is_shared;
+        log.is_due |= have_left_the_wal && log.since_snapshot > 0 && !self.log.has_peers();
         log.rest = log.rest.saturating_sub(1);
         let due = many || log.is_due && log.rest == 0;
         drop(log);
@@ -443,9 +446,13 @@ impl Broker {
         let index = log.next_index;
         let mut batch = self.journal.spare();
         batch.append(&head(index, snapshot.len()), &[snapshot], &[]);
-        batch.settle(METADATA, &[Range { first: log.dead_through + 1, last: index - 1 }]);
+        let last = if self.log.has_peers() { index - 1 } else { log.shared_through };
+        if log.dead_through < last {
+            batch.settle(METADATA, &[Range { first: log.dead_through + 1, last }]);
+            log.dead_through = last;
+        }
         batch.set_urgent();
-        (log.next_index, log.dead_through) = (index + 1, index - 1);
+        (log.next_index, log.shared_through, log.rest) = (index + 1, index - 1, snapshot.len() / SNAPSHOT_REST_BYTES);
         (log.since_snapshot, log.is_due, log.has_snapshot) = (0, false, true);
         self.submit(Submission { batch, ..Submission::default() });
         Ok(())
@@ -540,43 +547,51 @@ fn read_shared_changes(
 ) -> Result<(Metadata, DefinitionsLog, bool), OpenError> {
     let mut metadata = Metadata::shared(settings);
     let next_index = recovered.map_or(1, |log| log.next_index);
-    let mut definitions = DefinitionsLog { next_index, is_shared: true, ..DefinitionsLog::default() };
-    let live = recovered.into_iter().flat_map(|log| &log.chunks).map(|chunk| chunk.first).min();
-    let (mut expected, mut is_complete) = (live.unwrap_or(next_index), true);
-    let first = log.read(METADATA, expected, expected)?.entries.pop();
-    if first.is_none_or(|entry| definitions::decode_snapshot(&entry.payload).is_err()) {
-        let stored = definitions::load(disk)?;
-        tell(&stored.reports);
-        if stored.through > 0 {
-            (definitions.dead_through, definitions.has_snapshot, definitions.is_due) = (stored.keep_after, true, true);
-            definitions.next_index = next_index.max(stored.through + 1);
-            expected = expected.max(stored.through + 1);
-            replay(&mut metadata, stored.changes);
-        }
-    }
-    while expected < next_index {
-        let last = (expected + READ_ENTRIES - 1).min(next_index - 1);
-        let read = log.read(METADATA, expected, last)?;
+    let live = recovered.into_iter().flat_map(|log| &log.chunks).map(|chunk| chunk.first).min().unwrap_or(next_index);
+    let mut definitions = DefinitionsLog {
+        next_index,
+        dead_through: live.saturating_sub(1),
+        is_shared: true,
+        ..DefinitionsLog::default()
+    };
+    let (mut newest, mut following, mut first) = (None, Vec::new(), live);
+    while first < next_index {
+        let last = (first + READ_ENTRIES - 1).min(next_index - 1);
+        let read = log.read(METADATA, first, last)?;
         tell(&read.reports);
         for entry in read.entries {
-            let index = entry.head.index;
-            is_complete &= !report_gap(expected, index);
-            expected = index + 1;
             if let Ok(snapshot) = definitions::decode_snapshot(&entry.payload) {
-                metadata = Metadata::shared(settings);
-                (definitions.dead_through, definitions.has_snapshot) = (index - 1, true);
-                (definitions.since_snapshot, definitions.snapshot_changes) =
-                    (0, weight(snapshot.changes.len(), &entry.payload));
-                replay(&mut metadata, snapshot.changes);
-                continue;
+                definitions.snapshot_changes = weight(snapshot.changes.len(), &entry.payload);
+                newest = Some((entry.head.index, snapshot.changes));
+                following.clear();
+            } else {
+                following.push(entry);
             }
-            let change = Change::decode(&entry.payload).map_err(|error| OpenError::Change { index, error })?;
-            replay(&mut metadata, vec![change]);
-            definitions.since_snapshot += weight(1, &entry.payload);
         }
-        is_complete &= !report_gap(expected, last + 1);
-        expected = last + 1;
+        first = last + 1;
     }
+    let (through, changes) = if let Some((index, changes)) = newest {
+        definitions.shared_through = index - 1;
+        (index, changes)
+    } else {
+        let stored = definitions::load(disk)?;
+        tell(&stored.reports);
+        (definitions.next_index, definitions.is_due) = (next_index.max(stored.through + 1), stored.through > 0);
+        (stored.through, stored.changes)
+    };
+    replay(&mut metadata, changes);
+    let (mut expected, mut is_complete) = (through + 1, true);
+    for entry in following.into_iter().filter(|entry| entry.head.index > through) {
+        let index = entry.head.index;
+        is_complete &= !report_gap(expected, index);
+        expected = index + 1;
+        let change = Change::decode(&entry.payload).map_err(|error| OpenError::Change { index, error })?;
+        replay(&mut metadata, vec![change]);
+        definitions.since_snapshot += weight(1, &entry.payload);
+    }
+    is_complete &= !report_gap(expected, next_index);
+    // A broker that has lost its users is no new one, which would get the default user.
+    definitions.has_snapshot = through > 0 || !is_complete;
     Ok((metadata, definitions, is_complete))
 }
 

@@ -488,3 +488,34 @@ def test_a_node_that_went_on_with_what_was_left_is_one_like_the_others_afterward
         said = len(cluster.says(last.name))
         restart_all(cluster)
         assert "something is lost here" not in cluster.says(last.name)[said:]
+
+
+@pytest.mark.parametrize("damaged", ["the newest copy", "all copies"])
+def test_a_cluster_of_one_loses_no_message_with_damaged_definitions(damaged):
+    with Cluster("a", begins=False) as cluster:
+        (node,) = cluster.nodes.values()
+        node.environment["WARREN_STORAGE__WAL_FILE_SIZE"] = "1MiB"
+        cluster.start("a")
+        with connect(cluster.leader().amqp) as connection:
+            (channel := connection.channel()).confirm_delivery()
+            channel.queue_declare("precious", durable=True)
+            for _ in range(550):
+                channel.exchange_declare("passing", durable=True)
+                channel.exchange_delete("passing")
+            channel.queue_bind("precious", "amq.fanout")
+            for number in range(100):
+                channel.basic_publish("amq.fanout", "", body(number), PERSISTENT)
+        node.end(signal.SIGTERM)
+        files = sorted(path for path in node.data.glob("segments/*") if b"precious" in path.read_bytes())
+        for path in files if damaged == "all copies" else files[-1:]:
+            path.write_bytes(b"Precious".join(path.read_bytes().rsplit(b"precious", -1 if damaged == "all copies" else 1)))
+        for _ in range(2):
+            cluster.start("a")
+            eventually(lambda: ctl(node, "check_running").returncode, 0)
+            if damaged == "all copies":
+                assert len(list(node.data.glob("damaged/log-*"))) == 1
+                assert "guest" not in ctl(node, "list_users").stdout
+            else:
+                eventually(lambda: get(node, "queues/%2F/precious")["messages"], 100)
+                assert len(get(node, "queues/%2F/precious/bindings")) == 2
+            node.end(signal.SIGTERM)
