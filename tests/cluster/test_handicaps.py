@@ -136,9 +136,9 @@ def test_a_clock_that_is_set_needs_attention():
 
 def test_a_node_that_was_started_with_a_wrong_clock_expires_nothing_by_it():
     with Cluster(begins=False) as cluster:
-        a, b, _ = cluster.nodes.values()
+        a, b, c = cluster.nodes.values()
         (clock := b.data.with_suffix(".clock")).write_text("+1h")
-        b.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
+        b.environment = c.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
         b.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
         for name in cluster.nodes:
             cluster.start(name)
@@ -147,7 +147,9 @@ def test_a_node_that_was_started_with_a_wrong_clock_expires_nothing_by_it():
         channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-message-ttl": 1_800_000})
         channel.basic_publish("", "q", b"young", PERSISTENT)
         clock.write_text("+0")
-        eventually(lambda: "the time of this node is wrong" in cluster.says("b"), True)
+        eventually(lambda: ["the time of this node is wrong" in cluster.says(name) for name in "bc"], [True, True])
+        eventually(lambda: "clock_set" in str(get(a, "attention")), False)
+        assert "does not lead any more" not in cluster.says("a")
         eventually(lambda: ctl(a, "transfer_leadership", "q", "rabbit@b", "--all-queues").returncode, 0)
         assert cluster.leader() is b and channel.basic_get("q")[2] == b"young"
         assert cluster.says("b").count("the time of this node is wrong") == 1
