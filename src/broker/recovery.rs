@@ -122,11 +122,11 @@ pub(super) struct DefinitionsLog {
     is_due: bool,
     /// Rounds of maintenance for which that is no reason to store another one.
     rest: usize,
-    /// Other nodes have it, or may come to: a snapshot is an entry of it. What damages it here is not there, so all before that is dead;
-    /// a node without others keeps the snapshot before, as it would its file.
+    /// Other nodes have it, or may come to: a snapshot is an entry of it, behind which all that comes before is dead. What damages it here
+    /// is not there; while there are no others, files are its second place.
     is_shared: bool,
-    /// The last entry that the newest of those snapshots has.
-    shared_through: u64,
+    /// It is shared, and lacks changes that this node has read from its files.
+    is_behind_files: bool,
 }
 
 /// What a broker begins with.
@@ -174,9 +174,7 @@ impl Broker {
             has_snapshot: through > 0,
             // The start has flushed the WAL, and the stop may have come during a rest.
             is_due: since_snapshot > 0 && through > 0 && is_complete,
-            rest: 0,
-            is_shared: false,
-            shared_through: 0,
+            ..DefinitionsLog::default()
         };
         let journal = Arc::new(Journal::new(opened.writer));
         let claims = Claims::default();
@@ -210,8 +208,7 @@ impl Broker {
         let (mut logs, reports) = log.recover(ALL)?;
         tell(&reports);
         logs.retain(|found| found.log != ALL);
-        let own = logs.iter().find(|log| log.log == METADATA);
-        let (mut metadata, mut definitions, is_complete) = read_shared_changes(&log, &*disk, own, &settings)?;
+        let (mut metadata, definitions, is_complete) = read_shared_changes(&log, &*disk, &logs, &settings)?;
         let origins = logs.iter().find(|log| log.log == ORIGINS);
         let (known, led) = origins.map_or(Ok((None, None)), |origins| Known::read(&log, origins, now))?;
         // Whose claim is void may hold nothing, and then comes back with its consumers and its turns like any other.
@@ -223,16 +220,14 @@ impl Broker {
         // Listeners that stay are to hear of what has ended with the last leader.
         metadata.tell_news_of_bindings();
         let has_removed_transient = metadata.end_transient(&claims);
-        let (was_alone, taken) = (definitions.is_due, Taken::of(&claims.connections));
-        // The start has flushed the WAL.
-        definitions.is_due |= definitions.since_snapshot > 0 && is_complete && !log.has_peers();
+        let (is_behind_files, taken) = (definitions.is_behind_files, Taken::of(&claims.connections));
         let found = Found { metadata, definitions, is_complete, log, logs, journal, claims, known, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
         broker.resumption.lock().wait_for(returning);
         broker.resumption.lock().has_removed_transient = has_removed_transient;
         broker.note_leading(&taken, now);
         broker.log_definitions(&mut broker.metadata.lock());
-        if was_alone {
+        if is_behind_files {
             // Nobody else has the files.
             let (metadata, mut log) = (broker.metadata.lock(), broker.definitions.lock());
             let snapshot = definitions::encode_snapshot(&metadata.durable(), log.next_index - 1);
@@ -376,10 +371,13 @@ impl Broker {
     pub(super) fn store_definitions_if_due(&self, have_left_the_wal: bool) -> Result<bool, CommitError> {
         let mut log = self.definitions.lock();
         let many = log.since_snapshot >= SNAPSHOT_CHANGES_MIN.max(log.snapshot_changes);
-        log.is_due |= have_left_the_wal && log.since_snapshot > 0 && !self.log.has_peers();
+        log.is_due |= have_left_the_wal && (log.since_snapshot > 0 || log.is_shared);
         log.rest = log.rest.saturating_sub(1);
-        let due = many || log.is_due && log.rest == 0;
+        let (due, is_shared) = (many || log.is_due && log.rest == 0, log.is_shared);
         drop(log);
+        if is_shared && !many {
+            return if due && !self.log.has_peers() { self.copy_definitions() } else { Ok(false) };
+        }
         match due.then(|| self.store_definitions()) {
             None => Ok(false),
             Some(Ok(())) => Ok(true),
@@ -401,7 +399,7 @@ impl Broker {
             if let Err(error) = self.share_definitions(&mut log, &snapshot) {
                 tracing::warn!("{error}: the log keeps each of their changes, and grows, until some are deleted");
                 // Deletions are short: they would never weigh as much as this.
-                (log.since_snapshot, log.is_due) = (0, false);
+                log.since_snapshot = 0;
                 log.snapshot_changes = log.snapshot_changes.min(100 * SNAPSHOT_CHANGES_MIN);
             }
             return Ok(());
@@ -438,6 +436,27 @@ impl Broker {
         Ok(())
     }
 
+    /// Stores a file of definitions that could be shared, at a moment when all of them are committed: so it stays true of the log whoever
+    /// leads later. Whether it did.
+    fn copy_definitions(&self) -> Result<bool, CommitError> {
+        let committed = self.log.next_entries(ALL).of(METADATA);
+        let (metadata, mut log) = (self.metadata.lock(), self.definitions.lock());
+        if log.next_index != committed || committed <= 1 {
+            return Ok(false);
+        }
+        let snapshot = definitions::encode_snapshot(&metadata.durable(), committed - 1);
+        log.rest = snapshot.len() / SNAPSHOT_REST_BYTES;
+        drop((log, metadata));
+        match definitions::store(&*self.disk, &snapshot) {
+            Ok(stored) => tell(&stored.reports),
+            // Nothing waits for it.
+            Err(FileError::Io { error, .. }) if is_shortage(&error) => return Ok(false),
+            Err(error) => return Err(commit_error(error)),
+        }
+        self.definitions.lock().is_due = false;
+        Ok(true)
+    }
+
     /// Puts a snapshot where other nodes have it, too.
     fn share_definitions(&self, log: &mut DefinitionsLog, snapshot: &[u8]) -> Result<(), TooLarge> {
         if snapshot.len() > SHARED_SNAPSHOT_MAX {
@@ -446,14 +465,10 @@ impl Broker {
         let index = log.next_index;
         let mut batch = self.journal.spare();
         batch.append(&head(index, snapshot.len()), &[snapshot], &[]);
-        let last = if self.log.has_peers() { index - 1 } else { log.shared_through };
-        if log.dead_through < last {
-            batch.settle(METADATA, &[Range { first: log.dead_through + 1, last }]);
-            log.dead_through = last;
-        }
+        batch.settle(METADATA, &[Range { first: log.dead_through + 1, last: index - 1 }]);
         batch.set_urgent();
-        (log.next_index, log.shared_through, log.rest) = (index + 1, index - 1, snapshot.len() / SNAPSHOT_REST_BYTES);
-        (log.since_snapshot, log.is_due, log.has_snapshot) = (0, false, true);
+        (log.next_index, log.dead_through) = (index + 1, index - 1);
+        (log.since_snapshot, log.has_snapshot) = (0, true);
         self.submit(Submission { batch, ..Submission::default() });
         Ok(())
     }
@@ -538,23 +553,18 @@ fn read_changes(
 }
 
 /// The definitions as the log has them that several nodes keep, and whether all were there. Where this node was alone, the files of
-/// that time are their beginning, until there is a snapshot in the log.
+/// that time are their beginning, until there is a snapshot in the log; and they stand in for what that has lost.
 fn read_shared_changes(
     log: &Log,
     disk: &dyn Storage,
-    recovered: Option<&RecoveredLog>,
+    logs: &[RecoveredLog],
     settings: &BrokerSettings,
 ) -> Result<(Metadata, DefinitionsLog, bool), OpenError> {
-    let mut metadata = Metadata::shared(settings);
+    let (mut metadata, recovered) = (Metadata::shared(settings), logs.iter().find(|log| log.log == METADATA));
     let next_index = recovered.map_or(1, |log| log.next_index);
     let live = recovered.into_iter().flat_map(|log| &log.chunks).map(|chunk| chunk.first).min().unwrap_or(next_index);
-    let mut definitions = DefinitionsLog {
-        next_index,
-        dead_through: live.saturating_sub(1),
-        is_shared: true,
-        ..DefinitionsLog::default()
-    };
-    let (mut newest, mut following, mut first) = (None, Vec::new(), live);
+    let mut definitions = DefinitionsLog { next_index, is_shared: true, ..DefinitionsLog::default() };
+    let (mut through, mut changes, mut following, mut first) = (0, Vec::new(), Vec::new(), live);
     while first < next_index {
         let last = (first + READ_ENTRIES - 1).min(next_index - 1);
         let read = log.read(METADATA, first, last)?;
@@ -562,7 +572,8 @@ fn read_shared_changes(
         for entry in read.entries {
             if let Ok(snapshot) = definitions::decode_snapshot(&entry.payload) {
                 definitions.snapshot_changes = weight(snapshot.changes.len(), &entry.payload);
-                newest = Some((entry.head.index, snapshot.changes));
+                (through, changes) = (entry.head.index, snapshot.changes);
+                definitions.dead_through = through - 1;
                 following.clear();
             } else {
                 following.push(entry);
@@ -570,15 +581,20 @@ fn read_shared_changes(
         }
         first = last + 1;
     }
-    let (through, changes) = if let Some((index, changes)) = newest {
-        definitions.shared_through = index - 1;
-        (index, changes)
-    } else {
-        let stored = definitions::load(disk)?;
-        tell(&stored.reports);
-        (definitions.next_index, definitions.is_due) = (next_index.max(stored.through + 1), stored.through > 0);
-        (stored.through, stored.changes)
-    };
+    let has_all = next_index > 1 && through + following.len() as u64 == next_index - 1;
+    if through == 0 || !has_all {
+        match definitions::load(disk) {
+            Ok(stored) => {
+                tell(&stored.reports);
+                if stored.through > through {
+                    (through, changes) = (stored.through, stored.changes);
+                    (definitions.next_index, definitions.is_behind_files) = (next_index.max(through + 1), true);
+                }
+            }
+            Err(error @ FileError::AllDamaged(_)) if has_all => tracing::warn!("{error}; the log has them too"),
+            Err(error) => return Err(error.into()),
+        }
+    }
     replay(&mut metadata, changes);
     let (mut expected, mut is_complete) = (through + 1, true);
     for entry in following.into_iter().filter(|entry| entry.head.index > through) {
@@ -590,8 +606,12 @@ fn read_shared_changes(
         definitions.since_snapshot += weight(1, &entry.payload);
     }
     is_complete &= !report_gap(expected, next_index);
+    // With the only file of a log it is lost that there was one.
+    is_complete &= definitions.next_index > 1 || logs.iter().all(|log| log.log == ORIGINS || log.chunks.is_empty());
     // A broker that has lost its users is no new one, which would get the default user.
     definitions.has_snapshot = through > 0 || !is_complete;
+    // How old the files are is not known; but they may be all that is left of what is missing here.
+    definitions.is_due = is_complete;
     Ok((metadata, definitions, is_complete))
 }
 

@@ -148,7 +148,8 @@ fn replay(
 ) -> Result<(wal::Replay, Touched, Batch), LogError> {
     let mut touched = Touched::new();
     let flushed = index.flushed;
-    let mut assembly = Assembly::default();
+    // Records that are of a proposal, and so far of none that is whole.
+    let (mut assembly, mut strays) = (Assembly::default(), 0);
     let mut waiting: BTreeMap<(LogId, Position), Proposal> = BTreeMap::new();
     let replay = wal::replay(disk, flushed, &mut |sequence, header, payload| {
         let place = Place { file: sequence, batch: BatchPlace { offset: 0, number: 0 } };
@@ -162,6 +163,7 @@ fn replay(
             Assembled::Alone => reports.extend(apply(index, header, payload)),
             Assembled::Whole(parts) => {
                 let (log, position) = (parts.log(), parts.position());
+                strays -= parts.records().len();
                 index.apply_all(&parts.changes(), place);
                 let commit = index.group(log).map_or(0, |group| group.known.commit);
                 if position.index > commit {
@@ -170,7 +172,7 @@ fn replay(
                     waiting.retain(|(other, position), _| *other != log || position.index > commit);
                 }
             }
-            Assembled::Unfinished => {}
+            Assembled::Unfinished => strays += 1,
         }
         let all = touched.entry(sequence).or_default();
         for (log, last) in index.touched.drain() {
@@ -179,6 +181,10 @@ fn replay(
         }
     })?;
     reports.extend(replay.reports.iter().cloned());
+    if let Some(loss) = reports.iter_mut().rfind(|report| report.severity == Severity::Loss).filter(|_| strays > 0) {
+        loss.text =
+            format!("{}; {strays} more records are lost here with the proposals that they were part of", loss.text);
+    }
     // Those of segments as well: a footer has promises, and what is settled.
     index.check_groups(reports.iter().any(|report| report.severity == Severity::Loss));
     for log in index.streams.clone() {

@@ -490,7 +490,7 @@ def test_a_node_that_went_on_with_what_was_left_is_one_like_the_others_afterward
         assert "something is lost here" not in cluster.says(last.name)[said:]
 
 
-@pytest.mark.parametrize("damaged", ["the newest copy", "all copies"])
+@pytest.mark.parametrize("damaged", ["a copy", "all segments", "all copies"])
 def test_a_cluster_of_one_loses_no_message_with_damaged_definitions(damaged):
     with Cluster("a", begins=False) as cluster:
         (node,) = cluster.nodes.values()
@@ -507,8 +507,10 @@ def test_a_cluster_of_one_loses_no_message_with_damaged_definitions(damaged):
                 channel.basic_publish("amq.fanout", "", body(number), PERSISTENT)
         node.end(signal.SIGTERM)
         files = sorted(path for path in node.data.glob("segments/*") if b"precious" in path.read_bytes())
-        for path in files if damaged == "all copies" else files[-1:]:
-            path.write_bytes(b"Precious".join(path.read_bytes().rsplit(b"precious", -1 if damaged == "all copies" else 1)))
+        for path in files[-1:] if damaged == "a copy" else files:
+            path.write_bytes(b"Precious".join(path.read_bytes().rsplit(b"precious", 1 if damaged == "a copy" else -1)))
+        if damaged == "all copies":
+            shutil.rmtree(node.data / "definitions", ignore_errors=True)
         for _ in range(2):
             cluster.start("a")
             eventually(lambda: ctl(node, "check_running").returncode, 0)
@@ -519,3 +521,23 @@ def test_a_cluster_of_one_loses_no_message_with_damaged_definitions(damaged):
                 eventually(lambda: get(node, "queues/%2F/precious")["messages"], 100)
                 assert len(get(node, "queues/%2F/precious/bindings")) == 2
             node.end(signal.SIGTERM)
+
+
+def test_a_cluster_of_one_waits_for_nobody_and_says_all_that_it_has_lost():
+    with Cluster("a") as cluster:
+        channel = connect((node := cluster.leader()).amqp).channel()
+        eventually(lambda: any(node.data.glob("definitions/*.snapshot")), True)
+        channel.queue_declare("q", durable=True)
+        channel.tx_select()
+        for bodies in ([b"before"], [b"beside", b"<damaged>", b"beside"], [b"after"], [b"last"]):
+            for one in bodies:
+                channel.basic_publish("", "q", one, PERSISTENT)
+            channel.tx_commit()
+        node.end()
+        (wal,) = (path for path in node.data.glob("wal/*") if b"<damaged>" in path.read_bytes())
+        wal.write_bytes(wal.read_bytes().replace(b"<damaged>", b"<DAMAGED>").replace(b"a=127.0.0.1", b"A=127.0.0.1"))
+        cluster.start("a")
+        channel = connect(cluster.leader().amqp).channel()
+        assert [channel.basic_get("q")[2] for _ in range(4)] == [b"before", b"after", b"last", None]
+        assert "more records are lost here with the proposals" in cluster.says("a")
+        assert "it is lost who belongs to the cluster" in cluster.says("a")

@@ -93,6 +93,14 @@ pub(super) fn open_log(
         found_on(&log, &mut writer, &alone(founder))?;
         tracing::info!("what this node had alone belongs to a cluster from now on: nodes that join get it");
     }
+    let knows_nobody = founding == Founding::Always && !log.has_peers() && !is_noted(data_dir, REMEMBERED)?;
+    let is_memberless = log.group(ALL).is_some_and(|group| member_count(&group) == 0 && !group.is_joining());
+    if knows_nobody && is_memberless && logs.iter().any(|log| log.next_index > 1) {
+        tracing::error!(
+            "it is lost who belongs to the cluster: this node has had no others, and goes on with what is left"
+        );
+        commit(&log, &mut writer, &log.taking_over(ALL, &alone(founder).bytes()).expect("the group is known"))?;
+    }
     if is_noted(data_dir, FORCED)? {
         go_on_alone(data_dir, &log, &mut writer, founder)?;
     }
