@@ -13,6 +13,7 @@ import pytest
 
 from nodes import Cluster, Node
 from test_clients_stay import followers
+from test_figures import scrape
 from test_joining import does
 from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect
@@ -178,3 +179,20 @@ def test_what_the_broker_passes_on_by_itself_stays_as_safe_as_it_was():
         eventually(counts, [1, 1, 1])
         does(node, "transfer_leadership", "dying", f"rabbit@{node.name}", "--all-queues")
         assert counts() == [1, 1, 1]
+
+
+def test_a_message_for_queues_that_promote_it_and_others_is_not_written_for_each():
+    with Cluster("a", begins=False) as cluster:
+        (node,) = cluster.nodes.values()
+        node.options = ["--set", "queues.shards=1", "--set", "storage.memory_budget=1MiB"]
+        cluster.start("a")
+        channel = connect(cluster.leader().amqp).channel()
+        for number in range(100):
+            channel.queue_declare(f"q{number}", durable=number % 2 == 0, exclusive=number % 2 == 1)
+            channel.queue_bind(f"q{number}", "amq.fanout")
+        for _ in range(3):
+            channel.basic_publish("amq.fanout", "", bytes(1 << 19))
+        # It is answered behind them.
+        channel.queue_declare("last", durable=True)
+        assert scrape(node)["rabbitmq_io_write_bytes_total"] < 20 << 20
+        assert [len(take_all(channel, queue)) for queue in ("q98", "q99")] == [3, 3]

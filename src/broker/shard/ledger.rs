@@ -125,8 +125,9 @@ impl Shard {
             (Some(a), Some(b)) => Arc::ptr_eq(a, b),
             _ => false,
         };
-        // Another handle on it may have come without a confirm.
-        let is_same = |last: &Message| last.is_same(&message) && last.is_promoted() == message.is_promoted();
+        // A queue that has not promoted it keeps all its messages, and is none the worse for the mark: so the body is there twice at most,
+        // however the two kinds follow each other.
+        let is_same = |last: &Message| last.is_same(&message) && (last.is_promoted() || !message.is_promoted());
         let shared = matches!(&self.last_logged, Some((last, of_last)) if is_same(last) && same_deaths(of_last));
         if !shared || !self.batch.append_again(head) {
             stored::append(&mut self.batch, head, &message, deaths.as_deref());
