@@ -48,13 +48,18 @@ impl Holdings {
         self.swept = self.len();
     }
 
+    /// Those of a channel, queue after queue.
+    pub(super) fn of_channel(&self, channel: u16) -> impl Iterator<Item = (ConsumerId, QueueId)> {
+        let least = ConsumerId { connection: ConnectionId(0), serial: 0, channel };
+        let following = self.holders.range((channel, QueueId(0), least)..);
+        following.take_while(move |(number, ..)| *number == channel).map(|(_, queue, holder)| (*holder, *queue))
+    }
+
     /// Takes out one queue of a channel, with those of the channel who held something there.
     pub(super) fn take_of_channel(&mut self, channel: u16) -> Option<(QueueId, Vec<ConsumerId>)> {
-        let least = ConsumerId { connection: ConnectionId(0), serial: 0, channel };
-        let mut following = self.holders.range((channel, QueueId(0), least)..).peekable();
-        let queue = following.peek().filter(|(number, ..)| *number == channel)?.1;
+        let (_, queue) = self.of_channel(channel).next()?;
         let holders: Vec<ConsumerId> =
-            following.take_while(|note| (note.0, note.1) == (channel, queue)).map(|(.., holder)| *holder).collect();
+            self.of_channel(channel).take_while(|(_, other)| *other == queue).map(|(holder, _)| holder).collect();
         holders.iter().for_each(|holder| _ = self.holders.remove(&(channel, queue, *holder)));
         Some((queue, holders))
     }

@@ -2,6 +2,7 @@
 //!
 //! Queues that wait get what there is in turns: one with a backlog would otherwise take all of it until it is empty.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -127,9 +128,17 @@ impl Link {
         &mut self.held
     }
 
-    /// A channel has one limit for all its life.
-    pub(super) fn set_limit(&mut self, channel: u16, limit: Arc<ChannelLimit>) {
-        self.limits.entry(channel).or_insert_with(|| LimitShare::new(limit));
+    /// A channel has one limit for all its life. It begins with what is `held` by then, by holder and queue: whatever is settled later is
+    /// taken off, and would be room for ever if it had never been counted.
+    pub(super) fn set_limit(
+        &mut self,
+        channel: u16,
+        limit: Arc<ChannelLimit>,
+        held: impl FnMut((ConsumerId, QueueId)) -> usize,
+    ) {
+        if let Entry::Vacant(place) = self.limits.entry(channel) {
+            place.insert(LimitShare::new(limit)).note_held(self.holdings.of_channel(channel).map(held).sum());
+        }
     }
 
     pub(super) fn remove_limit(&mut self, channel: u16) {
@@ -349,7 +358,7 @@ impl Gate for LinkGate<'_> {
             && !link.limits.is_empty()
             && let Some(limit) = link.limits.get(&consumer.channel)
         {
-            limit.note_delivery();
+            limit.note_held(1);
         }
     }
 
@@ -383,7 +392,7 @@ mod tests {
             for channel in [1, 2] {
                 let limit = Arc::new(ChannelLimit::default());
                 limit.set(1);
-                link.set_limit(channel, limit);
+                link.set_limit(channel, limit, |_| 0);
             }
             let mut backlogs = Self([(CONNECTION, link)].into_iter().collect());
             for queue in queues.map(|number| QueueId(number.into())) {

@@ -115,13 +115,14 @@ impl LimitShare {
         self.number.is_some()
     }
 
-    pub(super) fn note_delivery(&self) {
-        self.limit.unacked.fetch_add(1, SeqCst);
+    /// So many more are unacknowledged.
+    pub(super) fn note_held(&self, count: usize) {
+        self.limit.unacked.fetch_add(narrow(count, "as many as there are deliveries in memory"), SeqCst);
     }
 
     pub(super) fn note_settled(&self, count: usize) {
         let count: i64 = narrow(count, "as many as there are deliveries in memory");
-        // Deliveries from before the limit was set are not in the count.
+        // A client of another node may have a new link before the end of its old one is here.
         if self.limit.unacked.fetch_sub(count, SeqCst) < count {
             self.limit.unacked.fetch_max(0, SeqCst);
         }
@@ -138,7 +139,7 @@ mod tests {
         limit.set(1);
         let [mut busy, mut other, mut gone] = [(); 3].map(|()| LimitShare::new(Arc::clone(&limit)));
         assert!(busy.admits(false));
-        busy.note_delivery();
+        busy.note_held(1);
         [&mut busy, &mut gone, &mut other].into_iter().for_each(LimitShare::wait);
         assert!(!busy.begin_turn(), "there is no room");
         for (most, admitted) in [(3, [false, false]), (4, [false, true]), (5, [true, true]), (0, [true, true])] {
@@ -150,7 +151,7 @@ mod tests {
         busy.note_settled(1);
         assert!(!busy.admits(false) && !other.admits(true) && !other.begin_turn());
         assert!(busy.begin_turn() && busy.admits(true));
-        busy.note_delivery();
+        busy.note_held(1);
         busy.wait();
         assert!(!busy.end_turn());
 
@@ -158,7 +159,7 @@ mod tests {
         assert!(!busy.begin_turn() && !busy.admits(true));
         assert!(gone.begin_turn() && gone.end_turn(), "its message has expired, and the room is for the next");
         assert!(other.begin_turn() && other.admits(true));
-        other.note_delivery();
+        other.note_held(1);
         assert!(!other.end_turn() && !other.is_waiting());
 
         other.note_settled(1);

@@ -512,16 +512,19 @@ impl Fifo {
     ) -> Reply {
         subscription.timeout_ms = subscription.timeout_ms.or(self.options.consumer_timeout_ms);
         let consumer = subscription.consumer;
+        let counted = self.unacked_of(consumer);
         if let Err(refusal) = self.consumers.subscribe(subscription) {
             return Reply::Refused(refusal);
         }
-        // What it held when it came back counts again.
+        // It may have come back to what it holds.
         let held = self.consumers.find(consumer).and_then(|slot| self.consumers.holder(slot));
         if let Some(timeout_ms) = held.filter(|holder| holder.unacked > 0).and_then(|holder| self.timeout_of(holder)) {
             self.next_timeout = self.next_timeout.min(now.plus(timeout_ms));
         }
-        (0..held.filter(|holder| !holder.no_ack).map_or(0, |holder| holder.unacked))
-            .for_each(|_| gate.spend(consumer, 0, AckMode::Manual));
+        if counted > 0 && held.is_some_and(|holder| holder.no_ack) {
+            // Only now is it known that those are on their way to one who acknowledges nothing.
+            gate.settled(consumer, counted);
+        }
         self.checkout(now, gate, effects);
         Reply::Subscribed
     }

@@ -174,6 +174,23 @@ fn global_prefetch_is_shared_by_the_channels_consumers() {
     next(&mut client, 1, 5);
 }
 
+#[test]
+fn a_global_prefetch_counts_what_was_delivered_before_it() {
+    if !is_warren() {
+        return;
+    }
+    let (mut client, name) = filled(5, &none());
+    client.consume(1, &name, "a", 0, &none());
+    next(&mut client, 1, 5);
+    client.call(1, &basic::qos(0, 2, 1));
+    (0..10).for_each(|_| client.publish(1, "", &name, "more"));
+    client.send(1, &basic::ack(3, basic::MULTIPLE));
+    client.expect_silence(1);
+    client.send(1, &basic::ack(5, basic::MULTIPLE));
+    next(&mut client, 1, 2);
+    client.expect_silence(1);
+}
+
 /// However many consumers the connection has: with many, a shard does not look at all of them for each acknowledgement.
 #[test]
 fn a_publish_behind_an_acknowledgement_finds_room_below_the_global_prefetch() {

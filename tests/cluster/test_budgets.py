@@ -199,6 +199,24 @@ def test_the_prefetch_of_a_channel_counts_what_all_its_consumers_hold():
         receives(channel, got, 14)
 
 
+def test_the_prefetch_of_a_channel_counts_what_it_has_got_and_what_cancelled_consumers_hold():
+    with led_by_a() as cluster:
+        channel, got = channel_at(cluster.nodes["c"]), []
+        channel.basic_qos(prefetch_count=5, global_qos=True)
+        channel.queue_declare("x", durable=True)
+        fill(channel, "x", 30)
+        tag = channel.basic_consume("x", lambda *delivery: got.append(delivery))
+        receives(channel, got, 5)
+        channel.basic_cancel(tag)
+        assert channel.basic_get("x")[0].delivery_tag == 6
+        channel.basic_consume("x", lambda *delivery: got.append(delivery))
+        lead(cluster, "b")
+        channel.queue_declare("x", passive=True)
+        receives(channel, got, 5)
+        channel.basic_ack(6, multiple=True)
+        receives(channel, got, 10)
+
+
 def test_a_reader_keeps_the_prefetch_that_it_had_of_its_channel():
     with led_by_a() as cluster:
         channel, got = channel_at(cluster.nodes["c"]), []

@@ -16,6 +16,7 @@ use super::super::line::Place;
 use super::super::link::{Link, LinkGate};
 use super::super::origins;
 use super::super::outbox::Outbox;
+use super::super::prefetch::ChannelLimit;
 use super::super::topology::Topology;
 use super::joins::Join;
 use super::turn::RESUMED_AT_ONCE_MAX;
@@ -80,6 +81,18 @@ impl Shard {
             self.tell(connection, Event::Internal(Internal::ShardDown));
             self.unlink(connection);
         }
+    }
+
+    /// A channel has a prefetch limit for all its consumers.
+    pub(super) fn set_limit(&mut self, connection: ConnectionId, channel: u16, limit: Arc<ChannelLimit>) {
+        let Some(link) = self.links.get_mut(&connection) else { return };
+        link.set_limit(channel, limit, |(holder, queue)| {
+            self.work += 1;
+            match self.queues.get(&queue) {
+                Some(owned) => owned.machine.unacked_of(holder),
+                None => self.streams.get(&queue).map_or(0, |owned| owned.machine.unsettled_of(holder)),
+            }
+        });
     }
 
     /// A connection was told its last event.

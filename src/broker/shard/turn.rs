@@ -147,9 +147,7 @@ impl Shard {
             Envelope::Searched { outbox, bytes } => outbox.return_search_credit(bytes),
             Envelope::Followed { spent, passed } => self.follow(spent, passed),
             Envelope::Limit { connection, channel, limit } => {
-                if let Some(link) = self.links.get_mut(&connection) {
-                    link.set_limit(channel, limit);
-                }
+                self.set_limit(connection, channel, limit);
                 self.resume(connection, now, topology);
             }
             Envelope::Resume(connection) => self.resume(connection, now, topology),

@@ -88,6 +88,13 @@ impl Fifo {
         self.consumers.find(holder).is_some() || self.consumers.returning() == Some(holder)
     }
 
+    /// How many deliveries to somebody the gate will be told of when they are settled.
+    #[must_use]
+    pub fn unacked_of(&self, holder: ConsumerId) -> usize {
+        let found = self.consumers.find(holder).and_then(|slot| self.consumers.holder(slot));
+        found.filter(|holder| !holder.no_ack).map_or(0, |holder| holder.unacked)
+    }
+
     /// Moves out the indexes of records that are needed no more since the last call: of messages that left for good.
     /// Indexes that follow each other come as one range, mostly; ranges do not overlap, and are in no particular order.
     pub fn take_settled(&mut self, into: &mut Vec<IndexRange>) {

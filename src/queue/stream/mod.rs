@@ -706,6 +706,13 @@ impl Stream {
         self.held.keys().copied()
     }
 
+    /// How many deliveries to a reader the gate will be told of when they are settled.
+    #[must_use]
+    pub fn unsettled_of(&self, reader: ConsumerId) -> usize {
+        let unsettled = self.readers.place_of(reader).map_or(0, |place| self.readers[place].unsettled());
+        usize::try_from(unsettled).unwrap_or(usize::MAX)
+    }
+
     /// Those and its readers: all for whom the end of their channel changes anything.
     pub fn known(&self) -> impl Iterator<Item = ConsumerId> {
         self.holders().chain(self.readers.iter().map(|reader| reader.id))
