@@ -724,6 +724,9 @@ impl Broker {
     pub fn maintain_log(&self) -> Result<bool, CommitError> {
         let done = self.log.maintain()?;
         tell(&done.reports);
+        if done.reports.iter().any(|report| matches!(report.severity, Severity::Loss | Severity::LostEverywhere)) {
+            self.doubt_definitions();
+        }
         let definitions_left = done.flushed.iter().any(|(log, _)| *log == METADATA);
         let mut flushed: Vec<Vec<(QueueId, MessageIndex)>> = vec![Vec::new(); self.shards.len()];
         for (log, index) in done.flushed.into_iter().filter(|(log, _)| !memos::is_log(*log)) {

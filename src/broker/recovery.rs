@@ -123,10 +123,15 @@ pub(super) struct DefinitionsLog {
     /// Rounds of maintenance for which that is no reason to store another one.
     rest: usize,
     /// Other nodes have it, or may come to: a snapshot is an entry of it, behind which all that comes before is dead. What damages it here
-    /// is not there; while there are no others, files are its second place.
+    /// is not there; while no other votes, files are its second place.
     is_shared: bool,
     /// It is shared, and lacks changes that this node has read from its files.
     is_behind_files: bool,
+    /// It is shared, and this broker began with all of it. A snapshot of less would hide the gap from other nodes, which keep the messages of
+    /// lost queues for it.
+    can_be_mended: bool,
+    /// The same, and the log has lost something since the last snapshot: what this broker has in memory may be all there is.
+    is_in_doubt: bool,
 }
 
 /// What a broker begins with.
@@ -369,14 +374,17 @@ impl Broker {
     /// Stores a snapshot when enough has changed since the last, or when changes have left the WAL: they are in two files
     /// then, of which one may be damaged. Whether it did.
     pub(super) fn store_definitions_if_due(&self, have_left_the_wal: bool) -> Result<bool, CommitError> {
-        let mut log = self.definitions.lock();
+        let (has_other_voters, mut log) = (self.log.has_other_voters(), self.definitions.lock());
+        // The files are removed meanwhile.
+        log.is_due |= has_other_voters;
         let many = log.since_snapshot >= SNAPSHOT_CHANGES_MIN.max(log.snapshot_changes);
         log.is_due |= have_left_the_wal && (log.since_snapshot > 0 || log.is_shared);
         log.rest = log.rest.saturating_sub(1);
-        let (due, is_shared) = (many || log.is_due && log.rest == 0, log.is_shared);
+        let is_needed = many || log.is_in_doubt && log.rest == 0;
+        let (due, is_shared) = (is_needed || log.is_due && log.rest == 0, log.is_shared);
         drop(log);
-        if is_shared && !many {
-            return if due && !self.log.has_peers() { self.copy_definitions() } else { Ok(false) };
+        if is_shared && !is_needed {
+            return if due && !has_other_voters { self.copy_definitions() } else { Ok(false) };
         }
         match due.then(|| self.store_definitions()) {
             None => Ok(false),
@@ -384,6 +392,23 @@ impl Broker {
             // The log has to be maintained first, which is what the caller does.
             Some(Err(CommitError::Full)) => Ok(false),
             Some(Err(error)) => Err(error),
+        }
+    }
+
+    /// The log has lost something, which may be of the definitions: nodes that it fills, and the next that leads, are not to lack that.
+    pub(super) fn doubt_definitions(&self) {
+        let mut log = self.definitions.lock();
+        log.is_in_doubt = log.can_be_mended;
+    }
+
+    /// Shares a snapshot at once if definitions were given up as lost. To be called when the log was read for another node, before that
+    /// gets it: so the snapshot precedes the proposal that lets it vote.
+    pub fn mend_definitions(&self) {
+        let log = self.definitions.lock();
+        let has_gap = log.can_be_mended && self.log.lacks_any(METADATA, log.dead_through + 1);
+        drop(log);
+        if has_gap {
+            self.store_definitions().expect("what is shared is only submitted");
         }
     }
 
@@ -396,6 +421,9 @@ impl Broker {
         let snapshot = definitions::encode_snapshot(&changes, through);
         log.snapshot_changes = weight(changes.len(), &snapshot);
         if log.is_shared {
+            if std::mem::take(&mut log.is_in_doubt) {
+                log.rest = snapshot.len() / SNAPSHOT_REST_BYTES;
+            }
             if let Err(error) = self.share_definitions(&mut log, &snapshot) {
                 tracing::warn!("{error}: the log keeps each of their changes, and grows, until some are deleted");
                 // Deletions are short: they would never weigh as much as this.
@@ -591,7 +619,9 @@ fn read_shared_changes(
                     (definitions.next_index, definitions.is_behind_files) = (next_index.max(through + 1), true);
                 }
             }
-            Err(error @ FileError::AllDamaged(_)) if has_all => tracing::warn!("{error}; the log has them too"),
+            Err(error @ FileError::AllDamaged(_)) if has_all || through > 0 => {
+                tracing::warn!("{error}; the log is used instead")
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -611,7 +641,7 @@ fn read_shared_changes(
     // A broker that has lost its users is no new one, which would get the default user.
     definitions.has_snapshot = through > 0 || !is_complete;
     // How old the files are is not known; but they may be all that is left of what is missing here.
-    definitions.is_due = is_complete;
+    (definitions.is_due, definitions.can_be_mended) = (is_complete, is_complete);
     Ok((metadata, definitions, is_complete))
 }
 

@@ -6,7 +6,7 @@
 use super::entry::LogId;
 use super::facade::Log;
 use super::storage::Storage;
-use super::{CommitError, LogError, io_failed};
+use super::{CommitError, Copies, LogError, io_failed};
 
 /// The file's name.
 pub const PEERS: &str = "peers";
@@ -23,7 +23,13 @@ impl Log {
         *self.shared().has_peers.lock()
     }
 
-    /// Notes that durably, or that they do not any more.
+    /// The same, unless this node is known to be the only one that votes.
+    #[must_use]
+    pub fn has_other_voters(&self) -> bool {
+        self.has_peers() && *self.shared().copies.lock() != Copies::Dependent
+    }
+
+    /// Notes that it has peers, durably, or that it has none any more.
     ///
     /// # Errors
     ///

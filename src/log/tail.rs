@@ -72,6 +72,15 @@ impl Log {
         self.shared().state.lock().index.group(log).map(|group| group.known.clone())
     }
 
+    /// Whether any committed entry of a log from `first` on lives no more.
+    #[must_use]
+    pub fn lacks_any(&self, log: LogId, first: u64) -> bool {
+        let state = self.shared().state.lock();
+        state.index.logs.get(&log).is_some_and(|known| {
+            first < known.next_index && known.live.range_cardinality(first..known.next_index) < known.next_index - first
+        })
+    }
+
     /// Of each log of a group, the first entry that it does not have.
     #[must_use]
     pub fn next_entries(&self, group: LogId) -> NextEntries {

@@ -541,3 +541,56 @@ def test_a_cluster_of_one_waits_for_nobody_and_says_all_that_it_has_lost():
         assert [channel.basic_get("q")[2] for _ in range(4)] == [b"before", b"after", b"last", None]
         assert "more records are lost here with the proposals" in cluster.says("a")
         assert "it is lost who belongs to the cluster" in cluster.says("a")
+
+
+@contextlib.contextmanager
+def about_to_grow():
+    """The node `a` as a cluster of one with small files, which has the user `former`."""
+    with Cluster(begins=False) as cluster:
+        node = cluster.nodes["a"]
+        node.environment["WARREN_STORAGE__WAL_FILE_SIZE"] = "1MiB"
+        node.start(f"a=127.0.0.1:{node.port}")
+        eventually(lambda: ctl(node, "add_user", "former", "secret").returncode, 0)
+        yield cluster, node
+
+
+def leave_the_wal(node: Node) -> None:
+    with connect(node.amqp) as connection:
+        (channel := connection.channel()).confirm_delivery()
+        channel.queue_declare("many", durable=True)
+        for number in range(50):
+            channel.basic_publish("", "many", body(number), PERSISTENT)
+
+
+def test_nodes_that_join_get_the_definitions_that_the_first_has_in_memory_alone():
+    with about_to_grow() as (cluster, first):
+        for words in (["delete_user", "former"], ["add_user", "next", "secret"], ["set_user_tags", "next", "behind-it"]):
+            assert ctl(first, *words).returncode == 0
+        leave_the_wal(first)
+        # A merge that is under way would write what it has read before the damage.
+        files = []
+        while files != (files := sorted(first.data.glob("segments/0*"))) or any(path.suffix == ".tmp" for path in files):
+            time.sleep(2)
+        (path,) = (path for path in files if b"behind-it" in path.read_bytes())
+        with path.open("r+b") as file:
+            file.seek(file.read().rindex(b"former"))
+            file.write(b"F")
+        for name in "bc":
+            cluster.start(name)
+        cluster.wait_for_voters(3, seconds=60)
+        # Once that is committed, so is it that the others vote.
+        assert ctl(first, "add_user", "later", "secret").returncode == 0
+        first.end()
+        assert [user["name"] for user in get(cluster.leader(), "users")] == ["guest", "later", "next"]
+
+
+def test_files_of_definitions_are_up_to_date_while_one_node_votes_and_gone_when_more_do():
+    with about_to_grow() as (cluster, first):
+        files = lambda: sorted(first.data.glob("definitions/*.snapshot"))  # noqa: E731
+        cluster.start("b")
+        eventually(lambda: cluster.parts(), {"a": "leader", "b": "learner"})
+        assert ctl(first, "add_user", "later", "secret").returncode == 0
+        leave_the_wal(first)
+        eventually(lambda: any(b"later" in path.read_bytes() for path in files()[-1:]), True)
+        cluster.start("c")
+        eventually(files, [])

@@ -82,6 +82,15 @@ pub(in crate::broker) fn store(disk: &dyn Storage, bytes: &[u8]) -> Result<Store
     Ok(Stored { keep_after: second_newest(&kept), reports })
 }
 
+/// Removes all snapshots, the oldest first.
+pub fn remove(disk: &dyn Storage) -> Result<(), FileError> {
+    for path in snapshots(disk)?.into_iter().map(path_of) {
+        disk.remove(&path).map_err(cannot("remove", &path))?;
+        disk.sync_directory(DIRECTORY).map_err(cannot("sync", DIRECTORY))?;
+    }
+    Ok(())
+}
+
 /// Reads the newest snapshot that is whole.
 pub(in crate::broker) fn load(disk: &dyn Storage) -> Result<Loaded, FileError> {
     // A process that died may have left a name that a power failure would take away again.

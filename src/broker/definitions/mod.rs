@@ -22,7 +22,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 pub use entry::DecodeError;
-pub use files::{FileError, verify};
+pub use files::{FileError, remove, verify};
 pub(super) use files::{load, store};
 use snapshot::through_of;
 pub use snapshot::{Snapshot, SnapshotError, decode_snapshot, encode_snapshot};

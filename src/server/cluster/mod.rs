@@ -45,6 +45,7 @@ mod readers;
 mod relayed;
 mod relief;
 mod samples;
+mod snapshots;
 mod space;
 mod stall;
 mod stand_in;
@@ -302,6 +303,7 @@ impl Cluster {
         let begun = Instant::now();
         match question.clone().ask(&self.log) {
             Ok(answer) => {
+                self.house().inspect(|house| house.shared.broker.mend_definitions());
                 std::thread::sleep(answer.rest(begun.elapsed()));
                 self.journal.tell(Letter::Answer(answer));
             }
@@ -357,6 +359,7 @@ impl Cluster {
         self.others.spawn(Arc::clone(self).force_boot());
         self.others.spawn(Arc::clone(self).note_belonging());
         self.others.spawn(Arc::clone(self).recall_names());
+        self.others.spawn(Arc::clone(self).remove_snapshots());
         self.others.spawn(Arc::clone(self).keep_stand_in());
         self.runtime.spawn(Arc::clone(self).watch());
         self.runtime.spawn(Clients::attend(Arc::clone(self)));
