@@ -354,7 +354,9 @@ fn done_on(node: &str, reply: Reply) -> Done {
 /// Voters, and learners that could be in a moment.
 fn counting(nodes: &[Value]) -> usize {
     let is_ready = |node: &Value| {
-        node["running"] == true && node["disk_free_alarm"] != true && node["entries_behind"].as_u64() < Some(NEAR)
+        node["running"] == true
+            && node["disk_free_alarm"] != true
+            && node["entries_behind"].as_u64().is_some_and(|behind| behind < NEAR)
     };
     let counts = |node: &&Value| match node["cluster_part"].as_str() {
         Some("leader" | "voter") => true,

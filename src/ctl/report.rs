@@ -206,6 +206,11 @@ fn maintenance(node: &Value) -> &'static str {
     if node["being_drained"] == true { "under maintenance" } else { "not under maintenance" }
 }
 
+/// Those that refuse other nodes for their data.
+fn parted<'a>(nodes: &[&'a Value]) -> Vec<&'a Value> {
+    nodes.iter().copied().filter(|node| node["partitions"].as_array().is_some_and(|all| !all.is_empty())).collect()
+}
+
 pub(crate) fn cluster_json(overview: &Value, nodes: &[Value], flags: &Value) -> Value {
     let running = running(nodes);
     let names = |nodes: &[&Value]| nodes.iter().map(|node| node["name"].clone()).collect::<Vec<_>>();
@@ -223,7 +228,7 @@ pub(crate) fn cluster_json(overview: &Value, nodes: &[Value], flags: &Value) -> 
         "cpu_cores": by_node(&running, |node| node["processors"].clone()),
         "maintenance_status": by_node(&running, |node| json!(maintenance(node))),
         "alarms": running.iter().flat_map(|node| alarms(node)).collect::<Vec<_>>(),
-        "partitions": {},
+        "partitions": by_node(&parted(&running), |node| node["partitions"].clone()),
         "listeners": by_node(&running, |node| {
             listeners.iter().filter(|listener| listener["node"] == node["name"]).cloned().collect()
         }),
@@ -262,7 +267,9 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     page.begin("Alarms");
     page.list(&running.iter().flat_map(|node| alarms(node)).collect::<Vec<_>>());
     page.begin("Network Partitions");
-    let apart = nodes.iter().filter(|node| node["has_other_data"] == true).map(|node| plain(&node["name"]));
+    // All say the same.
+    let apart =
+        parted(&running).first().and_then(|node| node["partitions"].as_array()).into_iter().flatten().map(plain);
     page.list(
         &apart.map(|name| format!("Node {name} runs with other data, and is refused: see the log")).collect::<Vec<_>>(),
     );

@@ -286,6 +286,14 @@ pub struct ClusterNode {
     pub report: Option<NodeReport>,
 }
 
+impl ClusterNode {
+    /// Otherwise nobody knows who is [`Self::behind`]: the node that is asked would go by its own log, and lack nothing however old that is.
+    #[must_use]
+    pub fn is_any_leading(nodes: &[Self]) -> bool {
+        nodes.iter().any(|node| node.part == Part::Leads)
+    }
+}
+
 /// What came of reading the configuration again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Reloaded {

@@ -1,12 +1,14 @@
 """Nodes whose data do not go together keep apart, keep what they have, and say so."""
 
+import json
 import shutil
 
 import pytest
 
 from nodes import Cluster, Node, get
+from test_figures import scrape
 from test_joining import does, keep_a_message, queues, start_by_itself, wait_until_it_serves
-from test_operation import eventually
+from test_operation import ctl, eventually
 
 
 def end_all(cluster: Cluster) -> None:
@@ -80,3 +82,29 @@ def test_an_empty_node_that_knows_two_clusters_joins_one():
         (chosen,) = queues(c)
         hears_c = lambda node: any(it["name"] == "rabbit@c" and it["running"] for it in get(node, "nodes"))  # noqa: E731
         eventually(lambda: [node.name for node in (a, b) if hears_c(node)], [chosen])
+
+
+def test_a_node_that_goes_on_alone_does_not_say_that_it_lacks_nothing_and_both_sides_tell_of_the_partition():
+    with Cluster() as cluster:
+        a, b, c = cluster.nodes.values()
+        cluster.wait_for_voters(3)
+        keep_a_message(a, "common")
+        eventually(lambda: {node["entries_behind"] for node in get(a, "nodes")}, {0})
+        c.end()
+        keep_a_message(cluster.leader(), "later")
+        end_all(cluster)
+        cluster.start("c")
+        eventually(lambda: ctl(c, "cluster_status").returncode, 0)
+        assert [node["entries_behind"] for node in get(c, "nodes")] == [None] * 3
+        assert not [series for series in scrape(c) if "entries_behind" in series]
+
+        c.end()
+        does(c, "force_boot")
+        cluster.start("c")
+        wait_until_it_serves(c)
+        for name in "ab":
+            cluster.start(name)
+        partitions = lambda node: json.loads(ctl(node, "cluster_status", "--formatter", "json").stdout or "{}").get("partitions")  # noqa: E731
+        eventually(lambda: partitions(a), {"rabbit@a": ["rabbit@c"], "rabbit@b": ["rabbit@c"]})
+        eventually(lambda: partitions(c), {"rabbit@c": ["rabbit@a", "rabbit@b"]})
+        assert "rabbit@b runs with other data" in does(c, "cluster_status")

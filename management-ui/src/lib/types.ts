@@ -158,7 +158,7 @@ export interface NodeState {
   /** It answers, with data that do not go with those of the cluster. It does not count as running. */
   has_other_data?: boolean;
   cluster_address?: string;
-  entries_behind?: number;
+  entries_behind?: number | null;
   log_live_bytes?: number;
 }
 

@@ -29,10 +29,10 @@ export function NodeStatus({ node }: { node: NodeState }) {
 
 const partOf = (node: NodeState) => PARTS[node.cluster_part ?? 'outside'];
 
-/** A node that is away may never have told how far it was: then 0 says nothing. */
+/** A node that is away may never have told how far it was: then 0 says nothing. While none leads, nobody knows. */
 function lack(node: NodeState, nodes: NodeState[]): string {
   const behind = node.entries_behind ?? 0;
-  if (behind === 0) return node.running ? '0' : '–';
+  if (behind === 0) return node.running && node.entries_behind !== null ? '0' : '–';
   // The number of entries does not fall before it has all messages.
   const all = nodes.find((other) => other.cluster_part === 'leader')?.log_live_bytes ?? 0;
   const missing = all - (node.log_live_bytes ?? all);

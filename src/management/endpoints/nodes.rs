@@ -15,8 +15,8 @@ use super::super::rates::{NODE, Rates, node_row, other_node_row};
 use super::overview;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
-    let others = call.management.other_nodes();
-    let nodes = std::iter::once(render(&call)).chain(others.iter().map(|node| render_other(&call, node)));
+    let (others, all) = (call.management.other_nodes(), call.management.node.cluster());
+    let nodes = std::iter::once(render(&call)).chain(others.iter().map(|node| render_other(&call, node, &all)));
     listing::answer(nodes.map(|node| node.map(Value::Object)).collect::<Result<_, _>>()?, &call.query).await
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn lead(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
     let other = call.management.other_nodes().into_iter().find(|node| node.name == call.name(0));
     let mut map = match &other {
-        Some(node) => render_other(&call, node)?,
+        Some(node) => render_other(&call, node, &call.management.node.cluster())?,
         None => check_name(&call).and_then(|()| render(&call))?,
     };
     if call.query.is_true("memory") && other.as_ref().is_none_or(|node| node.is_running) {
@@ -69,7 +69,7 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     put("being_drained", call.management.node.service().drained.into());
     let nodes = management.node.cluster();
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
-        put_part(&mut map, own, management.node.service());
+        put_part(&mut map, own, management.node.service(), &nodes);
         map.insert("log_live_bytes".into(), facts.log.live_bytes.into());
     }
     let broker = management.leaderless.is_none().then_some(&*management.broker);
@@ -86,7 +86,7 @@ fn put_figures(map: &mut Map<String, Value>, call: &Call, node: &str, row: &[u64
 }
 
 /// A node as it told of itself last. Of one that is away there is little to say, but for its past.
-fn render_other(call: &Call, node: &ClusterNode) -> Result<Map<String, Value>, Failure> {
+fn render_other(call: &Call, node: &ClusterNode, nodes: &[ClusterNode]) -> Result<Map<String, Value>, Failure> {
     let mut map = Map::new();
     let report = node.report.as_ref().filter(|_| node.is_running);
     if report.is_some() || call.query.number("node_stats_age").is_some() {
@@ -101,20 +101,22 @@ fn render_other(call: &Call, node: &ClusterNode) -> Result<Map<String, Value>, F
         // How it is now, nobody knows.
         NODE.iter().for_each(|(name, _)| _ = map.shift_remove(*name));
     }
-    map.insert("partitions".into(), json!([]));
     map.insert("name".into(), node.name.as_str().into());
     map.insert("running".into(), node.is_running.into());
     map.insert("type".into(), "disc".into());
-    put_part(&mut map, node, report.map(|report| report.service).unwrap_or_default());
+    put_part(&mut map, node, report.map(|report| report.service).unwrap_or_default(), nodes);
     Ok(map)
 }
 
-/// What a node is in its cluster; RabbitMQ has nothing of the kind.
-fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, service: ServiceState) {
+/// What a node is among these, which are all.
+fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, service: ServiceState, nodes: &[ClusterNode]) {
+    let apart = nodes.iter().filter(|other| node.is_running && other.has_other_data);
+    map.insert("partitions".into(), apart.map(|other| other.name.as_str()).collect());
+    // RabbitMQ has nothing like the rest.
     map.insert("cluster_part".into(), node.part.name().into());
     map.insert("cluster_address".into(), node.address.as_str().into());
     map.insert("has_other_data".into(), node.has_other_data.into());
-    map.insert("entries_behind".into(), node.behind.into());
+    map.insert("entries_behind".into(), ClusterNode::is_any_leading(nodes).then_some(node.behind).into());
     let commands =
         [("stop_app", service.stopped), ("drain", service.drained), ("suspend_listeners", service.suspended)];
     map.insert("closed_by".into(), commands.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect());

@@ -7,7 +7,7 @@ use crate::model::statistics::{
 };
 
 use super::super::memory::Memory;
-use super::super::node::{NodeFacts, Part};
+use super::super::node::{ClusterNode, NodeFacts, Part};
 use super::Own;
 use super::scrape::{Endpoint, Scrape};
 use super::text::FamilyKind::{Counter, Gauge, Histogram, Untyped};
@@ -335,13 +335,14 @@ pub(super) fn cluster(Own { nodes, .. }: &Own, text: &mut Text) {
     }
     // One that was forgotten is still known by cluster.peers, and would be reported as away for ever.
     let has_members = nodes.iter().any(|node| node.part != Part::Outside);
+    let is_led = ClusterNode::is_any_leading(nodes);
     let nodes = nodes.iter().filter(|node| node.is_running || node.part != Part::Outside || !has_members);
     text.family("cluster_node_running", Gauge, "Whether anything is heard of a node of the cluster");
     for node in nodes.clone() {
         text.sample(&[("node", &node.name), ("part", node.part.name())], node.is_running);
     }
     text.family("cluster_node_entries_behind", Gauge, "Entries of the common log that a node lacks");
-    for node in nodes {
+    for node in nodes.filter(|_| is_led) {
         text.sample(&[("node", &node.name)], node.behind);
     }
 }
