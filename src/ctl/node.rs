@@ -606,18 +606,18 @@ fn discover_peers(call: &Call<'_>) -> Done {
 
 fn has_reached_target_cluster_size(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Checking if target cluster size has been reached on node {node} ..."));
-    if !is_complete(call)? {
-        let text = format!("Target cluster size has not been reached on node {}", call.node());
+    if let Some(why) = why_incomplete(call)? {
+        let text = format!("Target cluster size has not been reached on node {}\n{why}", call.node());
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
     call.line(&format!("Target cluster size has been reached on node {}", call.node()));
     Ok(())
 }
 
-/// Whether all nodes belong to the cluster that are to.
-pub(super) fn is_complete(call: &Call<'_>) -> Result<bool, CtlError> {
+/// None if all nodes belong to the cluster that are to.
+pub(super) fn why_incomplete(call: &Call<'_>) -> Result<Option<String>, CtlError> {
     let reply = call.client.request(&Method::GET, "/api/health/checks/reached-target-cluster-size", None)?;
-    Ok(reply.status != 503 && reply.success().map(|_| true)?)
+    if reply.status == 503 { Ok(Some(reply.reason())) } else { reply.success().map(|_| None) }
 }
 
 fn server_version(call: &Call<'_>) -> Done {

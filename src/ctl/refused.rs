@@ -143,7 +143,7 @@ fn eval(call: &Call<'_>) -> Done {
     if call.arguments.positional != ["rabbit_nodes:reached_target_cluster_size()."] {
         return refuse(call);
     }
-    call.line(&super::node::is_complete(call)?.to_string());
+    call.line(&super::node::why_incomplete(call)?.is_none().to_string());
     Ok(())
 }
 

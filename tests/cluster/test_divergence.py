@@ -108,3 +108,17 @@ def test_a_node_that_goes_on_alone_does_not_say_that_it_lacks_nothing_and_both_s
         eventually(lambda: partitions(a), {"rabbit@a": ["rabbit@c"], "rabbit@b": ["rabbit@c"]})
         eventually(lambda: partitions(c), {"rabbit@c": ["rabbit@a", "rabbit@b"]})
         assert "rabbit@b runs with other data" in does(c, "cluster_status")
+
+
+def test_the_node_that_is_left_with_data_says_that_waiting_will_not_help():
+    with Cluster() as cluster:
+        a, b, c = cluster.nodes.values()
+        cluster.wait_for_voters(3)
+        end_all(cluster)
+        for node in (a, b):
+            shutil.rmtree(node.data)
+        for name in "cab":
+            cluster.start(name)
+        says = lambda: ctl(c, "cluster_status").stderr  # noqa: E731
+        eventually(lambda: "without any data" in says(), True)
+        eventually(lambda: all(word in says().partition("without any data")[2] for word in ("rabbit@a", "rabbit@b", "force_boot")), True)

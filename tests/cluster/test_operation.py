@@ -181,6 +181,9 @@ def test_the_status_tells_of_a_node_that_takes_no_clients(cluster, follower):
     closed = lambda: [line for line in ctl(cluster.leader(), "cluster_status").stdout.splitlines() if "no clients" in line]  # noqa: E731
     assert ctl(follower, "stop_app").returncode == 0
     eventually(closed, [f"rabbit@{follower.name}: voter, takes no clients (stop_app)"])
+    # With the next one stopped as well, one node would be left to clients.
+    said = ctl(cluster.leader(), "check_if_node_is_quorum_critical")
+    assert said.returncode == UNAVAILABLE and f"rabbit@{follower.name} is stopped (stop_app)" in said.stderr
     assert ctl(follower, "start_app").returncode == 0
     eventually(closed, [])
 

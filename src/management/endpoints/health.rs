@@ -86,9 +86,10 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
         // The one that is asked may go with its full disk.
         let report = report.filter(|_| node.name != *call.target.name);
         let (away, behind) = ((!node.is_running).then_some("away"), (node.behind >= BEHIND_MAX).then_some("behind"));
-        // It is about to be stopped.
-        let drained = report.filter(|report| report.service.drained).map(|_| "drained");
-        away.or_else(|| report?.disk_trouble()).or(behind).or(drained).map(|what| format!("{} is {what}", node.name))
+        // It is about to be stopped, or is so for its clients.
+        let service = report.map(|report| report.service).unwrap_or_default();
+        let closed = service.stopped.then_some("stopped (stop_app)").or_else(|| service.drained.then_some("drained"));
+        away.or_else(|| report?.disk_trouble()).or(behind).or(closed).map(|what| format!("{} is {what}", node.name))
     };
     let wants: Vec<String> = voters.clone().filter_map(want).collect();
     let (all, running) = (voters.clone().count(), voters.clone().filter(|node| node.is_running).count());
@@ -112,7 +113,11 @@ pub(crate) async fn all_belong(call: Call) -> Result<Answer, Failure> {
     if outside.is_empty() {
         return ok();
     }
-    Ok(Answer::unhealthy(json!({"nodes": outside}), "There are nodes that do not belong to the cluster yet"))
+    let names = outside.join(", ");
+    let text = format!(
+        "There are nodes that do not belong to the cluster yet, or were taken out and are still in cluster.peers: {names}"
+    );
+    Ok(Answer::unhealthy(json!({"nodes": outside}), &text))
 }
 
 pub(crate) async fn port_listener(call: Call) -> Result<Answer, Failure> {

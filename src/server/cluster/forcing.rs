@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::raft::ALL;
+use crate::raft::{ALL, Node};
 
 use super::hello::{Greeting, HelloError, Introduction, Purpose};
-use super::{Cluster, data, links};
+use super::{Cluster, data, links, number_of};
 
 /// How long the others are looked for, at least.
 const LOOKING: Duration = Duration::from_secs(3);
@@ -42,6 +42,29 @@ impl Cluster {
             if self.leader().is_some() && data::is_force_boot_wanted(&self.data_dir) {
                 data::cancel_force_boot(&self.data_dir, MOST);
             }
+        }
+    }
+
+    /// What is to be said of `force_boot` while no node leads: nothing, as long as waiting is likely to help.
+    pub(super) fn way_out(&self) -> String {
+        let (members, own) = (self.members(), number_of(&self.own.0));
+        let voters: Vec<u16> = members.voters().map(|voter| voter.node.0).collect();
+        let empty: Vec<u16> = voters.iter().copied().filter(|node| self.detector.lock().has_nothing(*node)).collect();
+        // The process that has founded the cluster has lost nothing: it waits for the others.
+        let is_there = |node| self.detector.lock().process_of(node).is_some_and(|process| process != members.id());
+        if matches!(voters[..], [only] if only == own || is_there(only)) && members.iter().count() > 1 {
+            "; if that lasts since the only voter has lost data, force_boot has a node go on that has not".to_owned()
+        } else if !empty.is_empty() && voters.len() - empty.len() <= voters.len() / 2 {
+            let names: Vec<String> =
+                empty.into_iter().map(|node| format!("rabbit@{}", self.name_of(Node(node)))).collect();
+            format!(
+                "; without any data: {}. Unless that comes back no node will lead: force_boot has the one with the latest log go on",
+                names.join(", ")
+            )
+        } else if self.is_damaged() && members.iter().count() > 1 {
+            "; if the others are gone for good, force_boot has it go on with what it has".to_owned()
+        } else {
+            String::new()
         }
     }
 

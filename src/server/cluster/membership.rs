@@ -14,7 +14,8 @@ pub(super) fn who_is_needed(members: &Members) -> String {
     let voters = by_name(members).into_iter().filter(|(_, (_, role))| *role == Role::Voter);
     let voters: Vec<String> = voters.map(|(name, _)| format!("rabbit@{name}")).collect();
     if voters.is_empty() {
-        return "no node leads that this one knows of, and it does not count yet: it waits until the others take it in"
+        return "no node leads that this one knows of, and it does not count yet: it waits until the others take it in. \
+                If none of them comes to lead, ask one that has data why"
             .to_owned();
     }
     format!(

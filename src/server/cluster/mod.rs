@@ -460,7 +460,7 @@ impl Cluster {
         joining::check_destinations(&self.introduction(), &greeting.from)?;
         if !is_empty && self.has_taken_out(node) {
             return Err(format!(
-                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir; or, if it has no cluster.peers or cluster.dns, reset it and have it join. \
+                "{name} {TAKEN_OUT}: to take it in again, start it with an empty node.data_dir if it has cluster.peers or cluster.dns; otherwise reset it, and use join_cluster. \
                  If it was not, but had another node.name before, give it that again"
             ));
         }
@@ -663,22 +663,7 @@ impl Cluster {
             membership::who_is_needed(&self.members())
         };
         let last = self.position();
-        // Nobody is left to wait for. With more voters that is mostly an election, or a network that is cut between two others.
-        let members = self.members();
-        let is_stuck = refusals.is_empty()
-            && !is_forming
-            && members.voters().count() == 1
-            && members.iter().count() > 1
-            && members.voters().all(|voter| {
-                // The process that has founded the cluster has lost nothing: it waits for the others.
-                voter.node.0 == number_of(&self.own.0)
-                    || self.detector.lock().process_of(voter.node.0).is_some_and(|process| process != members.id())
-            });
-        let way_out = if is_stuck {
-            "; if that lasts since the only voter has lost data, force_boot has a node go on that has not"
-        } else {
-            ""
-        };
+        let way_out = if refusals.is_empty() && !is_forming { self.way_out() } else { String::new() };
         format!("{why}; there: {}; this node has the log up to entry {last}{refusals}{way_out}", there.join(", "))
     }
 
