@@ -24,11 +24,12 @@ DEPOSED = "this node does not lead any more"
 
 
 @pytest.fixture
-def cluster():
-    """No process of it may begin anew."""
+def cluster(request):
+    """With what a test wants in its environment. No process of it may begin anew."""
     with Cluster(begins=False) as cluster:
         for node, port in zip(cluster.nodes.values(), free_ports(3), strict=True):
             node.stream, node.options = port, ["--stream-port", str(port)]
+            node.environment = getattr(request, "param", {})
             cluster.start(node.name)
         cluster.wait_for_voters(3)
         with connect(cluster.leader().amqp) as connection:
@@ -191,6 +192,8 @@ def test_clients_of_the_stream_protocol_keep_their_places_and_their_turns(cluste
         waiting.take_turn(NEXT)
 
 
+# Beyond the budget messages go to the disk, and leave memory whoever leads.
+@pytest.mark.parametrize("cluster", [{"WARREN_STORAGE__MEMORY_BUDGET": "512MiB"}], indirect=True)
 def test_nothing_is_left_of_a_broker_whose_node_follows(cluster):
     def threads_of_log(node: Node) -> list[str]:
         try:
@@ -204,7 +207,7 @@ def test_nothing_is_left_of_a_broker_whose_node_follows(cluster):
     channel.queue_declare("in memory", durable=True)
     channel.basic_consume("in memory", lambda *_: None)
     before = resident_mib(leader)
-    for _ in range(100):
+    for _ in range(120):
         # With a confirm it would go to the disk.
         channel.basic_publish("", "in memory", bytes(500_000))
         channel.queue_declare("in memory", passive=True)
