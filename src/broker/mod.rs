@@ -236,6 +236,9 @@ pub struct Broker {
     metadata: long_mutex::LongMutex<Metadata>,
     /// Locked under the metadata.
     definitions: Mutex<DefinitionsLog>,
+    /// Held from taking a snapshot of definitions until it is stored, and locked before the metadata: a start and maintenance both store
+    /// them, through one unfinished file.
+    storing: Mutex<()>,
     /// Who wants to know of events; the topology has it too.
     news: Arc<News>,
     topology: ArcSwap<Topology>,

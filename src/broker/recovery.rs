@@ -308,6 +308,7 @@ impl Broker {
             shards: shards.into_iter().map(ShardCell::new).collect(),
             metadata: LongMutex::new(metadata),
             definitions: Mutex::new(definitions),
+            storing: Mutex::default(),
             news,
             topology,
             disk,
@@ -414,6 +415,7 @@ impl Broker {
 
     /// Stores a snapshot of the definitions; what the one before it has is dead in the log.
     pub fn store_definitions(&self) -> Result<(), CommitError> {
+        let _alone = self.storing.lock();
         let metadata = self.metadata.lock();
         let mut log = self.definitions.lock();
         let through = log.next_index - 1;
@@ -467,6 +469,7 @@ impl Broker {
     /// Stores a file of definitions that could be shared, at a moment when all of them are committed: so it stays true of the log whoever
     /// leads later. Whether it did.
     fn copy_definitions(&self) -> Result<bool, CommitError> {
+        let _alone = self.storing.lock();
         let committed = self.log.next_entries(ALL).of(METADATA);
         let (metadata, mut log) = (self.metadata.lock(), self.definitions.lock());
         if log.next_index != committed || committed <= 1 {

@@ -70,6 +70,8 @@ pub(super) async fn import(shared: &Shared, management: &Arc<Management>, config
             tracing::warn!(path, %error, "the imported definitions wait for space on the disk");
             Ok(())
         }
+        // Maintenance makes room, and then stores them itself.
+        Err(CommitError::Full) => Ok(()),
         stored => stored.map_err(|error| failed(path, &error)),
     }
 }

@@ -181,6 +181,9 @@ impl Scrubber {
     }
 
     fn store(&self) {
+        // A repair is noted by another thread. Who writes last writes the latest.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let _alone = WRITING.lock();
         let (text, new) = (serde_json::json!(*self.state.lock()).to_string(), self.file.with_extension("new"));
         let written = std::fs::write(&new, text).and_then(|()| std::fs::File::open(&new)?.sync_data());
         if let Err(error) = written.and_then(|()| std::fs::rename(&new, &self.file)) {

@@ -307,6 +307,9 @@ fn write_note(data_dir: &Path, name: &str, nodes: &[(String, String)]) -> io::Re
 
 /// Durably, and as a whole or not at all.
 fn write_whole(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    // Two that write one note would rename each other's unfinished file.
+    static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let _alone = WRITING.lock();
     let unfinished = data_dir.join(name).with_extension("new");
     let mut file = std::fs::File::create(&unfinished)?;
     file.write_all(text.as_bytes())?;

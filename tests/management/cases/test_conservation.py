@@ -154,6 +154,17 @@ class ForAMoment(WithQueues):
             self.assertEqual(self.get(f"policies/{self.vhost}/only")["definition"], {"max-length": 100})
             self.come_to(old=20)
 
+    def test_a_start_that_imports_and_its_maintenance_store_the_definitions_one_after_the_other(self):
+        self.channel.connection.close()
+        file = Path(self.enterContext(tempfile.TemporaryDirectory()), "definitions.json")
+        file.write_text(json.dumps({"policies": [self.policy("only", {"max-length": 100})]}))
+        for length in range(40):
+            # No snapshot has that, so maintenance begins with one.
+            self.put(f"policies/{self.vhost}/only", {"pattern": "^$", "definition": {"max-length": length}})
+            self.assertEqual(self.broker.stop(), 0)
+            with mock.patch.dict(os.environ, {"WARREN_DEFINITIONS__LOAD": str(file)}):
+                self.broker.start()
+
     def test_an_import_goes_on_without_its_client(self):
         queues = [{"name": str(number)} for number in range(3000)]
         bindings = [{"source": "amq.direct", "destination": "0", "destination_type": "queue"}]
