@@ -429,7 +429,7 @@ impl Broker {
             if let Err(error) = self.share_definitions(&mut log, &snapshot) {
                 tracing::warn!("{error}: the log keeps each of their changes, and grows, until some are deleted");
                 // Deletions are short: they would never weigh as much as this.
-                log.since_snapshot = 0;
+                (log.since_snapshot, log.can_be_mended) = (0, false);
                 log.snapshot_changes = log.snapshot_changes.min(100 * SNAPSHOT_CHANGES_MIN);
             }
             return Ok(());

@@ -10,6 +10,7 @@ use crate::log::Copies;
 use super::{Cluster, data};
 
 const LOOK: Duration = Duration::from_secs(1);
+const LOOKS_BETWEEN: u32 = 600;
 
 impl Cluster {
     /// Removes them whenever other voters have come to have all, whoever leads: none votes before the log has what the files have.
@@ -18,9 +19,9 @@ impl Cluster {
         loop {
             self.clock.next_multiple(LOOK).await;
             let are_spare = self.copies(&self.members()) == Copies::There && data::is_whole(&self.log);
-            looks = if are_spare { looks.saturating_add(1) } else { 0 };
-            // Not at the first look: the broker may be writing one.
-            if looks == 2 {
+            looks = if are_spare { looks.wrapping_add(1) } else { 0 };
+            // Not at the first look, and again later: the broker may be writing one.
+            if looks % LOOKS_BETWEEN == 2 {
                 let disk = Arc::clone(&self.disk);
                 if let Ok(Err(error)) = self.others.spawn_blocking(move || definitions::remove(&*disk)).await {
                     tracing::warn!("{error}; it is out of date, and of no use while other nodes vote");
