@@ -11,8 +11,8 @@ use crate::model::ids::Timestamp;
 use crate::raft::ALL;
 
 use super::definitions::{self, Change};
+use super::definitions_log::replay;
 use super::metadata::Metadata;
-use super::recovery::replay;
 use super::{Broker, BrokerSettings};
 
 /// What the log of a node has, besides the definitions.

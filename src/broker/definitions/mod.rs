@@ -23,7 +23,7 @@ use serde_json::Value;
 
 pub use entry::DecodeError;
 pub use files::{FileError, remove, verify};
-pub(super) use files::{load, store};
+pub(super) use files::{Loaded, load, store};
 use snapshot::through_of;
 pub use snapshot::{Snapshot, SnapshotError, decode_snapshot, encode_snapshot};
 
