@@ -8,6 +8,7 @@ use super::abridged;
 use super::entry::LogId;
 use super::group::Group;
 use super::index::{Extent, Index, LogState};
+use super::manifest::Absent;
 use super::segment::{self, Checkpoint, ChunkPlace, ChunkSummary, Footer, Load, LogFooter};
 use super::storage::Storage;
 use super::stream::{self, Files};
@@ -32,10 +33,11 @@ pub(super) struct Adopted {
 }
 
 /// Reads the segments, and removes files that do not count any more.
-pub(super) fn segments(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<Adopted, LogError> {
+pub(super) fn segments(disk: &dyn Storage, absent: &Absent, reports: &mut Vec<Report>) -> Result<Adopted, LogError> {
     let mut listing = stream::list(disk)?;
     listing.finish(disk)?;
     let (mut adopted, mut logs) = (Adopted::default(), BTreeMap::<LogId, Known>::new());
+    put_back(disk, absent, reports)?;
     let next_segment = load(disk, reports, &mut |footer| {
         let number = footer.identity.number;
         adopted.index.add_segment(number, &footer);
@@ -196,18 +198,26 @@ pub(super) fn is_dense(place: &ChunkPlace) -> bool {
 }
 
 /// Puts WAL files back that were to become part of segments which are not there: those were never finished, or are gone.
-fn put_back(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<(), LogError> {
+/// Where later segments say that it is flushed nobody would read it there: such a segment gets an empty file for the one that it has lost.
+fn put_back(disk: &dyn Storage, absent: &Absent, reports: &mut Vec<Report>) -> Result<(), LogError> {
     let directory = || segment::DIRECTORY.to_owned();
     let names = disk.list(segment::DIRECTORY);
     let names = names.map_err(|error| LogError::Io { path: directory(), action: "list", error })?;
     let there: BTreeSet<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
     let alone = names.iter().filter_map(|name| segment::wal_number_of(name));
-    let mut moved = false;
+    let mut changed = false;
     for number in alone.filter(|number| !there.contains(number)) {
         let from = segment::wal_path(number);
         let found = WalFile::open_kept(disk, &from);
         let found = found.map_err(|error| LogError::Io { path: from.clone(), action: "open", error })?;
+        changed = true;
         let to = match found {
+            Some(_) if absent.has_segment(number) && there.last() > Some(&number) => {
+                let path = segment::path(number);
+                let made = disk.create(&path).and_then(|file| file.sync());
+                made.map_err(|error| LogError::Io { path, action: "make", error })?;
+                continue;
+            }
             Some(file) => wal::path(file.sequence),
             None => {
                 let text = format!("{from}: damaged: it cannot be told what it was");
@@ -219,9 +229,8 @@ fn put_back(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<(), LogErro
         let synced =
             renamed.and_then(|()| disk.sync_directory(to.rsplit_once('/').map_or("", |(directory, _)| directory)));
         synced.map_err(|error| LogError::Io { path: from, action: "rename", error })?;
-        moved = true;
     }
-    if moved {
+    if changed {
         let synced = disk.sync_directory(segment::DIRECTORY);
         synced.map_err(|error| LogError::Io { path: directory(), action: "sync", error })?;
     }
@@ -231,7 +240,6 @@ fn put_back(disk: &dyn Storage, reports: &mut Vec<Report>) -> Result<(), LogErro
 /// Loads the segments that count, the newest first and one at a time: all footers together may be larger than the memory. The number
 /// of the next one.
 fn load(disk: &dyn Storage, reports: &mut Vec<Report>, take: &mut dyn FnMut(Footer)) -> Result<u64, LogError> {
-    put_back(disk, reports)?;
     let failed = |action| move |error| LogError::Io { path: segment::DIRECTORY.to_owned(), action, error };
     let (mut there, mut removed) = (BTreeSet::new(), false);
     for name in disk.list(segment::DIRECTORY).map_err(failed("list"))? {

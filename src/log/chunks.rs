@@ -98,7 +98,8 @@ fn describe(
     let length_of = |members: usize| extent.place.read_length() * members as u64 / u64::from(count.max(1));
     if let Some(summary) = summary.filter(|summary| !summary.mixed && members.len() == usize::from(count)) {
         let (cost, deadline, class) = (summary.cost, summary.deadline, summary.class);
-        let length = length_of(members.len());
+        // Those of the place may be lost, where its segment was cut off.
+        let (first, last, length) = (members[0], members[members.len() - 1], length_of(members.len()));
         chunks.push(Chunk { first, last, members: sparse(members), cost, length, deadline, class });
         return Ok(());
     }

@@ -1,11 +1,12 @@
 //! Which segments and WAL files there have to be. Nothing else tells that one is missing which has all that is known of some log, or what
-//! was written last.
+//! was written last. After a stop it also says how far the WAL went: zeros over its end look like what was never written.
 //!
 //! The log reaches its disk through the manifest, so no file comes or goes past it. A file is listed once its name is durable, and durably not
 //! any more before it goes: no crash leaves one listed that is not there. Without a manifest that can be read nothing is missed.
 //!
 //! ```text
-//! checksum u32 of all that follows, length u32 of the sets, segments and WAL files as sets in Roaring's 64-bit format
+//! checksum u32 of all that follows, length u32 of the rest, segments and WAL files as sets in Roaring's 64-bit format,
+//! and from a stop to the next start: sequence u64 of the last WAL file, number u64 of its last batch
 //! ```
 
 use std::io::{self, IoSlice};
@@ -16,7 +17,8 @@ use roaring::RoaringTreemap;
 
 use super::segment;
 use super::storage::{File, Storage, is_shortage};
-use super::{LogError, Report, Severity, wal};
+use super::wal::{self, LastBatch};
+use super::{LogError, Report, Severity};
 use crate::model::narrow::narrow;
 
 /// Releases that do not keep it up remove a file of such a name when they start. So none is found that is out of date.
@@ -53,10 +55,19 @@ impl Kind {
     }
 }
 
+/// What the file says.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Listed {
+    numbers: Numbers,
+    ended: Option<LastBatch>,
+}
+
 /// Files that are listed and not there.
 #[derive(Debug)]
 pub(super) struct Absent {
     numbers: Numbers,
+    /// What the WAL has to have as well.
+    pub(super) ended: Option<LastBatch>,
     /// There is a manifest, and it cannot be told what it lists.
     is_unknown: bool,
 }
@@ -65,8 +76,12 @@ impl Absent {
     pub(super) fn of(disk: &dyn Storage) -> Result<Self, LogError> {
         let (lists, there) = (load(disk)?, present(disk)?);
         let is_unknown = lists.as_ref().is_none_or(|lists| lists.was_damaged);
-        let listed = lists.unwrap_or_default().listed;
-        Ok(Self { numbers: [0, 1].map(|kind| &listed[kind] - &there[kind]), is_unknown })
+        let Listed { numbers, ended } = lists.unwrap_or_default().listed;
+        Ok(Self { numbers: [0, 1].map(|kind| &numbers[kind] - &there[kind]), ended, is_unknown })
+    }
+
+    pub(super) fn has_segment(&self, number: u64) -> bool {
+        self.numbers[Kind::Segment as usize].contains(number)
     }
 
     /// What is to be told, if WAL files up to `flushed` are not needed.
@@ -95,7 +110,7 @@ struct Lists {
     /// None while the disk has none.
     file: Option<Arc<dyn File>>,
     /// The disk lists no others, whatever happens to it.
-    listed: Numbers,
+    listed: Listed,
     /// Their names are not durable yet.
     new: Numbers,
     /// When it was read.
@@ -118,9 +133,14 @@ impl Manifest {
 
     /// Lists the files that there are. Their names are durable, and so is what has come of those that were absent.
     pub(super) fn renew(&self) -> Result<(), LogError> {
-        let there = present(&*self.disk)?;
+        let there = Listed { numbers: present(&*self.disk)?, ended: None };
         let renewed = self.change(|listed| std::mem::replace(listed, there) != *listed);
         renewed.map_err(failed("write"))
+    }
+
+    /// Notes up to where the WAL is durable.
+    pub(super) fn note_end(&self, last: LastBatch) -> Result<(), LogError> {
+        self.change(|listed| listed.ended.replace(last) != Some(last)).map_err(failed("write"))
     }
 
     /// These segments are about to go: one sync does for all.
@@ -130,7 +150,7 @@ impl Manifest {
 
     fn strike(&self, kind: Kind, numbers: &[u64]) -> io::Result<()> {
         self.lists.lock().new[kind as usize] -= RoaringTreemap::from_iter(numbers);
-        self.change(|listed| numbers.iter().filter(|number| listed[kind as usize].remove(**number)).count() > 0)
+        self.change(|listed| numbers.iter().filter(|number| listed.numbers[kind as usize].remove(**number)).count() > 0)
     }
 
     fn strike_path(&self, path: &str) -> io::Result<()> {
@@ -144,7 +164,7 @@ impl Manifest {
     }
 
     /// Changes what is listed, durably; `change` says whether it has. On a full disk the manifest goes instead, or no file could.
-    fn change(&self, change: impl FnOnce(&mut Numbers) -> bool) -> io::Result<()> {
+    fn change(&self, change: impl FnOnce(&mut Listed) -> bool) -> io::Result<()> {
         let mut lists = self.lists.lock();
         let mut listed = lists.listed.clone();
         if !change(&mut listed) {
@@ -163,7 +183,7 @@ impl Manifest {
 
     /// Lists the new files of a directory that is synced. That is worth no sync of its own, and no wait for space.
     fn add(&self, lists: &mut Lists, kind: Kind) -> io::Result<()> {
-        lists.listed[kind as usize] |= std::mem::take(&mut lists.new[kind as usize]);
+        lists.listed.numbers[kind as usize] |= std::mem::take(&mut lists.new[kind as usize]);
         let file = lists.file.take().map_or_else(|| self.disk.create(MANIFEST), Ok);
         let written = file.and_then(|file| write(&**lists.file.insert(file), &lists.listed));
         written.or_else(|error| if is_shortage(&error) { Ok(()) } else { Err(error) })
@@ -256,20 +276,30 @@ fn discard(disk: &dyn Storage) -> io::Result<()> {
 }
 
 /// None if it is torn, as a power failure may leave it.
-fn read(bytes: &[u8]) -> Option<Numbers> {
+fn read(bytes: &[u8]) -> Option<Listed> {
     let (checksum, checked) = bytes.split_first_chunk()?;
     let (length, rest) = checked.split_first_chunk()?;
     let mut sets = rest.get(..u32::from_le_bytes(*length) as usize)?;
     if crc32c::crc32c(&checked[..length.len() + sets.len()]) != u32::from_le_bytes(*checksum) {
         return None;
     }
-    Some([RoaringTreemap::deserialize_from(&mut sets).ok()?, RoaringTreemap::deserialize_from(&mut sets).ok()?])
+    let numbers =
+        [RoaringTreemap::deserialize_from(&mut sets).ok()?, RoaringTreemap::deserialize_from(&mut sets).ok()?];
+    let ended = match *sets.as_chunks().0 {
+        [sequence, number, ..] => {
+            Some(LastBatch { sequence: u64::from_le_bytes(sequence), number: u64::from_le_bytes(number) })
+        }
+        _ => None,
+    };
+    Some(Listed { numbers, ended })
 }
 
-fn write(file: &dyn File, listed: &Numbers) -> io::Result<()> {
-    let length = listed.iter().map(RoaringTreemap::serialized_size).sum::<usize>();
-    let mut checked = narrow::<_, u32>(length, "a file takes some bytes of the manifest").to_le_bytes().to_vec();
-    listed.iter().try_for_each(|set| set.serialize_into(&mut checked))?;
+fn write(file: &dyn File, listed: &Listed) -> io::Result<()> {
+    let mut rest = Vec::new();
+    listed.numbers.iter().try_for_each(|set| set.serialize_into(&mut rest))?;
+    rest.extend(listed.ended.iter().flat_map(|last| [last.sequence, last.number]).flat_map(u64::to_le_bytes));
+    let length: u32 = narrow(rest.len(), "a file takes some bytes of the manifest");
+    let checked = [&length.to_le_bytes()[..], &rest].concat();
     file.write_at(&[IoSlice::new(&crc32c::crc32c(&checked).to_le_bytes()), IoSlice::new(&checked)], 0)
 }
 

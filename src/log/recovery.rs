@@ -22,7 +22,7 @@ use super::repair::Repair;
 use super::segment;
 use super::state::{Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
-use super::wal::{self, BatchPlace, Fresh, PrepareError, WalFile, WalWriter};
+use super::wal::{self, BatchPlace, Fresh, LastBatch, PrepareError, WalFile, WalWriter};
 use super::weighing::Weighing;
 use super::writer::Writer;
 use super::{CommitError, LogError, Options, RecoveredLog, Report, Severity};
@@ -55,9 +55,9 @@ pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered
 
 fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Recovered, LogError> {
     let mut reports = Vec::new();
-    let mut adopted = adopt::segments(&*disk, &mut reports)?;
+    let mut adopted = adopt::segments(&*disk, absent, &mut reports)?;
     reports.extend(absent.reports(adopted.index.flushed));
-    let (mut replay, touched, uncommitted) = replay(&*disk, &mut adopted.index, &mut reports)?;
+    let (mut replay, touched, uncommitted) = replay(&*disk, absent.ended, &mut adopted.index, &mut reports)?;
     for log in adopted.bare.iter().filter(|log| adopted.index.logs.contains_key(log)) {
         let text = format!("log {}: its newest checkpoint is lost: entries that were settled may come back", log.0);
         reports.push(Report { severity: Severity::Loss, text });
@@ -143,6 +143,7 @@ fn sync_names(disk: &dyn Storage) -> Result<(), LogError> {
 /// Applies what the WAL says to the index. What is not committed is to be written again.
 fn replay(
     disk: &dyn Storage,
+    ended: Option<LastBatch>,
     index: &mut Index,
     reports: &mut Vec<Report>,
 ) -> Result<(wal::Replay, Touched, Batch), LogError> {
@@ -151,7 +152,7 @@ fn replay(
     // Records that are of a proposal, and so far of none that is whole.
     let (mut assembly, mut strays) = (Assembly::default(), 0);
     let mut waiting: BTreeMap<(LogId, Position), Proposal> = BTreeMap::new();
-    let replay = wal::replay(disk, flushed, &mut |sequence, header, payload| {
+    let replay = wal::replay(disk, flushed, ended, &mut |sequence, header, payload| {
         let place = Place { file: sequence, batch: BatchPlace { offset: 0, number: 0 } };
         match assembly.take(header, payload) {
             Assembled::Alone if index.contradicts(header) => index.give_up(header.head.log),

@@ -161,8 +161,11 @@ impl Writer {
     /// when nothing more will be written.
     pub fn end(&mut self) -> Result<(), LogError> {
         self.sync()?;
+        if let Some(last) = self.wal.last_batch() {
+            self.shared.manifest.note_end(last)?;
+        }
         let mut last = Batch::default();
-        // It says nothing; each batch tells which ones before it were on the disk.
+        // For a log without a manifest, too. It says nothing; each batch tells which ones before it were on the disk.
         last.settle(METADATA, &[Range { first: 0, last: 0 }]);
         match self.commit(&[&last]) {
             Ok(_) => self.sync(),

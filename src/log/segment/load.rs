@@ -209,11 +209,13 @@ fn check_wal(
 ) -> Result<(), LogError> {
     let ends = |place: &ChunkPlace| place.offset.saturating_add(u64::from(place.length));
     let is_there = |place: &ChunkPlace| place.part == Part::Own || length.is_some_and(|length| ends(place) <= length);
+    let is_short =
+        length.is_none() || !footer.logs.iter().flat_map(|log| &log.chunks).all(|chunk| is_there(&chunk.place));
     let mut lost = 0;
     for log in &mut footer.logs {
         for mut chunk in std::mem::take(&mut log.chunks) {
-            if length.is_none() && chunk.place.part == Part::Own && chunk.place.shares() {
-                // Payloads that its entries refer to are gone: the records are asked which.
+            if is_short && chunk.place.part == Part::Own && chunk.place.shares() {
+                // Payloads that its entries refer to may be gone: the records are asked which.
                 chunk.mixed = true;
                 lost += headers(disk, name, log.log, &chunk.place)?.1.map_or(0, |damage| damage.lost);
             }

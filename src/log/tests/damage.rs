@@ -55,13 +55,23 @@ pub(super) fn filled(options: Options, size: u64) -> (MemoryDisk, BTreeMap<(u64,
     (disk, live)
 }
 
-/// Opens a damaged disk, twice, with maintenance between. What was found first.
-fn check(disk: &MemoryDisk, live: &BTreeMap<(u64, u64), Vec<u8>>, what: &dyn Fn() -> String) {
+/// What has come of a damage.
+struct Left {
+    /// Entries that cannot be read any more.
+    missing: usize,
+    /// Those of them that the first start has counted.
+    phantoms: usize,
+}
+
+/// Opens a damaged disk, twice, with maintenance between.
+fn check(disk: &MemoryDisk, live: &BTreeMap<(u64, u64), Vec<u8>>, what: &dyn Fn() -> String) -> Left {
     let seam: Arc<dyn crate::log::Storage> = Arc::new(disk.clone());
     let verified = verify(&seam).unwrap_or_else(|error| panic!("{}: {error}", what()));
     let Opened { log, logs, mut reports, .. } =
         Log::open(seam.clone(), KEEPING).unwrap_or_else(|error| panic!("{}: {error}", what()));
     let mut found = contents(&log, &logs, &mut reports, live, what);
+    let phantoms =
+        logs.iter().flat_map(|log| &log.chunks).map(|chunk| members(chunk).len()).sum::<usize>() - found.len();
     reports.extend(maintain(&log).reports);
     let missing = live.keys().filter(|key| !found.contains_key(key)).count();
     let told = !losses(&reports).is_empty();
@@ -78,6 +88,7 @@ fn check(disk: &MemoryDisk, live: &BTreeMap<(u64, u64), Vec<u8>>, what: &dyn Fn(
     assert_eq!(losses(&reports), [""; 0], "{}", what());
     let lost = live.keys().filter(|key| !left.contains_key(key)).count();
     assert_eq!(lost, missing, "{}", what());
+    Left { missing, phantoms }
 }
 
 fn contents(
@@ -140,12 +151,15 @@ fn every_flipped_bit_is_survived() {
 
 #[test]
 fn every_truncation_is_survived() {
-    let (disk, live) = written();
-    for (path, length) in segment_files(&disk) {
-        for left in (0..length).rev().step_by(if path.ends_with(".wal") { 37 } else { 3 }) {
-            let copy = disk.copy();
-            assert!(copy.truncate(&path, left));
-            check(&copy, &live, &|| format!("{path} cut off at {left}"));
+    // In the others payloads are long enough to be shared.
+    let copying = Options { keeping: Keeping { share_min: 101, ..KEEP_SOME }, ..KEEPING };
+    for ((disk, live), step) in [(written(), 3), (filled(KEEPING, 400), 17), (filled(copying, 400), 53)] {
+        for (path, length) in segment_files(&disk) {
+            for left in (0..length).rev().step_by(if path.ends_with(".wal") { 12 * step + 1 } else { step }) {
+                let (copy, what) = (disk.copy(), || format!("{path} cut off at {left}, in steps of {step}"));
+                assert!(copy.truncate(&path, left));
+                assert_eq!(check(&copy, &live, &what).phantoms, 0, "{}", what());
+            }
         }
     }
 }
@@ -176,7 +190,14 @@ fn files_that_are_missing_are_told() {
             assert_eq!(told_at_once, path != MANIFEST, "{path}: {reports:?}");
             let copy = disk.copy();
             copy.lose(&path);
-            check(&copy, &live, &|| format!("without {path}"));
+            let left = check(&copy, &live, &|| format!("without {path}"));
+            let copy = disk.copy();
+            copy.truncate(&path, 0);
+            let emptied = check(&copy, &live, &|| format!("{path} is empty"));
+            assert!(
+                left.missing <= emptied.missing && left.phantoms == 0,
+                "more is lost without {path} than if it is empty"
+            );
         }
     }
 }
@@ -258,6 +279,37 @@ fn what_is_damaged_at_the_end_of_a_log_that_was_ended_is_missed() {
         assert_eq!(indexes(&opened, 7), [1]);
         // Otherwise it may never have been there.
         assert_eq!(!losses(&opened.reports).is_empty(), is_ended, "{:?}", opened.reports);
+    }
+}
+
+#[test]
+fn zeros_over_the_end_of_a_log_that_was_ended_are_told() {
+    // With the larger ones the WAL has several files.
+    for size in [100, 5000] {
+        let disk = MemoryDisk::new();
+        let Opened { log, mut writer, .. } = open(&disk);
+        maintain(&log);
+        (1..3).for_each(|index| append(&mut writer, 7, index..index + 1, size));
+        writer.end().expect("the disk works");
+        disk.kill();
+        let live = (1..3).map(|index| ((7, index), payload(7, index, size))).collect();
+        let mut missing = 0;
+        for path in disk.paths().into_iter().filter(|path| path.starts_with("wal/")) {
+            let length = disk.bytes(&path).expect("it is there").len() as u64;
+            for start in (0..length).step_by(512) {
+                let copy = disk.copy();
+                assert!(copy.zero(&path, start..length));
+                missing += check(&copy, &live, &|| format!("{path} zeroed from {start}")).missing;
+            }
+        }
+        assert!(missing > 0);
+        // What was noted at that stop is not asked of the WAL of later starts.
+        for index in 3..6 {
+            let Opened { mut writer, reports, .. } = open(&disk);
+            assert_eq!(reports, []);
+            append(&mut writer, 7, index..index + 1, size);
+            disk.kill();
+        }
     }
 }
 

@@ -70,6 +70,13 @@ pub(super) struct BatchPlace {
     pub(super) number: u64,
 }
 
+/// The last batch that is durable, and its file. Numbers of batches may begin anew once that is flushed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LastBatch {
+    pub(super) sequence: u64,
+    pub(super) number: u64,
+}
+
 /// How a new file comes by its space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fresh {
@@ -338,6 +345,12 @@ impl WalWriter {
     /// Where the next batch goes.
     pub(super) fn place(&self) -> BatchPlace {
         BatchPlace { offset: self.offset, number: self.next }
+    }
+
+    /// None while the file has no batch, or one that is not synced.
+    pub(super) fn last_batch(&self) -> Option<LastBatch> {
+        let WalFile { sequence, last, .. } = self.file;
+        (last > 0 && last == self.synced).then_some(LastBatch { sequence, number: last })
     }
 
     /// The number of the last batch written.

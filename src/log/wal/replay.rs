@@ -8,6 +8,8 @@
 //! whole or not at all.
 //!
 //! No crash leaves a file shorter than its header says. Where batches reach the end of such a file, more of them may be lost.
+//!
+//! Nothing in the WAL tells of its last batches when zeros lie over all of them. After a stop the manifest does.
 
 use std::io::IoSlice;
 
@@ -15,7 +17,7 @@ use bytes::Bytes;
 
 use super::header::{BATCH_HEADER, BLOCK, BatchHeader, FILE_HEADER, FileHeader, Read, VERSION};
 use super::read::{Found, Reader, Survey, lost_batches, read_batch, survey};
-use super::{DIRECTORY, WalFile, path, sequence_of};
+use super::{DIRECTORY, LastBatch, WalFile, path, sequence_of};
 use crate::log::entry::Header;
 use crate::log::storage::Storage;
 use crate::log::{LogError, Report, Severity};
@@ -39,10 +41,11 @@ pub(in crate::log) struct Replay {
 pub(in crate::log) type ReplayVisit<'a> = dyn FnMut(u64, &Header, &Bytes) + 'a;
 
 /// Reads all records above the file `flushed`, and makes the files such that `records` gives the same, and that the next
-/// recovery does too. Everything found is on disk afterwards.
+/// recovery does too. Everything found is on disk afterwards. `ended` is what was there at a stop.
 pub(in crate::log) fn replay(
     disk: &dyn Storage,
     flushed: u64,
+    ended: Option<LastBatch>,
     visit: &mut ReplayVisit<'_>,
 ) -> Result<Replay, LogError> {
     let (mut candidates, mut spare, mut next_sequence) = (Vec::new(), Vec::new(), flushed.saturating_add(1));
@@ -55,11 +58,15 @@ pub(in crate::log) fn replay(
             spare.push(candidate.file);
         }
     }
-    let mut recovery = Recovery::new(flushed, &candidates);
+    let ended = ended.filter(|ended| ended.sequence > flushed);
+    let mut recovery = Recovery::new(flushed, &candidates, ended);
     recovery.unknown_content(&candidates)?;
     candidates.iter_mut().for_each(|candidate| recovery.look_at_length(candidate));
     for at in 0..candidates.len() {
         recovery.file(&mut candidates, at, visit)?;
+    }
+    if let Some(ended) = ended {
+        recovery.look_at_end(&mut candidates, ended);
     }
     recovery.cut_off(&candidates)?;
     let mut files = Vec::new();
@@ -106,9 +113,9 @@ struct Recovery {
 }
 
 impl Recovery {
-    fn new(flushed: u64, candidates: &[Candidate]) -> Self {
+    fn new(flushed: u64, candidates: &[Candidate], ended: Option<LastBatch>) -> Self {
         let found = candidates.iter().flat_map(|candidate| &candidate.survey.found);
-        let proven = found.map(|found| found.header.synced).max().unwrap_or(0);
+        let proven = found.map(|found| found.header.synced).chain(ended.map(|ended| ended.number)).max().unwrap_or(0);
         let (expected, previous, end) = (None, None, BLOCK);
         Self {
             flushed,
@@ -215,6 +222,22 @@ impl Recovery {
             None => self.loss(format!("{}: the file is missing: {what} are lost", path(before))),
         }
         self.expected = Some(begins);
+    }
+
+    /// Names the last file if batches are gone that it had at a stop. One that is missing or shortened is named already.
+    fn look_at_end(&mut self, files: &mut [Candidate], ended: LastBatch) {
+        if self.expected.is_some_and(|expected| expected > ended.number) {
+            return;
+        }
+        self.expected = Some(ended.number.saturating_add(1));
+        let Some(at) = files.iter().position(|candidate| candidate.file.sequence == ended.sequence) else { return };
+        let Candidate { file, given_length, .. } = &mut files[at];
+        if file.length < BLOCK || file.damaged && file.length < *given_length {
+            return;
+        }
+        file.damaged = true;
+        let (path, end) = (path(file.sequence), if self.previous == Some(at) { self.end } else { BLOCK });
+        self.loss(format!("{path}: damaged at byte {end}: what followed when the broker stopped is lost"));
     }
 
     /// Looks at what is missing before a batch: something lost, or the end of the log.
