@@ -23,7 +23,7 @@ impl Session {
         if let Mechanism::Password { user, password, .. } = mechanism
             && self.broker.asks_others()
         {
-            return self.ask_who(user, password);
+            return self.ask_who(mechanism.clone(), user, password);
         }
         let (name, password) = match mechanism {
             Mechanism::Password { user, password, .. } => (Some(user), Some(password)),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::model::exception::Exception;
 use crate::model::names::{ExchangeName, UserName, VhostName};
-use crate::model::request::{Event, Request};
+use crate::model::request::{Event, Mechanism, Request};
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::authority::{AuthError, Authority, Credentials, Eventually, Identity, Occasion, Question};
@@ -24,6 +24,13 @@ const PROTOCOL: &str = "amqp091";
 
 /// Comparisons made for a connection's publishes before others have a turn: about a millisecond.
 const COMPARISONS_MAX: usize = 64 * 1024;
+
+/// How long a service that does not answer is asked about a client that another leader had. Its auto-delete queues and what it holds are
+/// kept for longer.
+const OUTAGE_MS: u64 = 10_000;
+/// Between two questions meanwhile.
+const OUTAGE_PAUSE_MS: u64 = 1000;
+const UNCONFIRMED: &str = "another node leads, and whoever has to confirm the login does not answer";
 
 /// What the driver waits for.
 pub enum Pending {
@@ -41,12 +48,14 @@ pub enum Pending {
 pub struct Verdict(VerdictKind);
 
 enum VerdictKind {
-    Login(Result<Identity, AuthError>),
+    Login(Mechanism, Result<Identity, AuthError>),
     Refused,
     Secret(Result<Identity, AuthError>),
     /// The vhost is the connection's; whether the user of the new secret may still be there.
     Renewed(Identity, bool),
-    Access(Question, bool),
+    /// None is no answer.
+    Access(Question, Option<bool>),
+    Again,
     Turn,
 }
 
@@ -65,6 +74,8 @@ pub(super) struct Waiting {
     answers: HashMap<Question, bool>,
     /// When routes that were allowed are checked again.
     recheck: Timestamp,
+    /// When a service has first failed to answer about a client that another leader had.
+    outage: Option<Timestamp>,
 }
 
 impl Session {
@@ -104,21 +115,41 @@ impl Session {
         self.refresh();
         self.waiting.is_waiting = false;
         match verdict.0 {
-            VerdictKind::Login(Ok(identity)) => {
+            VerdictKind::Login(_, Ok(identity)) => {
                 self.user = Some(identity.user);
                 self.authority = identity.authority;
                 self.expires = identity.expires;
                 self.tell_login(events);
             }
-            VerdictKind::Login(Err(_)) => self.refuse_login(events),
+            VerdictKind::Login(mechanism, Err(AuthError::Unanswered(_))) if self.may_sit_out() => {
+                self.waiting.requests.push_front(Request::Login { mechanism });
+                self.sit_out();
+            }
+            VerdictKind::Login(_, Err(AuthError::Unanswered(_))) if self.is_returning => {
+                events.push(Event::ForceClose { text: UNCONFIRMED.to_owned() });
+            }
+            VerdictKind::Login(_, Err(_)) => self.refuse_login(events),
             VerdictKind::Refused => events.push(Event::LoginRefused),
             VerdictKind::Secret(outcome) => self.new_secret(outcome, events),
             VerdictKind::Renewed(identity, may_stay) => events.push(self.renew(identity, may_stay)),
-            VerdictKind::Access(question, allowed) => _ = self.waiting.answers.insert(question, allowed),
+            VerdictKind::Access(_, None) if self.may_sit_out() => self.sit_out(),
+            VerdictKind::Access(question, allowed) => _ = self.waiting.answers.insert(question, allowed == Some(true)),
+            VerdictKind::Again => {}
             VerdictKind::Turn => self.comparisons = 0,
         }
         self.handle_held(events);
         self.flush(now);
+    }
+
+    /// Whether a service that has not answered is asked again. A client that was let in has asked for nothing new, and all of them come back
+    /// at once: a short outage at that moment is not to close them all.
+    fn may_sit_out(&self) -> bool {
+        self.is_returning && self.waiting.outage.is_none_or(|since| self.now < since.plus(OUTAGE_MS))
+    }
+
+    fn sit_out(&mut self) {
+        self.waiting.outage.get_or_insert(self.now);
+        self.begin(Pending::Pause { ms: OUTAGE_PAUSE_MS, then: Verdict(VerdictKind::Again) });
     }
 
     /// Handles what was held, until something has to wait again.
@@ -153,7 +184,7 @@ impl Session {
     }
 
     /// Asks who presents a password, if that takes somebody else's answer.
-    pub(super) fn ask_who(&mut self, user: &UserName, secret: &[u8]) {
+    pub(super) fn ask_who(&mut self, mechanism: Mechanism, user: &UserName, secret: &[u8]) {
         let credentials = Credentials { user: user.clone(), secret: secret.to_vec(), peer: self.peer };
         let answer = self.broker.authenticate(Occasion::Connection(PROTOCOL), credentials, self.now);
         let (name, peer) = (user.clone(), self.peer);
@@ -162,7 +193,7 @@ impl Session {
             if let Err(error) = &outcome {
                 tracing::warn!(user = name.as_str(), %peer, reason = %error, "login refused");
             }
-            Verdict(VerdictKind::Login(outcome))
+            Verdict(VerdictKind::Login(mechanism, outcome))
         })));
     }
 
@@ -286,9 +317,7 @@ impl Session {
         }
         self.waiting.requests.push_front(again);
         let answer = service.ask(question.clone());
-        self.begin(Pending::Answer(Box::pin(async move {
-            Verdict(VerdictKind::Access(question, answer.await.unwrap_or(false)))
-        })));
+        self.begin(Pending::Answer(Box::pin(async move { Verdict(VerdictKind::Access(question, answer.await)) })));
     }
 
     /// Whether the resource may be used so. While a service has to be asked the answer is no, and the request is handled
