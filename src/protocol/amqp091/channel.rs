@@ -199,6 +199,11 @@ impl Channel {
         self.pending.is_some()
     }
 
+    /// Whether the client has asked to end this consumer. It is told of no other end then: it might consume again.
+    pub(super) fn is_cancelling(&self, which: ConsumerId) -> bool {
+        matches!(self.pending, Some(Pending::Cancel { consumer, .. }) if consumer == Some(which))
+    }
+
     /// Handles one frame of an open channel.
     pub(super) fn frame(&mut self, turn: &mut Turn<'_>, frame: &Frame<'_>) -> Result<(), Exception> {
         match *frame {

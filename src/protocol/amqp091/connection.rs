@@ -793,7 +793,7 @@ impl Connection {
             return;
         };
         // The tag may be another consumer's by now, on a channel opened again under the number.
-        if channel.tags.get(tag) == Some(&cancelled) {
+        if channel.tags.get(tag) == Some(&cancelled) && !channel.is_cancelling(cancelled) {
             channel.tags.remove(tag);
             channel.count_consumers();
             self.consumers.remove(cancelled);

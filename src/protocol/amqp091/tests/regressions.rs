@@ -93,6 +93,19 @@ fn a_late_cancel_of_an_earlier_channel_leaves_the_new_consumer() {
 }
 
 #[test]
+fn a_client_that_cancels_a_consumer_is_told_of_no_other_end_of_it() {
+    let (mut connection, mut requests) = (running(), Vec::new());
+    let channel = open(&mut connection, 1);
+    let consumer = consume(&mut connection, channel, "tag");
+    written(&mut connection);
+    connection.receive(&method(1, (60, 30), &[short("tag"), vec![0]].concat()), NOW, &mut requests);
+    connection.handle(Event::ConsumerCancelled { consumer, tag: ConsumerTag::new("tag") }, NOW, &mut requests);
+    connection.handle(Event::Answer { channel, answer: Answer::Done }, NOW, &mut requests);
+    assert_eq!(methods(&written(&mut connection)), [(1, 60, 31)]);
+    assert_ne!(consume(&mut connection, channel, "tag"), consumer);
+}
+
+#[test]
 fn a_delivery_timeout_closes_the_channel_that_holds_it_and_no_other() {
     let mut connection = running();
     let first = open(&mut connection, 1);
