@@ -67,6 +67,18 @@ impl<'a> Call<'a> {
         self.arguments.positional.get(at).map_or("", String::as_str)
     }
 
+    /// The node that the argument at that place names: `b` is `rabbit@b` if there is one, as in `cluster.peers`.
+    pub(crate) fn node_argument(&self, at: usize) -> String {
+        self.whole_name(self.argument(at))
+    }
+
+    /// The name with the `rabbit@` that it lacks, if the broker knows of such a node; otherwise as it is.
+    pub(crate) fn whole_name(&self, name: &str) -> String {
+        let whole = format!("rabbit@{name}");
+        let is_short = !name.contains('@') && matches!(self.client.find(&path(&["nodes", &whole])), Ok(Some(_)));
+        if is_short { whole } else { name.to_owned() }
+    }
+
     /// The arguments from that place on.
     pub(crate) fn rest(&self, from: usize) -> &[String] {
         self.arguments.positional.get(from..).unwrap_or_default()

@@ -160,8 +160,8 @@ fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlErr
     let Some(node) = call.arguments.option("node") else { return Ok(()) };
     // To RabbitMQ's tools a name without a host is one of this machine, and so is `rabbit`.
     if !node.contains('@') && node != "rabbit" && !call.node().ends_with(&format!("@{node}")) {
-        let named = format!("rabbit@{node}");
-        if matches!(call.client.find(&client::path(&["nodes", &named])), Ok(Some(_))) {
+        let named = call.whole_name(node);
+        if named != node {
             return Err(CtlError::BadArgument(format!(
                 "{} is the address of {}, not of {named}",
                 call.client.target.name(),

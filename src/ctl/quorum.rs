@@ -169,7 +169,7 @@ fn quorum_status(call: &Call<'_>) -> Done {
 }
 
 fn add_member(call: &Call<'_>) -> Done {
-    let (queue, node, vhost) = (call.argument(0), call.argument(1), call.vhost());
+    let (queue, node, vhost) = (call.argument(0), &*call.node_argument(1), call.vhost());
     call.banner(&format!("Adding a member for queue {queue} on node {node}..."));
     quorum_queue(call, missing, unsupported)?;
     let body = json!({"node": node, "membership": call.arguments.option("membership").unwrap_or("promotable")});
@@ -184,7 +184,7 @@ fn add_member(call: &Call<'_>) -> Done {
 }
 
 fn delete_member(call: &Call<'_>) -> Done {
-    let (queue, node, vhost) = (call.argument(0), call.argument(1), call.vhost());
+    let (queue, node, vhost) = (call.argument(0), &*call.node_argument(1), call.vhost());
     call.banner(&format!("Removing a replica of queue {queue} on node {node}..."));
     quorum_queue(call, missing, unsupported)?;
     let path = path(&["queues", "quorum", vhost, queue, "replicas", "delete"]);
@@ -199,7 +199,7 @@ fn delete_member(call: &Call<'_>) -> Done {
 
 /// One node leads all queues. A script that means to spread them one by one is not to move all of them each time.
 fn transfer_leadership(call: &Call<'_>) -> Done {
-    let (queue, node) = (call.argument(0), call.argument(1));
+    let (queue, node) = (call.argument(0), &*call.node_argument(1));
     call.banner(&format!("Transferring leadership of quorum queue {queue} to node {node}..."));
     let other = |_: &str| "Cannot transfer leadership of a non-quorum queue".to_owned();
     let found = quorum_queue(call, no_target, other)?;
@@ -276,7 +276,7 @@ fn await_lead(call: &Call<'_>, node: &str) -> Done {
 }
 
 fn grow(call: &Call<'_>) -> Done {
-    let (node, strategy) = (call.argument(0), strategy(call)?);
+    let (node, strategy) = (&*call.node_argument(0), strategy(call)?);
     call.banner(&format!("Growing {strategy} queues on {node}..."));
     // Only so that a wrong pattern is told before anything is done.
     patterns(call)?;
@@ -335,7 +335,7 @@ fn strategy<'a>(call: &'a Call<'_>) -> Result<&'a str, CtlError> {
 }
 
 fn shrink(call: &Call<'_>) -> Done {
-    let node = call.argument(0);
+    let node = &*call.node_argument(0);
     call.banner(&format!("Shrinking queues on {node}..."));
     let before = quorum_queues(call)?;
     let path = path(&["queues", "quorum", "replicas", "on", node, "shrink"]);
@@ -441,7 +441,7 @@ fn leaders(call: &Call<'_>, queues: &[Value]) -> Done {
 const PEEKED_MAX: usize = 64;
 
 fn peek(call: &Call<'_>) -> Done {
-    let (queue, position, vhost) = (call.argument(0), call.argument(1), call.vhost());
+    let (queue, position, vhost) = (call.argument(0), &*call.node_argument(1), call.vhost());
     if position.parse::<u64>().unwrap_or(0) == 0 {
         return Err(CtlError::BadArgument("position must be a positive number".to_owned()));
     }

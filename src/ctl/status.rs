@@ -30,8 +30,8 @@ pub(crate) const VERBS: &[Verb] = &[
     Verb::new(
         Group::Cluster,
         "forget_cluster_node",
-        "<node>",
-        "Takes a node out of the cluster that does not run any more",
+        "<node> [--offline]",
+        "Takes a node out of the cluster that does not run any more; for --offline see force_boot",
         forget_cluster_node,
     ),
     Verb::new(Group::Monitoring, "environment", "", "Shows the effective configuration", environment).of(BOTH),
@@ -223,8 +223,12 @@ fn cluster_status(call: &Call<'_>) -> Done {
 }
 
 fn forget_cluster_node(call: &Call<'_>) -> Done {
-    let name = call.argument(0);
-    let node = if name.contains('@') { name.to_owned() } else { format!("rabbit@{name}") };
+    if call.arguments.has("offline") {
+        let text = "--offline is refused: while most nodes run, leave it out. If they are gone for good, force_boot has this \
+                    node go on without all others";
+        return Err(CtlError::failed(code::USAGE, text));
+    }
+    let node = call.node_argument(0);
     call.banner(&format!("Removing node {node} from the cluster"));
     let reply = call.client.request(&Method::DELETE, &path(&["nodes", &node]), None)?;
     if reply.status == 404 {

@@ -201,7 +201,7 @@ fn members(found: &Value) -> Vec<&str> {
 }
 
 fn add_replica(call: &Call<'_>) -> Done {
-    let (stream, node) = (call.argument(0), call.argument(1));
+    let (stream, node) = (call.argument(0), &*call.node_argument(1));
     call.banner(&format!("Adding a replica for stream {stream} on node {node}..."));
     let found = about(call, stream, &[])?;
     if members(&found).contains(&node) {
@@ -211,7 +211,7 @@ fn add_replica(call: &Call<'_>) -> Done {
 }
 
 fn delete_replica(call: &Call<'_>) -> Done {
-    let (stream, node) = (call.argument(0), call.argument(1));
+    let (stream, node) = (call.argument(0), &*call.node_argument(1));
     call.banner(&format!("Removing a replica of queue {stream} on node {node}..."));
     let found = about(call, stream, &[])?;
     let refusal = match *members(&found) {
@@ -229,8 +229,8 @@ fn restart_stream(call: &Call<'_>) -> Done {
     let stream = call.argument(0);
     let found = about(call, stream, &[])?;
     let leader = found["leader"].as_str().unwrap_or_default();
-    let preferred = call.arguments.option("preferred-leader-node").unwrap_or(leader);
-    if preferred != leader {
+    let preferred = call.arguments.option("preferred-leader-node");
+    if preferred.is_some_and(|preferred| call.whole_name(preferred) != leader) {
         let text =
             format!("{leader} leads all streams and queues: transfer_leadership --all-queues moves them together");
         return Err(CtlError::failed(code::UNAVAILABLE, text));

@@ -227,10 +227,11 @@ def test_every_node_has_a_member_of_a_quorum_queue():
             return subprocess.run(command, capture_output=True, text=True, timeout=30)
 
         assert queues("add_member", "q", others[0]).returncode == 0
-        refused = queues("delete_member", "q", others[0])
-        assert refused.returncode != 0 and f"shrink takes {others[0]} out of all" in refused.stderr, refused
-        refused = queues("transfer_leadership", "q", others[0])
-        assert refused.returncode != 0 and f"rabbit@{leader.name} leads all queues" in refused.stderr, refused
+        for named in (others[0], others[0].removeprefix("rabbit@")):
+            refused = queues("delete_member", "q", named)
+            assert refused.returncode != 0 and f"shrink takes {others[0]} out of all" in refused.stderr, refused
+            refused = queues("transfer_leadership", "q", named)
+            assert refused.returncode != 0 and f"rabbit@{leader.name} leads all queues" in refused.stderr, refused
         next(node for node in cluster.running() if node is not leader).end()
         while "nodedown" not in [member["Raft State"] for member in members()]:
             assert time.monotonic() < until + 10

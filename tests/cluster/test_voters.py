@@ -83,7 +83,7 @@ def test_a_non_voter_stays_one_with_an_empty_disk_and_under_another_leader():
         channel = connect(other.amqp).channel()
         channel.queue_declare("q", durable=True, arguments=QUORUM)
         node.end()
-        assert changes(other, "shrink", name(node)) == [("q", 2, "ok")]
+        assert changes(other, "shrink", node.name) == [("q", 2, "ok")]
         shutil.rmtree(node.data)
         cluster.start(node.name)
         assert ctl(other, "transfer_leadership", "q", name(other), "--all-queues").returncode == 0
