@@ -198,7 +198,7 @@ pub(super) fn is_dense(place: &ChunkPlace) -> bool {
 }
 
 /// Puts WAL files back that were to become part of segments which are not there: those were never finished, or are gone.
-/// Where later segments say that it is flushed nobody would read it there: such a segment gets an empty file for the one that it has lost.
+/// Where nobody would read it there, the segment gets an empty file for the one that it has lost.
 fn put_back(disk: &dyn Storage, absent: &Absent, reports: &mut Vec<Report>) -> Result<(), LogError> {
     let directory = || segment::DIRECTORY.to_owned();
     let names = disk.list(segment::DIRECTORY);
@@ -212,7 +212,7 @@ fn put_back(disk: &dyn Storage, absent: &Absent, reports: &mut Vec<Report>) -> R
         let found = found.map_err(|error| LogError::Io { path: from.clone(), action: "open", error })?;
         changed = true;
         let to = match found {
-            Some(_) if absent.has_segment(number) && there.last() > Some(&number) => {
+            Some(_) if absent.is_passed(number, there.last()) => {
                 let path = segment::path(number);
                 let made = disk.create(&path).and_then(|file| file.sync());
                 made.map_err(|error| LogError::Io { path, action: "make", error })?;

@@ -80,8 +80,9 @@ impl Absent {
         Ok(Self { numbers: [0, 1].map(|kind| &numbers[kind] - &there[kind]), ended, is_unknown })
     }
 
-    pub(super) fn has_segment(&self, number: u64) -> bool {
-        self.numbers[Kind::Segment as usize].contains(number)
+    /// Whether a segment is missing, and there is a later one: that says of its WAL file that it is flushed, so nobody would read it as one.
+    pub(super) fn is_passed(&self, number: u64, latest: Option<&u64>) -> bool {
+        self.numbers[Kind::Segment as usize].contains(number) && latest > Some(&number)
     }
 
     /// What is to be told, if WAL files up to `flushed` are not needed.
@@ -117,6 +118,13 @@ struct Lists {
     was_damaged: bool,
 }
 
+impl Lists {
+    /// Durably, if the disk has a manifest.
+    fn replace_with(&self, listed: &Listed) -> io::Result<()> {
+        self.file.as_deref().map_or(Ok(()), |file| write(file, listed).and_then(|()| file.sync()))
+    }
+}
+
 impl Manifest {
     /// Goes on with what the disk lists, also with what is absent: a start that fails has to find that again.
     pub(super) fn open(disk: Arc<dyn Storage>) -> Result<Self, LogError> {
@@ -138,9 +146,14 @@ impl Manifest {
         renewed.map_err(failed("write"))
     }
 
-    /// Notes up to where the WAL is durable.
+    /// Notes up to where the WAL is durable, unless there is no space for that.
     pub(super) fn note_end(&self, last: LastBatch) -> Result<(), LogError> {
-        self.change(|listed| listed.ended.replace(last) != Some(last)).map_err(failed("write"))
+        let mut lists = self.lists.lock();
+        lists.listed.ended = Some(last);
+        match lists.replace_with(&lists.listed) {
+            Err(error) if !is_shortage(&error) => Err(failed("write")(error)),
+            _ => Ok(()),
+        }
     }
 
     /// These segments are about to go: one sync does for all.
@@ -170,7 +183,7 @@ impl Manifest {
         if !change(&mut listed) {
             return Ok(());
         }
-        match lists.file.as_deref().map_or(Ok(()), |file| write(file, &listed).and_then(|()| file.sync())) {
+        match lists.replace_with(&listed) {
             Err(error) if is_shortage(&error) => {
                 discard(&*self.disk)?;
                 lists.file = None;

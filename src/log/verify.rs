@@ -1,6 +1,6 @@
 //! Looking at a data directory without changing it: everything is read and checked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use super::abridged;
 use super::entry::{Header, LogId, METADATA, RecordKind};
 use super::flush::lost_report;
 use super::manifest::{Absent, MANIFEST};
+use super::memory::MemoryDisk;
 use super::outcome::Outcome;
 use super::proposal::ranges;
 use super::segment::{Name, Part, Reference};
@@ -91,12 +92,13 @@ fn read(disk: &Arc<dyn Storage>, visit: &mut dyn FnMut(&str, &Header)) -> Result
     let (mut contents, absent) = (BTreeMap::new(), Absent::of(&**disk)?);
     let listed = |path: &str, error| LogError::Io { path: path.to_owned(), action: "list", error };
     let mut names = disk.list(segment::DIRECTORY).map_err(|error| listed(segment::DIRECTORY, error))?;
-    let Listing { streams, behind: mut put_back } = stream::list(&**disk)?;
+    let Listing { streams, behind: put_back } = stream::list(&**disk)?;
     names.retain(|name| !put_back.iter().any(|(_, path)| path.ends_with(name)));
-    put_back.extend(to_put_back(disk, &names));
-    let disk: &Arc<dyn Storage> = &(Arc::new(Unchanged { disk: Arc::clone(disk), put_back }) as _);
+    let mut unchanged = Unchanged { disk: Arc::clone(disk), put_back, empty: Vec::new() };
+    let numbers = unchanged.put_back(&names, &absent);
+    let disk: &Arc<dyn Storage> = &(Arc::new(unchanged) as _);
     let mut flushed = 0;
-    for number in names.iter().filter_map(|name| segment::number_of(name)) {
+    for number in numbers {
         flushed = flushed.max(read_segment(disk, number.into(), &mut verified, &mut contents, visit)?);
     }
     for log in contents.values_mut() {
@@ -273,23 +275,33 @@ impl SharedPayloads<'_> {
     }
 }
 
-/// WAL files that recovery would put back: their paths as they would be, and as they are.
-fn to_put_back(disk: &Arc<dyn Storage>, names: &[String]) -> Vec<(String, String)> {
-    let there: Vec<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
-    let alone = names.iter().filter_map(|name| segment::wal_number_of(name)).filter(|number| !there.contains(number));
-    let paths = alone.filter_map(|number| {
-        let path = segment::wal_path(number);
-        let file = wal::WalFile::open_kept(&**disk, &path).ok().flatten()?;
-        Some((wal::path(file.sequence), path))
-    });
-    paths.collect()
-}
-
 /// A disk that takes changes and does nothing about them.
 #[derive(Debug)]
 struct Unchanged {
     disk: Arc<dyn Storage>,
+    /// Files that recovery would move: their paths as they would be, and as they are.
     put_back: Vec<(String, String)>,
+    /// Those that it would make.
+    empty: Vec<String>,
+}
+
+impl Unchanged {
+    /// Shows WAL files without their segments as recovery would leave them, of these names. The segments that there are then.
+    fn put_back(&mut self, names: &[String], absent: &Absent) -> BTreeSet<u64> {
+        let there: BTreeSet<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
+        let mut all = there.clone();
+        for number in names.iter().filter_map(|name| segment::wal_number_of(name)).filter(|it| !there.contains(it)) {
+            let path = segment::wal_path(number);
+            let Ok(Some(file)) = wal::WalFile::open_kept(&*self.disk, &path) else { continue };
+            if absent.is_passed(number, there.last()) {
+                self.empty.push(segment::path(number));
+                all.insert(number);
+            } else {
+                self.put_back.push((wal::path(file.sequence), path));
+            }
+        }
+        all
+    }
 }
 
 #[derive(Debug)]
@@ -313,6 +325,9 @@ impl Storage for Unchanged {
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
+        if self.empty.iter().any(|empty| empty == path) {
+            return MemoryDisk::new().create(path);
+        }
         let back = self.put_back.iter().find(|(back, _)| back == path);
         Ok(Arc::new(UnchangedFile(self.disk.open(back.map_or(path, |(_, path)| path))?)))
     }

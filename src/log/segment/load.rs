@@ -209,12 +209,18 @@ fn check_wal(
 ) -> Result<(), LogError> {
     let ends = |place: &ChunkPlace| place.offset.saturating_add(u64::from(place.length));
     let is_there = |place: &ChunkPlace| place.part == Part::Own || length.is_some_and(|length| ends(place) <= length);
-    let is_short =
-        length.is_none() || !footer.logs.iter().flat_map(|log| &log.chunks).all(|chunk| is_there(&chunk.place));
+    let refers = |place: &ChunkPlace| place.part == Part::Own && place.shares();
+    let places = || footer.logs.iter().flat_map(|log| &log.chunks).map(|chunk| &chunk.place);
+    let mut is_short = length.is_none() || !places().all(is_there);
+    if !is_short && places().any(refers) {
+        // A payload may lie behind all chunks.
+        let shortened = disk.open(&wal_path(name)).and_then(|file| crate::log::wal::is_shortened(&*file));
+        is_short = shortened.map_err(|error| LogError::Io { path: wal_path(name), action: "read", error })?;
+    }
     let mut lost = 0;
     for log in &mut footer.logs {
         for mut chunk in std::mem::take(&mut log.chunks) {
-            if is_short && chunk.place.part == Part::Own && chunk.place.shares() {
+            if is_short && refers(&chunk.place) {
                 // Payloads that its entries refer to may be gone: the records are asked which.
                 chunk.mixed = true;
                 lost += headers(disk, name, log.log, &chunk.place)?.1.map_or(0, |damage| damage.lost);

@@ -165,6 +165,29 @@ fn every_truncation_is_survived() {
 }
 
 #[test]
+fn a_cut_through_payloads_whose_own_entries_are_dead_is_noticed_at_once() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = Log::open(Arc::new(disk.clone()), KEEPING).expect("the log opens");
+    let (mut batch, mut live) = (Batch::default(), BTreeMap::new());
+    for index in 1..=8 {
+        batch.append(&head(7, index), &[&payload(7, index, 1000)], &[]);
+        assert!(batch.append_again(&head(8, index)));
+        live.insert((8, index), payload(7, index, 1000));
+        live.extend((index <= 4).then(|| ((7, index), payload(7, index, 1000))));
+    }
+    commit(&mut writer, &batch);
+    settle(&mut writer, 7, 5, 8);
+    flush(&log, &mut writer);
+    disk.kill();
+    let (path, length) = segment_files(&disk).into_iter().find(|(path, _)| path.ends_with(".wal")).expect("it is kept");
+    for left in (0..length).step_by(500) {
+        let (copy, what) = (disk.copy(), || format!("{path} cut off at {left}"));
+        assert!(copy.truncate(&path, left));
+        assert_eq!(check(&copy, &live, &what).phantoms, 0, "{}", what());
+    }
+}
+
+#[test]
 fn a_damaged_manifest_is_told_once() {
     let (disk, _) = written();
     assert!(disk.flip_bit(MANIFEST, 10, 0));
@@ -190,9 +213,14 @@ fn files_that_are_missing_are_told() {
             assert_eq!(told_at_once, path != MANIFEST, "{path}: {reports:?}");
             let copy = disk.copy();
             copy.lose(&path);
-            let left = check(&copy, &live, &|| format!("without {path}"));
+            let entries = |disk: &MemoryDisk| {
+                let verified = verify(&(Arc::new(disk.clone()) as _)).expect("the disk works");
+                verified.segment_entries + verified.wal_records
+            };
+            let (verified, left) = (entries(&copy), check(&copy, &live, &|| format!("without {path}")));
             let copy = disk.copy();
             copy.truncate(&path, 0);
+            assert!(verified >= entries(&copy), "verify finds less without {path} than if it is empty");
             let emptied = check(&copy, &live, &|| format!("{path} is empty"));
             assert!(
                 left.missing <= emptied.missing && left.phantoms == 0,

@@ -16,7 +16,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use self::header::{BATCH_HEADER, BLOCK, BatchHeader, FileHeader, round_up};
+use self::header::{BATCH_HEADER, BLOCK, BatchHeader, FILE_HEADER, FileHeader, round_up};
 pub(super) use self::read::{Record, Wanted, records, records_between, records_of, stretch};
 pub(super) use self::replay::{Replay, replay};
 use super::batch::{Batch, Run, TABLE_ENTRY};
@@ -44,6 +44,14 @@ pub(super) fn sequence_of(name: &str) -> Option<u64> {
 /// Whether a file is known to be too short for a header: it was never finished, or nothing is left of it.
 pub(super) fn is_empty(disk: &dyn Storage, sequence: u64) -> bool {
     disk.open(&path(sequence)).and_then(|file| file.length()).is_ok_and(|length| length < BLOCK)
+}
+
+/// Whether a file has less than it was made with, or no header to tell.
+pub(super) fn is_shortened(file: &dyn File) -> io::Result<bool> {
+    match FileHeader::read(&file.read_at(0, FILE_HEADER)?) {
+        header::Read::Valid(header) => Ok(file.length()? < header.length),
+        header::Read::Newer(_) | header::Read::Foreign | header::Read::Damaged => Ok(true),
+    }
 }
 
 /// A WAL file: prepared, being written or full.
