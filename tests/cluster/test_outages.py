@@ -66,10 +66,15 @@ def test_a_client_outlasts_a_short_one(path: str):
         eventually(lambda: channel.connection.sleep(0.1) or got, [b"later"])
 
 
-def test_a_client_is_told_of_a_long_one():
+@pytest.mark.parametrize("path", ["user", "vhost", "resource"])
+def test_a_client_is_told_of_a_long_one_and_no_other_waits_for_it(path: str):
     with cluster_with_service() as (cluster, down):
-        channel = log_in(cluster.nodes["a"])
-        down["user"] = float("inf")
+        channels, own = [log_in(node) for node in cluster.running()], channel_at(cluster.nodes["a"])
+        for channel in channels:
+            channel.basic_consume("q", print)
+        down[path] = float("inf")
         move_the_lead(cluster)
-        text = "another node leads, and whoever has to confirm the login does not answer"
-        assert outcome(channel.connection.sleep, 30) == f"320 CONNECTION_FORCED - {text}"
+        own.basic_publish("", "q", b"")
+        assert [outcome(channel.connection.sleep, 0.1) for channel in channels] == ["done: None"] * 3
+        text = "320 CONNECTION_FORCED - another node leads, and the service that knows this user does not answer"
+        assert [outcome(channel.connection.sleep, 30) for channel in channels] == [text] * 3

@@ -73,7 +73,20 @@ impl Session {
         request: ConsumeRequest,
         events: &mut Vec<Event>,
     ) -> Result<Option<Answer>, Exception> {
-        self.broker.consumer_returned();
+        let answer = self.consume_again(channel, request, events);
+        // Everybody waits as long as consumers come back: not for one about which a service is asked over and over.
+        if !self.has_question() {
+            self.broker.consumer_returned();
+        }
+        answer
+    }
+
+    fn consume_again(
+        &mut self,
+        channel: ChannelRef,
+        request: ConsumeRequest,
+        events: &mut Vec<Event>,
+    ) -> Result<Option<Answer>, Exception> {
         let (consumer, tag, name) = (request.consumer, request.tag.clone(), request.queue.clone());
         let newest = self.outbox.relay().incarnations.and_then(|former| former.newest_queue);
         let is_another = newest.is_some_and(|newest| self.usable_queue(&name).is_ok_and(|queue| queue.id > newest));

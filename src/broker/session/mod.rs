@@ -253,6 +253,7 @@ impl Session {
         (self.resumes, self.is_returning, self.was_announced) = (true, true, may_hold);
         // With the seed that it had before, its next queue would get the name of its first.
         self.random = Random::new(self.random.next_bits() ^ now.0);
+        self.bear_with_services(now);
         self.close_if_late(self.broker.returned(self.connection));
         (0..self.broker.shard_count()).for_each(|shard| _ = self.batch(shard));
         self.flush(now);

@@ -25,12 +25,12 @@ const PROTOCOL: &str = "amqp091";
 /// Comparisons made for a connection's publishes before others have a turn: about a millisecond.
 const COMPARISONS_MAX: usize = 64 * 1024;
 
-/// How long a service that does not answer is asked about a client that another leader had. Its auto-delete queues and what it holds are
-/// kept for longer.
-const OUTAGE_MS: u64 = 10_000;
+/// How long after its return a service that does not answer is asked again about a client that another leader had. With the usual
+/// timeout of the last question that ends before the 15 s for which its queues are kept.
+const OUTAGE_MS: u64 = 8000;
 /// Between two questions meanwhile.
 const OUTAGE_PAUSE_MS: u64 = 1000;
-const UNCONFIRMED: &str = "another node leads, and whoever has to confirm the login does not answer";
+const UNCONFIRMED: &str = "another node leads, and the service that knows this user does not answer";
 
 /// What the driver waits for.
 pub enum Pending {
@@ -74,8 +74,8 @@ pub(super) struct Waiting {
     answers: HashMap<Question, bool>,
     /// When routes that were allowed are checked again.
     recheck: Timestamp,
-    /// When a service has first failed to answer about a client that another leader had.
-    outage: Option<Timestamp>,
+    /// Until then a service that does not answer is asked again.
+    patient_until: Timestamp,
 }
 
 impl Session {
@@ -121,19 +121,21 @@ impl Session {
                 self.expires = identity.expires;
                 self.tell_login(events);
             }
-            VerdictKind::Login(mechanism, Err(AuthError::Unanswered(_))) if self.may_sit_out() => {
-                self.waiting.requests.push_front(Request::Login { mechanism });
-                self.sit_out();
+            VerdictKind::Login(mechanism, Err(error)) => {
+                if matches!(error, AuthError::Unanswered(_)) && self.sits_out(events) {
+                    self.waiting.requests.push_front(Request::Login { mechanism });
+                } else {
+                    self.refuse_login(events);
+                }
             }
-            VerdictKind::Login(_, Err(AuthError::Unanswered(_))) if self.is_returning => {
-                events.push(Event::ForceClose { text: UNCONFIRMED.to_owned() });
-            }
-            VerdictKind::Login(_, Err(_)) => self.refuse_login(events),
             VerdictKind::Refused => events.push(Event::LoginRefused),
             VerdictKind::Secret(outcome) => self.new_secret(outcome, events),
             VerdictKind::Renewed(identity, may_stay) => events.push(self.renew(identity, may_stay)),
-            VerdictKind::Access(_, None) if self.may_sit_out() => self.sit_out(),
-            VerdictKind::Access(question, allowed) => _ = self.waiting.answers.insert(question, allowed == Some(true)),
+            VerdictKind::Access(question, allowed) => {
+                if allowed.is_some() || !self.sits_out(events) {
+                    self.waiting.answers.insert(question, allowed == Some(true));
+                }
+            }
             VerdictKind::Again => {}
             VerdictKind::Turn => self.comparisons = 0,
         }
@@ -141,15 +143,25 @@ impl Session {
         self.flush(now);
     }
 
-    /// Whether a service that has not answered is asked again. A client that was let in has asked for nothing new, and all of them come back
-    /// at once: a short outage at that moment is not to close them all.
-    fn may_sit_out(&self) -> bool {
-        self.is_returning && self.waiting.outage.is_none_or(|since| self.now < since.plus(OUTAGE_MS))
+    /// The client was let in by another leader. It has asked for nothing new, and all such clients come back at once: a short outage of a
+    /// service at that moment is not to close them all.
+    pub(super) fn bear_with_services(&mut self, now: Timestamp) {
+        self.waiting.patient_until = now.plus(OUTAGE_MS);
     }
 
-    fn sit_out(&mut self) {
-        self.waiting.outage.get_or_insert(self.now);
-        self.begin(Pending::Pause { ms: OUTAGE_PAUSE_MS, then: Verdict(VerdictKind::Again) });
+    /// A service has not answered; whether it is asked again. If not, a client that is still coming back is told why it cannot.
+    fn sits_out(&mut self, events: &mut Vec<Event>) -> bool {
+        // A minority is likely to be cut off from it for long, and its clients are better off elsewhere.
+        if self.broker.is_stand_in() {
+            return false;
+        }
+        let is_patient = self.now < self.waiting.patient_until;
+        if is_patient {
+            self.begin(Pending::Pause { ms: OUTAGE_PAUSE_MS, then: Verdict(VerdictKind::Again) });
+        } else if self.is_returning {
+            events.push(Event::ForceClose { text: UNCONFIRMED.to_owned() });
+        }
+        is_patient
     }
 
     /// Handles what was held, until something has to wait again.
