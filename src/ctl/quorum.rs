@@ -441,7 +441,7 @@ fn leaders(call: &Call<'_>, queues: &[Value]) -> Done {
 const PEEKED_MAX: usize = 64;
 
 fn peek(call: &Call<'_>) -> Done {
-    let (queue, position, vhost) = (call.argument(0), &*call.node_argument(1), call.vhost());
+    let (queue, position, vhost) = (call.argument(0), call.argument(1), call.vhost());
     if position.parse::<u64>().unwrap_or(0) == 0 {
         return Err(CtlError::BadArgument("position must be a positive number".to_owned()));
     }
