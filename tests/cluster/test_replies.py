@@ -1,11 +1,10 @@
 """Direct replies, and other things that RabbitMQ's clients rely on, through a node that follows and the one that leads."""
 
-import select
-
 import pika
 import pytest
 from pika.frame import Body, Header, Method
 
+from readiness import is_readable
 from test_budgets import receives
 from test_operation import cluster, eventually, one_that  # noqa: F401
 from test_replays import REPLY_TO, REQUEST, count
@@ -40,7 +39,7 @@ def test_a_worker_is_heard_while_a_large_delivery_waits_for_it(cluster, part: st
     other.basic_publish("", jobs, bytes(15 << 20))
     # Past the library, which would read meanwhile.
     raw = worker.connection._impl._transport._sock
-    assert select.select([raw], [], [], 20)[0]
+    assert is_readable(raw, 20)
     raw.settimeout(20)
     frames = Method(1, pika.spec.Basic.Publish(routing_key=results)), Header(1, 100_000, PERSISTENT), Body(1, bytes(100_000))
     for _ in range(400):

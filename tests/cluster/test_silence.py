@@ -3,7 +3,6 @@
 import contextlib
 import multiprocessing
 import pathlib
-import select
 import shutil
 import socket
 import subprocess
@@ -16,6 +15,7 @@ import pytest
 
 import network
 from nodes import Cluster, Node, free_ports, get
+from readiness import is_readable
 from test_operation import ctl, eventually
 from test_standing_in import Reader, wait_until_none_is_behind, write
 from traffic import PERSISTENT
@@ -585,7 +585,7 @@ def strangers_hold_connections_open(_cluster: Cluster, leader: Node, _node: Node
     """The oldest make room for the latest, which may be a node."""
     strangers = [socket.create_connection((leader.host, leader.port)) for _ in range(300)]
     assert strangers[0].recv(1) == b""
-    assert not select.select([strangers[100]], [], [], 0.2)[0]
+    assert not is_readable(strangers[100], 0.2)
 
 
 FAULTS = [

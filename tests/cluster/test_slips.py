@@ -1,6 +1,5 @@
 """What an operator may do by mistake makes no second broker, and no confirm that means nothing."""
 
-import select
 import shutil
 import signal
 import subprocess
@@ -10,6 +9,7 @@ import pika
 import pytest
 
 from nodes import BINARY, Cluster, Node, free_ports, get
+from readiness import is_readable
 from test_budgets import fill
 from test_joining import does, keep_a_message, names, queues, refuses, start_by_itself, wait_until_it_serves
 from test_operation import check, ctl, eventually
@@ -159,7 +159,7 @@ def test_a_join_outlives_its_command():
         # It does not answer when it is closed, and the join waits for that.
         silent = channel_at(b)
         with subprocess.Popen([BINARY, "ctl", "--data-dir", b.data, "join_cluster", f"127.0.0.1:{a.port}"]) as command:
-            assert select.select([silent.connection._impl._transport._sock], [], [], 20)[0]
+            assert is_readable(silent.connection._impl._transport._sock, 20)
             command.kill()
         eventually(lambda: names(a), ["a", "b"])
         eventually(lambda: ctl(b, "check_running").returncode, 0)

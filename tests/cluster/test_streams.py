@@ -5,7 +5,6 @@ import os
 import pathlib
 import random
 import re
-import select
 import shutil
 import signal
 import struct
@@ -16,6 +15,7 @@ import urllib.request
 import pytest
 
 from nodes import Cluster, free_ports, get
+from readiness import is_readable
 from test_operation import ctl, eventually, one_that
 from traffic import connect
 
@@ -404,7 +404,7 @@ def test_a_consumer_that_does_not_read_a_large_message_makes_room_for_one_that_d
         deaf.basic_publish("", "q", bytes(14_000_000))
     deaf.basic_qos(prefetch_count=1)
     deaf.basic_consume("q", lambda *_: None)
-    assert select.select([deaf.connection._impl._transport._sock], [], [], 20)[0]
+    assert is_readable(deaf.connection._impl._transport._sock, 20)
     with connect(node.amqp) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=1)

@@ -5,7 +5,6 @@ import json
 import os
 import pathlib
 import pty
-import select
 import signal
 import struct
 import subprocess
@@ -14,6 +13,8 @@ import termios
 import time
 import unittest
 import urllib.parse
+
+from readiness import is_readable
 
 HERE = pathlib.Path(__file__).resolve().parent
 BINARY = pathlib.Path(os.environ.get("WARREN_BIN", HERE / "../../target/release/warren")).resolve()
@@ -116,7 +117,7 @@ class Terminal:
         """Reads until all of them were written since the last time."""
         end = time.monotonic() + 20
         while not all(text in self.text for text in texts):
-            if not select.select([self.screen], [], [], max(0, end - time.monotonic()))[0]:
+            if not is_readable(self.screen, end - time.monotonic()):
                 raise AssertionError(f"not shown: {texts} in {self.text[-3000:]!r}")
             try:
                 self.text += os.read(self.screen, 65536).decode(errors="replace")

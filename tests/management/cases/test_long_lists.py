@@ -4,9 +4,9 @@ import base64
 import gzip
 import http.client
 import json
-import select
 import socket
 
+from readiness import is_readable
 from warren import Case
 
 COUNT = 150
@@ -40,7 +40,7 @@ class Scrapes(Case):
         waiting = self.scrape()
         self.assertEqual(self.scrape("/metrics").getresponse().status, 200)
         self.assertEqual(self.scrape(source="127.0.0.2").getresponse().status, 200)
-        self.assertFalse(select.select([waiting.sock], [], [], 1)[0])
+        self.assertFalse(is_readable(waiting.sock, 1))
         unread[0].read()
         self.assertEqual(waiting.getresponse().status, 200)
 
@@ -84,11 +84,11 @@ class LongLists(Asking):
         self.assertEqual(len(self.get(f"queues/{self.vhost}?columns=name")), COUNT)
         events = self.ask("events/stream?topic=queues%3Fcolumns%3Dname", user).getresponse()
         self.assertIn(b'{"name":"0"}', next(line for line in events if line.startswith(b"data:")))
-        self.assertFalse(select.select([waiting.sock], [], [], 2)[0])
+        self.assertFalse(is_readable(waiting.sock, 2))
         unread[0].read()
         unread.append(waiting.getresponse())
         late = self.ask("queues", user)
-        self.assertFalse(select.select([late.sock], [], [], 0.5)[0])
+        self.assertFalse(is_readable(late.sock, 0.5))
         self.delete(f"users/{user}")
         self.assertEqual((len(json.load(unread[-1])), late.getresponse().status), (COUNT, 401))
 
@@ -120,7 +120,7 @@ class Messages(Asking):
             path = f"queues/{self.vhost}/large/{verb}"
             unread = [self.ask(path, body=body).getresponse() for _ in range(2)]
             waiting = self.ask(path, body=body)
-            self.assertEqual(bool(select.select([waiting.sock], [], [], 2 if verb == "peek" else 30)[0]), verb == "get")
+            self.assertEqual(is_readable(waiting.sock, 2 if verb == "peek" else 30), verb == "get")
             channel.basic_publish("", "small", b"goes on")
             self.assertEqual(self.take("small"), ["goes on"])
             answers = [*map(json.load, unread), json.load(waiting.getresponse())]
@@ -139,7 +139,7 @@ class Messages(Asking):
         path, body = f"queues/{self.vhost}/q/peek", {"count": 15, "payload_bytes": 1_000_000}
         unread = [self.ask(path, user, body=body).getresponse() for _ in range(2)]
         waiting = self.ask(path, user, body=body)
-        self.assertFalse(select.select([waiting.sock], [], [], 0.5)[0])
+        self.assertFalse(is_readable(waiting.sock, 0.5))
         self.put(f"permissions/{self.vhost}/{user}", {"configure": "", "write": "", "read": ""})
         unread[0].read()
         self.assertEqual(waiting.getresponse().status, 401)

@@ -3,7 +3,7 @@
 
 Requests made from the description, valid and not, must never be answered with a server error, and every answer must be
 described: its status, its content type, its body. The requests come from an administrator of their own, so that
-deleting users does not end the run. SCHEMATHESIS names the executable.
+deleting users does not end the run.
 
   OPENAPI       a description in a file instead of the broker's
   SEED          of the requests (default 1)
@@ -52,7 +52,7 @@ def run(location: str, folder: Path) -> None:
     written = folder / "report.xml"
     settings = folder / "schemathesis.toml"
     settings.write_text(SETTINGS)
-    command = [os.environ["SCHEMATHESIS"], "--no-color", "--config-file", str(settings), "run", location, "--origin", MANAGEMENT_URL]
+    command = ["schemathesis", "--no-color", "--config-file", str(settings), "run", location, "--origin", MANAGEMENT_URL]
     command += ["--auth", f"{USER}:{PASSWORD}", "--checks", CHECKS, "--exclude-path-regex", EXCLUDED]
     command += ["--phases", "examples,coverage,fuzzing", "--max-examples", os.environ.get("MAX_EXAMPLES", "20")]
     command += ["--max-time", str(SECONDS), "--seed", os.environ.get("SEED", "1"), "--generation-database", "none"]

@@ -10,13 +10,14 @@ broker (PROMETHEUS_URL is then optional) and nothing is started or stopped.
 
 import os
 import re
-import select
 import signal
 import subprocess
 import sys
 import tempfile
 import time
 from pathlib import Path
+
+from readiness import is_readable
 
 START_SECONDS = 60
 STOP_SECONDS = 30
@@ -77,7 +78,7 @@ def ready_line(broker: subprocess.Popen) -> str | None:
     deadline = time.monotonic() + START_SECONDS
     text = b""
     while b"\n" not in text:
-        readable, _, _ = select.select([broker.stdout], [], [], max(0, deadline - time.monotonic()))
+        readable = is_readable(broker.stdout, deadline - time.monotonic())
         data = os.read(broker.stdout.fileno(), 4096) if readable else b""
         if not data:
             return None
