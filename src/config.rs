@@ -40,7 +40,7 @@ use std::path::PathBuf;
 
 pub use document::{default_file, key_help, show};
 pub use logins::Login;
-pub use machine::machine_memory;
+pub use machine::{machine_memory, machine_tasks};
 pub use node_name::{NAME_FILE, name_note, noted_name};
 pub use origin::{ConfigError, Origin};
 pub use rabbitmq::convert;

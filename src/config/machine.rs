@@ -1,7 +1,17 @@
-//! What the broker takes from the machine it runs on: the host name and how much memory there is.
+//! What the broker takes from the machine it runs on: the host name, how much memory there is and how many threads.
 
 use std::fs;
 use std::path::Path;
+
+/// Of control groups, with the files that have its limit.
+struct Controller {
+    name: &'static str,
+    version_1: &'static str,
+    version_2: &'static str,
+}
+
+const MEMORY: Controller = Controller { name: "memory", version_1: "memory.limit_in_bytes", version_2: "memory.max" };
+const PIDS: Controller = Controller { name: "pids", version_1: "pids.max", version_2: "pids.max" };
 
 /// The name of this host, or `localhost` where the system does not tell.
 pub(crate) fn host_name() -> String {
@@ -18,12 +28,21 @@ pub fn machine_memory() -> Option<u64> {
     memory_under(Path::new("/"))
 }
 
+/// The lowest limit that the control groups of this process have for processes and threads together; none without any.
+#[must_use]
+pub fn machine_tasks() -> Option<u64> {
+    lowest_limit(Path::new("/"), &PIDS)
+}
+
 fn memory_under(root: &Path) -> Option<u64> {
     let information = fs::read_to_string(root.join("proc/meminfo")).ok();
     let machine = information.as_deref().and_then(total_memory);
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let limits = groups.lines().flat_map(|line| group_limits(root, line));
-    machine.into_iter().chain(limits).min()
+    machine.into_iter().chain(lowest_limit(root, &MEMORY)).min()
+}
+
+fn lowest_limit(root: &Path, controller: &Controller) -> Option<u64> {
+    let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
+    groups.lines().flat_map(|line| group_limits(root, line, controller)).min()
 }
 
 /// The first line of meminfo: `MemTotal:       16384256 kB`.
@@ -36,15 +55,15 @@ fn total_memory(information: &str) -> Option<u64> {
 /// The limits of one control group and of those around it. A line is `0::/path` in version 2 and
 /// `5:memory:/path` in version 1. Inside a container the path may be that of the host: then the
 /// group's own limit is at the top of what can be seen.
-fn group_limits(root: &Path, line: &str) -> Vec<u64> {
+fn group_limits(root: &Path, line: &str, controller: &Controller) -> Vec<u64> {
     let mut fields = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else {
         return Vec::new();
     };
     let (top, file) = match controllers {
-        "" => (root.join("sys/fs/cgroup"), "memory.max"),
-        names if names.split(',').any(|name| name == "memory") => {
-            (root.join("sys/fs/cgroup/memory"), "memory.limit_in_bytes")
+        "" => (root.join("sys/fs/cgroup"), controller.version_2),
+        names if names.split(',').any(|name| name == controller.name) => {
+            (root.join("sys/fs/cgroup").join(controller.name), controller.version_1)
         }
         _ => return Vec::new(),
     };
@@ -89,6 +108,14 @@ mod tests {
         let root = Root::with("none", &[MACHINE, group, ("sys/fs/cgroup/a/memory.max", "max\n")]);
         assert_eq!(memory_under(&root.0), Some(1_024_000));
         assert_eq!(memory_under(Path::new("/nonexistent")), None);
+    }
+
+    #[test]
+    fn the_limit_of_tasks_in_both_versions() {
+        for (line, file) in [("0::/a/b", "sys/fs/cgroup/a/pids.max"), ("3:pids:/a", "sys/fs/cgroup/pids/a/pids.max")] {
+            let root = Root::with("tasks", &[("proc/self/cgroup", line), (file, "100\n")]);
+            assert_eq!([&PIDS, &MEMORY].map(|controller| lowest_limit(&root.0, controller)), [Some(100), None]);
+        }
     }
 
     #[test]

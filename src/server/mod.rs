@@ -34,6 +34,7 @@ mod process;
 mod reload;
 mod retirement;
 mod ripening;
+mod runtimes;
 mod scrubber;
 mod send_timeout;
 mod settings;
@@ -48,7 +49,6 @@ mod wal_writer;
 use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -82,6 +82,7 @@ use host::Host;
 use listening::Sockets;
 use process::Process;
 use retirement::Retirement;
+use runtimes::Runtimes;
 use scrubber::Scrubber;
 use signals::Reason;
 pub use signals::Signals;
@@ -113,6 +114,10 @@ pub enum ServerError {
     Note { path: PathBuf, error: std::io::Error },
     #[error("a thread cannot be started: {0}")]
     Thread(std::io::Error),
+    #[error(
+        "this process may have {limit} threads and needs {needed}: raise ulimit -u, TasksMax or the container's limit of processes"
+    )]
+    FewThreads { limit: usize, needed: usize },
     #[error("no random numbers from the system: {0}")]
     Random(getrandom::Error),
     #[error(transparent)]
@@ -234,9 +239,6 @@ impl Shared {
     }
 }
 
-/// Threads that serve the management API and metrics.
-const HTTP_THREADS: usize = 2;
-
 /// How the broker ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
@@ -245,44 +247,17 @@ pub enum Ended {
     Anew,
 }
 
-/// Wakes a sleeping thread of each runtime now and then. One thread watches all sockets and timers, and when it goes to work on a single task
-/// it wakes no other to watch in its place: while that task is long, nobody would be heard.
-async fn rouse<const N: usize>(runtimes: [Handle; N]) {
-    const PAUSE: Duration = Duration::from_millis(250);
-    let mut tasks = runtimes.each_ref().map(|runtime| runtime.spawn(async {}));
-    loop {
-        tokio::time::sleep(PAUSE).await;
-        for (runtime, task) in runtimes.iter().zip(&mut tasks).filter(|(_, task)| task.is_finished()) {
-            *task = runtime.spawn(async {});
-        }
-    }
-}
-
 /// Runs the broker until a signal stops it, or the process has to begin anew. `adjustments` are those to begin with, and
 /// afterwards those that were in force.
 pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustments) -> Result<Ended, ServerError> {
     crate::routing::seed_hashes(getrandom::u64().map_err(ServerError::Random)?);
-    // One thread more than processors: the log's task blocks one while the disk is at work.
-    let workers = std::thread::available_parallelism().map_or(1, NonZero::get) + 1;
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(workers).enable_all().build().map_err(ServerError::Runtime)?;
-    // Lists of many thousand objects take their time: on threads of their own they hold up no client.
-    let mut beside = tokio::runtime::Builder::new_multi_thread();
-    let beside = beside.worker_threads(HTTP_THREADS).thread_name("http").enable_all().build();
-    let beside = beside.map_err(ServerError::Runtime)?;
-    // Nodes have to hear each other, however much there is to do.
-    let between =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).thread_name("cluster").enable_all().build();
-    let between = between.map_err(ServerError::Runtime)?;
-    between.spawn(rouse([runtime.handle().clone(), beside.handle().clone()]));
+    let runtimes = Runtimes::start()?;
     adjustments.set_level(logging);
     key_files::inherit(std::mem::take(&mut adjustments.key_files));
     let adjusted = Arc::new(Mutex::new(adjustments.clone()));
-    let serving = Box::pin(serve(loaded, logging, &adjusted, [beside.handle(), between.handle()]));
-    let outcome = runtime.block_on(alarms::releasing_memory(serving));
-    beside.shutdown_timeout(Duration::from_millis(100));
-    between.shutdown_timeout(Duration::from_millis(100));
-    runtime.shutdown_timeout(Duration::from_millis(100));
+    let serving = Box::pin(serve(loaded, logging, &adjusted, [runtimes.http.handle(), runtimes.cluster.handle()]));
+    let outcome = runtimes.clients.block_on(alarms::releasing_memory(serving));
+    runtimes.end();
     adjustments.clone_from(&adjusted.lock());
     adjustments.key_files = key_files::in_use();
     let data_dir = &loaded.config.node.data_dir;
@@ -815,26 +790,5 @@ async fn close_connections(shared: &Shared, shard_tasks: &[AbortHandle], timeout
     };
     if tokio::time::timeout(timeout, gone).await.is_err() {
         tracing::warn!(left = shared.broker.registry.len(), "connections did not close in time");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_long_task_does_not_keep_the_others_from_being_woken() {
-        let build = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let (runtime, beside, (sender, receiver)) = (build(), build(), std::sync::mpsc::sync_channel(1));
-        beside.spawn(rouse([runtime.handle().clone()]));
-        let long = runtime.spawn(async move {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            receiver.recv_timeout(Duration::from_secs(30))
-        });
-        runtime.spawn(async move {
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            sender.send(())
-        });
-        assert_eq!(runtime.block_on(long).unwrap(), Ok(()));
     }
 }
