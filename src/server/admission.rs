@@ -49,6 +49,13 @@ impl Descriptors {
         Self::new(limit.unwrap_or(UNLIMITED))
     }
 
+    /// How many connections to the port of nodes may wait to say who they are, when one has come with this descriptor. Behind the
+    /// clients' files they get few, and never none: nodes have to reach each other.
+    pub(super) fn strangers(self, descriptor: RawFd) -> usize {
+        let places = if self.amqp().allows(descriptor) { self.limit / 16 } else { self.reserve / 16 };
+        usize::try_from(places).unwrap_or(usize::MAX).max(2)
+    }
+
     /// Where AMQP ends: behind are the log, HTTP and the Unix socket.
     fn amqp(self) -> Ceiling {
         Ceiling(self.limit - self.reserve)

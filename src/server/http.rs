@@ -64,11 +64,9 @@ impl Caller {
         let Self { socket, addresses, place } = self;
         let origin =
             addresses.map_or(RequestOrigin::LocalSocket, |(peer, _)| RequestOrigin::Network(peer.ip().to_canonical()));
-        // Those of other nodes' Unix sockets share their places with the network here, and are not to lose them to it.
-        let is_safe = addresses.is_none() && target.is_some();
         tokio::select! {
             () = converse(management, target, scope, socket, origin, place.is_overflow()) => {}
-            () = place.is_taken(), if !is_safe => {}
+            () = place.is_taken() => {}
         }
     }
 }
@@ -150,9 +148,14 @@ fn bind_local(data_dir: &Path) -> Result<UnixListener, ServerError> {
     Ok(listener)
 }
 
+/// The places of one Unix socket.
+pub(super) fn local_admission() -> Arc<Admission> {
+    Admission::new(SOCKET, Places::local(Descriptors::of_process(), LOCAL_CONNECTIONS))
+}
+
 async fn accept_local(host: Host, listener: UnixListener, mut stopped: watch::Receiver<bool>) {
     let mut accepting = Accepting::new(SOCKET);
-    let admission = Admission::new(SOCKET, Places::local(Descriptors::of_process(), LOCAL_CONNECTIONS));
+    let admission = local_admission();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,

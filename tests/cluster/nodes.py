@@ -1,6 +1,7 @@
 """Three nodes on this machine."""
 
 import base64
+import contextlib
 import http.client
 import json
 import os
@@ -14,6 +15,7 @@ import time
 import urllib.request
 
 BINARY = pathlib.Path(os.environ.get("WARREN_BIN", pathlib.Path(__file__).parents[2] / "target/release/warren")).resolve()
+LOGIN = {"Authorization": f"Basic {base64.b64encode(b'guest:guest').decode()}"}
 
 
 # Below those that the system gives to connections: a node that is started again is to find its ports free.
@@ -157,8 +159,15 @@ class Cluster:
 
 
 def get(node: Node, path: str) -> dict:
-    login = base64.b64encode(b"guest:guest").decode()
     url = f"http://{node.host}:{node.http}/api/{path}"
-    request = urllib.request.Request(url, headers={"Authorization": f"Basic {login}"})
+    request = urllib.request.Request(url, headers=LOGIN)
     with urllib.request.urlopen(request, timeout=5) as answer:
         return json.load(answer)
+
+
+def send(node: Node, method: str, path: str, body: object = None) -> tuple[int, str]:
+    """The status and the text of the answer, whatever they are."""
+    with contextlib.closing(http.client.HTTPConnection(node.host, node.http, timeout=60)) as asker:
+        asker.request(method, f"/api/{path}", json.dumps(body or {}), {**LOGIN, "Content-Type": "application/json"})
+        answer = asker.getresponse()
+        return answer.status, answer.read().decode()

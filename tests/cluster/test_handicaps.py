@@ -1,6 +1,5 @@
 """Nodes that are alone, slow, or wrong about the time."""
 
-import http.client
 import re
 import signal
 import statistics
@@ -10,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
-from nodes import Cluster, Node, fetch, get
+from nodes import Cluster, Node, fetch, get, send
 from test_commands import LED, QUORUM
 from test_operation import UNAVAILABLE, check, ctl, eventually, facts, one_that
 from test_streams import resident_mib
@@ -20,11 +19,7 @@ MIB = 1 << 20
 
 
 def put_queue(node: Node, name: str) -> tuple[int, str]:
-    asker = http.client.HTTPConnection(node.host, node.http, timeout=30)
-    headers = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q=", "Content-Type": "application/json"}
-    asker.request("PUT", f"/api/queues/%2F/{name}", '{"durable": true}', headers)
-    answer = asker.getresponse()
-    return answer.status, answer.read().decode()
+    return send(node, "PUT", f"queues/%2F/{name}", {"durable": True})
 
 
 @pytest.mark.parametrize("part", ["follows", "leads"])

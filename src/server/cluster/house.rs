@@ -12,7 +12,7 @@ use super::super::http::Caller;
 use super::super::stream::Stream;
 use super::super::{Shared, advertising, connection, imports};
 use super::hello::{Guest, Purpose};
-use super::{Cluster, offers, orders};
+use super::{Cluster, number_of, offers, orders};
 
 /// See the module's documentation. Whoever keeps it across a wait is one of the broker's tasks: see `Retirement`.
 pub(in crate::server) struct House {
@@ -94,7 +94,7 @@ impl House {
                 }
             }
             (Purpose::Http | Purpose::Local, guest) => {
-                if let Some(place) = enter(&cluster.caller_places) {
+                if let Some(place) = enter(&cluster.caller_places.of(number_of(node), purpose)) {
                     let addresses = guest.map(|guest| (guest.peer, guest.local));
                     let caller = Caller { socket: Box::new(stream), addresses, place };
                     self.answer(caller, orders::target(cluster, node), Scope::Everything);

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,6 +33,7 @@ use crate::model::narrow::narrow;
 use crate::raft::link::{BEAT, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES};
 use crate::raft::{Beat, Frame};
 
+use super::super::admission::Descriptors;
 use super::super::dialing;
 use super::super::patience::Impatient;
 use super::super::stream::Stream;
@@ -404,15 +406,18 @@ fn prepare(socket: &TcpStream) {
         .and_then(|()| sockopt::set_socket_keepalive(socket, true));
 }
 
+const SILENT: &str =
+    "a connection to cluster.listen has not said in time which node it is of: many of those keep nodes waiting";
+
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
-    let mut strangers = Strangers::default();
+    let mut strangers = Strangers::new(Descriptors::of_process());
     let told = Arc::new(Told::default());
     loop {
         let Ok((socket, address)) = listener.accept().await else {
             tokio::time::sleep(RETRY).await;
             continue;
         };
-        let mut place = strangers.admit(address.ip()).await;
+        let mut place = strangers.admit(address.ip(), socket.as_raw_fd()).await;
         let (cluster, told) = (Arc::clone(&cluster), Arc::clone(&told));
         tokio::spawn(async move {
             prepare(&socket);
@@ -426,7 +431,13 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
                     place.note_node();
                     serve(&cluster, stream, greeting, &told).await;
                 }
-                Err(HelloError::Io(_) | HelloError::TimedOut) => {}
+                Err(HelloError::Io(_)) => {}
+                Err(HelloError::TimedOut) => {
+                    // One text for all addresses: they are not to take the room of refusals.
+                    if told.is_news(SILENT.to_owned(), cluster.now_ms()) {
+                        tracing::warn!(%address, "{SILENT}");
+                    }
+                }
                 Err(error) => {
                     if told.is_news(format!("{} {error}", address.ip()), cluster.now_ms()) {
                         tracing::error!(%address, "a connection from another node was refused: {error}");

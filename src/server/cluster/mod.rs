@@ -13,6 +13,7 @@
 
 mod answering;
 mod balancing;
+mod callers;
 mod client;
 mod clients;
 mod custody;
@@ -148,7 +149,7 @@ pub(super) struct Cluster {
     guests: Guests,
     /// For the clients of other nodes while this one leads, and for their connections of HTTP.
     guest_places: Arc<Admission>,
-    caller_places: Arc<Admission>,
+    caller_places: callers::Callers,
     reading: readers::Reading,
     samples: samples::Samples,
     hearing: hearing::Hearing,
@@ -257,7 +258,7 @@ impl Cluster {
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
                 guests: Guests::default(),
                 guest_places: observer.sockets.admission("amqp", settings::amqp_places(config).for_all_nodes()),
-                caller_places: Admission::new("http", settings::http_places(config)),
+                caller_places: callers::Callers::new(settings::http_places(config)),
                 reading: readers::Reading::new(settings::watermark(config)),
                 samples: samples::Samples::default(),
                 hearing: hearing::Hearing::default(),

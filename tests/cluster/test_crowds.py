@@ -1,0 +1,87 @@
+"""Crowds at one door of a node that has few files or threads: they take nothing that the others, or the log, need."""
+
+import contextlib
+import os
+import shutil
+import socket
+
+import pika
+import pytest
+
+from nodes import BINARY, Cluster, Node, get, send
+from test_joining import does, wait_until_it_serves
+from test_operation import eventually, one_that
+from test_standing_in import channel_at
+from traffic import PERSISTENT, connect
+
+SILENT = "has not said in time which node it is of"
+
+
+@contextlib.contextmanager
+def with_files(limit: int):
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            node.within = ["prlimit", f"--nofile={limit}"]
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        yield cluster
+
+
+@contextlib.contextmanager
+def silent(port: int, count: int):
+    """So many connections, from addresses that no node has."""
+    with contextlib.ExitStack() as all_of_them:
+        sources = ((f"127.0.1.{1 + number % 4}", 0) for number in range(count))
+        yield [all_of_them.enter_context(socket.create_connection(("127.0.0.1", port), 20, source)) for source in sources]
+
+
+def has(node: Node, what: str) -> int:
+    return len(os.listdir(f"/proc/{node.process.pid}/{what}"))
+
+
+def test_a_crowd_at_the_api_of_one_node_keeps_nobody_from_another_or_from_a_socket():
+    with with_files(1024) as cluster:
+        leader = cluster.leader()
+        crowded, other = (node for node in cluster.running() if node is not leader)
+        with silent(crowded.http, 150):
+            eventually(lambda: "found no place" in cluster.says(leader.name), True)
+            assert get(other, "whoami")["name"] == "guest"
+            assert all("guest" in does(node, "list_users") for node in cluster.running())
+
+
+def test_strangers_at_the_port_of_nodes_leave_the_log_its_files():
+    with with_files(256) as cluster:
+        leader = cluster.leader()
+        with silent(leader.port, 256):
+            eventually(lambda: has(leader, "fd") >= 128 or SILENT in cluster.says(leader.name), True)
+            assert has(leader, "fd") < 128 and SILENT in cluster.says(leader.name)
+            channel = channel_at(one_that(cluster, "follows"))
+            channel.queue_declare("q", durable=True)
+            channel.basic_publish("", "q", b"", PERSISTENT)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="it takes a user without other processes")
+def test_clients_that_wait_for_the_definitions_do_not_take_all_threads():
+    def start(threads: int) -> None:
+        processor = min(os.sched_getaffinity(0))
+        node.within = ["taskset", "-c", processor, "setpriv", f"--reuid={100_000 + node.port}", "prlimit", f"--nproc={threads}"]
+        node.start(None)
+
+    with Cluster("a", begins=False) as cluster, contextlib.chdir(cluster.folder):
+        node = cluster.nodes["a"]
+        cluster.folder.chmod(0o777)
+        node.binary, node.environment = shutil.copy(BINARY, cluster.folder), {"HOME": str(cluster.folder)}
+        start(threads=64)
+        wait_until_it_serves(node)
+        queues = [{"name": f"q{number}", "vhost": "/", "durable": True} for number in range(20_000)]
+        assert send(node, "POST", "definitions", {"queues": queues})[0] < 300
+        channels = [connect(node.amqp).channel() for _ in range(100)]
+        for length in range(1, 4):
+            for number, channel in enumerate(channels):
+                methods = (pika.spec.Queue.Declare(queue=f"{length}.{number}.{each}", nowait=True) for each in range(20))
+                channel.connection._impl._transport._sock.sendall(b"".join(pika.frame.Method(1, it).marshal() for it in methods))
+            assert send(node, "PUT", "policies/%2F/p", {"pattern": ".", "definition": {"max-length": length}})[0] < 300
+            assert has(node, "task") <= 48
+        node.end()
+        start(threads=9)
+        assert node.process.wait(30) == 1 and "may have 9 threads and needs 33" in cluster.says("a")
