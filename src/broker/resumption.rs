@@ -22,6 +22,8 @@ use super::origins::Taken;
 use super::outbox::Outbox;
 use super::recovery::queues_of;
 
+/// Consumers of one connection for which all others wait. Each may take a round trip, and a client can have hundreds of thousands.
+pub(super) const AWAITED_CONSUMERS_MAX: u32 = 4096;
 const GIVEN_UP: &str = "another node leads, which has given to others what this connection had";
 
 /// See the module's documentation.
@@ -39,8 +41,8 @@ pub(super) struct Resumption {
     is_resuming: Arc<AtomicBool>,
     /// Connections and consumers that have come back.
     progress: u64,
-    /// So many at the last look.
-    seen: u64,
+    /// Since the last look some have for which all others wait.
+    has_advanced: bool,
     /// Answers that let their clients go on; each waits for one.
     held: Vec<(Arc<Outbox>, Event)>,
     unused: Unused,
@@ -117,6 +119,7 @@ impl Broker {
     pub(super) fn returned(&self, connection: ConnectionId) -> Result<(), &'static str> {
         let mut resumption = self.resumption.lock();
         resumption.progress += 1;
+        resumption.has_advanced = true;
         if resumption.awaited.remove(&connection) {
             resumption.entering.insert(connection);
         } else if resumption.has_removed_transient {
@@ -143,8 +146,11 @@ impl Broker {
         }
     }
 
-    pub(super) fn consumer_returned(&self) {
-        self.resumption.lock().progress += 1;
+    /// With this one its connection has so many again.
+    pub(super) fn consumer_returned(&self, count: u32) {
+        let mut resumption = self.resumption.lock();
+        resumption.progress += 1;
+        resumption.has_advanced |= count <= AWAITED_CONSUMERS_MAX;
     }
 
     /// A connection has all its consumers again, or has ended.
@@ -176,8 +182,7 @@ impl Broker {
     /// Lets everybody go on if nobody has come back since the last call: some never do. Whether they wait on.
     pub fn look_at_resumption(&self) -> bool {
         let mut resumption = self.resumption.lock();
-        let progress = resumption.progress;
-        if mem::replace(&mut resumption.seen, progress) == progress {
+        if !mem::take(&mut resumption.has_advanced) {
             self.release(&mut resumption);
         }
         !resumption.unready.is_empty()

@@ -76,7 +76,8 @@ impl Session {
         let answer = self.consume_again(channel, request, events);
         // Everybody waits as long as consumers come back: not for one about which a service is asked over and over.
         if !self.has_question() {
-            self.broker.consumer_returned();
+            self.returned_consumers = self.returned_consumers.saturating_add(1);
+            self.broker.consumer_returned(self.returned_consumers);
         }
         answer
     }

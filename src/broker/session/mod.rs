@@ -150,6 +150,8 @@ pub struct Session {
     resumes: bool,
     /// It says again what it had there. Limits refuse what is new, and none of that is.
     is_returning: bool,
+    /// So many of its consumers have come back.
+    returned_consumers: u32,
     /// See [`Self::begin_import`].
     imports: bool,
     /// What it brings back was told of as new by the broker before, and not as ended.
@@ -204,6 +206,7 @@ impl Session {
             incarnations: outbox.relay().incarnations,
             resumes: false,
             is_returning: false,
+            returned_consumers: 0,
             imports: false,
             was_announced: false,
             closing: None,

@@ -11,6 +11,7 @@ use super::network::Barrier;
 use super::oracle::Kind;
 use super::tally::Seen;
 use super::{Dice, World, node};
+use crate::broker::resumption::AWAITED_CONSUMERS_MAX;
 use crate::broker::{Broker, Letter};
 use crate::log::Copies;
 use crate::model::random::Random;
@@ -392,6 +393,18 @@ fn a_claim_holds_beyond_a_leader_that_has_taken_it_and_never_answered() {
 }
 
 #[test]
+fn nobody_waits_for_all_of_very_many_consumers_but_their_messages_do() {
+    play(|world| {
+        let broker = world.fail_over_unserved();
+        broker.consumer_returned(AWAITED_CONSUMERS_MAX);
+        assert!(broker.look_at_resumption());
+        let before = broker.resumption_progress();
+        broker.consumer_returned(AWAITED_CONSUMERS_MAX + 1);
+        assert!(!broker.look_at_resumption() && broker.resumption_progress() > before);
+    });
+}
+
+#[test]
 fn a_client_that_has_missed_a_leader_is_waited_for_like_others() {
     play(|world| {
         // Its claim is not of the term that the log knows.
@@ -400,7 +413,7 @@ fn a_client_that_has_missed_a_leader_is_waited_for_like_others() {
         let broker = world.fail_over_unserved();
         assert!(!broker.awaited().contains(&id));
         broker.awaited().into_iter().for_each(|other| broker.resumed(other));
-        broker.consumer_returned();
+        broker.consumer_returned(1);
         assert!(broker.look_at_resumption(), "the others go on without it");
     });
 }
