@@ -151,6 +151,8 @@ pub enum Letter {
     Reassign((Member, Role), Role),
     /// Another node is to lead.
     HandOver(Node),
+    /// This process is about to end, and stands for no election any more.
+    Withdraw,
 }
 
 /// Who writes the log.
@@ -588,6 +590,7 @@ fn deliver(replica: &mut Replica, letter: Letter) {
         Letter::Remove(node) => _ = replica.remove(node),
         Letter::Reassign(member, to) => _ = replica.reassign(member, to),
         Letter::HandOver(node) => _ = replica.hand_over(node),
+        Letter::Withdraw => replica.withdraw(),
     }
 }
 

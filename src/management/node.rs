@@ -35,6 +35,8 @@ impl Listener {
 pub struct NodeFacts {
     /// Milliseconds.
     pub uptime_ms: u64,
+    /// It was told to end, and waits for its clients to go. Earlier releases do not tell.
+    pub is_stopping: bool,
     /// How far its time is ahead of the system's clock, which was set since its start; negative when it is behind.
     pub clock_ahead_seconds: i64,
     /// Bytes in use: of those resident, without what the allocator keeps of messages that are gone.
@@ -225,6 +227,12 @@ impl NodeReport {
     pub fn is_ahead_of(&self, other: &Self) -> bool {
         let by_term = self.term != other.term && self.term.min(other.term) != 0;
         if by_term { self.term > other.term } else { self.position > other.position }
+    }
+
+    /// Why no majority is to count on the node, in words.
+    #[must_use]
+    pub fn trouble(&self) -> Option<&'static str> {
+        self.facts.is_stopping.then_some("stopping").or_else(|| self.disk_trouble())
     }
 
     /// What the node is if it has a disk alarm, in words.

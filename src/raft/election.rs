@@ -60,7 +60,7 @@ impl Group {
 
     /// Asks who would vote for it.
     pub(super) fn campaign(&mut self, work: &mut Work) {
-        if self.members().role(self.me) != Some(Role::Voter) {
+        if !self.may_stand(work) {
             // Whoever leads will tell.
             self.campaign_at = 0;
             self.leader.take_if(|leader| work.gone.contains(&leader.node));
@@ -73,9 +73,13 @@ impl Group {
 
     /// The leader gives its place to this member: others know of no other leader, and need not be asked before.
     pub(super) fn take_over(&mut self, work: &mut Work) {
-        if self.members().role(self.me) == Some(Role::Voter) && !matches!(self.part, Part::Leader(_)) {
+        if self.may_stand(work) && !matches!(self.part, Part::Leader(_)) {
             self.stand(work);
         }
+    }
+
+    fn may_stand(&self, work: &Work) -> bool {
+        self.members().role(self.me) == Some(Role::Voter) && !work.has_withdrawn
     }
 
     fn stand(&mut self, work: &mut Work) {

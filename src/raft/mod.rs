@@ -277,6 +277,11 @@ impl Groups {
         from != to && group.members().role(member) == Some(from) && group.change(&members, &mut self.work)
     }
 
+    /// This process stands for no election from now on. It votes, follows, and leads what it does.
+    pub fn withdraw(&mut self) {
+        self.work.has_withdrawn = true;
+    }
+
     /// Lets another node lead. Whether it is a voter, and this node leads.
     pub fn transfer(&mut self, log: LogId, to: Node) -> bool {
         let Some(group) = self.groups.get_mut(&log) else { return false };

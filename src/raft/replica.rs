@@ -216,6 +216,11 @@ impl Replica {
         self.groups.answered(answer);
     }
 
+    /// See [`Groups::withdraw`].
+    pub fn withdraw(&mut self) {
+        self.groups.withdraw();
+    }
+
     /// Lets another node lead.
     pub fn hand_over(&mut self, to: Node) -> bool {
         self.groups.transfer(ALL, to)

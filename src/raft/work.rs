@@ -197,6 +197,8 @@ pub(super) struct Work {
     /// Whether nodes have disk space, as far as that is known; none if it does not matter.
     pub(super) with_space: Option<BTreeMap<Node, bool>>,
     pub(super) own_process: u64,
+    /// It stands for no election.
+    pub(super) has_withdrawn: bool,
     /// The last process of each node that was there.
     processes: BTreeMap<Node, u64>,
     pub(super) beat: u64,

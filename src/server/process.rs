@@ -361,6 +361,7 @@ pub(super) fn seen(
     let disk_free = free_space(&config.node.data_dir).unwrap_or(u64::MAX);
     NodeFacts {
         uptime_ms: clock.now().0.saturating_sub(started_ms),
+        is_stopping: signals::is_to_stop(),
         clock_ahead_seconds: clock.seconds_ahead(),
         memory_used: resident,
         memory_resident: resident,

@@ -88,7 +88,8 @@ pub(super) async fn overdue(patience: Duration) {
     tracing::warn!("stopping, although the start has not come to its end");
 }
 
-async fn reason() -> Reason {
+/// Returns as soon as the broker is to stop.
+pub(super) async fn reason() -> Reason {
     let mut wish = STOP.subscribe();
     wish.wait_for(Option::is_some).await.ok().and_then(|reason| *reason).expect("the sender is a static")
 }

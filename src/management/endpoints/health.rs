@@ -89,7 +89,7 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
         // It is about to be stopped, or is so for its clients.
         let service = report.map(|report| report.service).unwrap_or_default();
         let closed = service.stopped.then_some("stopped (stop_app)").or_else(|| service.drained.then_some("drained"));
-        away.or_else(|| report?.disk_trouble()).or(behind).or(closed).map(|what| format!("{} is {what}", node.name))
+        away.or_else(|| report?.trouble()).or(behind).or(closed).map(|what| format!("{} is {what}", node.name))
     };
     let wants: Vec<String> = voters.clone().filter_map(want).collect();
     let (all, running) = (voters.clone().count(), voters.clone().filter(|node| node.is_running).count());

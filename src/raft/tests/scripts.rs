@@ -771,6 +771,19 @@ fn an_heir_that_has_stood_still_deposes_nobody_when_it_wakes() {
 }
 
 #[test]
+fn who_has_withdrawn_votes_and_does_not_stand() {
+    let mut cluster = led(3, 3, OPTIONS);
+    cluster.0[1].groups.withdraw();
+    assert!(cluster.0[0].groups.transfer(LOADED, Node(2)));
+    cluster.beats(20);
+    assert!(cluster.awake().all(|member| member.groups.leader(LOADED) == Some(Node(1))));
+    cluster.run_only(&[2, 3]);
+    cluster.awake().for_each(|member| member.groups.gone(Node(1)));
+    cluster.beats(6);
+    assert!(cluster.awake().all(|member| member.groups.leader(LOADED) == Some(Node(3))));
+}
+
+#[test]
 fn nobody_waits_for_a_candidate_that_is_gone() {
     for is_gone_first in [false, true] {
         let mut cluster = led(3, 3, OPTIONS);

@@ -358,6 +358,7 @@ impl Cluster {
             self.others.spawn(keys::renew(Arc::clone(self), config.cluster.clone()));
         }
         self.others.spawn(Arc::clone(self).force_boot());
+        self.others.spawn(Arc::clone(self).withdraw_at_stop());
         self.others.spawn(Arc::clone(self).note_belonging());
         self.others.spawn(Arc::clone(self).recall_names());
         self.others.spawn(Arc::clone(self).remove_snapshots());
@@ -920,7 +921,7 @@ impl Cluster {
         let members = self.members();
         let is_voter = |node: &u16| members.voters().any(|voter| voter.node.0 == *node);
         for node in others.into_iter().filter(is_voter) {
-            if self.give_way(Node(node), || true).await {
+            if self.give_way(Node(node), || self.stays(Node(node))).await {
                 return self.tell_successor().await;
             }
         }

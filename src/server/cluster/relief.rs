@@ -9,7 +9,7 @@ use crate::management::{ClusterNode, NodeReport, Part};
 use crate::raft::Node;
 
 use super::super::alarms::heed;
-use super::super::{Shared, shards};
+use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
@@ -49,9 +49,9 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter with disk space that is to lead next: one whose certificate lasts before others, as nobody could connect to those; then one in service, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay and have disk space: one whose certificate lasts before others, as nobody could connect to those; then one in service, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
-    let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && !report.facts.disk_alarm);
+    let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && report.trouble().is_none());
     able.min_by_key(|(node, report)| {
         (
             report.certificate_ends,
@@ -69,7 +69,7 @@ fn has_ample_space(report: &NodeReport) -> bool {
 
 /// Whether most voters are there and can write, without the one that leads.
 fn others_can_elect(nodes: &[ClusterNode]) -> bool {
-    are_most(nodes, |node| node.is_running && node.report.as_ref().is_some_and(|report| !report.facts.disk_alarm))
+    are_most(nodes, |node| node.is_running && node.report.as_ref().is_some_and(|report| report.trouble().is_none()))
 }
 
 /// Whether that holds of most voters, without the one that leads. Otherwise it stays: only nodes whose certificates last could move their clients.
@@ -114,7 +114,7 @@ impl Cluster {
             self.clock.next_multiple(OVERSIGHT).await;
             let nodes = self.nodes();
             house.advertise(&nodes);
-            if nodes.len() > 1 && !super::super::signals::is_to_stop() {
+            if nodes.len() > 1 && !signals::is_to_stop() {
                 // It may have been alone when it was taken out of service.
                 house.shared.broker.renew_leases(self.clock.now());
             }
@@ -198,9 +198,23 @@ impl Cluster {
             }
     }
 
+    /// A node that is to stop may wait seconds for its clients. Meanwhile it writes and votes, but would open no broker: it is not to be
+    /// elected, chosen or counted on.
+    pub(super) async fn withdraw_at_stop(self: Arc<Self>) {
+        signals::reason().await;
+        self.journal.tell(Letter::Withdraw);
+        self.report();
+    }
+
+    /// Whether another node is there, and has not said that it stops.
+    pub(super) fn stays(&self, node: Node) -> bool {
+        let is_stopping = self.reports.lock().get(&node.0).is_some_and(|(report, _)| report.facts.is_stopping);
+        !is_stopping && self.detector.lock().alive().any(|other| other == node.0)
+    }
+
     /// Nothing more is to be expected of an heir then, and another one can be chosen.
     async fn wait_until_gone(&self, heir: Node) {
-        while self.detector.lock().alive().any(|node| node == heir.0) {
+        while self.stays(heir) {
             tokio::time::sleep(super::BEAT).await;
         }
     }
@@ -255,7 +269,9 @@ impl Cluster {
 /// Why a node that was chosen is not to lead.
 pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
     let Some(report) = node.report.as_ref().filter(|_| node.is_running) else { return Some("is away") };
-    if node.part == Part::Abstains {
+    if report.facts.is_stopping {
+        Some("is stopping")
+    } else if node.part == Part::Abstains {
         Some("is a non-voter: grow has it vote again")
     } else if node.part != Part::Votes {
         Some("does not vote: it is catching up, or one more than an odd number")
@@ -285,6 +301,7 @@ mod tests {
             let mut report = NodeReport::default();
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
             (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
+            report.facts.is_stopping = word == "stopping";
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
@@ -303,7 +320,7 @@ mod tests {
 
     #[test]
     fn operators_cannot_choose_a_node_that_is_unwell() {
-        let nodes = nodes("well behind away drained disk memory ending");
+        let nodes = nodes("well behind away drained disk memory ending stopping");
         let chosen = nodes[1..].iter().filter(|node| objection(node).is_none());
         assert_eq!(chosen.map(|node| &*node.name).collect::<Vec<_>>(), ["well", "behind"]);
     }
@@ -324,6 +341,7 @@ mod tests {
             ("drained ending", false, false, Some("drained")),
             ("tight behind", false, false, Some("behind")),
             ("disk drained", false, false, Some("drained")),
+            ("stopping drained", false, false, Some("drained")),
             ("disk disk", false, true, None),
             ("disk away", false, true, None),
             ("away away", false, false, None),

@@ -8,6 +8,7 @@ use crate::broker::Letter;
 use crate::management::{ClusterNode, Part};
 use crate::raft::{ALL, Member, Members, Node, Role};
 
+use super::super::signals;
 use super::hello::DEMOTES;
 use super::{BEAT, Cluster, number_of, short_name};
 
@@ -40,7 +41,7 @@ fn is_missed(node: &ClusterNode) -> bool {
 
 /// Whether a node could take the place of a voter, with the log up to `position`.
 fn is_spare(node: &ClusterNode, position: u64) -> bool {
-    let is_well = node.report.as_ref().is_some_and(|report| !report.facts.disk_alarm && report.position >= position);
+    let is_well = node.report.as_ref().is_some_and(|report| report.trouble().is_none() && report.position >= position);
     node.part == Part::Learns && node.is_running && is_well
 }
 
@@ -222,8 +223,8 @@ impl Cluster {
         let before = self.nodes();
         let uptime = |node: &ClusterNode| node.report.as_ref().map(|report| report.facts.uptime_ms);
         let objection = |node: &ClusterNode| match &node.report {
-            _ if node.part == Part::Leads => None,
-            Some(report) if node.is_running && report.facts.disk_alarm => report.disk_trouble(),
+            _ if node.part == Part::Leads => signals::is_to_stop().then_some("stopping"),
+            Some(report) if node.is_running && report.trouble().is_some() => report.trouble(),
             _ if before.iter().any(|old| old.name == node.name && uptime(old) == uptime(node)) => Some("silent"),
             Some(report) if report.position >= position => None,
             Some(_) | None => Some("behind"),
