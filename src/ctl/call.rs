@@ -10,7 +10,7 @@ use super::arguments::Arguments;
 use super::client::{Client, path, print, print_drawing};
 use super::error::{CtlError, code};
 use super::format::{Formatter, Header, Rows};
-use super::target::{Surroundings, Target};
+use super::target::{Surroundings, Target, TargetPlace};
 use super::verb::{Done, Group, Tool, Verb};
 
 /// Without `--timeout`.
@@ -25,6 +25,7 @@ pub(crate) struct Call<'a> {
     pub(crate) verb: &'static Verb,
     pub(crate) arguments: &'a Arguments,
     pub(crate) client: Client,
+    surroundings: &'a Surroundings,
     formatter: Option<Formatter>,
     node: OnceCell<String>,
     has_printed: Cell<bool>,
@@ -59,7 +60,16 @@ impl<'a> Call<'a> {
             target => target?,
         };
         let client = Client::new(target, timeout, verb.name, surroundings.variable("WARREN_CA_FILE"))?;
-        Ok(Self { tool, verb, arguments, client, formatter, node: OnceCell::new(), has_printed: Cell::new(false) })
+        Ok(Self {
+            tool,
+            verb,
+            arguments,
+            client,
+            surroundings,
+            formatter,
+            node: OnceCell::new(),
+            has_printed: Cell::new(false),
+        })
     }
 
     /// The argument at that place; empty if there is none, which a verb's usage rules out for the ones it needs.
@@ -75,7 +85,7 @@ impl<'a> Call<'a> {
     /// The name with the `rabbit@` that it lacks, if the broker knows of such a node; otherwise as it is.
     pub(crate) fn whole_name(&self, name: &str) -> String {
         let whole = format!("rabbit@{name}");
-        let is_short = !name.contains('@') && matches!(self.client.find(&path(&["nodes", &whole])), Ok(Some(_)));
+        let is_short = !name.contains('@') && self.client.knows_node(&whole);
         if is_short { whole } else { name.to_owned() }
     }
 
@@ -120,9 +130,17 @@ impl<'a> Call<'a> {
     pub(crate) fn node(&self) -> &str {
         self.node.get_or_init(|| {
             let name = self.client.node_name();
-            name.or_else(|| self.arguments.option("node").map(str::to_owned))
-                .unwrap_or_else(|| self.client.target.name())
+            name.or_else(|| {
+                self.arguments.option("node").map(|meant| self.stopped_node().unwrap_or_else(|| meant.to_owned()))
+            })
+            .unwrap_or_else(|| self.client.target.name())
         })
+    }
+
+    /// Whose data the directory has: some verbs work on that of a node that does not run.
+    fn stopped_node(&self) -> Option<String> {
+        let TargetPlace::Unix(socket) = &self.client.target.place else { return None };
+        self.surroundings.noted_name?(socket.parent()?).map(|name| format!("rabbit@{name}"))
     }
 
     /// A line of the result, which programs get as a message.

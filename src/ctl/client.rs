@@ -226,9 +226,17 @@ impl Client {
 
     /// What the node calls itself. That holds whether or not one leads.
     pub(crate) fn node_name(&self) -> Option<String> {
-        let asked =
-            async { self.whole(self.exchange(&Method::GET, "/api/overview?columns=node", None, &[]).await?).await };
-        self.in_time(asked).ok()?.json()["node"].as_str().map(str::to_owned)
+        self.glance("/api/overview?columns=node")?["node"].as_str().map(str::to_owned)
+    }
+
+    /// Whether it knows of a node with that name, also while none leads.
+    pub(crate) fn knows_node(&self, name: &str) -> bool {
+        self.glance(&path(&["nodes", name])).is_some_and(|node| node["name"] == name)
+    }
+
+    fn glance(&self, path: &str) -> Option<Value> {
+        let asked = async { self.whole(self.exchange(&Method::GET, path, None, &[]).await?).await };
+        Some(self.in_time(asked).ok()?.json())
     }
 
     async fn whole(&self, answer: Response<Incoming>) -> Result<Reply, CtlError> {
@@ -334,11 +342,19 @@ impl Client {
                 Err(error) => return Err(self.unanswered(method, &error)),
             }
         }
-        let mut connection = self.connect().await?;
-        let request = self.prepare(method, path, body, headers)?;
-        let answer = connection.send_request(request).await.map_err(|error| self.unanswered(method, &error))?;
-        self.connection.replace(Some(connection));
-        Ok(answer)
+        // A node ends the connections that it has passed on when their leader is gone, and has the next one wait for another.
+        let mut may_repeat = method == Method::GET;
+        loop {
+            let mut connection = self.connect().await?;
+            match connection.send_request(self.prepare(method, path, body.clone(), headers)?).await {
+                Ok(answer) => {
+                    self.connection.replace(Some(connection));
+                    return Ok(answer);
+                }
+                Err(_) if may_repeat => may_repeat = false,
+                Err(error) => return Err(self.unanswered(method, &error)),
+            }
+        }
     }
 
     fn prepare(

@@ -96,6 +96,9 @@ fn set_user_limits(call: &Call<'_>) -> Done {
 
 fn clear_user_limits(call: &Call<'_>) -> Done {
     let (user, limit) = (call.argument(0), call.argument(1));
+    if limit != "all" && !USER_LIMITS.contains(&limit) {
+        return Err(CtlError::BadArgument(format!("the limit is {} or all, not '{limit}'", USER_LIMITS.join(", "))));
+    }
     let which = if limit == "all" { "all limits".to_owned() } else { format!("\"{limit}\" limit") };
     call.banner(&format!("Clearing {which} for user \"{user}\" ..."));
     need_user(call, user)?;

@@ -194,7 +194,11 @@ fn check_prefix(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlE
         || call.arguments.has("data-dir")
         || target::remote_host(node, &surroundings.node).is_some();
     let prefix = node.split_once('@').map_or(node, |(prefix, _)| prefix);
-    if is_placed || surroundings.has_nodename || prefix == "rabbit" || call.node().split('@').any(|part| part == prefix)
+    // A name without a host may be that of another node, with a slip in it.
+    if is_placed && node.contains('@')
+        || surroundings.has_nodename
+        || prefix == "rabbit"
+        || call.node().split('@').any(|part| part == prefix)
     {
         return Ok(());
     }

@@ -168,11 +168,18 @@ fn quorum_status(call: &Call<'_>) -> Done {
     call.rows_as(&rows, Formatter::PrettyTable)
 }
 
+fn membership<'a>(call: &'a Call<'_>) -> Result<&'a str, CtlError> {
+    match call.arguments.option("membership").unwrap_or("promotable") {
+        known @ ("promotable" | "voter" | "non_voter") => Ok(known),
+        other => Err(CtlError::BadArgument(format!("--membership is promotable, voter or non_voter, not '{other}'"))),
+    }
+}
+
 fn add_member(call: &Call<'_>) -> Done {
     let (queue, node, vhost) = (call.argument(0), &*call.node_argument(1), call.vhost());
     call.banner(&format!("Adding a member for queue {queue} on node {node}..."));
     quorum_queue(call, missing, unsupported)?;
-    let body = json!({"node": node, "membership": call.arguments.option("membership").unwrap_or("promotable")});
+    let body = json!({"node": node, "membership": membership(call)?});
     let reply = call.client.post(&path(&["queues", "quorum", vhost, queue, "replicas", "add"]), &body)?;
     if reply.status == 400 {
         let usage = call.verb.usage_line(call.tool);
@@ -190,8 +197,11 @@ fn delete_member(call: &Call<'_>) -> Done {
     let path = path(&["queues", "quorum", vhost, queue, "replicas", "delete"]);
     let reply = call.client.request(&hyper::Method::DELETE, &path, Some(&json!({"node": node})))?;
     match reply.status {
-        // A node that nobody knows has no replica.
-        400 => Ok(()),
+        // Scripts for RabbitMQ count on its exit code, after forget_cluster_node for one.
+        400 => {
+            eprintln!("Warning: {node} is not a member of the cluster: nothing was removed");
+            Ok(())
+        }
         503 => Err(CtlError::failed(code::UNAVAILABLE, reply.reason())),
         _ => reply.success().map(drop),
     }
@@ -250,21 +260,28 @@ fn lead(call: &Call<'_>, nodes: &[String]) -> Done {
     let mut refusals = Vec::new();
     for node in nodes {
         let reply = call.client.post(&path(&["nodes", node, "lead"]), &json!({}))?;
-        if reply.status != 400 {
-            return reply.success().and_then(|_| await_lead(call, node));
+        if reply.status == 400 {
+            refusals.push(reply.reason());
+        } else if reply.success().and_then(|_| await_lead(call, node))? {
+            return Ok(());
+        } else {
+            refusals.push(format!("{node} has not taken over: it has gone away or out of service meanwhile"));
         }
-        refusals.push(reply.reason());
     }
     let why = if refusals.is_empty() { "no other node can lead".to_owned() } else { refusals.join("\n") };
     Err(CtlError::failed(code::UNAVAILABLE, why))
 }
 
-/// Nobody answers for a moment.
-fn await_lead(call: &Call<'_>, node: &str) -> Done {
+/// Whether it has come to lead, or will not any more. Nobody answers for a moment.
+fn await_lead(call: &Call<'_>, node: &str) -> Result<bool, CtlError> {
+    /// By then the node that leads has given it up, and takes another order.
+    const GIVEN_UP: Duration = Duration::from_secs(4);
+    let is_out = |found: &Value| found["running"] == false || found["closed_by"].get(0).is_some();
     let began = Instant::now();
     loop {
         let outcome = match call.client.get(&path(&["nodes", node])) {
-            Ok(found) if found["cluster_part"] == "leader" => return Ok(()),
+            Ok(found) if found["cluster_part"] == "leader" => return Ok(true),
+            Ok(found) if is_out(&found) && began.elapsed() > GIVEN_UP => return Ok(false),
             Ok(_) => format!("{node} has not taken over: see cluster_status"),
             Err(_) => format!("it is not known whether {node} has taken over: ask that node for cluster_status"),
         };
@@ -291,7 +308,7 @@ pub(super) fn grow_on(call: &Call<'_>, node: &str, strategy: &str) -> Done {
         "strategy": strategy,
         "vhost_pattern": pattern("vhost-pattern"),
         "queue_pattern": pattern("queue-pattern"),
-        "membership": call.arguments.option("membership").unwrap_or("promotable"),
+        "membership": membership(call)?,
     });
     done_on(node, call.client.post(&path(&["queues", "quorum", "replicas", "on", node, "grow"]), &body)?)?;
     warn_of_part(call, node)

@@ -57,6 +57,8 @@ pub struct Surroundings {
     pub has_nodename: bool,
     /// What such a broker's node would be called, behind the @.
     pub node: String,
+    /// Reads the same of a data directory that belongs to a cluster.
+    pub noted_name: Option<fn(&Path) -> Option<String>>,
 }
 
 impl Surroundings {

@@ -144,7 +144,8 @@ class QuorumQueues(CtlTest):
         self.quorum("add_member", *self.queue, node, out=f"Adding a member for queue ctl-0 on node {node}...\n")
         text = "\\AError: node n is not a member of the cluster\n.*Usage"
         self.fails(64, f"(?s){text}", "add_member", *self.queue, "n")
-        self.quorum("delete_member", *self.queue, "n", out="Removing a replica of queue ctl-0 on node n...\n")
+        unknown = self.fails(0, "n is not a member of the cluster" if self.is_warren() else "^$", "delete_member", *self.queue, "n")
+        self.assertEqual(unknown.out, "Removing a replica of queue ctl-0 on node n...\n")
         self.fails(69, "\\AError:\nlast_node\n\\Z", "delete_member", *self.queue, node)
         leads = "\\AError:\nThe target node is already the leader of this queue\n\\Z"
         self.fails(69, leads, "transfer_leadership", *self.queue, node)

@@ -48,6 +48,15 @@ class End(CtlTest):
                 ending.kill()
         self.assertEqual((result.code, "answer was broken off" in result.err), (69, True), result)
 
+    def test_a_question_is_asked_again_if_its_connection_ends_without_a_word(self):
+        every_second = SLOW_TO_END.replace("        with listener", "        listener.accept()[0].recv(65536)\n        with listener")
+        with tempfile.TemporaryDirectory() as folder:
+            with subprocess.Popen([sys.executable, "-c", every_second, f"{folder}/warren.sock"], stdout=subprocess.PIPE) as node:
+                node.stdout.readline()
+                result = program("ctl", "--data-dir", folder, "-q", "ping")
+                node.kill()
+        self.assertEqual(result.code, 0, result)
+
     def test_b_the_broker_stops(self):
         if not self.is_warren():
             for verb in ("stop", "shutdown"):

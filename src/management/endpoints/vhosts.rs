@@ -196,5 +196,8 @@ pub(crate) async fn start(call: Call) -> Result<Answer, Failure> {
         return Err(Failure::bad_request(format!("Unknown node: {node}")));
     }
     call.vhost(0)?;
+    if other_members(&call).iter().any(|other| other.name == node && !other.is_running) {
+        return Err(Failure::unavailable(format!("{node} is away: its virtual hosts start with it")));
+    }
     Ok(Answer::done())
 }
