@@ -24,6 +24,7 @@ use Meaning::{Is, Key, Must, Nothing, Refused, Together};
 const CLUSTER: &str = "nodes are joined with cluster.peers";
 const PARTITIONS: &str = "the side with most nodes goes on; for the other one see cluster.read_in_minority";
 const CREDIT: &str = "publishers wait for memory.connection_publish_credit";
+const LEADERS: &str = "one node leads all queues";
 const MEMBERS: &str = "every node has every queue";
 const STREAMS: &str = "streams are kept as queues are, and what clients have packed stays as it is";
 const MQTT: &str = "there is no MQTT in this version";
@@ -179,8 +180,8 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("classic_queue.default_version", Nothing(STORE)),
     ("queue_index_embed_msgs_below", Nothing(STORE)),
     ("message_store_shutdown_timeout", Nothing(STORE)),
-    ("queue_master_locator", Nothing(CLUSTER)),
-    ("queue_leader_locator", Nothing(CLUSTER)),
+    ("queue_master_locator", Nothing(LEADERS)),
+    ("queue_leader_locator", Nothing(LEADERS)),
     ("queue_types.classic.enabled", Must(&["true"], "no type of queues can be turned off: take the key away")),
     ("queue_types.quorum.enabled", Is(&["true"], "no type of queues can be turned off")),
     ("queue_types.stream.enabled", Is(&["true"], "no type of queues can be turned off")),
@@ -484,7 +485,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("cluster_partition_handling", Nothing(PARTITIONS)),
     ("cluster_partition_handling.**", Nothing(PARTITIONS)),
     ("cluster_keepalive_interval", Nothing(CLUSTER)),
-    ("mirroring_**", Nothing(CLUSTER)),
+    ("mirroring_**", Nothing(MEMBERS)),
     ("metadata_store.**", Nothing(CLUSTER)),
     ("mnesia_**", Nothing(CLUSTER)),
     ("raft.**", Nothing(CLUSTER)),
