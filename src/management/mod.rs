@@ -112,6 +112,8 @@ pub struct Management {
     pub bodies: Bodies,
     /// Whose lists are being made.
     pub turns: Turns,
+    /// One permit, for who changes whether a node is in service: that is read, and written back as a whole.
+    pub service_turn: tokio::sync::Semaphore,
     /// While no node leads: then the broker is one to look at.
     pub leaderless: Option<Leaderless>,
 }

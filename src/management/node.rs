@@ -219,9 +219,17 @@ pub struct NodeReport {
     pub certificate_ends: bool,
     /// Its time, in milliseconds since the epoch. Earlier releases do not tell.
     pub time_ms: Option<u64>,
+    /// The process that has made it, and how many that had begun before. Earlier releases do not tell.
+    pub serial: Option<(u64, u64)>,
 }
 
 impl NodeReport {
+    /// Whether the same process has made the other one later. One that answers an order takes another way than the rest, and may overtake them.
+    #[must_use]
+    pub fn is_before(&self, other: &Self) -> bool {
+        self.serial.zip(other.serial).is_some_and(|(own, other)| own.0 == other.0 && own.1 < other.1)
+    }
+
     /// Whether its log is more up to date than another. A longer one may end with what a former leader never got committed.
     #[must_use]
     pub fn is_ahead_of(&self, other: &Self) -> bool {

@@ -72,6 +72,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
         looks: Looks::default(),
         bodies: Bodies::default(),
         turns: Turns::default(),
+        service_turn: tokio::sync::Semaphore::new(1),
         leaderless: None,
     }
 }

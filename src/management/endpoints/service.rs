@@ -16,8 +16,19 @@ const GONE_WITHIN_MS: u64 = 5_000;
 const LOOK_MS: u64 = 20;
 
 async fn set(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answer, Failure> {
+    set_unless(call, change, |_| None).await
+}
+
+/// Changes the state of the node that was asked, unless there is an objection to what it would be.
+async fn set_unless(
+    call: &Call,
+    change: impl FnOnce(&mut ServiceState),
+    objection: fn(ServiceState) -> Option<Failure>,
+) -> Result<Answer, Failure> {
+    let _turn = call.management.service_turn.acquire().await;
     let mut state = call.target.node.service();
     change(&mut state);
+    objection(state).map_or(Ok(()), Err)?;
     call.target.node.order(Order::SetService(state)).await.map_err(Failure::unavailable)?;
     Ok(Answer::done())
 }
@@ -47,12 +58,7 @@ pub(crate) async fn suspend_listeners(call: Call) -> Result<Answer, Failure> {
 
 /// Opens the sockets, unless something keeps them closed that the change does not end: another command is for that.
 async fn reopen(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answer, Failure> {
-    let mut wanted = call.target.node.service();
-    change(&mut wanted);
-    match wanted.reason() {
-        Some(reason) => Err(Failure::unavailable(reason)),
-        None => set(call, |state| *state = wanted).await,
-    }
+    set_unless(call, change, |wanted| wanted.reason().map(Failure::unavailable)).await
 }
 
 pub(crate) async fn resume_listeners(call: Call) -> Result<Answer, Failure> {
@@ -138,7 +144,7 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
         return Err(Failure::precondition_failed("this node is joining or leaving a cluster: try again in a moment"));
     }
     needs_no_messages(&call).await?;
-    let service = node.service();
+    let stopped = node.service().stopped;
     set(&call, |state| state.stopped = true).await?;
     close_connections(&call, SHUTDOWN).await;
     let joined = async {
@@ -147,10 +153,10 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
         if !node.service().stopped {
             return Err(Failure::precondition_failed("the broker was started again meanwhile"));
         }
-        node.join(name, service).await.map_err(Failure::precondition_failed)
+        node.join(name, ServiceState { stopped, ..node.service() }).await.map_err(Failure::precondition_failed)
     };
     if let Err(failure) = joined.await {
-        set(&call, |state| *state = service).await?;
+        set(&call, |state| state.stopped = stopped).await?;
         return Err(failure);
     }
     Ok(Answer::status(StatusCode::ACCEPTED))

@@ -168,6 +168,7 @@ pub(super) struct Cluster {
     names: watch::Sender<Option<(String, String)>>,
     /// Held from a look at this node until the others are told, so that an older look does not undo a newer one.
     reporting: Mutex<()>,
+    reports_begun: AtomicU64,
     /// Likewise from a look at their alarms until those are in force here.
     heeding: Mutex<()>,
     data_dir: PathBuf,
@@ -271,6 +272,7 @@ impl Cluster {
                 reports: Mutex::default(),
                 names: watch::Sender::default(),
                 reporting: Mutex::default(),
+                reports_begun: AtomicU64::new(0),
                 heeding: Mutex::default(),
                 data_dir: config.node.data_dir.clone(),
                 lease: Arc::default(),
@@ -758,6 +760,7 @@ impl Cluster {
     }
 
     fn own_report(&self) -> NodeReport {
+        let serial = Some((self.process, self.reports_begun.fetch_add(1, Ordering::AcqRel)));
         let (term, position) = self.last_entry();
         let cluster = self.house().map(|house| house.management.cluster_names());
         self.note_names(cluster.as_ref());
@@ -782,6 +785,7 @@ impl Cluster {
             cluster,
             can_leave: self.acquaintances.names_nobody,
             since: self.since(),
+            serial,
             ..report
         }
     }
@@ -800,7 +804,12 @@ impl Cluster {
             let _ = self.goal.set((report.term, report.position));
             report.time_ms.into_iter().for_each(|time_ms| self.compare_time(time_ms));
         }
-        let before = self.reports.lock().insert(node, (report, behind));
+        let mut reports = self.reports.lock();
+        if reports.get(&node).is_some_and(|(known, _)| report.is_before(known)) {
+            return;
+        }
+        let before = reports.insert(node, (report, behind));
+        drop(reports);
         if before.map(|(report, _)| alarms(&report)).unwrap_or_default() != (memory, disk) {
             tracing::warn!(node = self.name_of(Node(node)), memory, disk, "the alarms of another node have changed");
             self.heed_alarms();

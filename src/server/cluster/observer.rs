@@ -156,6 +156,7 @@ impl Observer {
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
             certificate_ends: cluster.keys.load().is_ending(),
             time_ms: Some(self.clock.now().0),
+            serial: None,
         }
     }
 
