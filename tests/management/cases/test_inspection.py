@@ -170,8 +170,7 @@ class ColdPeek(Peek):
 
     def fill(self, queue: str, count: int, size: int = 0, **arguments: object) -> None:
         super().fill(queue, count, size, **arguments)
-        self.broker.stop()
-        self.broker.start()
+        self.broker.restart()
         self.assertEqual(self.depth(queue), count)
 
 
@@ -182,8 +181,7 @@ class LargePeek(Case):
 
     def test_a_look_at_a_million_messages_takes_little_memory_and_holds_nobody_up(self):
         queue = self.broker.fill(self.vhost, "many", self.COUNT, 100)
-        self.broker.stop()
-        self.broker.start()
+        self.broker.restart()
         self.put(f"queues/{self.vhost}/other", QUEUE)
         self.assertEqual(self.depth(queue), self.COUNT)
         path = f"queues/{self.vhost}/{queue}/peek"

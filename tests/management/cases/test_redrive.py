@@ -93,8 +93,7 @@ class Redrive(Case):
                 properties = pika.BasicProperties(delivery_mode=2, headers={"rest": number % 3})
                 channel.basic_publish("", source, str(number).encode(), properties)
             self.wait_until("all are there", lambda: self.depth(source) == count)
-            self.broker.stop()
-            self.broker.start()
+            self.broker.restart()
             arguments = {"x-max-length": 100, "x-overflow": "reject-publish"}
             self.put(f"queues/{self.vhost}/{small}", {"durable": True, "arguments": arguments})
             body = {"to": {"queue": small}, "filter": {"headers": {"rest": 1}}, "rate": 10_000}
@@ -151,8 +150,7 @@ class Redrive(Case):
         # A step that is under way, a quarter of a second's messages, ends when the disk has it. No other begins.
         self.assertLessEqual(paused["moved"] - before, 10)
         self.assertLess(paused["moved"], 200)
-        self.broker.stop()
-        self.broker.start()
+        self.broker.restart()
         self.assertEqual(self.get(path)["state"], "paused")
         self.put(path, {"state": "running", "rate": 10_000})
         job = self.ended(job)

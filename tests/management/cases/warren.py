@@ -38,6 +38,7 @@ class Warren:
         self._options = options
         self._directory = Path(tempfile.mkdtemp(prefix="warren-cases-"))
         self._process: subprocess.Popen | None = None
+        self._clients: list[pika.BlockingConnection] = []
         self.start()
 
     def start(self) -> None:
@@ -66,6 +67,13 @@ class Warren:
         code = self._process.wait(STOP_SECONDS)
         self._process.stdout.close()
         return code
+
+    def restart(self) -> None:
+        """Without its clients: they would not answer its close, and it would wait ten seconds for that."""
+        while self._clients:
+            close(self._clients.pop())
+        assert self.stop() == 0, self.log()[-2000:]
+        self.start()
 
     def kill(self) -> None:
         """Ends it at once, as a crash does."""
@@ -105,7 +113,8 @@ class Warren:
     def connect(self, vhost: str = "/", user: str = "guest", password: str = "guest") -> pika.BlockingConnection:
         host, port = self._amqp
         credentials = pika.PlainCredentials(user, password)
-        return pika.BlockingConnection(pika.ConnectionParameters(host, port, vhost, credentials, heartbeat=0))
+        self._clients.append(pika.BlockingConnection(pika.ConnectionParameters(host, port, vhost, credentials, heartbeat=0)))
+        return self._clients[-1]
 
 
 class Case(unittest.TestCase):
