@@ -129,6 +129,13 @@ impl Places {
         Self { total: usize::MAX, ..self }
     }
 
+    /// For the connections of HTTP that one other node passes on: where files are few, four such nodes are to leave AMQP some.
+    pub(super) fn passed_on(self, descriptors: Descriptors) -> Self {
+        let sixteenth = usize::try_from(descriptors.limit / 16).unwrap_or(usize::MAX).max(2);
+        let places = Self::http(descriptors, self.total.min(sixteenth), self.waiting_per_source);
+        Self { overflow: places.overflow.div_ceil(2), ..places }
+    }
+
     /// For HTTP, where nobody logs in for longer than a request.
     pub(super) fn http(descriptors: Descriptors, total: usize, per_source: usize) -> Self {
         let (ceiling, overflow_ceiling) = (descriptors.http(), descriptors.http_overflow());
@@ -498,6 +505,9 @@ mod tests {
             assert!(ceilings.is_sorted_by(|a, b| a.0 < b.0), "{limit}: {ceilings:?}");
         }
         assert_eq!(Descriptors::new(256).amqp(), Ceiling(128));
+        let own = Places::http(Descriptors::new(1024), 1024, 256);
+        let other = own.passed_on(Descriptors::new(1024));
+        assert!(own.total + own.overflow + 4 * (other.total + other.overflow) < 512);
         assert_eq!(Places::amqp(Descriptors::new(256), usize::MAX, 1024, 256).waiting, 64);
     }
 

@@ -64,7 +64,7 @@ def test_strangers_at_the_port_of_nodes_leave_the_log_its_files():
 def test_clients_that_wait_for_the_definitions_do_not_take_all_threads():
     def start(threads: int) -> None:
         processor = min(os.sched_getaffinity(0))
-        node.within = ["taskset", "-c", processor, "setpriv", f"--reuid={100_000 + node.port}", "prlimit", f"--nproc={threads}"]
+        node.within = ["taskset", "-c", processor, "setpriv", f"--reuid={30_000 + node.port}", "prlimit", f"--nproc={threads}"]
         node.start(None)
 
     with Cluster("a", begins=False) as cluster, contextlib.chdir(cluster.folder):

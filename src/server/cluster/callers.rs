@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::super::admission::{Admission, Places};
+use super::super::admission::{Admission, Descriptors, Places};
 use super::super::http;
 use super::hello::Purpose;
 
@@ -20,7 +20,7 @@ pub(super) struct Callers {
 impl Callers {
     /// `places` are those of one node's port.
     pub(super) fn new(places: Places) -> Self {
-        Self { places, listeners: Mutex::default() }
+        Self { places: places.passed_on(Descriptors::of_process()), listeners: Mutex::default() }
     }
 
     pub(super) fn of(&self, node: u16, purpose: Purpose) -> Arc<Admission> {
