@@ -120,7 +120,11 @@ impl Group {
         if !self.members().most(|voter| granted.contains(&voter)) {
             return;
         }
-        if is_poll { self.stand(work) } else { self.lead(work) }
+        if !is_poll {
+            self.lead(work);
+        } else if !work.has_withdrawn {
+            self.stand(work);
+        }
     }
 
     pub(super) fn on_poll(&mut self, from: Member, term: u64, last: Position, work: &mut Work) {

@@ -784,6 +784,17 @@ fn who_has_withdrawn_votes_and_does_not_stand() {
 }
 
 #[test]
+fn who_withdraws_during_a_poll_does_not_stand() {
+    let mut cluster = led(3, 3, OPTIONS);
+    cluster.run_only(&[2, 3]);
+    cluster.awake().for_each(|member| member.groups.gone(Node(1)));
+    cluster.0[1].groups.beat();
+    cluster.0[1].groups.withdraw();
+    cluster.beats(6);
+    assert!(cluster.awake().all(|member| member.groups.leader(LOADED) == Some(Node(3))));
+}
+
+#[test]
 fn nobody_waits_for_a_candidate_that_is_gone() {
     for is_gone_first in [false, true] {
         let mut cluster = led(3, 3, OPTIONS);
