@@ -51,6 +51,7 @@ pub use body::Bodies;
 pub use cors::Browsers;
 pub use definitions::{check_text, import_texts};
 pub use dispatch::{Scope, outlives_its_client, serve};
+pub use endpoints::service::ServiceTurns;
 pub use identity::RequestOrigin;
 pub use leaderless::Leaderless;
 pub use logins::{Form, Logins, TokenLogin};
@@ -112,8 +113,8 @@ pub struct Management {
     pub bodies: Bodies,
     /// Whose lists are being made.
     pub turns: Turns,
-    /// One permit, for who changes whether a node is in service: that is read, and written back as a whole.
-    pub service_turn: tokio::sync::Semaphore,
+    /// Who changes whether a node is in service.
+    pub service_turns: ServiceTurns,
     /// While no node leads: then the broker is one to look at.
     pub leaderless: Option<Leaderless>,
 }

@@ -14,7 +14,8 @@ use crate::management::prometheus::Scrapes;
 use crate::management::redrives::{self, Redrives};
 use crate::management::streams::Streams;
 use crate::management::{
-    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, TokenLogin, Turns,
+    Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, ServiceTurns,
+    TokenLogin, Turns,
 };
 
 use super::Shared;
@@ -72,7 +73,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
         looks: Looks::default(),
         bodies: Bodies::default(),
         turns: Turns::default(),
-        service_turn: tokio::sync::Semaphore::new(1),
+        service_turns: ServiceTurns::default(),
         leaderless: None,
     }
 }

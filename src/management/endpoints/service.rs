@@ -1,8 +1,11 @@
 //! Taking the node out of service and back: listeners, maintenance, the broker as an application; joining others, leaving them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::model::ids::Timestamp;
 use crate::model::statistics::QueueNumber;
@@ -15,6 +18,16 @@ use super::super::node::{MAINTENANCE, Order, Part, SHUTDOWN, ServiceState};
 const GONE_WITHIN_MS: u64 = 5_000;
 const LOOK_MS: u64 = 20;
 
+/// One at a time for each node, by its number: its state is read, and written back as a whole.
+#[derive(Default)]
+pub struct ServiceTurns(Mutex<BTreeMap<u16, Arc<Semaphore>>>);
+
+impl ServiceTurns {
+    fn of(&self, node: u16) -> Arc<Semaphore> {
+        Arc::clone(self.0.lock().entry(node).or_insert_with(|| Arc::new(Semaphore::new(1))))
+    }
+}
+
 async fn set(call: &Call, change: impl FnOnce(&mut ServiceState)) -> Result<Answer, Failure> {
     set_unless(call, change, |_| None).await
 }
@@ -25,7 +38,7 @@ async fn set_unless(
     change: impl FnOnce(&mut ServiceState),
     objection: fn(ServiceState) -> Option<Failure>,
 ) -> Result<Answer, Failure> {
-    let _turn = call.management.service_turn.acquire().await;
+    let _turn = call.management.service_turns.of(call.target.number).acquire_owned().await;
     let mut state = call.target.node.service();
     change(&mut state);
     objection(state).map_or(Ok(()), Err)?;
@@ -156,7 +169,7 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
         node.join(name, ServiceState { stopped, ..node.service() }).await.map_err(Failure::precondition_failed)
     };
     if let Err(failure) = joined.await {
-        set(&call, |state| state.stopped = stopped).await?;
+        set(&call, |state| state.stopped &= stopped).await?;
         return Err(failure);
     }
     Ok(Answer::status(StatusCode::ACCEPTED))

@@ -166,9 +166,7 @@ pub(super) struct Cluster {
     reports: Mutex<BTreeMap<u16, (NodeReport, u64)>>,
     /// The name of the cluster and the one that stays, as this node has heard them last.
     names: watch::Sender<Option<(String, String)>>,
-    /// Held from a look at this node until the others are told, so that an older look does not undo a newer one.
-    reporting: Mutex<()>,
-    reports_begun: AtomicU64,
+    reporting: observer::Reporting,
     /// Likewise from a look at their alarms until those are in force here.
     heeding: Mutex<()>,
     data_dir: PathBuf,
@@ -271,8 +269,7 @@ impl Cluster {
                 is_minority: AtomicBool::new(false),
                 reports: Mutex::default(),
                 names: watch::Sender::default(),
-                reporting: Mutex::default(),
-                reports_begun: AtomicU64::new(0),
+                reporting: observer::Reporting::default(),
                 heeding: Mutex::default(),
                 data_dir: config.node.data_dir.clone(),
                 lease: Arc::default(),
@@ -740,7 +737,7 @@ impl Cluster {
 
     /// Tells the others how this one is.
     fn report(&self) {
-        let _alone = self.reporting.lock();
+        let _alone = self.reporting.turn.lock();
         let report = self.own_report();
         self.note_memory(&report);
         if self.house().is_none() {
@@ -760,7 +757,7 @@ impl Cluster {
     }
 
     fn own_report(&self) -> NodeReport {
-        let serial = Some((self.process, self.reports_begun.fetch_add(1, Ordering::AcqRel)));
+        let serial = Some((self.process, self.reporting.begun.fetch_add(1, Ordering::AcqRel)));
         let (term, position) = self.last_entry();
         let cluster = self.house().map(|house| house.management.cluster_names());
         self.note_names(cluster.as_ref());

@@ -45,6 +45,15 @@ pub(in crate::server) struct Observer {
     pub(in crate::server) sockets: Arc<Sockets>,
 }
 
+/// Keeps an older look at this node from undoing a newer one.
+#[derive(Default)]
+pub(super) struct Reporting {
+    /// Held from a look until the others are told.
+    pub(super) turn: Mutex<()>,
+    /// How many looks have begun: those for the answers to orders go another way, and are told apart by their numbers.
+    pub(super) begun: AtomicU64,
+}
+
 impl Observer {
     pub(in crate::server) fn new(
         clock: Clock,
