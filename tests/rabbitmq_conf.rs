@@ -166,10 +166,7 @@ fn a_deployment() {
     assert_eq!(config.queues.consumer_timeout, Some(Duration::from_secs(3600)));
     assert_eq!((config.log.console, config.log.level, &config.log.file), (true, LogLevel::Warn, &None));
     assert!(config.prometheus.return_per_object_metrics);
-    assert_eq!(
-        loaded.warnings,
-        ["rabbitmq.conf:30: queue_master_locator has no effect: nodes are joined with cluster.peers"]
-    );
+    assert_eq!(loaded.warnings, ["rabbitmq.conf:30: queue_master_locator has no effect: one node leads all queues"]);
     let origin = loaded.origins.of("amqp.heartbeat").to_string();
     assert!(origin.ends_with("rabbitmq.conf:19"), "{origin}");
 }

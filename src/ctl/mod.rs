@@ -202,10 +202,8 @@ fn check_prefix(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlE
     {
         return Ok(());
     }
-    Err(CtlError::BadArgument(format!(
-        "the node here is {}, not {node}: name another with --data-dir or --uri",
-        call.node()
-    )))
+    let advice = if is_placed { "if that one is meant, leave out -n" } else { "name another with --data-dir or --uri" };
+    Err(CtlError::BadArgument(format!("the node here is {}, not {node}: {advice}", call.node())))
 }
 
 /// Prints an error; one about the command line comes with the usage.
