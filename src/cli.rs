@@ -439,14 +439,13 @@ pub fn run_definitions(definitions: &Definitions, environment: Vec<(String, Stri
 fn surroundings(environment: Vec<(String, String)>) -> Surroundings {
     let sources = Sources { environment: environment.clone(), ..Sources::default() };
     let (loaded, _mistakes) = Config::read(&sources);
-    let has_nodename = loaded.taken_over.iter().any(|variable| variable.contains("NODENAME"));
     let (data_dir, node) = (loaded.config.node.data_dir, loaded.config.node.name);
     let is_data_dir_set = data_dir != Config::default().node.data_dir;
     Surroundings {
         environment,
         data_dir,
         is_data_dir_set,
-        has_nodename,
+        nodename: loaded.nodename,
         node,
         noted_name: Some(|it| config::noted_name(it).ok().flatten()),
     }

@@ -73,6 +73,8 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// The variables of RabbitMQ that were taken over.
     pub taken_over: Vec<String>,
+    /// All of `RABBITMQ_NODENAME`, of which `node.name` has the part behind the @.
+    pub nodename: Option<String>,
     /// The files that were read, in their order.
     pub files: Vec<PathBuf>,
     /// From what it was read, to be read again.
@@ -172,7 +174,8 @@ impl Config {
         settings.extend(sources::flag_settings(&sources.flags, &mut problems));
         let (loaded, errors) = Self::of(sources, Written::new(settings, &read.files), problems);
         warnings.extend(loaded.warnings);
-        (Loaded { warnings, taken_over, files: read.files, ..loaded }, errors)
+        let nodename = variables.find("RABBITMQ_NODENAME").map(|(_, name)| name.to_owned());
+        (Loaded { warnings, taken_over, nodename, files: read.files, ..loaded }, errors)
     }
 
     /// The configuration that an earlier process of this program had from these sources, whatever they say now. Only the name in the
@@ -192,8 +195,11 @@ impl Config {
         let host = if config.node.name.is_empty() { machine::host_name() } else { config.node.name.clone() };
         rules::complete(&mut config, &host, &mut origins, &mut written.secrets, &mut problems);
         let (warnings, taken_over, files) = (rules::warnings(&config), Vec::new(), written.files());
-        let loaded = Loaded { config, origins, host, warnings, taken_over, files, sources: sources.clone(), written };
-        (loaded, problems.into_errors())
+        let (nodename, sources) = (None, sources.clone());
+        (
+            Loaded { config, origins, host, warnings, taken_over, nodename, files, sources, written },
+            problems.into_errors(),
+        )
     }
 
     /// The name of the node, as the API and events tell it.

@@ -196,7 +196,7 @@ fn check_prefix(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlE
     let prefix = node.split_once('@').map_or(node, |(prefix, _)| prefix);
     // A name without a host may be that of another node, with a slip in it.
     if is_placed && node.contains('@')
-        || surroundings.has_nodename
+        || surroundings.nodename.as_ref().is_some_and(|name| name.split('@').next() == Some(prefix))
         || prefix == "rabbit"
         || call.node().split('@').any(|part| part == prefix)
     {

@@ -53,8 +53,8 @@ pub struct Surroundings {
     pub data_dir: PathBuf,
     /// Somebody has said so: no other broker is asked in its place.
     pub is_data_dir_set: bool,
-    /// RabbitMQ's variable names the node, perhaps with another word than `rabbit` before the @.
-    pub has_nodename: bool,
+    /// What RabbitMQ's variable calls the node, perhaps with another word than `rabbit` before the @.
+    pub nodename: Option<String>,
     /// What such a broker's node would be called, behind the @.
     pub node: String,
     /// Reads the same of a data directory that belongs to a cluster.

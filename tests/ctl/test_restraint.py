@@ -32,6 +32,9 @@ class Restraint(CtlTest):
             self.assertEqual(program("ctl", "-n", node, "delete_vhost", self.vhost, environment=self.here).code, 65)
         renamed = {**self.here, "RABBITMQ_NODENAME": "hare@localhost"}
         self.assertEqual(program("ctl", "-n", "hare@localhost", "ping", environment=renamed).code, 0)
+        self.assertEqual(program("ctl", "-n", "hare", "ping", environment=renamed).code, 0)
+        for node in "hair", "hair@localhost":
+            self.assertEqual(program("ctl", "-n", node, "delete_vhost", self.vhost, environment=renamed).code, 65)
 
     def test_the_node_of_this_machine_is_not_that_of_an_address(self):
         elsewhere = {"WARREN_NODE__NAME": "own", "WARREN_URI": f"http://{self.broker.listeners['management']}"}
