@@ -3,6 +3,8 @@
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from nodes import Cluster, get, send
 from test_joining import does, refuses, start_by_itself, wait_until_it_serves
 from test_operation import check, eventually, one_that
@@ -60,7 +62,8 @@ def test_orders_that_come_at_once_all_hold(cluster: Cluster):
             does(node, "start_app")
 
 
-def test_a_node_that_is_closed_while_it_joins_stays_so():
+@pytest.mark.parametrize(("path", "verb"), [("listeners/suspended", "suspend_listeners"), ("app/stopped", "stop_app")])
+def test_a_node_that_is_closed_while_it_joins_stays_so(path, verb):
     with Cluster("ab", begins=False) as cluster, ThreadPoolExecutor(1) as pool:
         a, b = cluster.nodes.values()
         for node in a, b:
@@ -70,9 +73,10 @@ def test_a_node_that_is_closed_while_it_joins_stays_so():
         _unanswering = connect(b.amqp)
         joining = pool.submit(does, b, "join_cluster", f"127.0.0.1:{a.port}")
         eventually(lambda: closed_by(b), ["stop_app"])
-        assert send(b, "POST", "warren/listeners/suspended")[0] == 204
+        assert send(b, "POST", f"warren/{path}")[0] == 204
         joining.result()
-        eventually(lambda: closed_by(b), ["suspend_listeners"])
+        eventually(lambda: len(get(b, "nodes")), 2)
+        eventually(lambda: closed_by(b), [verb])
 
 
 def test_a_command_that_names_another_node_is_not_carried_out(cluster: Cluster):

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::http::StatusCode;
 use parking_lot::Mutex;
@@ -20,11 +21,15 @@ const LOOK_MS: u64 = 20;
 
 /// One at a time for each node, by its number: its state is read, and written back as a whole.
 #[derive(Default)]
-pub struct ServiceTurns(Mutex<BTreeMap<u16, Arc<Semaphore>>>);
+pub struct ServiceTurns {
+    by_node: Mutex<BTreeMap<u16, Arc<Semaphore>>>,
+    /// How often `stop_app` was asked for. A node that joins is stopped already, so its state would not show that.
+    stops: AtomicU64,
+}
 
 impl ServiceTurns {
     fn of(&self, node: u16) -> Arc<Semaphore> {
-        Arc::clone(self.0.lock().entry(node).or_insert_with(|| Arc::new(Semaphore::new(1))))
+        Arc::clone(self.by_node.lock().entry(node).or_insert_with(|| Arc::new(Semaphore::new(1))))
     }
 }
 
@@ -91,6 +96,7 @@ pub(crate) async fn revive(call: Call) -> Result<Answer, Failure> {
 
 /// The process goes on, and this API with it, but serves nobody.
 pub(crate) async fn stop_app(call: Call) -> Result<Answer, Failure> {
+    call.management.service_turns.stops.fetch_add(1, Ordering::SeqCst);
     let answer = set(&call, |state| state.stopped = true).await?;
     close_connections(&call, SHUTDOWN).await;
     Ok(answer)
@@ -157,7 +163,9 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
         return Err(Failure::precondition_failed("this node is joining or leaving a cluster: try again in a moment"));
     }
     needs_no_messages(&call).await?;
-    let stopped = node.service().stopped;
+    let stops = &call.management.service_turns.stops;
+    let (stops_before, was_stopped) = (stops.load(Ordering::SeqCst), node.service().stopped);
+    let stays_stopped = || was_stopped || stops.load(Ordering::SeqCst) != stops_before;
     set(&call, |state| state.stopped = true).await?;
     close_connections(&call, SHUTDOWN).await;
     let joined = async {
@@ -166,10 +174,12 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
         if !node.service().stopped {
             return Err(Failure::precondition_failed("the broker was started again meanwhile"));
         }
-        node.join(name, ServiceState { stopped, ..node.service() }).await.map_err(Failure::precondition_failed)
+        node.join(name, ServiceState { stopped: stays_stopped(), ..node.service() })
+            .await
+            .map_err(Failure::precondition_failed)
     };
     if let Err(failure) = joined.await {
-        set(&call, |state| state.stopped &= stopped).await?;
+        set(&call, |state| state.stopped &= stays_stopped()).await?;
         return Err(failure);
     }
     Ok(Answer::status(StatusCode::ACCEPTED))
