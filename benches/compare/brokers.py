@@ -193,6 +193,13 @@ class Client:
         self.send(1, 50, 10, struct.pack(">H", 0) + short(queue) + b"\2" + long(arguments))
         self.expect(1, 50, 11)
 
+    def consume_own(self, queue):
+        """Declares an exclusive queue, and consumes from it."""
+        self.send(1, 50, 10, struct.pack(">H", 0) + short(queue) + struct.pack(">BI", 0b100, 0))
+        self.expect(1, 50, 11)
+        self.send(1, 60, 20, struct.pack(">H", 0) + short(queue) + short("") + struct.pack(">BI", 0, 0))
+        self.expect(1, 60, 21)
+
     def confirm(self):
         """Whatever is published from now on is confirmed with `basic.ack`."""
         self.send(1, 85, 10, b"\0")

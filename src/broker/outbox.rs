@@ -143,8 +143,10 @@ pub struct Outbox {
     delivering: AtomicI64,
     /// The most credit to publish, in bytes, whatever the share is.
     publish_max: i64,
-    /// The same for deliveries; 0 once they cannot reach the client any more.
-    delivery_max: AtomicI64,
+    /// The same for deliveries.
+    delivery_max: i64,
+    /// They would not reach the client.
+    is_suspended: AtomicBool,
     is_sent_away: AtomicBool,
     /// Some shard has refused this connection a delivery for want of credit.
     starved: AtomicBool,
@@ -183,7 +185,8 @@ impl Outbox {
             is_held_back: AtomicBool::new(false),
             delivering: AtomicI64::new(0),
             publish_max,
-            delivery_max: AtomicI64::new(delivery_max),
+            delivery_max,
+            is_suspended: AtomicBool::new(false),
             is_sent_away: AtomicBool::new(false),
             starved: AtomicBool::new(false),
             returned: AtomicI64::new(0),
@@ -288,7 +291,7 @@ impl Outbox {
     /// Publish and delivery credit left, in bytes.
     #[cfg(test)]
     pub(super) fn credits(&self) -> (i64, i64) {
-        let delivery = self.delivery_max.load(Ordering::SeqCst) - self.delivering.load(Ordering::SeqCst);
+        let delivery = self.delivery_max - self.delivering.load(Ordering::SeqCst);
         (self.publish_credit.load(Ordering::SeqCst), delivery)
     }
 
@@ -363,14 +366,20 @@ impl Outbox {
         self.is_sent_away.load(Ordering::Acquire)
     }
 
-    /// Takes all delivery credit away for good: the connection's consumers keep their places and what they hold, and get no more.
-    pub fn end_deliveries(&self) {
-        self.delivery_max.store(0, Ordering::SeqCst);
+    /// Takes all delivery credit away: the connection's consumers keep their places and what they hold, and get no more.
+    pub fn suspend_deliveries(&self) {
+        self.is_suspended.store(true, Ordering::SeqCst);
     }
 
-    /// Unless that was done.
+    /// Gives it back. Shards are told with the next return of credit, be it of none.
+    pub fn resume_deliveries(&self) {
+        self.is_suspended.store(false, Ordering::SeqCst);
+        self.starved.store(true, Ordering::SeqCst);
+    }
+
+    /// Unless they are suspended.
     pub(super) fn takes_deliveries(&self) -> bool {
-        self.delivery_max.load(Ordering::SeqCst) > 0
+        !self.is_suspended.load(Ordering::SeqCst)
     }
 
     /// Whether there is credit left beyond so many bytes. Nothing is noted.
@@ -390,7 +399,11 @@ impl Outbox {
 
     /// Bytes of deliveries that may be on their way to the connection.
     fn delivery_share(&self) -> i64 {
-        self.pool.delivery_share.load(Ordering::Relaxed).min(self.delivery_max.load(Ordering::Relaxed))
+        if self.takes_deliveries() {
+            self.pool.delivery_share.load(Ordering::Relaxed).min(self.delivery_max)
+        } else {
+            0
+        }
     }
 
     pub(super) fn spend_delivery_credit(&self, bytes: usize) {

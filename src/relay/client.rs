@@ -23,7 +23,7 @@ const ANSWERS_MAX: usize = 16 * 1024 * 1024;
 const REPLIES_MAX: usize = 4 * 1024 * 1024;
 /// How long the client's node has for the end of a connection that this one wants closed.
 const PARTING_MS: u64 = 10_000;
-/// So often the client's node hears something at least. The system does not probe a connection with bytes under way: it sends them again
+/// So often the client's node hears something at least on a connection that is this client's alone. The system does not probe a connection with bytes under way: it sends them again
 /// for a quarter of an hour.
 pub const PULSE_MS: u64 = 7_000;
 /// Without pulses time passes for it so often: that is when its buffers shrink.

@@ -15,10 +15,12 @@ mod client;
 mod kept;
 mod publishes;
 mod receipts;
+mod resend;
 mod session;
 mod streams;
 #[cfg(test)]
 mod tests;
+pub mod trunk;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -40,6 +42,7 @@ use crate::model::table::FieldTable;
 
 pub use client::{PULSE_MS, RemoteClient};
 pub use kept::KeptPool;
+pub use resend::{Resend, SEGMENT_MAX};
 pub use session::{Leading, RemoteSession};
 
 /// The longest frame: a message of the largest size, or nearly.

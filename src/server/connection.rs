@@ -81,6 +81,8 @@ struct Driver<P> {
     /// What the session waits for: somebody else's answer.
     pending: Option<Eventually<Verdict>>,
     end_of_input: bool,
+    /// Its node is, if that is another one.
+    is_reachable: bool,
     send_timeout: SendTimeout,
     /// None for a relayed client of this very node, which has its place where it came in.
     place: Option<Place>,
@@ -112,6 +114,8 @@ enum Wake {
     Answered(Verdict),
     /// Another connection needs the place of this one, which has not logged in.
     Displaced,
+    /// Whether the node of the client can be reached has changed to this.
+    Reachability(bool),
     Other,
 }
 
@@ -309,6 +313,7 @@ async fn drive(
         trim_at: None,
         pending: None,
         end_of_input: false,
+        is_reachable: true,
         send_timeout,
         place,
         farewell: None,
@@ -391,12 +396,25 @@ impl<P: FrontEnd> Driver<P> {
                 }
                 Wake::Answered(verdict) => self.resume(verdict),
                 Wake::Displaced => return Err(io::Error::other(DISPLACED)),
+                Wake::Reachability(is_reachable) => self.set_reachable(is_reachable),
                 Wake::Other => {}
             }
             self.tick();
             if let Some(place) = self.place.as_mut().filter(|it| it.is_waiting() && self.session.user().is_some()) {
                 place.log_in();
             }
+        }
+    }
+
+    /// Messages go to others while they would only wait for a connection between the nodes, which may never come.
+    fn set_reachable(&mut self, is_reachable: bool) {
+        self.is_reachable = is_reachable;
+        if is_reachable {
+            self.outbox.resume_deliveries();
+            // Shards hear of credit when some returns.
+            self.requests.push(Request::DeliveriesSent { bytes: 0 });
+        } else {
+            self.outbox.suspend_deliveries();
         }
     }
 
@@ -572,18 +590,18 @@ impl<P: FrontEnd> Driver<P> {
             self.go_on();
             return Ok(length);
         }
-        with_read_buffer(self.protocol.is_alarmed(), |buffer| match self.stream.try_read(buffer) {
-            Ok(0) => {
+        with_read_buffer(self.protocol.is_alarmed(), |buffer| match self.stream.try_take(buffer) {
+            Ok(input) if input.is_empty() => {
                 self.end_of_input = true;
                 Ok(0)
             }
-            Ok(length) => {
+            Ok(input) => {
                 if self.counts_traffic() {
-                    self.record.traffic.add(TrafficNumber::Received, length as u64);
+                    self.record.traffic.add(TrafficNumber::Received, input.len() as u64);
                     self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
                 }
-                self.take_in(&buffer[..length]);
-                Ok(length)
+                self.take_in(&input);
+                Ok(input.len())
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
             Err(error) => Err(error),
@@ -698,6 +716,7 @@ impl<P: FrontEnd> Driver<P> {
                 Ok(if readable { Wake::Readable } else { Wake::Other })
             }
             () = &mut self.timer, if self.armed.is_some() => Ok(Wake::Other),
+            is_reachable = stream.reachability(self.is_reachable) => Ok(Wake::Reachability(is_reachable)),
         }
     }
 
@@ -737,7 +756,7 @@ impl<P: FrontEnd> Driver<P> {
     /// Leaves a client of another node what it has while it may still be there, as if its link were silent and not reset.
     async fn await_release(&mut self, stay: Stay) {
         // Nothing reaches it from here any more, and what needs no acknowledgement would be lost.
-        self.outbox.end_deliveries();
+        self.outbox.suspend_deliveries();
         stay.note_loss();
         let until = Instant::now() + RELEASING;
         while self.protocol.departure() == Departure::NodeLost && self.protocol.status() != Status::Closed {

@@ -2,11 +2,13 @@
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice, Read, Write};
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use rustls::{Connection, ServerConfig, ServerConnection};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
@@ -39,7 +41,27 @@ thread_local! {
 pub(super) enum Stream {
     Plain(TcpStream),
     Tls(Box<TlsStream>),
+    /// Within this node.
     Pipe(Pipe),
+    /// To another one, through a trunk.
+    Circuit(Pipe),
+}
+
+/// Bytes that were read.
+pub(super) enum Input<'a> {
+    Copied(&'a [u8]),
+    Taken(Bytes),
+}
+
+impl Deref for Input<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Copied(bytes) => bytes,
+            Self::Taken(bytes) => bytes,
+        }
+    }
 }
 
 /// A session of rustls, which only transforms bytes, and the socket under it.
@@ -92,7 +114,7 @@ impl Stream {
                 let TlsStream { socket, session, is_closed, .. } = *tls;
                 Self::Tls(Box::new(TlsStream { socket: moved(socket)?, session, is_closed, has_input: true }))
             }
-            Self::Pipe(pipe) => Self::Pipe(pipe),
+            pipe @ (Self::Pipe(_) | Self::Circuit(_)) => pipe,
         })
     }
 
@@ -101,7 +123,7 @@ impl Stream {
         match self {
             Self::Plain(socket) => Some(socket),
             Self::Tls(tls) => Some(&tls.socket),
-            Self::Pipe(_) => None,
+            Self::Pipe(_) | Self::Circuit(_) => None,
         }
     }
 
@@ -110,7 +132,9 @@ impl Stream {
         let socket = match self {
             Self::Plain(socket) => socket,
             Self::Tls(tls) => &tls.socket,
-            Self::Pipe(pipe) => return Ok(std::future::poll_fn(|context| pipe.poll_ready(interest, context)).await),
+            Self::Pipe(pipe) | Self::Circuit(pipe) => {
+                return Ok(std::future::poll_fn(|context| pipe.poll_ready(interest, context)).await);
+            }
         };
         socket.ready(interest).await
     }
@@ -121,8 +145,18 @@ impl Stream {
         match self {
             Self::Plain(socket) => socket.try_read(buffer),
             Self::Tls(tls) => tls.try_read(buffer),
-            Self::Pipe(pipe) => pipe.try_read(buffer),
+            Self::Pipe(pipe) | Self::Circuit(pipe) => pipe.try_read(buffer),
         }
+    }
+
+    /// The same, and what lies in memory in one piece is not copied. Nothing is the end.
+    pub(super) fn try_take<'a>(&mut self, buffer: &'a mut [u8]) -> io::Result<Input<'a>> {
+        if let Self::Circuit(pipe) = self
+            && let Some(piece) = pipe.take_long_piece(buffer.len())
+        {
+            return Ok(Input::Taken(piece));
+        }
+        self.try_read(buffer).map(|length| Input::Copied(&buffer[..length]))
     }
 
     pub(super) fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -130,14 +164,14 @@ impl Stream {
             (Self::Plain(socket), [slice]) => socket.try_write(slice),
             (Self::Plain(socket), slices) => socket.try_write_vectored(slices),
             (Self::Tls(tls), slices) => tls.try_write(slices),
-            (Self::Pipe(pipe), slices) => pipe.try_write_vectored(slices),
+            (Self::Pipe(pipe) | Self::Circuit(pipe), slices) => pipe.try_write_vectored(slices),
         }
     }
 
     /// Writes an output as far as it is taken; `WouldBlock` if some is left.
     pub(super) fn send(&mut self, output: &mut Output) -> io::Result<()> {
         match self {
-            Self::Pipe(pipe) => pipe.give(output),
+            Self::Pipe(pipe) | Self::Circuit(pipe) => pipe.give(output),
             Self::Plain(_) | Self::Tls(_) => output.drain(|slices| self.try_write_vectored(slices)),
         }
     }
@@ -151,7 +185,7 @@ impl Stream {
                 // An error is met again in a moment.
                 while tls.session.wants_write() && tls.session.write_tls(&mut &*SockRef::from(&tls.socket)).is_ok() {}
             }
-            Self::Pipe(_) => {}
+            Self::Pipe(_) | Self::Circuit(_) => {}
         }
         self.send(output)
     }
@@ -159,7 +193,7 @@ impl Stream {
     /// Writes the ciphertext that waits, as far as the socket takes it.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         match self {
-            Self::Plain(_) | Self::Pipe(_) => Ok(()),
+            Self::Plain(_) | Self::Pipe(_) | Self::Circuit(_) => Ok(()),
             Self::Tls(tls) => match tls.flush() {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
                 outcome => outcome,
@@ -170,7 +204,7 @@ impl Stream {
     /// Whether ciphertext waits for the socket.
     pub(super) fn wants_write(&self) -> bool {
         match self {
-            Self::Plain(_) | Self::Pipe(_) => false,
+            Self::Plain(_) | Self::Pipe(_) | Self::Circuit(_) => false,
             Self::Tls(tls) => tls.session.wants_write(),
         }
     }
@@ -178,7 +212,7 @@ impl Stream {
     /// Whether there is something to read although the socket may stay silent.
     pub(super) fn has_input(&self) -> bool {
         match self {
-            Self::Plain(_) | Self::Pipe(_) => false,
+            Self::Plain(_) | Self::Pipe(_) | Self::Circuit(_) => false,
             Self::Tls(tls) => tls.has_input,
         }
     }
@@ -190,9 +224,17 @@ impl Stream {
 
     /// Waits until the peer has reset the connection, for whoever neither reads nor writes it and would not find out.
     pub(super) async fn reset(&self) -> io::Error {
-        // No firewall resets a pipe: its other end is gone for sure.
-        let kind = if self.socket().is_some() { io::ErrorKind::ConnectionReset } else { io::ErrorKind::BrokenPipe };
-        self.ready(Interest::ERROR).await.err().unwrap_or_else(|| kind.into())
+        self.ready(Interest::ERROR).await.err().unwrap_or_else(|| match self {
+            // No firewall has done that: its other end is gone for sure.
+            Self::Pipe(pipe) | Self::Circuit(pipe) if !pipe.is_reset() => io::ErrorKind::BrokenPipe.into(),
+            Self::Plain(_) | Self::Tls(_) | Self::Pipe(_) | Self::Circuit(_) => io::ErrorKind::ConnectionReset.into(),
+        })
+    }
+
+    /// Returns when it is known that what is written reaches the peer, or that it waits for a connection; whichever `was` not so.
+    pub(super) async fn reachability(&self, was: bool) -> bool {
+        let Self::Circuit(pipe) = self else { return std::future::pending().await };
+        std::future::poll_fn(|context| pipe.poll_reachability(was, context)).await
     }
 
     /// Says that nothing more comes, and sees to it that the peer gets what was written before: at most for [`LINGER`].
@@ -205,7 +247,7 @@ impl Stream {
                     tls.flush_all().await?;
                     &mut tls.socket
                 }
-                Self::Pipe(pipe) => {
+                Self::Pipe(pipe) | Self::Circuit(pipe) => {
                     pipe.shut();
                     return Ok(());
                 }
@@ -231,7 +273,7 @@ impl AsyncRead for Stream {
         let tls = match self.get_mut() {
             Self::Plain(socket) => return Pin::new(socket).poll_read(context, buffer),
             Self::Tls(tls) => tls,
-            Self::Pipe(pipe) => {
+            Self::Pipe(pipe) | Self::Circuit(pipe) => {
                 ready!(pipe.poll_ready(Interest::READABLE, context));
                 return Poll::Ready(pipe.try_read(buffer.initialize_unfilled()).map(|length| buffer.advance(length)));
             }
@@ -251,7 +293,7 @@ impl AsyncWrite for Stream {
         let tls = match self.get_mut() {
             Self::Plain(socket) => return Pin::new(socket).poll_write(context, bytes),
             Self::Tls(tls) => tls,
-            Self::Pipe(pipe) => {
+            Self::Pipe(pipe) | Self::Circuit(pipe) => {
                 ready!(pipe.poll_ready(Interest::WRITABLE, context));
                 return Poll::Ready(pipe.try_write_vectored(&[IoSlice::new(bytes)]));
             }
@@ -286,7 +328,7 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Self::Plain(socket) => Pin::new(socket).poll_shutdown(context),
             Self::Tls(tls) => Pin::new(&mut tls.socket).poll_shutdown(context),
-            Self::Pipe(pipe) => {
+            Self::Pipe(pipe) | Self::Circuit(pipe) => {
                 pipe.shut();
                 Poll::Ready(Ok(()))
             }

@@ -10,6 +10,7 @@ import fcntl
 import os
 import pathlib
 import random
+import re
 import signal
 import socket
 import struct
@@ -152,11 +153,16 @@ def torn(node: Node, port: int) -> Iterator[None]:
         yield
 
 
-def ports_towards(node: Node, other: Node) -> set[int]:
-    """Those from which a node has connections to another one."""
-    command = [*node.within, "ss", "-Htn", "state", "established", "dst", f"{other.host}:{other.port}"]
+def no_new_connections(node: Node, other: Node):
+    """From the first to the second."""
+    return _dropping(node, f"OUTPUT --destination {other.host} --protocol tcp --syn")
+
+
+def ports_towards(node: Node, other: Node) -> dict[int, int]:
+    """Those from which a node has connections to another one, and the bytes that have come to each."""
+    command = [*node.within, "ss", "-HOtni", "state", "established", "dst", f"{other.host}:{other.port}"]
     lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
-    return {int(line.split()[2].rpartition(":")[2]) for line in lines}
+    return {int(line.split()[2].rpartition(":")[2]): sum(map(int, re.findall(r"bytes_received:(\d+)", line))) for line in lines}
 
 
 def can_tear() -> bool:

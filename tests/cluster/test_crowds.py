@@ -60,6 +60,19 @@ def test_strangers_at_the_port_of_nodes_leave_the_log_its_files():
             channel.basic_publish("", "q", b"", PERSISTENT)
 
 
+def test_clients_of_other_nodes_take_no_files_where_a_node_leads():
+    """Nor where the next one does: there would not be enough for them."""
+    with with_files(256) as cluster:
+        leader = cluster.leader()
+        channels = [channel_at(node) for node in cluster.running() if node is not leader for _ in range(90)]
+        for number, channel in enumerate(channels):
+            channel.queue_declare(f"q{number}", exclusive=True)
+        assert has(leader, "fd") < 64
+        leader.end()
+        for number, channel in enumerate(channels):
+            channel.queue_declare(f"q{number}", passive=True)
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="it takes a user without other processes")
 def test_clients_that_wait_for_the_definitions_do_not_take_all_threads():
     def start(threads: int) -> None:

@@ -64,7 +64,7 @@ def start_with_certificates(cluster: Cluster) -> Authority:
 
 
 def test_a_node_whose_certificate_ends_does_not_lead():
-    """New clients of all others would not get through to it."""
+    """No node that starts would get through to it, nor would HTTP."""
     with Cluster(begins=False) as cluster:
         authority = start_with_certificates(cluster)
         leader = cluster.leader()

@@ -119,10 +119,21 @@ def holding_behind_resets(leader: Node, node: Node):
 def a_firewall_resets_connections_for_a_moment(_cluster: Cluster, leader: Node, node: Node) -> None:
     with holding_behind_resets(leader, node) as (holding, other):
         pass
-    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
-        holding.queue_declare("work", passive=True)
-    # Well before the leader gives up by itself.
+    assert holding.queue_declare("own", passive=True).method.consumer_count == 1
+    assert other.basic_get("work")[2] is None
+    holding.basic_nack(1)
     assert next(other.consume("work", inactivity_timeout=8))[2] == b"held"
+
+
+def a_consumer_gets_what_has_waited_while_it_was_behind_resets(_cluster: Cluster, leader: Node, node: Node) -> None:
+    consumer, other, got = channel_at(node), channel_at(leader), []
+    consumer.basic_consume("work", lambda *delivery: got.append(int(delivery[-1])), auto_ack=True)
+    with network.resetting(node):
+        for number in range(10):
+            other.basic_publish("", "work", b"%d" % number)
+            time.sleep(0.05)
+        assert count_at(other, "work") > 0
+    eventually(lambda: consumer.connection.sleep(0.1) or got, list(range(10)))
 
 
 def a_firewall_resets_connections_for_long(cluster: Cluster, leader: Node, node: Node) -> None:
@@ -162,21 +173,40 @@ def a_client_that_says_nothing_is_behind_resets(_cluster: Cluster, _leader: Node
         channel.connection.sleep(17)
 
 
+def trunk_port(leader: Node, node: Node) -> int:
+    """That of the connection on which `node` speaks for all its clients. No other one that lasts has answers."""
+    channel = channel_at(node)
+    before = network.ports_towards(node, leader)
+    channel.connection.close()
+    (port,) = (port for port, received in network.ports_towards(node, leader).items() if received > before.get(port, received))
+    return port
+
+
 def holder_with_port(leader: Node, node: Node):
-    """A channel at `node` that holds a message, and the port of its link."""
-    # Once one client is served, the node opens nothing more by itself.
-    first = channel_at(node)
-    first.basic_publish("", "work", b"held", PERSISTENT)
-    before, holding = network.ports_towards(node, leader), channel_at(node)
+    """A channel at `node` that holds a message, and the port of its trunk."""
+    holding = channel_at(node)
+    holding.basic_publish("", "work", b"held", PERSISTENT)
     assert holding.basic_get("work")[2] == b"held"
-    (port,) = network.ports_towards(node, leader) - before
-    return holding, port
+    return holding, trunk_port(leader, node)
+
+
+def third_of(cluster: Cluster, *others: Node) -> Node:
+    (third,) = (node for node in cluster.running() if node not in others)
+    return third
+
+
+@contextlib.contextmanager
+def trunk_given_up(leader: Node, node: Node, fault):
+    """The nodes hear each other, and the trunk gets no other connection until the client's node has given it up."""
+    with network.no_new_connections(node, leader), fault:
+        yield
+        eventually(lambda: "clients between this node and another is given up" in node.log.read_text(), True, 40)
 
 
 @contextlib.contextmanager
 def last_words_lost(leader: Node, node: Node, port: int):
-    """The leader hears the client with the link from that port, is not heard by it, and at last dies."""
-    with network.unanswered(node, port):
+    """The leader hears the clients with the trunk from that port, is not heard by them, and at last dies."""
+    with network.no_new_connections(node, leader), network.unanswered(node, port):
         yield
         leader.end()
         # Its system goes on sending what was not heard.
@@ -187,8 +217,8 @@ def count_at(channel, queue: str) -> int:
     return channel.queue_declare(queue, passive=True).method.message_count
 
 
-def a_purge_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
-    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+def a_purge_is_done_and_its_answer_is_lost(cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(third_of(cluster, leader, node))
     other.queue_declare("q", durable=True)
     other.basic_publish("", "q", b"old", PERSISTENT)
     with ThreadPoolExecutor() as beside, last_words_lost(leader, node, port):
@@ -200,8 +230,8 @@ def a_purge_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node
         purged.result()
 
 
-def an_exclusive_consumer_does_not_hear_that_it_has_ended(_cluster: Cluster, leader: Node, node: Node) -> None:
-    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+def an_exclusive_consumer_does_not_hear_that_it_has_ended(cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(third_of(cluster, leader, node))
     for name in ("q", "idle"):
         other.queue_declare(name, durable=True)
     # So that its successor comes back after it.
@@ -216,8 +246,8 @@ def an_exclusive_consumer_does_not_hear_that_it_has_ended(_cluster: Cluster, lea
     assert other.queue_declare("q", passive=True).method.consumer_count == 1
 
 
-def a_reader_does_not_hear_that_its_stream_is_deleted(_cluster: Cluster, leader: Node, node: Node) -> None:
-    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+def a_reader_does_not_hear_that_its_stream_is_deleted(cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(third_of(cluster, leader, node))
     told = []
 
     def write(count: int) -> None:
@@ -235,20 +265,19 @@ def a_reader_does_not_hear_that_its_stream_is_deleted(_cluster: Cluster, leader:
     eventually(lambda: channel.connection.sleep(0.1) or told, ["cancelled"])
 
 
-def stream_clients_with_port(leader: Node, node: Node):
-    """Two at `node` with publishers of the stream "s", which has three messages, and the port of the first one's link."""
-    other = wire.Client(5552, host=node.host)
+def stream_clients_with_port(cluster: Cluster, leader: Node, node: Node):
+    """One at `node` and one at the third with publishers of the stream "s", which has three messages, and the port of the first one's trunk."""
+    other = wire.Client(5552, host=third_of(cluster, leader, node).host)
     other.create("s")
     other.declare_publisher("s")
     other.publish(range(3))
-    before, client = network.ports_towards(node, leader), wire.Client(5552, host=node.host)
+    client = wire.Client(5552, host=node.host)
     client.declare_publisher("s")
-    (port,) = network.ports_towards(node, leader) - before
-    return client, other, port
+    return client, other, trunk_port(leader, node)
 
 
-def a_stream_client_hears_nothing_of_what_it_has_written(_cluster: Cluster, leader: Node, node: Node) -> None:
-    client, other, port = stream_clients_with_port(leader, node)
+def a_stream_client_hears_nothing_of_what_it_has_written(cluster: Cluster, leader: Node, node: Node) -> None:
+    client, other, port = stream_clients_with_port(cluster, leader, node)
     client.subscribe(begin=wire.NEXT, credit=0)
     with last_words_lost(leader, node, port):
         client.send_batch(range(3, 6))
@@ -263,8 +292,8 @@ def a_stream_client_hears_nothing_of_what_it_has_written(_cluster: Cluster, lead
     assert [client.delivered().offsets for _ in range(2)] == [[3, 4, 5], [6]]
 
 
-def a_stream_client_does_not_hear_that_its_stream_is_another(_cluster: Cluster, leader: Node, node: Node) -> None:
-    (client, _, port), other = stream_clients_with_port(leader, node), channel_at(node)
+def a_stream_client_does_not_hear_that_its_stream_is_another(cluster: Cluster, leader: Node, node: Node) -> None:
+    (client, _, port), other = stream_clients_with_port(cluster, leader, node), channel_at(third_of(cluster, leader, node))
     client.subscribe(begin=wire.NEXT)
     with last_words_lost(leader, node, port):
         other.queue_delete("s")
@@ -273,9 +302,9 @@ def a_stream_client_does_not_hear_that_its_stream_is_another(_cluster: Cluster, 
     client.subscribe()
 
 
-def left_of_three_whose_confirms_are_lost(leader: Node, node: Node) -> list[bytes]:
+def left_of_three_whose_confirms_are_lost(cluster: Cluster, leader: Node, node: Node) -> list[bytes]:
     """The second alone is persistent."""
-    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+    (channel, port), other = holder_with_port(leader, node), channel_at(third_of(cluster, leader, node))
     unconfirmed = channel.connection.channel()
     with last_words_lost(leader, node, port):
         for body, properties in ((b"1", None), (b"2", PERSISTENT), (b"3", None)):
@@ -284,16 +313,16 @@ def left_of_three_whose_confirms_are_lost(leader: Node, node: Node) -> list[byte
     return list(iter(lambda: unconfirmed.basic_get("work")[2], None))
 
 
-def messages_that_are_all_replicated_are_there_once(_cluster: Cluster, leader: Node, node: Node) -> None:
-    assert left_of_three_whose_confirms_are_lost(leader, node) == [b"1", b"2", b"3"]
+def messages_that_are_all_replicated_are_there_once(cluster: Cluster, leader: Node, node: Node) -> None:
+    assert left_of_three_whose_confirms_are_lost(cluster, leader, node) == [b"1", b"2", b"3"]
 
 
-def a_message_that_is_not_persistent_is_overtaken_in_the_log(_cluster: Cluster, leader: Node, node: Node) -> None:
-    assert left_of_three_whose_confirms_are_lost(leader, node) == [b"2", b"3"]
+def a_message_that_is_not_persistent_is_overtaken_in_the_log(cluster: Cluster, leader: Node, node: Node) -> None:
+    assert left_of_three_whose_confirms_are_lost(cluster, leader, node) == [b"2", b"3"]
 
 
-def a_message_dies_at_once_and_its_confirm_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
-    (channel, port), other = holder_with_port(leader, node), channel_at(node)
+def a_message_dies_at_once_and_its_confirm_is_lost(cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), other = holder_with_port(leader, node), channel_at(third_of(cluster, leader, node))
     other.queue_declare("letters", durable=True)
     for limit in ("x-message-ttl", "x-max-length"):
         arguments = {limit: 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "letters"}
@@ -311,31 +340,25 @@ def a_message_dies_at_once_and_its_confirm_is_lost(_cluster: Cluster, leader: No
 
 
 def only_the_leader_sees_a_link_fail(_cluster: Cluster, leader: Node, node: Node) -> None:
-    holding, port = holder_with_port(leader, node)
+    (holding, port), other = holder_with_port(leader, node), channel_at(leader)
     with network.torn(leader, port):
-        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
-            holding.connection.sleep(15)
-        assert next(channel_at(leader).consume("work", inactivity_timeout=8))[2] == b"held"
+        holding.basic_publish("", "work", b"once", PERSISTENT)
+        assert [other.basic_get("work")[2] for _ in range(2)] == [b"once", None]
 
 
 def the_link_of_a_reader_fails(_cluster: Cluster, leader: Node, node: Node) -> None:
-    other = channel_at(node)
+    other = channel_at(leader)
     write(other, range(20))
-    before = network.ports_towards(node, leader)
     reader = Reader(channel_at(node))
     eventually(reader.heard, list(range(10)))
-    (port,) = network.ports_towards(node, leader) - before
-    with network.torn(leader, port):
+    with trunk_given_up(leader, node, network.torn(leader, trunk_port(leader, node))):
         write(other, range(20, 30))
-        assert reader.read_until(30) == list(range(30))
+    assert reader.read_until(30) == list(range(30))
 
 
 def idle_with_port(leader: Node, node: Node):
-    """A channel at `node` that has nothing, and the port of its link."""
-    _first, before = channel_at(node), network.ports_towards(node, leader)
-    idle = channel_at(node)
-    (port,) = network.ports_towards(node, leader) - before
-    return idle, port
+    """A channel at `node` that has nothing, and the port of its trunk."""
+    return channel_at(node), trunk_port(leader, node)
 
 
 def a_queue_waits_for_a_client_that_is_back(_cluster: Cluster, leader: Node, node: Node) -> None:
@@ -346,29 +369,34 @@ def a_queue_waits_for_a_client_that_is_back(_cluster: Cluster, leader: Node, nod
     time.sleep(2.5)
     # Its node has asked by now whether the log has that, and this is confirmed behind the answer.
     idle.basic_publish("", "work", b"", PERSISTENT)
-    with network.torn(leader, port):
-        eventually(lambda: port in network.ports_towards(node, leader), False)
-        deliveries = idle.consume("patient", inactivity_timeout=5)
-        assert next(deliveries)[2] is None
-        other.basic_publish("", "patient", b"later")
-        assert next(deliveries)[2] == b"later"
+    with trunk_given_up(leader, node, network.torn(leader, port)):
+        pass
+    deliveries = idle.consume("patient", inactivity_timeout=5)
+    assert next(deliveries)[2] is None
+    other.basic_publish("", "patient", b"later")
+    assert next(deliveries)[2] == b"later"
 
 
 def a_client_does_not_hear_that_it_is_closed(_cluster: Cluster, leader: Node, node: Node) -> None:
     idle, port = idle_with_port(leader, node)
-    with network.swallowing(leader, port), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*go away"):
+    with trunk_given_up(leader, node, network.swallowing(leader, port)):
         assert ctl(leader, "close_all_connections", "go away").returncode == 0
-        idle.connection.sleep(40)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*go away"):
+        idle.connection.sleep(20)
 
 
 def a_get_is_done_and_its_answer_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
     (idle, port), other = idle_with_port(leader, node), channel_at(leader)
     # Without a confirm: one that is kept would come back to its queue, as if no get had been done.
     with other.connection.channel() as unconfirmed:
-        for _ in range(2):
+        for _ in range(3):
             unconfirmed.basic_publish("", "work", b"")
-    with network.unanswered(node, port), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
-        idle.basic_get("work", auto_ack=True)
+    with network.unanswered(node, port):
+        assert idle.basic_get("work", auto_ack=True)[0].message_count == 2
+    with ThreadPoolExecutor() as beside, trunk_given_up(leader, node, network.unanswered(node, trunk_port(leader, node))):
+        got = beside.submit(idle.basic_get, "work", auto_ack=True)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
+        got.result()
     assert other.queue_declare("work", passive=True).method.message_count == 1
 
 
@@ -378,12 +406,13 @@ def one_link_falls_silent_with_bytes_under_way(_cluster: Cluster, leader: Node, 
     holding.queue_declare("own", exclusive=True)
     holding.basic_consume("own", print)
     unconfirmed = holding.connection.channel()
-    with network.swallowing(leader, port):
+    with trunk_given_up(leader, node, network.swallowing(leader, port)):
         other.basic_publish("", "own", b"")
         unconfirmed.basic_publish("", "own", b"")
-        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
-            holding.connection.sleep(35)
-        assert next(other.consume("work", inactivity_timeout=20))[2] == b"held"
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*was broken"):
+        holding.connection.sleep(15)
+    # Well before the leader gives up by itself.
+    assert next(other.consume("work", inactivity_timeout=8))[2] == b"held"
     idle.queue_declare("work", passive=True)
 
 
@@ -435,7 +464,7 @@ def successor(cluster: Cluster, old: Node) -> Node:
 
 
 def a_node_is_replaced_that_only_the_leader_misses(cluster: Cluster, leader: Node, old: Node) -> None:
-    (third,) = (node for node in cluster.running() if node not in (leader, old))
+    third = third_of(cluster, leader, old)
     new = successor(cluster, old)
     new.host, new.within, new.options = third.host, third.within, [*third.options, "--set", "stream.port=-1"]
     cluster.peers = cluster.peers.replace(f"{old.host}:{new.port}", f"{new.host}:{new.port}")
@@ -616,6 +645,7 @@ FAULTS = [
     readers_are_cut_off_and_come_back_to_the_same_leader,
     readers_are_behind_resets_and_come_back_to_the_same_leader,
     a_firewall_resets_connections_for_a_moment,
+    a_consumer_gets_what_has_waited_while_it_was_behind_resets,
     a_firewall_resets_connections_for_long,
     a_consumer_behind_resets_is_sent_nothing_more,
     the_leader_ends_while_a_firewall_resets_connections,

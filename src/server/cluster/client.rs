@@ -28,7 +28,7 @@ use super::super::clock::Clock;
 use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, LIST_KEEP, facts, let_others_run, with_read_buffer};
 use super::super::opening::Opened;
 use super::super::send_timeout::SendTimeout;
-use super::super::stream::Stream;
+use super::super::stream::{Input, Stream};
 use super::Cluster;
 use super::clients::{Ending, Era, Outage, PATIENCE, REPORTING, find, report, within};
 use super::hello::{Guest, PULSES, RELAYED_STREAMS, STANDS_IN, STEPS_DOWN};
@@ -526,20 +526,18 @@ impl<P: Relayed> Client<P> {
         let now = self.clock.now();
         let Some(link) = &mut self.link else { return 0 };
         let mut is_open = with_read_buffer(false, |buffer| {
-            // Bytes that have come, and those of them that are in the buffer.
+            // Bytes that have come, and those of them that the session has not got yet.
             let read = match link {
                 Stream::Pipe(pipe) => pipe.take().map(|pieces| {
                     let length = pieces.iter().map(Bytes::len).sum();
                     self.session.keep_pieces(pieces);
-                    (length, 0)
+                    (length, Input::Copied(&[]))
                 }),
-                socket => socket.try_read(buffer).map(|length| (length, length)),
+                link => link.try_take(buffer).map(|input| (input.len(), input)),
             };
             match read {
                 Ok((0, _)) => None,
-                Ok((length, copied)) => {
-                    self.session.receive(&buffer[..copied], now, &mut self.events).ok().map(|()| length)
-                }
+                Ok((length, input)) => self.session.receive(&input, now, &mut self.events).ok().map(|()| length),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Some(0),
                 Err(_) => None,
             }
@@ -710,8 +708,9 @@ impl<P: Relayed> Client<P> {
             let _ = stream.send(&mut RemoteSession::last_words());
             return self.events.push(Event::ForceClose { text });
         }
-        self.has_pulses =
-            matches!(self.era, Era::Of(leader) if self.cluster.links.speaking(PULSES).contains(&leader.node));
+        // A trunk has beats of its own.
+        self.has_pulses = stream.socket().is_some()
+            && matches!(self.era, Era::Of(leader) if self.cluster.links.speaking(PULSES).contains(&leader.node));
         self.term = self.cluster.clients.link(ConnectionId(self.guest.connection));
         let leading = match self.era {
             Era::Of(leader) if leader.process == self.cluster.process => Leading::ThisNode,

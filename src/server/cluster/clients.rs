@@ -28,13 +28,13 @@ use crate::relay::{Bodies, KeptPool};
 use super::super::pipe::Pipe;
 use super::super::settings;
 use super::super::stream::Stream;
-use super::hello::{Guest, HelloError, Purpose};
+use super::hello::{Guest, HelloError, Purpose, TRUNKS};
 use super::large::Budget;
-use super::{Cluster, links, number_of};
+use super::{Cluster, links, number_of, trunks};
 
 /// How long a client waits until somebody leads.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
-/// Connections to the node that leads that are being made. All at once, none would be done in time on a slow network.
+/// Connections that are being made to a leader without trunks. All at once, none would be done in time on a slow network.
 const OPENING_MAX: usize = 64;
 /// How long all clients together have to say what they have.
 const PARTING: Duration = Duration::from_secs(1);
@@ -165,6 +165,11 @@ impl Clients {
     /// Has them try another node: this one reaches no broker that could serve them.
     pub(super) fn cut_off(&self) {
         self.outage.send_replace(Outage::CutOff);
+    }
+
+    /// Has it looked at whether the broker that they are sent to is still there.
+    pub(super) fn doubt(&self) {
+        self.doubted.notify_one();
     }
 
     /// Sees to it that clients speak with the broker that leads, whichever that is.
@@ -317,11 +322,16 @@ async fn link_to(cluster: &Arc<Cluster>, leader: Leader, attempt: usize, guest: 
     // The broker of this node reads the same disk, once for all readers.
     let has_replica = leader.process != cluster.process;
     let guest = Guest { leader: Some(leader.process), term: Some(leader.term), has_replica, ..guest };
-    let _turn = cluster.clients.opening.acquire().await;
-    match reach(cluster, leader.node, attempt, (Purpose::Relay, Some(guest))).await {
+    let reached = if has_replica && !cluster.links.is_before(leader.node, TRUNKS) {
+        trunks::open_circuit(cluster, (leader.node, leader.process), guest).await.map(|stream| (stream, leader.process))
+    } else {
+        let _turn = cluster.clients.opening.acquire().await;
+        Box::pin(reach(cluster, leader.node, attempt, (Purpose::Relay, Some(guest)))).await
+    };
+    match reached {
         Ok((stream, process)) if process == leader.process => return Some(stream),
         // A node of an earlier release lets it in all the same.
-        Ok(_) | Err(HelloError::Refused(_)) => cluster.clients.doubted.notify_one(),
+        Ok(_) | Err(HelloError::Refused(_)) => cluster.clients.doubt(),
         Err(_) => {}
     }
     None
@@ -333,7 +343,7 @@ pub(super) async fn find(cluster: Arc<Cluster>, leader: Leader, guest: Guest) ->
         if let Some(stream) = link_to(&cluster, leader, attempt, guest.clone()).await {
             return stream;
         }
-        // A node that has not heard of a later leader is refused for long, and each attempt is a handshake for the former one.
+        // A node that has not heard of a later leader is refused for long, and each attempt is work for the former one.
         tokio::time::sleep(RETRY * (1 + attempt / 8).min(25) as u32).await;
     }
     unreachable!("attempts do not end")

@@ -106,6 +106,13 @@ impl Guests {
             }
         });
     }
+
+    /// Returns once a process of a node counts as ended, also if that was before.
+    pub(super) async fn ended(&self, node: u16, process: u64) {
+        let has_ended = |host: &Host| host.process != Some(process);
+        // Its sender lives as long as this.
+        let _ = self.hosts.subscribe().wait_for(|hosts| hosts.get(&node).is_some_and(has_ended)).await;
+    }
 }
 
 impl Stay {
@@ -129,11 +136,9 @@ impl Stay {
 
     /// Returns once the client is known to have ended, also if that was before.
     pub(in crate::server) async fn released(&self) {
-        let has_ended = |host: &Host| host.process != Some(self.process);
-        let mut hosts = self.guests.hosts.subscribe();
         tokio::select! {
             () = self.released.notified() => {}
-            _ = hosts.wait_for(|hosts| hosts.get(&self.connection.node()).is_some_and(has_ended)) => {}
+            () = self.guests.ended(self.connection.node(), self.process) => {}
         }
     }
 }

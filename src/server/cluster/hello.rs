@@ -27,7 +27,7 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 pub(super) const OLDEST: u32 = 2;
-const NEWEST: u32 = 12;
+const NEWEST: u32 = 13;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -46,6 +46,8 @@ pub(super) const STEPS_DOWN: u32 = 10;
 pub(super) const STANDS_IN: u32 = 11;
 /// From this one on voters can become learners and non-voters.
 pub(super) const DEMOTES: u32 = 12;
+/// From this one on the clients of a node share one connection to the one that leads.
+pub(super) const TRUNKS: u32 = 13;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.
@@ -58,7 +60,12 @@ pub(in crate::server) enum Purpose {
     Frames,
     /// What clients have, for a node that begins to lead.
     Claims,
-    /// A client of another node, for the one that leads.
+    /// Circuits for all clients of the node that connects. Each of its trunks has a higher serial than those before.
+    Trunk {
+        serial: u64,
+        is_new: bool,
+    },
+    /// A client of another node, for the one that leads: on a circuit, unless one of the two nodes is from before [`TRUNKS`].
     #[serde(rename = "Amqp")]
     Relay,
     Http,
@@ -339,7 +346,7 @@ pub(super) async fn hear_of<T: DeserializeOwned>(
     serde_json::from_slice(&text).map_err(|error| HelloError::Foreign(error.to_string()))
 }
 
-async fn hear<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> Result<T, HelloError> {
+pub(super) async fn hear<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> Result<T, HelloError> {
     hear_of(stream, LENGTH_MAX).await
 }
 

@@ -70,7 +70,8 @@ impl House {
             }
             (Purpose::Relay, Some(guest)) => {
                 let (place, is_own) = (enter(&cluster.guest_places), process == cluster.process);
-                if place.is_some() || is_own {
+                // Without a socket it takes no file here, and has its place where it came in.
+                if place.is_some() || stream.socket().is_none() {
                     let (guests, has_left) = (cluster.guests.clone(), guest.has_left);
                     let enter = move |id| {
                         if has_left {
@@ -107,7 +108,7 @@ impl House {
                 }));
             }
             // Nobody passes on anything else.
-            (Purpose::Frames | Purpose::Claims | Purpose::Order | Purpose::Excerpts, _) => {}
+            (Purpose::Frames | Purpose::Trunk { .. } | Purpose::Claims | Purpose::Order | Purpose::Excerpts, _) => {}
             (Purpose::Relay | Purpose::Stream, None) => {}
         }
     }

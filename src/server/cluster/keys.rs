@@ -132,7 +132,7 @@ impl Keys {
         self.verifier.check(own, others, then).err()
     }
 
-    /// Whether its certificate, or one behind that, is about to end or has. Each new client of another node needs a handshake with the one that leads.
+    /// Whether its certificate, or one behind that, is about to end or has. No node that starts would reach it.
     pub(super) fn is_ending(&self) -> bool {
         use CertificateError::{Expired, ExpiredContext};
         matches!(self.fault_in(ENDING), Some(Error::InvalidCertificate(Expired | ExpiredContext { .. })))
@@ -194,7 +194,7 @@ fn derive(secret: &[u8]) -> Result<(Arc<dyn SigningKey>, SubjectPublicKeyInfoDer
     Ok((key, public))
 }
 
-/// Reads certificates again when their files change: each client of a node that follows needs a handshake.
+/// Reads certificates again when their files change: nodes connect to each other anew, also for each caller of HTTP.
 pub(super) async fn renew(cluster: Arc<Cluster>, settings: config::Cluster) {
     // The start may have made do with what the process before had.
     let (mut known, mut failed_at) = (Fingerprint::for_nodes(&settings), Some(Instant::now()));

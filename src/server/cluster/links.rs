@@ -490,7 +490,9 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
         purpose => {
             let _entered = cluster.others.enter();
             let Ok(stream) = stream.moved() else { return };
-            if purpose == Purpose::Order {
+            if let Purpose::Trunk { serial, is_new } = purpose {
+                cluster.trunks.accept(cluster, &greeting.from, (serial, is_new), stream);
+            } else if purpose == Purpose::Order {
                 tokio::spawn(orders::obey(Arc::clone(cluster), stream));
             } else if let Ok(house) = cluster.house_for(greeting.guest.as_ref()) {
                 house.admit(cluster, (purpose, greeting.guest), (&greeting.from.name, greeting.from.process), stream);

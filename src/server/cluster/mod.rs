@@ -4,8 +4,8 @@
 //!
 //! ```text
 //! journal ── errands ──► links ══► other nodes ══► listener ── letters ──► journal
-//! clients ──► doors ══► the listener of the node that leads ──► its house
-//!                   └─► a pipe, if that is this node ─────────►
+//! clients ──► doors ══► a trunk to the listener of the node that leads ──► its house
+//!                   └─► a pipe, if that is this node ────────────────────►
 //! ```
 //!
 //! Who belongs to the cluster is in the log. The configuration says only whom to ask first: the first of its nodes founds the
@@ -14,6 +14,7 @@
 mod answering;
 mod balancing;
 mod callers;
+mod circuits;
 mod client;
 mod clients;
 mod custody;
@@ -52,6 +53,7 @@ mod stall;
 mod stand_in;
 mod strangers;
 mod timekeeping;
+mod trunks;
 mod upkeep;
 mod voters;
 
@@ -145,9 +147,10 @@ pub(super) struct Cluster {
     /// The term and the position of the leader's last entry when this process first heard of that: so much it has missed.
     goal: std::sync::OnceLock<(u64, u64)>,
     links: Links,
+    trunks: trunks::Trunks,
     clients: Clients,
     guests: Guests,
-    /// For the clients of other nodes while this one leads, and for their connections of HTTP.
+    /// For the connections on which nodes of earlier releases pass their clients on while this one leads, and for those of HTTP.
     guest_places: Arc<Admission>,
     caller_places: callers::Callers,
     reading: readers::Reading,
@@ -216,8 +219,7 @@ impl Cluster {
         observer: Observer,
         runtime: &Handle,
     ) -> Result<Option<Arc<Self>>, ServerError> {
-        let (name, data_dir) = (&config.node.name, &config.node.data_dir);
-        let failed = |error| failed_log(config, error);
+        let (name, data_dir, failed) = (&config.node.name, &config.node.data_dir, |error| failed_log(config, error));
         let is_reset = data::give_up_as_ordered(data_dir).map_err(failed)?;
         let Some(address) = discovery::own_address(&observer.as_read()).await else {
             return if is_reset { data::end_reset(data_dir).map(|()| None).map_err(failed) } else { Ok(None) };
@@ -254,6 +256,7 @@ impl Cluster {
                 has_stalled: AtomicBool::new(false),
                 goal: std::sync::OnceLock::new(),
                 links,
+                trunks: trunks::Trunks::default(),
                 clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
                 guests: Guests::default(),
                 guest_places: observer.sockets.admission("amqp", settings::amqp_places(config).for_all_nodes()),
@@ -474,6 +477,7 @@ impl Cluster {
             // It asks whether it could join.
             Purpose::Order if *is_empty => {}
             Purpose::Claims | Purpose::Order | Purpose::Excerpts => return Ok(()),
+            Purpose::Trunk { serial, is_new } => return self.trunks.check((node, *process), serial, is_new),
             Purpose::Relay | Purpose::Http | Purpose::Local | Purpose::Stream | Purpose::Definitions => {
                 return self.house_for(greeting.guest.as_ref()).map(drop);
             }

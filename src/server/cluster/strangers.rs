@@ -1,6 +1,6 @@
 //! Places for connections to the port of nodes that have not said yet who they are.
 //!
-//! Those from an address that a node has come from wait for a place: at a failover there is one for each client, all at once. Any other
+//! Those from an address that a node has come from wait for a place: at a failover one of an earlier release has one for each client, all at once. Any other
 //! takes the place of the oldest of its like, so no number of silent ones keeps out a node that is quick. Where files
 //! are few, places are too: the log needs some.
 
