@@ -8,7 +8,7 @@ use super::{Leading, Telling, append};
 use crate::model::ids::{ChannelRef, ConsumerId, Timestamp};
 use crate::model::names::REPLY_TO;
 use crate::model::output::Output;
-use crate::model::request::{Ask, ConsumeRequest, UNASKED};
+use crate::model::request::{Ask, ConsumeRequest, Settlement, UNASKED};
 use crate::model::statistics::ChannelRecord;
 
 /// What the next node that leads has to know of a channel.
@@ -119,6 +119,11 @@ impl Channel {
         let is_held = self.publishes.are_transactional() && !matches!(self.asked, Some(Ask::Commit { .. }));
         self.publishes.oldest().filter(|_| !is_held).into_iter().chain(self.unasked.oldest()).min()
     }
+}
+
+/// Those that are part of a request.
+pub(super) fn settlements_of(ask: &Ask) -> &[Settlement] {
+    if let Ask::Commit { settlements } | Ask::Recover { settlements } = ask { settlements } else { &[] }
 }
 
 /// What a request takes away, if anything. Done twice, it would take what others have put there on seeing it done.

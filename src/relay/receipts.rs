@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
-use crate::model::request::{ConsumeRequest, Delivery, SettleOutcome, Settlement};
+use crate::model::request::{ConsumeRequest, Delivery, Event, SettleOutcome, Settlement};
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
@@ -25,8 +25,35 @@ impl Receipts {
         self.consumers.remove(&consumer.serial);
     }
 
-    pub(super) fn has_consumers(&self) -> bool {
-        !self.consumers.is_empty()
+    /// Whether the front end may close a channel, or all, when it handles an event.
+    pub(super) fn may_end_by(&self, event: &Event) -> bool {
+        match event {
+            Event::LoginRefused
+            | Event::Exception { .. }
+            | Event::PublishRefused { .. }
+            | Event::ConsumerTimeout { .. }
+            | Event::Shutdown { .. }
+            | Event::ForceClose { .. } => true,
+            // What the client has sent may have waited for it.
+            Event::Answer { .. } | Event::Unblocked => !self.consumers.is_empty(),
+            Event::LoggedIn
+            | Event::KnownByName
+            | Event::Incarnations(_)
+            | Event::VhostOpened
+            | Event::SecretUpdated
+            | Event::Deliver { .. }
+            | Event::Confirm { .. }
+            | Event::Routed { .. }
+            | Event::Return { .. }
+            | Event::ConsumerCancelled { .. }
+            | Event::ConnectionClosed
+            | Event::Blocked { .. }
+            | Event::Reads { .. }
+            | Event::Referred(_)
+            | Event::Stream(_)
+            | Event::Synced { .. }
+            | Event::Internal(_) => false,
+        }
     }
 
     pub(super) fn note_delivery(&mut self, queue: QueueId, delivery: &Delivery) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::channel::Channel;
+use super::channel::{Channel, settlements_of};
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
 use super::receipts::Receipts;
@@ -240,10 +240,10 @@ impl RemoteSession {
         self.is_logged_in
     }
 
-    /// Whether the client has settled something that the log may not know of.
+    /// Whether the client has settled something that the log may not know of, also by a commit that is not answered.
     #[must_use]
     pub fn has_settled(&self) -> bool {
-        !self.settled.is_empty() || self.waiting_settlements().next().is_some()
+        !self.settled.is_empty() || self.later_settlements().next().is_some()
     }
 
     /// Whether the client has ever declared an exclusive queue. A node that begins to lead without knowing of the client deletes those.
@@ -273,6 +273,7 @@ impl RemoteSession {
     /// Passes requests on, in order; as long as nobody leads they wait.
     pub fn submit(&mut self, requests: &mut Vec<Request>, now: Timestamp) {
         if !self.is_current {
+            requests.iter().for_each(|request| self.end_receipts(request));
             return self.waiting.append(requests);
         }
         for mut request in requests.drain(..) {
@@ -280,6 +281,17 @@ impl RemoteSession {
             self.tell(&request);
         }
         self.sync_if_due(now);
+    }
+
+    /// The client gets nothing more on a channel that is being closed, however long that waits.
+    fn end_receipts(&mut self, request: &Request) {
+        let ended = match request {
+            Request::CloseChannel(channel) => channel.serial..=channel.serial,
+            Request::CloseConnection => 0..=u32::MAX,
+            _ => return,
+        };
+        let consumers = self.channels.range(ended).flat_map(|(_, channel)| &channel.consumers);
+        consumers.for_each(|request| self.receipts.end(request.consumer));
     }
 
     /// At once, never among what waits: the end of their channel may be there.
@@ -374,10 +386,10 @@ impl RemoteSession {
         let outcome = loop {
             match self.frames.next() {
                 Ok(Some(event)) => {
-                    let is_answer = matches!(event, Event::Answer { .. });
+                    let may_close = self.receipts.may_end_by(&event);
                     self.hear(event, now, events);
-                    // The end of a channel may have waited for it: the client would not get what comes next.
-                    if is_answer && self.receipts.has_consumers() {
+                    // The client would not get what comes next, and this node must not say that it has.
+                    if may_close {
                         break Ok(());
                     }
                 }
@@ -932,20 +944,14 @@ impl RemoteSession {
         self.timed_out.push_back(consumer);
     }
 
-    /// Settlements that no node has heard yet.
-    fn waiting_settlements(&self) -> impl Iterator<Item = &Settlement> {
-        self.waiting
-            .iter()
-            .filter_map(|request| if let Request::Settle(settlement) = request { Some(settlement) } else { None })
-    }
-
-    /// Those, and what is part of a request: all that the next broker hears when it has the consumers.
+    /// Settlements that the next broker hears when it has the consumers: those of requests that are not answered, or that no node has heard yet.
     fn later_settlements(&self) -> impl Iterator<Item = &Settlement> {
-        let asked = self.channels.values().filter_map(|channel| match &channel.asked {
-            Some(Ask::Commit { settlements } | Ask::Recover { settlements }) => Some(settlements),
-            _ => None,
-        });
-        asked.flatten().chain(self.waiting_settlements())
+        let asked = self.channels.values().filter_map(|channel| channel.asked.as_ref()).flat_map(settlements_of);
+        asked.chain(self.waiting.iter().flat_map(|request| match request {
+            Request::Settle(settlement) => std::slice::from_ref(settlement),
+            Request::Ask { ask, .. } => settlements_of(ask),
+            _ => &[],
+        }))
     }
 
     fn forget(&mut self, consumer: ConsumerId) {

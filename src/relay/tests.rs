@@ -375,3 +375,105 @@ mod replays {
         assert_eq!(told_again(&mut session, 1), Some((false, false)));
     }
 }
+
+mod receipts {
+    use super::*;
+    use crate::model::exception::Exception;
+    use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
+    use crate::model::request::{Answer, ConsumeRequest, Delivery, Settlement};
+
+    const CHANNEL: ChannelRef = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
+    const CONSUMER: ConsumerId = ConsumerId { connection: ConnectionId(1), channel: 1, serial: 2 };
+    const NOW: Timestamp = Timestamp(0);
+
+    /// With a consumer that makes no acknowledgements.
+    fn session() -> RemoteSession {
+        let mut session = RemoteSession::new(ConnectionId(1));
+        session.meet(NOW, &mut Vec::new());
+        let ask = Ask::Consume(ConsumeRequest {
+            consumer: CONSUMER,
+            queue: "q".into(),
+            tag: "t".into(),
+            prefetch: 0,
+            no_ack: true,
+            exclusive: false,
+            arguments: FieldTable::default(),
+            resumes: false,
+        });
+        session.submit(&mut vec![Request::OpenChannel(CHANNEL), Request::Ask { channel: CHANNEL, ask }], NOW);
+        hear(&mut session, &[Event::Answer { channel: CHANNEL, answer: Answer::Done }]);
+        session
+    }
+
+    fn hear(session: &mut RemoteSession, events: &[Event]) {
+        let mut said = Output::default();
+        events.iter().for_each(|event| append(&mut said, event, None));
+        session.receive(&said.take_piece().unwrap_or_default(), NOW, &mut Vec::new()).unwrap();
+    }
+
+    fn delivery(index: u64) -> Event {
+        let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), b"");
+        let (consumer, index) = (CONSUMER, MessageIndex(index));
+        let delivery =
+            Delivery { consumer, index, cost: 0, redelivered: false, durably: true, is_of_stream: false, message };
+        Event::Deliver { queue: QueueId(1), delivery }
+    }
+
+    /// What the next leader would hear that the client has had.
+    fn claimed(session: &RemoteSession) -> Vec<MessageIndex> {
+        session
+            .claim(1, std::iter::empty())
+            .into_iter()
+            .flat_map(|claim| claim.held)
+            .flat_map(|held| held.indexes)
+            .collect()
+    }
+
+    #[test]
+    fn there_is_none_for_what_comes_behind_the_end_of_its_channel() {
+        let hard = Exception::new(ReplyCode::NotAllowed, String::new());
+        let other = ChannelRef { serial: 3, number: 2, ..CHANNEL };
+        for (end, request) in [
+            (Event::ForceClose { text: String::new() }, Request::CloseConnection),
+            (Event::Shutdown { text: String::new() }, Request::CloseConnection),
+            (Event::Exception { channel: Some(other), exception: hard }, Request::CloseConnection),
+            (Event::Unblocked, Request::CloseChannel(CHANNEL)),
+        ] {
+            let mut session = session();
+            hear(&mut session, &[delivery(1), end, delivery(2)]);
+            session.submit(&mut vec![request], NOW);
+            hear(&mut session, &[]);
+            assert!(!session.has_unheard());
+            assert_eq!(claimed(&session), [MessageIndex(1)]);
+        }
+    }
+
+    #[test]
+    fn nor_while_that_end_waits_until_the_next_leader_knows_all() {
+        for request in [Request::CloseConnection, Request::CloseChannel(CHANNEL)] {
+            let mut session = session();
+            session.part(&mut Vec::new());
+            session.meet(NOW, &mut Vec::new());
+            session.submit(&mut vec![request], NOW);
+            hear(&mut session, &[delivery(1)]);
+            assert_eq!(claimed(&session), []);
+        }
+    }
+
+    #[test]
+    fn what_a_commit_settles_is_claimed_whether_that_is_under_way_or_waits() {
+        for waits in [false, true] {
+            let mut session = session();
+            if waits {
+                session.part(&mut Vec::new());
+            }
+            let (indexes, outcome) = (vec![MessageIndex(1)], SettleOutcome::Ack);
+            let ask = Ask::Commit {
+                settlements: vec![Settlement { queue: QueueId(1), consumer: CONSUMER, indexes, outcome }],
+            };
+            session.submit(&mut vec![Request::Ask { channel: CHANNEL, ask }], NOW);
+            assert!(session.has_settled());
+            assert_eq!(claimed(&session), [MessageIndex(1)]);
+        }
+    }
+}

@@ -449,6 +449,40 @@ def the_owner_of_a_queue_is_late_for_the_next_leader(cluster: Cluster, leader: N
         owner.connection.sleep(20)
 
 
+def a_commit_is_late_for_the_next_leader(cluster: Cluster, leader: Node, node: Node) -> None:
+    """What it acknowledges is for others by then, so it must not succeed."""
+    other, channel = channel_at(third_of(cluster, leader, node)), channel_at(node).connection.channel()
+    other.basic_publish("", "work", b"task", PERSISTENT)
+    channel.tx_select()
+    channel.basic_ack(channel.basic_get("work")[0].delivery_tag)
+    channel.basic_publish("", "work", b"result", PERSISTENT)
+    with ThreadPoolExecutor() as beside, network.partitioned(node):
+        committed = beside.submit(channel.tx_commit)
+        with network.killed(cluster, leader):
+            pass
+        eventually(lambda: count_at(other, "work"), 1)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+        committed.result()
+    assert count_at(other, "work") == 1
+
+
+def a_consumer_without_acknowledgements_is_closed_while_it_is_away(_cluster: Cluster, leader: Node, node: Node) -> None:
+    """The deliveries behind the word that it is closed do not reach it, and stay in their queue."""
+    consumer, other, got = channel_at(node), channel_at(leader), []
+    # Not through the blocking channel, which keeps back what has come together with the end.
+    consumer._impl.basic_consume("work", lambda *delivery: got.append(delivery[-1]), auto_ack=True)
+    port = consumer.connection._impl._transport._sock.getsockname()[1]
+    assert consumer.queue_declare("work", passive=True).method.consumer_count == 1
+    (name,) = (it["name"] for it in get(leader, "connections") if it["peer_port"] == port)
+    with network.frozen(node):
+        assert ctl(leader, "close_connection", name, "go away").returncode == 0
+        for number in range(5):
+            other.basic_publish("", "work", b"%d" % number, PERSISTENT)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320.*go away"):
+        consumer.connection.sleep(20)
+    eventually(lambda: len(got) + count_at(other, "work"), 5)
+
+
 def only_the_way_to_the_leader_is_cut(cluster: Cluster, leader: Node, node: Node) -> None:
     with network.split([node], [leader]):
         eventually(lambda: f"others follow rabbit@{leader.name}, so look at the network" in cluster.says(node.name), True, 20)
@@ -638,6 +672,8 @@ FAULTS = [
     a_message_dies_at_once_and_its_confirm_is_lost,
     a_client_ends_while_the_leader_cannot_be_told,
     the_owner_of_a_queue_is_late_for_the_next_leader,
+    a_commit_is_late_for_the_next_leader,
+    a_consumer_without_acknowledgements_is_closed_while_it_is_away,
     only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,

@@ -79,7 +79,7 @@ impl RemoteSession {
                 && self.streams.only_reads()
                 && self.channels.values().all(only_reads)
                 && deliveries.all(|(_, consumer, _)| reads_stream(consumer))
-                && self.settled.iter().chain(self.waiting_settlements()).all(|it| reads_stream(it.consumer))
+                && self.settled.iter().chain(self.later_settlements()).all(|it| reads_stream(it.consumer))
     }
 
     /// Lets a client that [needs no leader](Self::needs_no_leader) give up what the last one has of it, so that it can go on with that very one.
