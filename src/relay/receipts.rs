@@ -15,27 +15,25 @@ pub(super) struct Receipts {
     due: Vec<Settlement>,
 }
 
-impl Receipts {
-    pub(super) fn begin(&mut self, request: &ConsumeRequest) {
-        self.consumers.extend(request.no_ack.then_some(request.consumer.serial));
-    }
+/// Whether the front end may close a channel, or all, when it handles an event.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Closing {
+    Never,
+    ByClient,
+    ByBroker,
+}
 
-    /// What still comes for it goes back to its queue when its channel ends.
-    pub(super) fn end(&mut self, consumer: ConsumerId) {
-        self.consumers.remove(&consumer.serial);
-    }
-
-    /// Whether the front end may close a channel, or all, when it handles an event.
-    pub(super) fn may_end_by(&self, event: &Event) -> bool {
+impl Closing {
+    pub(super) fn of(event: &Event) -> Self {
         match event {
             Event::LoginRefused
             | Event::Exception { .. }
             | Event::PublishRefused { .. }
             | Event::ConsumerTimeout { .. }
             | Event::Shutdown { .. }
-            | Event::ForceClose { .. } => true,
+            | Event::ForceClose { .. } => Self::ByBroker,
             // What the client has sent may have waited for it.
-            Event::Answer { .. } | Event::Unblocked => !self.consumers.is_empty(),
+            Event::Answer { .. } | Event::Unblocked => Self::ByClient,
             Event::LoggedIn
             | Event::KnownByName
             | Event::Incarnations(_)
@@ -52,7 +50,27 @@ impl Receipts {
             | Event::Referred(_)
             | Event::Stream(_)
             | Event::Synced { .. }
-            | Event::Internal(_) => false,
+            | Event::Internal(_) => Self::Never,
+        }
+    }
+}
+
+impl Receipts {
+    pub(super) fn begin(&mut self, request: &ConsumeRequest) {
+        self.consumers.extend(request.no_ack.then_some(request.consumer.serial));
+    }
+
+    /// What still comes for it goes back to its queue when its channel ends.
+    pub(super) fn end(&mut self, consumer: ConsumerId) {
+        self.consumers.remove(&consumer.serial);
+    }
+
+    /// Whether the front end has to handle an event before more is heard. To be asked when that event was heard: it may begin a consumer.
+    pub(super) fn wait_for(&self, closing: Closing) -> bool {
+        match closing {
+            Closing::Never => false,
+            Closing::ByClient => !self.consumers.is_empty(),
+            Closing::ByBroker => true,
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::channel::{Channel, settlements_of};
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
-use super::receipts::Receipts;
+use super::receipts::{Closing, Receipts};
 use super::streams::Streams;
 use super::{BadFrame, Bodies, Frames, Incoming, News, StreamNews, Telling, append};
 use crate::model::claim::{Claim, Held};
@@ -386,10 +386,10 @@ impl RemoteSession {
         let outcome = loop {
             match self.frames.next() {
                 Ok(Some(event)) => {
-                    let may_close = self.receipts.may_end_by(&event);
+                    let closing = Closing::of(&event);
                     self.hear(event, now, events);
                     // The client would not get what comes next, and this node must not say that it has.
-                    if may_close {
+                    if self.receipts.wait_for(closing) {
                         break Ok(());
                     }
                 }

@@ -386,8 +386,17 @@ mod receipts {
     const CONSUMER: ConsumerId = ConsumerId { connection: ConnectionId(1), channel: 1, serial: 2 };
     const NOW: Timestamp = Timestamp(0);
 
+    const CONSUME_OK: Event = Event::Answer { channel: CHANNEL, answer: Answer::Done };
+
     /// With a consumer that makes no acknowledgements.
     fn session() -> RemoteSession {
+        let mut session = asking();
+        hear(&mut session, &[CONSUME_OK]);
+        session
+    }
+
+    /// One that has only asked for that.
+    fn asking() -> RemoteSession {
         let mut session = RemoteSession::new(ConnectionId(1));
         session.meet(NOW, &mut Vec::new());
         let ask = Ask::Consume(ConsumeRequest {
@@ -401,7 +410,6 @@ mod receipts {
             resumes: false,
         });
         session.submit(&mut vec![Request::OpenChannel(CHANNEL), Request::Ask { channel: CHANNEL, ask }], NOW);
-        hear(&mut session, &[Event::Answer { channel: CHANNEL, answer: Answer::Done }]);
         session
     }
 
@@ -446,6 +454,15 @@ mod receipts {
             assert!(!session.has_unheard());
             assert_eq!(claimed(&session), [MessageIndex(1)]);
         }
+    }
+
+    #[test]
+    fn nor_where_that_end_has_waited_for_the_first_consumer() {
+        let mut session = asking();
+        hear(&mut session, &[CONSUME_OK, delivery(1)]);
+        session.submit(&mut vec![Request::CloseChannel(CHANNEL)], NOW);
+        hear(&mut session, &[]);
+        assert_eq!(claimed(&session), []);
     }
 
     #[test]
