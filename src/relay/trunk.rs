@@ -16,9 +16,9 @@ pub const HEAD: usize = 13;
 /// Bytes that each circuit may have sent and not had read, whatever the others have.
 const OWN: usize = 32 * 1024;
 /// Bytes that all together may have beyond that.
-const SHARED: usize = 16 << 20;
+const SHARED: usize = 4 << 20;
 /// One circuit gets so small a part of what the others have left of it: those that nobody reads take less and less.
-const SHARE: usize = 8;
+const SHARE: usize = 4;
 /// Bytes of one circuit that are not read, at most.
 pub const UNREAD_MAX: usize = OWN + SHARED / SHARE;
 /// When so many bytes of a circuit were read, the other end is told. It never waits for fewer.
@@ -94,7 +94,7 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// What the circuits of a trunk may send in one direction: 32 KiB each, and 16 MiB more together. The sender keeps this account, so a circuit
+/// What the circuits of a trunk may send in one direction: 32 KiB each, and 4 MiB more together. The sender keeps this account, so a circuit
 /// that has become idle holds nothing that would have to be taken back.
 #[derive(Debug, Default)]
 pub struct Credit {

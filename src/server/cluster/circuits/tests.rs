@@ -208,7 +208,7 @@ fn circuits_that_nobody_reads_stop_their_writers_within_the_credit_and_no_other(
     }
     assert_eq!(world.0[1].clients[CLIENTS - 1].read, 20 * 100_000);
     let waiting: usize = world.0[1].circuits.all.values().map(|circuit| circuit.untold).sum();
-    assert!((12 << 20..(16 << 20) + CLIENTS * (32 << 10)).contains(&waiting), "{waiting}");
+    assert!((4 << 20..(4 << 20) + CLIENTS * (32 << 10)).contains(&waiting), "{waiting}");
 }
 
 /// With so many circuits, of which all but the first have that much to say; and what the first gets through with the next segment but one.
