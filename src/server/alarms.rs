@@ -15,7 +15,7 @@ use crate::disk::free_space;
 use crate::model::request::Event;
 
 use super::cluster::OtherAlarms;
-use super::{Cluster, Shared};
+use super::{Cluster, Shared, releasing};
 
 /// What may be wrong; each is a bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -228,34 +228,8 @@ pub(super) async fn keep_releasing(shared: Arc<Shared>) {
     loop {
         shared.clock.next_multiple(RELEASING).await;
         if shared.alarms.holds(Cause::Memory) {
-            release_memory(&tokio::runtime::Handle::current());
-        }
-    }
-}
-
-/// Has each thread of a runtime give back what is free: the alarm leaves them nothing to do, and so would never end.
-pub(super) fn release_memory(runtime: &tokio::runtime::Handle) {
-    RELEASE.notify_one();
-    // The threads for what blocks take turns, and those that get none end.
-    runtime.spawn_blocking(warren_allocator::release);
-    for _ in 0..runtime.metrics().num_workers() {
-        runtime.spawn(async {
-            warren_allocator::release();
-            // The next task is for another thread.
-            std::thread::sleep(Duration::from_millis(1));
-        });
-    }
-}
-
-static RELEASE: tokio::sync::Notify = tokio::sync::Notify::const_new();
-
-/// Runs `work` on the main thread, and has that take part in [`release_memory`]: it runs no tasks, and has allocated all that was recovered.
-pub(super) async fn releasing_memory<T>(work: impl Future<Output = T>) -> T {
-    let mut work = std::pin::pin!(work);
-    loop {
-        tokio::select! {
-            outcome = &mut work => return outcome,
-            () = RELEASE.notified() => warren_allocator::release(),
+            // The alarm leaves its threads nothing to do, and so would never end.
+            releasing::release(&tokio::runtime::Handle::current());
         }
     }
 }

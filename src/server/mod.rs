@@ -31,6 +31,7 @@ mod opening;
 mod patience;
 mod pipe;
 mod process;
+mod releasing;
 mod reload;
 mod retirement;
 mod ripening;
@@ -256,7 +257,7 @@ pub fn run(loaded: &Loaded, logging: &Arc<Logging>, adjustments: &mut Adjustment
     key_files::inherit(std::mem::take(&mut adjustments.key_files));
     let adjusted = Arc::new(Mutex::new(adjustments.clone()));
     let serving = Box::pin(serve(loaded, logging, &adjusted, [runtimes.http.handle(), runtimes.cluster.handle()]));
-    let outcome = runtimes.clients.block_on(alarms::releasing_memory(serving));
+    let outcome = runtimes.clients.block_on(releasing::beside(serving, &runtimes));
     runtimes.end();
     adjustments.clone_from(&adjusted.lock());
     adjustments.key_files = key_files::in_use();

@@ -12,7 +12,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use crate::log::LogError;
 use crate::management::Management;
 
-use super::{Shared, alarms};
+use super::{Shared, releasing};
 
 /// Between two looks at whether its threads have come to the end of the step that they are in.
 const LOOK: Duration = Duration::from_millis(2);
@@ -91,7 +91,7 @@ pub(super) async fn release_memory(http: &Handle) {
     for _ in 0..RELEASES {
         tokio::time::sleep(RELEASE_PAUSE).await;
         warren_allocator::release();
-        [&Handle::current(), http].into_iter().for_each(alarms::release_memory);
+        [&Handle::current(), http].into_iter().for_each(releasing::release);
     }
 }
 

@@ -75,13 +75,12 @@ fn bounded(broker: &Broker, limit: u64, act: impl FnOnce()) {
     assert!(slowest < SERVED, "another connection waited {slowest:?}");
 }
 
-/// Waits until little is left of what the broker grew by since `before`.
+/// Waits until little is left of what the broker grew by since `before`. It is given nothing to do meanwhile.
 fn expect_memory_back(broker: &Broker, before: u64) {
     let deadline = Instant::now() + PATIENCE;
     while growth(broker, before) >= LEFT {
         assert!(Instant::now() < deadline, "{} MiB were not given back", growth(broker, before) / MIB);
-        // The allocator gives back when it is asked for something.
-        slowest_round_trip(broker, 10);
+        thread::sleep(Duration::from_millis(50));
     }
 }
 

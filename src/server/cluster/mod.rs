@@ -747,7 +747,7 @@ impl Cluster {
         if self.house().is_none() {
             self.observer.tell_alarms(&report);
             if report.facts.memory_alarm {
-                super::alarms::release_memory(&self.others);
+                super::releasing::release(&self.others);
             }
         }
         if let Ok(text) = serde_json::to_vec(&report) {
