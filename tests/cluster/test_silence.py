@@ -55,6 +55,12 @@ def a_node_that_follows_is_cut_off(_cluster: Cluster, _leader: Node, node: Node)
         channel.basic_publish("", "work", b"", PERSISTENT)
 
 
+def a_client_comes_while_its_node_gets_no_trunk(_cluster: Cluster, leader: Node, node: Node) -> None:
+    # The handshake's time is over before the node gives up.
+    with network.no_new_connections(node, leader), pytest.raises(pika.exceptions.AMQPConnectionError, match="320.*could not answer"):
+        pika.BlockingConnection(pika.ConnectionParameters(node.host, node.amqp, stack_timeout=60))
+
+
 def readers_are_cut_off_and_come_back_to_the_same_leader(cluster: Cluster, leader: Node, node: Node, fault=network.partitioned) -> None:
     other, idle = channel_at(leader), channel_at(node)
     for stream in ("s", "anew"):
@@ -677,6 +683,7 @@ FAULTS = [
     only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,
+    a_client_comes_while_its_node_gets_no_trunk,
     a_publisher_prefers_a_node_that_is_cut_off,
     readers_are_cut_off_and_come_back_to_the_same_leader,
     readers_are_behind_resets_and_come_back_to_the_same_leader,

@@ -470,6 +470,16 @@ impl Connection {
         if matches!(self.state, State::Closing | State::Ending | State::Ended | State::Silent | State::Closed) {
             return;
         }
+        self.send_close(&exception, ids);
+        self.drop_channels();
+        requests.push(Request::CloseConnection);
+        self.state = State::Closing;
+        let heartbeat = self.tuned.heartbeat_ms;
+        let wait = if heartbeat == 0 { CLOSE_TIMEOUT_MS } else { heartbeat.min(CLOSE_TIMEOUT_MS) };
+        self.deadline = Some(now.plus(wait));
+    }
+
+    fn send_close(&mut self, exception: &Exception, ids: (u16, u16)) {
         let close = connection::AMQPMethod::Close(connection::Close {
             reply_code: exception.code.code(),
             reply_text: exception.reply_text().into(),
@@ -478,12 +488,6 @@ impl Connection {
         });
         self.send(0, &AMQPClass::Connection(close));
         self.reason = Some(exception.to_string());
-        self.drop_channels();
-        requests.push(Request::CloseConnection);
-        self.state = State::Closing;
-        let heartbeat = self.tuned.heartbeat_ms;
-        let wait = if heartbeat == 0 { CLOSE_TIMEOUT_MS } else { heartbeat.min(CLOSE_TIMEOUT_MS) };
-        self.deadline = Some(now.plus(wait));
     }
 
     fn drop_channels(&mut self) {
@@ -930,7 +934,11 @@ impl Connection {
     /// Time has passed: sends heartbeats, gives up on peers that are silent, ends waits.
     pub fn tick(&mut self, now: Timestamp) {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
-            if !matches!(self.state, State::Ended | State::Silent | State::Closing) {
+            if matches!(self.state, State::LoggingIn | State::OpeningVhost) {
+                // Libraries take a socket that just ends at this point for a wrong password, and some do not try again.
+                let text = "the broker could not answer within amqp.handshake_timeout: try again, or another node";
+                self.send_close(&Exception::new(ReplyCode::ConnectionForced, text.to_owned()), (0, 0));
+            } else if !matches!(self.state, State::Ended | State::Silent | State::Closing) {
                 self.reason = Some("handshake_timeout".into());
             }
             self.state = State::Closed;

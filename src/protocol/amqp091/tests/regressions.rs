@@ -2,6 +2,7 @@
 
 use super::super::Output;
 use super::{NOW, frame, method, methods, running, short, started, written};
+use crate::model::front_end::Status;
 use crate::model::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId};
 use crate::model::message::{Envelope, Message, Properties};
 use crate::model::names::ConsumerTag;
@@ -210,5 +211,28 @@ fn requests_that_were_kept_wait_until_the_answers_before_are_written() {
                 connection.go_on(NOW, &mut requests);
             }
         }
+    }
+}
+
+#[test]
+fn a_client_hears_that_it_is_the_broker_that_has_not_answered_in_time() {
+    let start_ok = [vec![0; 4], short("PLAIN"), vec![0, 0, 0, 4], b"\0u\0p".to_vec(), short("en_US")].concat();
+    // Whom it waits for at each stage: the client, the broker, the client twice, the broker.
+    for (stage, is_told) in [false, true, false, false, true].into_iter().enumerate() {
+        let (mut connection, requests) = (started(), &mut Vec::new());
+        for step in 0..stage {
+            match step {
+                0 => _ = connection.receive(&method(0, (10, 11), &start_ok), NOW, requests),
+                1 => connection.handle(Event::LoggedIn, NOW, requests),
+                2 => _ = connection.receive(&method(0, (10, 31), &[0, 1, 0, 2, 0, 0, 0, 0]), NOW, requests),
+                _ => _ = connection.receive(&method(0, (10, 40), &[short("/"), vec![0, 0]].concat()), NOW, requests),
+            }
+        }
+        written(&mut connection);
+        connection.tick(NOW.plus(10_000));
+        let last_words = written(&mut connection);
+        assert_eq!(methods(&last_words), Vec::from_iter(is_told.then_some((0, 10, 50))), "stage {stage}");
+        assert_eq!(last_words.get(11..13), is_told.then_some(&320u16.to_be_bytes()[..]));
+        assert_eq!(connection.status(), Status::Closed);
     }
 }
