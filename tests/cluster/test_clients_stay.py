@@ -506,7 +506,13 @@ def test_nobody_acts_before_all_consumers_are_back():
         waits.confirm_delivery()
         waits.basic_publish("", "requests", b"", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
         reply_to = acts.basic_get("requests", auto_ack=True)[1].reply_to
-        cluster.leader().end()
+        # A deletion that the leader may have been sent is not repeated. So its end is to be known first, and no other to lead by then.
+        leader, (late, early) = cluster.leader(), followers(cluster)
+        late.freeze()
+        leader.end()
+        eventually(lambda: "another node has ended" in cluster.says(early.name), True)
+        time.sleep(0.2)
+        threading.Timer(0.1, late.signal, [signal.SIGCONT]).start()
         acts.basic_publish("", reply_to, b"reply")
         with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="in use"):
             acts.queue_delete("used", if_unused=True)
