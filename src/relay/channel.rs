@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::publishes::Publishes;
-use super::receipts::Receipts;
 use super::{Leading, Telling, append};
 use crate::model::ids::{ChannelRef, ConsumerId, Timestamp};
 use crate::model::names::REPLY_TO;
@@ -37,8 +36,7 @@ pub(super) struct Channel {
 
 impl Channel {
     /// It is being closed; bytes of the publishes that end with it. The others are kept until its end is answered.
-    pub(super) fn close(&mut self, receipts: &mut Receipts) -> usize {
-        self.consumers.iter().for_each(|request| receipts.end(request.consumer));
+    pub(super) fn close(&mut self) -> usize {
         (self.asked, self.is_closing) = (None, true);
         let uncommitted = if self.publishes.are_transactional() { self.publishes.clear() } else { 0 };
         uncommitted + if self.has_failed { self.publishes.clear() + self.unasked.clear() } else { 0 }

@@ -14,7 +14,6 @@ mod channel;
 mod client;
 mod kept;
 mod publishes;
-mod receipts;
 mod resend;
 mod session;
 mod streams;

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use super::channel::{Channel, settlements_of};
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
-use super::receipts::{Closing, Receipts};
 use super::streams::Streams;
 use super::{BadFrame, Bodies, Frames, Incoming, News, StreamNews, Telling, append};
 use crate::model::claim::{Claim, Held};
@@ -128,7 +127,6 @@ pub struct RemoteSession {
     timed_out: VecDeque<ConsumerId>,
     /// The highest serial of those that had no room there any more. Any consumer up to it that has ended may be one of them.
     timed_out_through: Option<u32>,
-    receipts: Receipts,
     settled: VecDeque<Settlement>,
     settled_count: usize,
     /// The number of the `Sync` that is under way, and how many of the settlements and of the stored offsets it covers.
@@ -173,7 +171,6 @@ impl RemoteSession {
             referrals: VecDeque::new(),
             timed_out: VecDeque::new(),
             timed_out_through: None,
-            receipts: Receipts::default(),
             settled: VecDeque::new(),
             settled_count: 0,
             syncing: None,
@@ -273,7 +270,6 @@ impl RemoteSession {
     /// Passes requests on, in order; as long as nobody leads they wait.
     pub fn submit(&mut self, requests: &mut Vec<Request>, now: Timestamp) {
         if !self.is_current {
-            requests.iter().for_each(|request| self.end_receipts(request));
             return self.waiting.append(requests);
         }
         for mut request in requests.drain(..) {
@@ -283,20 +279,11 @@ impl RemoteSession {
         self.sync_if_due(now);
     }
 
-    /// The client gets nothing more on a channel that is being closed, however long that waits.
-    fn end_receipts(&mut self, request: &Request) {
-        let ended = match request {
-            Request::CloseChannel(channel) => channel.serial..=channel.serial,
-            Request::CloseConnection => 0..=u32::MAX,
-            _ => return,
-        };
-        let consumers = self.channels.range(ended).flat_map(|(_, channel)| &channel.consumers);
-        consumers.for_each(|request| self.receipts.end(request.consumer));
-    }
-
-    /// At once, never among what waits: the end of their channel may be there.
-    fn send_receipts(&mut self, now: Timestamp) {
-        for mut request in self.receipts.take().into_iter().map(Request::Settle) {
+    /// Acknowledges what a client that makes no acknowledgements has been given, before the requests are submitted that came with it. Until
+    /// then it stays in its queue: so it is neither lost with the node that leads, nor delivered again by the next one.
+    pub fn send_receipts(&mut self, receipts: Vec<Settlement>, now: Timestamp) {
+        // At once, never among what waits: the end of their channel may be there.
+        for mut request in receipts.into_iter().map(Request::Settle) {
             self.note(&mut request, now);
             self.tell(&request);
             self.sync_if_due(now);
@@ -375,40 +362,22 @@ impl RemoteSession {
         }
     }
 
-    /// Handles what the other node has sent. While [`Self::has_unheard`] it is to be called again, once the events are handled and
-    /// the requests submitted that come of them.
+    /// Handles what the other node has sent.
     ///
     /// # Errors
     ///
     /// It is nothing that a node of this broker sends.
     pub fn receive(&mut self, input: &[u8], now: Timestamp, events: &mut Vec<Event>) -> Result<(), BadFrame> {
         self.frames.add(input);
-        let outcome = loop {
-            match self.frames.next() {
-                Ok(Some(event)) => {
-                    let closing = Closing::of(&event);
-                    self.hear(event, now, events);
-                    // The client would not get what comes next, and this node must not say that it has.
-                    if self.receipts.wait_for(closing) {
-                        break Ok(());
-                    }
-                }
-                end => break end.map(drop),
-            }
-        };
-        self.send_receipts(now);
-        outcome
+        while let Some(event) = self.frames.next()? {
+            self.hear(event, now, events);
+        }
+        Ok(())
     }
 
     /// Keeps input for [`Self::receive`] that may be referred to instead of copied.
     pub fn keep_pieces(&mut self, pieces: VecDeque<Bytes>) {
         self.frames.add_pieces(pieces);
-    }
-
-    /// Whether whole frames are left of what was received.
-    #[must_use]
-    pub fn has_unheard(&self) -> bool {
-        self.frames.has_next()
     }
 
     /// The frame that the other node has begun to send.
@@ -494,7 +463,6 @@ impl RemoteSession {
     }
 
     fn note_delivery(&mut self, queue: QueueId, delivery: &Delivery) {
-        self.receipts.note_delivery(queue, delivery);
         let serial = delivery.consumer.serial;
         if delivery.is_of_stream {
             // Its index is one above its offset.
@@ -744,14 +712,14 @@ impl RemoteSession {
             Request::CloseChannel(reference) => {
                 let Some(channel) = self.channels.get_mut(&reference.serial) else { return };
                 channel.tell_last_numbers(self.leading, &mut self.output);
-                self.kept.remove(channel.close(&mut self.receipts));
+                self.kept.remove(channel.close());
             }
             Request::CloseConnection => {
                 self.is_closing = true;
                 for channel in self.channels.values_mut() {
                     channel.tell_last_numbers(self.leading, &mut self.output);
                 }
-                self.kept.remove(self.channels.values_mut().map(|channel| channel.close(&mut self.receipts)).sum());
+                self.kept.remove(self.channels.values_mut().map(Channel::close).sum());
             }
             Request::CheckConsumer { .. } | Request::DeliveriesSent { .. } | Request::Sync { .. } => {}
             Request::AskOfStreams { number, ask } => self.streams.note_ask(*number, ask, now, &mut self.kept),
@@ -762,7 +730,6 @@ impl RemoteSession {
 
     /// What the next leader says to something that it is told first.
     fn hear_awaited(&mut self, event: Event, now: Timestamp, events: &mut Vec<Event>) {
-        self.send_receipts(now);
         if matches!(event, Event::LoginRefused | Event::Exception { channel: None, .. }) {
             let why = if let Event::Exception { exception, .. } = event {
                 format!(": {}", exception.text)
@@ -896,13 +863,7 @@ impl RemoteSession {
                     }
                     self.offsets.insert(request.consumer.serial, *offset);
                 }
-                self.receipts.begin(&request);
                 channel.consumers.push(ConsumeRequest { resumes: true, ..request });
-            }
-            Some(Ask::Get { no_ack: true, holder, .. }) => {
-                if let Answer::Got { queue, index, .. } = answer {
-                    self.receipts.add(*queue, holder, *index);
-                }
             }
             Some(Ask::Cancel { consumer, .. }) => self.forget(consumer),
             Some(Ask::Commit { .. }) => self.kept.add(channel.publishes.note_committed()),
@@ -930,9 +891,8 @@ impl RemoteSession {
     fn fail(&mut self, serial: u32) {
         let Some(channel) = self.channels.get_mut(&serial) else { return };
         (channel.asked, channel.has_failed) = (None, true);
-        channel.consumers.iter().for_each(|request| self.receipts.end(request.consumer));
         if channel.is_closing {
-            self.kept.remove(channel.close(&mut self.receipts));
+            self.kept.remove(channel.close());
         }
     }
 
@@ -955,7 +915,6 @@ impl RemoteSession {
     }
 
     fn forget(&mut self, consumer: ConsumerId) {
-        self.receipts.end(consumer);
         self.readers.remove(&consumer.serial);
         self.offsets.remove(&consumer.serial);
         self.channels.values_mut().for_each(|channel| channel.forget(consumer));

@@ -378,25 +378,15 @@ mod replays {
 
 mod receipts {
     use super::*;
-    use crate::model::exception::Exception;
     use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
-    use crate::model::request::{Answer, ConsumeRequest, Delivery, Settlement};
+    use crate::model::request::{Answer, ConsumeRequest, Settlement};
 
     const CHANNEL: ChannelRef = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
     const CONSUMER: ConsumerId = ConsumerId { connection: ConnectionId(1), channel: 1, serial: 2 };
     const NOW: Timestamp = Timestamp(0);
 
-    const CONSUME_OK: Event = Event::Answer { channel: CHANNEL, answer: Answer::Done };
-
     /// With a consumer that makes no acknowledgements.
     fn session() -> RemoteSession {
-        let mut session = asking();
-        hear(&mut session, &[CONSUME_OK]);
-        session
-    }
-
-    /// One that has only asked for that.
-    fn asking() -> RemoteSession {
         let mut session = RemoteSession::new(ConnectionId(1));
         session.meet(NOW, &mut Vec::new());
         let ask = Ask::Consume(ConsumeRequest {
@@ -410,21 +400,15 @@ mod receipts {
             resumes: false,
         });
         session.submit(&mut vec![Request::OpenChannel(CHANNEL), Request::Ask { channel: CHANNEL, ask }], NOW);
+        let mut said = Output::default();
+        append(&mut said, &Event::Answer { channel: CHANNEL, answer: Answer::Done }, None);
+        session.receive(&said.take_piece().unwrap(), NOW, &mut Vec::new()).unwrap();
         session
     }
 
-    fn hear(session: &mut RemoteSession, events: &[Event]) {
-        let mut said = Output::default();
-        events.iter().for_each(|event| append(&mut said, event, None));
-        session.receive(&said.take_piece().unwrap_or_default(), NOW, &mut Vec::new()).unwrap();
-    }
-
-    fn delivery(index: u64) -> Event {
-        let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), b"");
-        let (consumer, index) = (CONSUMER, MessageIndex(index));
-        let delivery =
-            Delivery { consumer, index, cost: 0, redelivered: false, durably: true, is_of_stream: false, message };
-        Event::Deliver { queue: QueueId(1), delivery }
+    fn first_acknowledged() -> Vec<Settlement> {
+        let (indexes, outcome) = (vec![MessageIndex(1)], SettleOutcome::Ack);
+        vec![Settlement { queue: QueueId(1), consumer: CONSUMER, indexes, outcome }]
     }
 
     /// What the next leader would hear that the client has had.
@@ -438,43 +422,14 @@ mod receipts {
     }
 
     #[test]
-    fn there_is_none_for_what_comes_behind_the_end_of_its_channel() {
-        let hard = Exception::new(ReplyCode::NotAllowed, String::new());
-        let other = ChannelRef { serial: 3, number: 2, ..CHANNEL };
-        for (end, request) in [
-            (Event::ForceClose { text: String::new() }, Request::CloseConnection),
-            (Event::Shutdown { text: String::new() }, Request::CloseConnection),
-            (Event::Exception { channel: Some(other), exception: hard }, Request::CloseConnection),
-            (Event::Unblocked, Request::CloseChannel(CHANNEL)),
-        ] {
-            let mut session = session();
-            hear(&mut session, &[delivery(1), end, delivery(2)]);
-            session.submit(&mut vec![request], NOW);
-            hear(&mut session, &[]);
-            assert!(!session.has_unheard());
-            assert_eq!(claimed(&session), [MessageIndex(1)]);
-        }
-    }
-
-    #[test]
-    fn nor_where_that_end_has_waited_for_the_first_consumer() {
-        let mut session = asking();
-        hear(&mut session, &[CONSUME_OK, delivery(1)]);
-        session.submit(&mut vec![Request::CloseChannel(CHANNEL)], NOW);
-        hear(&mut session, &[]);
-        assert_eq!(claimed(&session), []);
-    }
-
-    #[test]
-    fn nor_while_that_end_waits_until_the_next_leader_knows_all() {
-        for request in [Request::CloseConnection, Request::CloseChannel(CHANNEL)] {
-            let mut session = session();
-            session.part(&mut Vec::new());
-            session.meet(NOW, &mut Vec::new());
-            session.submit(&mut vec![request], NOW);
-            hear(&mut session, &[delivery(1)]);
-            assert_eq!(claimed(&session), []);
-        }
+    fn they_are_told_and_claimed_also_before_the_next_leader_knows_all() {
+        let mut session = session();
+        session.part(&mut Vec::new());
+        session.meet(NOW, &mut Vec::new());
+        let before = session.output().len();
+        session.send_receipts(first_acknowledged(), NOW);
+        assert!(!session.is_current() && session.output().len() > before);
+        assert_eq!(claimed(&session), [MessageIndex(1)]);
     }
 
     #[test]
@@ -484,10 +439,7 @@ mod receipts {
             if waits {
                 session.part(&mut Vec::new());
             }
-            let (indexes, outcome) = (vec![MessageIndex(1)], SettleOutcome::Ack);
-            let ask = Ask::Commit {
-                settlements: vec![Settlement { queue: QueueId(1), consumer: CONSUMER, indexes, outcome }],
-            };
+            let ask = Ask::Commit { settlements: first_acknowledged() };
             session.submit(&mut vec![Request::Ask { channel: CHANNEL, ask }], NOW);
             assert!(session.has_settled());
             assert_eq!(claimed(&session), [MessageIndex(1)]);

@@ -13,9 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
+from pika import frame, spec
 
 from nodes import Cluster, Node, free_ports, get
-from test_operation import ctl, eventually
+from test_operation import ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
 
@@ -877,3 +878,28 @@ def test_what_was_on_its_way_to_a_channel_that_closes_comes_next():
         channel.basic_consume("q", lambda *delivery: got.append(int(delivery[-1])), auto_ack=True)
         eventually(lambda: connection.sleep(0.2) or len(got), 6000)
         assert got == list(range(6000))
+
+
+@pytest.mark.parametrize("part", ["leads", "follows"])
+def test_what_is_got_without_acknowledgement_is_not_lost_with_the_mistake_of_another_channel(part):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node, count = one_that(cluster, part), 20
+        other = connect(node.amqp).channel()
+        other.confirm_delivery()
+        other.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        for _ in range(count):
+            other.basic_publish("", "q", b"payment", PERSISTENT)
+        # The mistake waits for the first answer, and the message comes right behind that.
+        methods = [(1, spec.Queue.Declare(queue="q", passive=True)), (1, spec.Channel.Open()), (2, spec.Basic.Get(queue="q", no_ack=True))]
+        got = 0
+        for _ in range(count):
+            connection, heard = connect(node.amqp), b""
+            connection.channel(1), connection.channel(2)
+            with socket_of(connection) as raw:
+                raw.settimeout(10)
+                raw.sendall(b"".join(frame.Method(*method).marshal() for method in methods))
+                while b"CHANNEL_ERROR" not in heard:
+                    heard += raw.recv(4096) or pytest.fail(f"no close in {heard}")
+            got += heard.count(b"payment")
+        eventually(lambda: other.queue_declare("q", passive=True).method.message_count, count - got)

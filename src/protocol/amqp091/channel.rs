@@ -12,7 +12,7 @@ use super::codec::{BodyPiece, Frame, METHOD_IDS_SIZE};
 use super::confirms::Confirms;
 use super::consumers::{Consumer, Consumers};
 use super::content::{self, Assembly, ContentHeader, PayloadMax, PublishMethod};
-use super::unacked::{Unacked, UnackedWindow, gather, joins};
+use super::unacked::{Receipts, Unacked, UnackedWindow, gather, joins};
 use super::{AmqpSettings, Output, method};
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConsumerId, QueueId};
@@ -37,6 +37,7 @@ pub(super) struct Turn<'a> {
     pub(super) output: &'a mut Output,
     pub(super) requests: &'a mut Vec<Request>,
     pub(super) consumers: &'a mut Consumers,
+    pub(super) receipts: &'a mut Receipts,
     pub(super) scratch: &'a mut Vec<u8>,
     pub(super) random: &'a mut Random,
     pub(super) limit: PayloadMax,
@@ -639,12 +640,14 @@ impl Channel {
             return turn.send(self.number(), &AMQPClass::Basic(reply));
         };
         statistics.add(ChannelNumber::Redelivered, u64::from(redelivered));
+        let delivery = Unacked { queue, consumer: self.holder(), index };
         let tag = if no_ack {
             statistics.add(ChannelNumber::GotAutoAck, 1);
+            turn.receipts.note(delivery);
             self.unacked.pass()
         } else {
             statistics.add(ChannelNumber::Got, 1);
-            self.unacked.deliver(Unacked { queue, consumer: self.holder(), index })
+            self.unacked.deliver(delivery)
         };
         content::get_ok(turn.output, self.number(), (tag, redelivered), ready, &message, turn.limit);
     }

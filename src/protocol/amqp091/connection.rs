@@ -17,14 +17,14 @@ use super::consumers::{Consumer, Consumers};
 use super::content::{PayloadMax, WholePublish};
 use super::read_ahead::Permit;
 use super::start::{self, ClientProperties, INITIAL_FRAME_MAX, Opening, Tuned};
-use super::unacked::Unacked;
+use super::unacked::{Receipts, Unacked};
 use super::{AmqpSettings, Output, Status, method};
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::{ConsumerTag, UserName, VhostName};
 use crate::model::narrow::narrow;
 use crate::model::random::Random;
-use crate::model::request::{Answer, Delivery, Event, Request};
+use crate::model::request::{Answer, Delivery, Event, Request, Settlement};
 use crate::model::statistics::{ConnectionRecord, ConnectionState};
 use crate::protocol::heartbeats::{HEARTBEAT_LENGTH, Heartbeats};
 use crate::protocol::login;
@@ -85,6 +85,7 @@ pub struct Connection {
     output: Output,
     channels: BTreeMap<u16, Box<Channel>>,
     consumers: Consumers,
+    receipts: Receipts,
     tuned: Tuned,
     limit: PayloadMax,
     client: ClientProperties,
@@ -132,6 +133,7 @@ impl Connection {
             output: Output::default(),
             channels: BTreeMap::new(),
             consumers: Consumers::default(),
+            receipts: Receipts::default(),
             tuned: Tuned::default(),
             limit: PayloadMax::of(4096),
             client: ClientProperties::default(),
@@ -165,6 +167,17 @@ impl Connection {
     #[must_use]
     pub fn with_record(self, record: &Arc<ConnectionRecord>) -> Self {
         Self { record: Arc::clone(record), ..self }
+    }
+
+    /// For a broker that keeps what needs no acknowledgement until it has [a receipt](Self::take_receipts).
+    #[must_use]
+    pub fn with_receipts(self) -> Self {
+        Self { receipts: Receipts::awaited(), ..self }
+    }
+
+    /// Acknowledgements for what was put into the output since the last call, and that the client will not acknowledge.
+    pub fn take_receipts(&mut self) -> Vec<Settlement> {
+        self.receipts.take()
     }
 
     /// How many requests input makes at most before they are handled; as long as nothing is said, all that are in it.
@@ -422,6 +435,7 @@ impl Connection {
             output: &mut self.output,
             requests,
             consumers: &mut self.consumers,
+            receipts: &mut self.receipts,
             scratch: &mut self.scratch,
             random: &mut self.random,
             limit: self.limit,
@@ -746,6 +760,9 @@ impl Connection {
         };
         let before = self.output.len();
         channel.deliver(consumer, &mut self.output, self.limit, queue, delivery);
+        if consumer.no_ack && delivery.durably {
+            self.receipts.note(Unacked { queue, consumer: delivery.consumer, index: delivery.index });
+        }
         // A leader of an earlier release sends replies without credit.
         if queue != QueueId::DIRECT_REPLY {
             self.output.credit_from(before);

@@ -1,6 +1,7 @@
 //! Properties of the protocol machine that hold for any traffic.
 
 mod machines;
+mod receipts;
 mod regressions;
 mod stream;
 

@@ -156,6 +156,27 @@ pub(super) fn joins(settlement: &Settlement, delivery: Unacked) -> bool {
         && settlement.indexes.len() < SETTLEMENT_MAX
 }
 
+/// Acknowledgements in the name of a client that makes none, noted where a message is written for it and nowhere else: what comes for a
+/// channel that has ended gets none, and goes back to its queue. None are noted for a broker that does not await them.
+#[derive(Debug, Default)]
+pub(super) struct Receipts(Option<Vec<Settlement>>);
+
+impl Receipts {
+    pub(super) fn awaited() -> Self {
+        Self(Some(Vec::new()))
+    }
+
+    pub(super) fn note(&mut self, delivery: Unacked) {
+        if let Some(due) = &mut self.0 {
+            gather(due, delivery, SettleOutcome::Ack);
+        }
+    }
+
+    pub(super) fn take(&mut self) -> Vec<Settlement> {
+        self.0.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
+
 /// Adds a delivery to the last of `settlements` when it is of the same queue, consumer and outcome.
 pub(super) fn gather(settlements: &mut Vec<Settlement>, delivery: Unacked, outcome: SettleOutcome) {
     match settlements.last_mut() {

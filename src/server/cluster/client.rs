@@ -430,6 +430,7 @@ impl<P: Relayed> Client<P> {
                 self.is_unheard |= is_forced && self.protocol.is_ending() && !self.session.is_current();
                 self.protocol.handle(event, now, &mut self.requests);
             }
+            self.session.send_receipts(self.protocol.take_receipts(), now);
             self.protocol.flush(now, &mut self.requests);
             self.submit(now);
             if !self.takes_requests() || !self.protocol.can_go_on() {
@@ -525,7 +526,7 @@ impl<P: Relayed> Client<P> {
     fn read_from_link(&mut self) -> usize {
         let now = self.clock.now();
         let Some(link) = &mut self.link else { return 0 };
-        let mut is_open = with_read_buffer(false, |buffer| {
+        let is_open = with_read_buffer(false, |buffer| {
             // Bytes that have come, and those of them that the session has not got yet.
             let read = match link {
                 Stream::Pipe(pipe) => pipe.take().map(|pieces| {
@@ -542,10 +543,6 @@ impl<P: Relayed> Client<P> {
                 Err(_) => None,
             }
         });
-        while is_open.is_some() && self.session.has_unheard() {
-            self.work(now);
-            is_open = self.session.receive(&[], now, &mut self.events).ok().and(is_open);
-        }
         match is_open {
             None => self.break_off(),
             Some(_) if self.session.is_turned_away() => self.break_off(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::model::front_end::FrontEnd;
 use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
+use crate::model::request::Settlement;
 use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::protocol::{amqp091, streams};
 
@@ -32,6 +33,9 @@ pub(super) trait Relayed: FrontEnd + Send + 'static {
 
     /// What the client has got and not settled.
     fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)>;
+
+    /// Acknowledgements for what it has been given since the last call, and will not acknowledge itself.
+    fn take_receipts(&mut self) -> Vec<Settlement>;
 }
 
 impl Relayed for amqp091::Connection {
@@ -46,7 +50,7 @@ impl Relayed for amqp091::Connection {
     ) -> Self {
         let mut connection = Self::new(cluster.observer.amqp.load_full(), id, seed, *accepted);
         opened.external.iter().for_each(|user| connection.offer_external(user.clone()));
-        connection.with_record(record)
+        connection.with_record(record).with_receipts()
     }
 
     fn is_on_its_own(&self) -> bool {
@@ -59,6 +63,10 @@ impl Relayed for amqp091::Connection {
 
     fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
         self.deliveries()
+    }
+
+    fn take_receipts(&mut self) -> Vec<Settlement> {
+        self.take_receipts()
     }
 }
 
@@ -89,5 +97,9 @@ impl Relayed for streams::Connection {
 
     fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
         std::iter::empty()
+    }
+
+    fn take_receipts(&mut self) -> Vec<Settlement> {
+        Vec::new()
     }
 }

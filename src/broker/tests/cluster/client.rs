@@ -104,6 +104,8 @@ pub(super) struct Client {
     pub(super) term: u64,
     /// To be sent.
     pub(super) requests: Vec<Request>,
+    /// What a front end notes for its node. One of the leader itself has no use for them.
+    pub(super) receipts: Vec<Settlement>,
     pub(super) is_closed: bool,
     /// A leader has given to others what it held, and does not count that any more.
     pub(super) has_lapsed: bool,
@@ -129,6 +131,7 @@ impl Client {
             seat,
             term,
             requests: vec![Request::Login { mechanism }, Request::OpenVhost("/".into()), opening],
+            receipts: Vec::new(),
             is_closed: false,
             has_lapsed: false,
             sequence: 0,
@@ -344,7 +347,7 @@ impl Client {
                 self.take(kind, (queue, self.consumer(channel(self.id).serial), index), &message, receipt, oracle);
                 self.requests.push(Request::DeliveriesSent { bytes: message.cost() });
                 if action == Action::Grab {
-                    self.end_last(oracle);
+                    self.end_last(true, oracle);
                 }
             }
             (Action::Consume, Answer::Reading(offset)) => {
@@ -389,13 +392,17 @@ impl Client {
         self.take(kind, (queue, id, index), &delivery.message, receipt, oracle);
         self.requests.push(Request::DeliveriesSent { bytes: cost });
         if is_automatic {
-            self.end_last(oracle);
+            self.end_last(delivery.durably, oracle);
         }
     }
 
     /// The message that it has just got needs no acknowledgement.
-    fn end_last(&mut self, oracle: &mut Oracle) {
-        oracle.end(self.held.pop().unwrap().number, self.id);
+    fn end_last(&mut self, needs_receipt: bool, oracle: &mut Oracle) {
+        let Holding { number, delivery: (queue, consumer, index), .. } = self.held.pop().unwrap();
+        oracle.end(number, self.id);
+        if needs_receipt {
+            self.receipts.push(Settlement { queue, consumer, indexes: vec![index], outcome: SettleOutcome::Ack });
+        }
     }
 
     fn take(

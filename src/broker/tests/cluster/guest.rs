@@ -118,10 +118,8 @@ impl Guest {
         let Some(line) = self.line.as_ref().filter(|line| !line.borrow().down.is_empty()) else { return };
         let (length, mut events) = (line.borrow().down.len().min(limit), Vec::new());
         self.session.receive(line.borrow_mut().down.drain(..length).as_slice(), now, &mut events).unwrap();
-        while self.session.has_unheard() {
-            self.session.receive(&[], now, &mut events).unwrap();
-        }
         self.hear(events, oracle);
+        self.session.send_receipts(std::mem::take(&mut self.client.receipts), now);
         self.send(now);
         if !self.session.has_settled() {
             self.client.know_settled(&Kind::ALL, oracle);
