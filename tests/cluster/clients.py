@@ -7,7 +7,9 @@ import threading
 import time
 import traceback
 from collections.abc import Callable
+from urllib.parse import urlsplit
 
+from automatic import AutomaticConsumer
 from links import Link
 from nodes import Cluster
 from oracle import Delivery, Message, Oracle, Reader
@@ -22,6 +24,9 @@ RETRY = 0.5
 WINDOW = 50
 """Unconfirmed messages of a publisher."""
 PREFETCH = 100
+AUTOMATIC = {"events": "quorum", "notices": "classic"}
+"""The queues whose consumers acknowledge nothing, and their types."""
+TRANSACTIONS = "transactions"
 
 
 class Client:
@@ -48,7 +53,8 @@ class Client:
             self.leave()
         if not self.link and not self.is_stopping and now > self.retries_at:
             self.heard_at, self.leaves_at, self.retries_at = now, now + self.dice.uniform(1, STAY), now + RETRY
-            self.link = self.connect(next(self.urls))
+            url = next(self.urls)
+            self.link, self.node = self.connect(url), urlsplit(url).hostname
         if self.is_open and not self.is_stopping:
             self.work()
 
@@ -112,7 +118,7 @@ class Consumer(Client):
         self.queue = queue
 
     def begin(self) -> None:
-        self.reader = Reader(self.queue, self.library)
+        self.reader = Reader(self.queue, self.library, f"{self.name} of {self.node}")
         self.held: list[tuple[str, Delivery]] = []
         self.came: list[Delivery] = []
         self.acked: list[Delivery] = []
@@ -156,16 +162,80 @@ class Consumer(Client):
         self.link.tell(f"{'ack-up-to' if is_multiple else 'ack'} {tag}")
 
 
+class Transactor(Consumer):
+    """Acknowledges messages and publishes others in transactions, of which some stay open for a while, and some are rolled back."""
+
+    def __init__(self, clients: "Clients", place: int, queue: str):
+        super().__init__(clients, TRANSACTIONS, place, queue)
+        self.channels, self.is_publishing = 0, True
+
+    def begin(self) -> None:
+        self.link.tell("select")
+        super().begin()
+        self.channels += 1
+        self.open: list[tuple[str, Delivery]] = []
+        self.published: list[Message] = []
+        """Both of the transaction that is open."""
+        self.committed: list[Message] = []
+        """Until that is answered."""
+
+    def hear(self, word: str, *rest: str) -> None:
+        if word == "answered":
+            for message in self.committed:
+                self.oracle.confirmed(message, self.library)
+            self.committed = []
+        super().hear(word, *rest)
+
+    def work(self) -> None:
+        if self.asked:
+            return
+        while self.held and self.dice.random() < 0.7:
+            self.open.append(self.held.pop(self.dice.randrange(len(self.held))))
+            self.link.tell(f"ack {self.open[-1][0]}")
+        if self.is_publishing and self.dice.random() < 0.2:
+            message = self.oracle.publishes(self.dice.choice(list(self.oracle.queues)), self.name, self.channels)
+            message.is_withheld = True
+            self.published.append(message)
+            self.link.tell(f"publish 0 {message.queue} {message.body}")
+        if self.dice.random() < 0.2:
+            (self._roll_back if self.dice.random() < 0.1 else self._commit)()
+            self.came, self.open, self.published = [], [], []
+
+    def is_idle(self) -> bool:
+        return super().is_idle() and not (self.open or self.published or self.committed)
+
+    def _commit(self) -> None:
+        acked = [delivery for _, delivery in self.open]
+        for delivery in acked:
+            self.oracle.acknowledges(delivery.message)
+        for message in self.published:
+            message.is_withheld = False
+        # Without an acknowledgement it does not concern the queue.
+        self.asked, self.committed = (self.came if acked else [], acked), self.published
+        self.link.tell("commit")
+
+    def _roll_back(self) -> None:
+        self.held += self.open
+        # Its answer tells nothing of the queue.
+        self.asked = [], []
+        self.link.tell("rollback")
+
+
 class Clients(threading.Thread):
-    """Of each library a publisher and a consumer for each node, where they begin. All work in this thread."""
+    """Of each library a publisher and a consumer for each node, where they begin; a client with transactions for each, and one for each
+    queue with automatic acknowledgement. All work in this thread."""
 
     def __init__(self, cluster: Cluster, libraries: dict[str, Callable[[str], Link]], oracle: Oracle, seed: int):
         super().__init__()
-        self.libraries, self.oracle, self.seed = libraries, oracle, seed
+        self.libraries, self.oracle, self.seed = libraries | {TRANSACTIONS: libraries["pika"]}, oracle, seed
         self.urls = [f"amqp://guest:guest@{node.host}:{node.amqp}/%2f?heartbeat=2" for node in cluster.nodes.values()]
-        places, queues = list(itertools.product(libraries, range(len(self.urls)))), itertools.cycle(oracle.queues)
+        places = list(itertools.product(libraries, range(len(self.urls))))
+        queues = itertools.cycle(queue for queue in oracle.queues if queue not in AUTOMATIC)
         self.publishers = [Publisher(self, library, place) for library, place in places]
-        self.all = self.publishers + [Consumer(self, library, place, next(queues)) for library, place in places]
+        self.transactors = [Transactor(self, place, next(queues)) for place in range(len(self.urls))]
+        self.all = self.publishers + self.transactors
+        self.all += [Consumer(self, library, place, next(queues)) for library, place in places]
+        self.all += [AutomaticConsumer(oracle, self.urls, queue, seed) for queue in AUTOMATIC]
         self.is_over, self.is_done = False, threading.Event()
 
     def __enter__(self):
@@ -219,4 +289,6 @@ class Clients(threading.Thread):
         """Nothing more is published; waits until all that was confirmed is acknowledged."""
         for publisher in self.publishers:
             publisher.is_stopping = True
+        for transactor in self.transactors:
+            transactor.is_publishing = False
         self.is_done.wait(seconds)

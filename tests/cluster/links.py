@@ -8,6 +8,8 @@
     ack TAG, ack-up-to TAG
     requeue TAG
     ask QUEUE                       answered
+    select                          (pika only)
+    commit, rollback                answered (pika only)
                                     failed REASON: the broker has closed the channel, or the program has crashed
                                     lost
 
@@ -60,6 +62,12 @@ class Pika:
                     self.channel.basic_nack(int(tag), requeue=True)
                 case ["ask", queue]:
                     self.channel.queue_declare(queue, passive=True, callback=lambda _: self.lines.append("answered"))
+                case ["select"]:
+                    self.channel.tx_select()
+                case ["commit"]:
+                    self.channel.tx_commit(lambda _: self.lines.append("answered"))
+                case ["rollback"]:
+                    self.channel.tx_rollback(lambda _: self.lines.append("answered"))
                 case _:
                     raise ValueError(line)
 

@@ -14,13 +14,14 @@ import pytest
 import links
 import members
 import network
-from clients import Clients
+from clients import AUTOMATIC, Clients
 from nodes import Cluster, Node, fetch
 from oracle import Oracle
 from report import Outcome, Report
 from stream_clients import STREAM, Streams
-from traffic import QUEUES
+from traffic import QUEUES as BY_HAND
 
+QUEUES = BY_HAND | AUTOMATIC
 NEMESIS_SECONDS = int(os.environ.get("NEMESIS_SECONDS", "120"))
 SEED = int(os.environ.get("SEED", random.randrange(1_000_000)))
 SIZES = [int(size) for size in os.environ.get("NEMESIS_NODES", "3,5").split(",")]
@@ -66,7 +67,8 @@ def try_cluster(size: int, libraries: dict, seed: int) -> Outcome:
         again = survive(size, libraries, seed, outcome)
         outcome.verdict = (
             "nothing was lost, out of order, doubled without `redelivered`, or back after its acknowledgement was known; "
-            f"{again:.1f} s after the last fault all clients were served."
+            f"{again:.1f} s after the last fault all clients were served. "
+            f"{outcome.lost_on_the_way} messages went with connections with automatic acknowledgement that broke off."
         )
     except Exception:
         outcome.failure = traceback.format_exc()
@@ -93,6 +95,7 @@ def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
             # The longer the run, the more there is to read again.
             clients.finish(60 + NEMESIS_SECONDS / 30)
         outcome.faults["replaced"] = sum(cluster.says(name).count("for cluster.replace_voter_after") for name in names)
+        outcome.lost_on_the_way = oracle.lost_on_the_way()
         streams.check()
         assert not oracle.violations, "\n".join(oracle.violations[:20])
         missing, left = list(oracle.missing.values()), count(cluster)
