@@ -82,8 +82,10 @@ impl UnackedPool {
             machine.end_rationing();
             return None;
         }
-        // What is in memory anyway takes no more of it by being delivered.
-        let grows = bytes > self.high.load(Ordering::Relaxed) && machine.stored().cold > 0 && machine.exceeds_ration();
+        // What is in memory anyway takes no more of it by being delivered. But then it may never leave, and no alarm keeps out the first
+        // message of each new connection.
+        let costs = machine.stored().cold > 0 || bytes > top;
+        let grows = bytes > self.high.load(Ordering::Relaxed) && costs && machine.exceeds_ration();
         if grows || is_due {
             (unacked.next_look, unacked.acked) = (now.plus(LOOK_MS), Some(acked));
             let has_limit = |it: ConsumerId| links.get(&it.connection).is_some_and(|link| link.has_limit(it.channel));

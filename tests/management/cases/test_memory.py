@@ -99,6 +99,20 @@ class Memory(Case):
 
         self.within(300 * MIB, publish)
 
+    def test_publishers_that_send_one_message_each_do_not_fill_a_consumer_that_acknowledges_nothing(self):
+        self.confirming().queue_declare("q", durable=True)
+        hoarder = Hoarder(self.connect(), "q")
+
+        def publish() -> None:
+            # No alarm keeps out the first message of a connection.
+            for _ in range(400):
+                (channel := self.confirming()).basic_publish("", "q", bytes(MIB))
+                channel.connection.close()
+
+        self.within(300 * MIB, publish)
+        hoarder.leave()
+        self.wait_until("all are there", lambda: self.depth("q") == 400, 30)
+
     def state(self, queue: str) -> dict:
         return self.get(f"queues/{self.vhost}/{queue}")
 
