@@ -22,6 +22,7 @@ import wire  # noqa: E402
 STREAM = {"x-queue-type": "stream"}
 BEGINS = "this node reaches no majority"
 NOBODY = "CONNECTION_FORCED - no node of the cluster leads"
+UNREACHED = f"320 {NOBODY} that this one reaches"
 NOT_PUBLISHED = f"320 {NOBODY}, and it takes one to publish"
 
 
@@ -204,7 +205,7 @@ def test_what_is_there_is_declared_at_once_and_what_needs_a_leader_is_turned_awa
         refused = pool.map(outcome, refusals.values(), (channel_at(node) for _ in refusals))
         closed = pool.map(outcome, of_streams, (wire.Client(node.streams) for _ in of_streams))
         published = pool.submit(outcome, channel_at(node).basic_publish, "", "s", b"")
-        assert (outcome(consumer.connection.sleep, 20), published.result()) == (f"320 {NOBODY}", NOT_PUBLISHED)
+        assert (outcome(consumer.connection.sleep, 20), published.result()) == (UNREACHED, NOT_PUBLISHED)
         assert list(refused) == [f"541 INTERNAL_ERROR - {text}" for text in refusals]
         assert list(closed) == ["closed"] * len(of_streams)
 
@@ -248,7 +249,7 @@ def test_a_node_that_starts_alone_is_read_unless_it_is_told_not_to(cluster):
     began = time.monotonic()
     with pytest.raises(AMQPConnectionError):
         connect(node.amqp)
-    assert time.monotonic() - began < 5 and outcome(reader.heard, 20) == f"320 {NOBODY}"
+    assert time.monotonic() - began < 5 and outcome(reader.heard, 20) == UNREACHED
 
 
 def test_what_a_node_has_missed_does_no_harm_when_it_is_back(cluster):
@@ -308,5 +309,5 @@ def test_readers_are_not_left_waiting_where_a_stream_is_damaged(cluster):
                 file.seek(at)
                 file.write(b"rot")
     reader = Reader(channel_at(node))
-    assert outcome(reader.read_until, 300) == f"320 {NOBODY}"
+    assert outcome(reader.read_until, 300) == UNREACHED
     assert reader.offsets == list(range(len(reader.offsets))) and "cannot be read from this disk" in cluster.says(node.name)

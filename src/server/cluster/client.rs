@@ -810,9 +810,13 @@ impl<P: Relayed> Client<P> {
             self.is_unheard |= self.protocol.is_ending();
             self.give_up();
             let is_led = self.cluster.leader().is_some();
-            let text = if self.is_broken_off && is_led { BROKEN } else { NO_LEADER };
+            let text = if self.is_broken_off && is_led {
+                BROKEN.to_owned()
+            } else {
+                format!("{NO_LEADER} that this one reaches")
+            };
             self.pass_refusal_on();
-            self.events.push(Event::ForceClose { text: text.to_owned() });
+            self.events.push(Event::ForceClose { text });
         }
         if self.protocol.deadline().is_some_and(|deadline| deadline <= now) {
             self.protocol.tick(now);
