@@ -27,6 +27,8 @@ use super::replies::WaitingReplies;
 const POOL_BYTES: i64 = 32 * 1024 * 1024;
 /// The least that each of them has, in bytes; none has more than its own.
 const SHARE_MIN: i64 = 64 * 1024;
+/// With less than this for each they are a crowd: more than 128.
+const CROWDED_SHARE: i64 = 256 * 1024;
 /// As soon as a connection has written so many bytes of deliveries, their credit is to return: however small its share is by then, nobody
 /// waits for credit that nobody gives back.
 pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
@@ -305,6 +307,11 @@ impl Outbox {
         self.is_held_back.store(true, Ordering::SeqCst);
         // Credit may have returned before the note was there to be seen.
         self.publish_credit_left(gathered) > 0
+    }
+
+    /// Whether so many publish that each has little credit.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.pool.share() < CROWDED_SHARE
     }
 
     /// Bytes of credit to publish, `gathered` bytes being not spent yet.

@@ -296,6 +296,10 @@ impl FrontEnd for RemoteClient {
 
     fn note_deaf(&mut self) {}
 
+    fn trim(&mut self) {
+        self.frames.trim();
+    }
+
     fn deadline(&self) -> Option<Timestamp> {
         self.deadline.into_iter().chain(self.next_pulse).min()
     }

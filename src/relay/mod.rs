@@ -247,6 +247,13 @@ impl Frames {
         *self = Self { bodies: self.bodies.take(), ..Self::default() };
     }
 
+    /// Gives back the room that they have needed once.
+    fn trim(&mut self) {
+        if self.bytes.is_empty() {
+            self.bytes = Vec::new();
+        }
+    }
+
     fn add(&mut self, input: &[u8]) {
         assert!(input.is_empty() || self.pieces.is_empty(), "once pieces come, all comes so");
         self.copy(input);

@@ -11,8 +11,10 @@ pub(super) struct Publishes {
     /// The number of the first.
     first: u64,
     /// With when it was sent first. None is confirmed; the first never is.
-    window: VecDeque<Option<(Timestamp, PublishRequest)>>,
+    window: VecDeque<Place>,
 }
+
+type Place = Option<(Timestamp, PublishRequest)>;
 
 impl Publishes {
     /// Keeps a publish with its number, which is one more than that of the last; bytes that it takes.
@@ -103,5 +105,5 @@ impl Publishes {
 /// Bytes of room that a publish takes until it is confirmed. None in a transaction: a client that waited for room there would wait for
 /// its own commit. The node that leads has the limit of those.
 fn cost_of(publish: &PublishRequest) -> usize {
-    if publish.transactional { 0 } else { publish.message.cost() }
+    if publish.transactional { 0 } else { publish.message.cost() + size_of::<Place>() }
 }

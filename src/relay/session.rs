@@ -261,7 +261,13 @@ impl RemoteSession {
         self.takes_all_but_publishes() && self.kept.has_room()
     }
 
-    /// The same while an alarm holds its publishes back: its acknowledgements may be what ends that.
+    /// Whether this node keeps so much for its clients that a large read may find no room for most of what it has.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.kept.is_crowded()
+    }
+
+    /// Like [`Self::takes_requests`], while an alarm holds its publishes back: its acknowledgements may be what ends that.
     #[must_use]
     pub fn takes_all_but_publishes(&self) -> bool {
         self.is_current && self.has_room_in_output() && self.settled_count < SETTLED_MAX
@@ -348,6 +354,7 @@ impl RemoteSession {
         let lists = self.channels.values_mut().flat_map(|channel| [&mut channel.publishes, &mut channel.unasked]);
         lists.for_each(|publishes| publishes.trim());
         self.settled.shrink_to(2 * self.settled.len());
+        self.frames.trim();
     }
 
     /// Tells what listings show.

@@ -32,7 +32,7 @@ const READ_MAX: usize = 128 * 1024;
 const FIRST_READ: usize = 1024;
 /// Requests handled before credit is looked at: few enough that what comes of them stays small, whatever it is; enough
 /// that looking costs nothing.
-const REQUESTS_MAX: usize = 32;
+pub(super) const REQUESTS_MAX: usize = 32;
 /// Who sends as many bytes at once is likely to send more.
 pub(super) const FLOOD: usize = 16 * 1024;
 /// How often publishes that wait for disk space are tried again.
@@ -55,7 +55,8 @@ thread_local! {
     static READ_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_MAX]);
 }
 
-/// Lends the buffer that all reads of a thread share; a small part if what is read `may_stay` in memory as long as an alarm lasts.
+/// Lends the buffer that all reads of a thread share; a small part if what is read `may_stay` in memory as long as an alarm lasts: there is
+/// one, or too little credit to handle it before the next. A crowd that keeps whole buffers would be the reason why that never ends.
 pub(super) fn with_read_buffer<T>(may_stay: bool, read: impl FnOnce(&mut [u8]) -> T) -> T {
     READ_BUFFER.with_borrow_mut(|buffer| read(&mut buffer[..if may_stay { FLOOD } else { READ_MAX }]))
 }
@@ -590,21 +591,23 @@ impl<P: FrontEnd> Driver<P> {
             self.go_on();
             return Ok(length);
         }
-        with_read_buffer(self.protocol.is_alarmed(), |buffer| match self.stream.try_take(buffer) {
-            Ok(input) if input.is_empty() => {
-                self.end_of_input = true;
-                Ok(0)
-            }
-            Ok(input) => {
-                if self.counts_traffic() {
-                    self.record.traffic.add(TrafficNumber::Received, input.len() as u64);
-                    self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
+        with_read_buffer(self.protocol.is_alarmed() || self.session.is_crowded(), |buffer| {
+            match self.stream.try_take(buffer) {
+                Ok(input) if input.is_empty() => {
+                    self.end_of_input = true;
+                    Ok(0)
                 }
-                self.take_in(&input);
-                Ok(input.len())
+                Ok(input) => {
+                    if self.counts_traffic() {
+                        self.record.traffic.add(TrafficNumber::Received, input.len() as u64);
+                        self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
+                    }
+                    self.take_in(&input);
+                    Ok(input.len())
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
+                Err(error) => Err(error),
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
-            Err(error) => Err(error),
         })
     }
 
@@ -663,7 +666,9 @@ impl<P: FrontEnd> Driver<P> {
     }
 
     async fn wait(&mut self) -> io::Result<Wake> {
-        let reading = self.takes_input();
+        // Asked once: credit changes with what others do, and nothing is to be read ahead of what was kept.
+        let takes_requests = self.takes_requests();
+        let reading = takes_requests && self.protocol.wants_input();
         let Shared { clock, alarms, .. } = &*self.shared;
         let awaited = if reading { self.protocol.unfinished() } else { self.protocol.stranded() };
         self.send_timeout.note_unfinished(awaited, || clock.now(), || alarms.is_memory_short())?;
@@ -673,7 +678,7 @@ impl<P: FrontEnd> Driver<P> {
         if self.session.is_sending() && self.session.has_credit() {
             return Ok(Wake::Input);
         }
-        if self.takes_requests() && self.protocol.can_go_on() {
+        if takes_requests && self.protocol.can_go_on() {
             return Ok(Wake::Input);
         }
         let writing = waiting > 0 || self.stream.wants_write();

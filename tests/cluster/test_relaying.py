@@ -10,6 +10,7 @@ import socket
 import struct
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -266,6 +267,67 @@ def test_channels_give_back_the_room_for_publishes_that_are_confirmed():
 
 def peak_mib(node) -> int:
     return int(re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{node.process.pid}/status").read_text())[1]) // 1024
+
+
+@PARTS
+def test_a_crowd_with_tiny_messages_takes_little_room_and_gives_it_back(part):
+    with Cluster(begins=False) as cluster:
+        for node in cluster.nodes.values():
+            node.options = ["--set", "memory.high_watermark=200MiB"]
+            cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, part)
+        channels = [connect(node.amqp).channel() for _ in range(200)]
+        used = lambda: get(node, f"nodes/rabbit@{node.name}")["mem_used"] >> 20  # noqa: E731
+        before = used()
+        method, header = pika.spec.Basic.Publish(routing_key="nowhere"), pika.spec.BasicProperties()
+        burst = (pika.frame.Method(1, method).marshal() + pika.frame.Header(1, 0, header).marshal()) * 5_000
+
+        def publish(channel) -> None:
+            (wire := channel.connection._impl._transport._sock).settimeout(60)
+            wire.sendall(burst)
+            wire.setblocking(False)
+            channel.queue_declare("", exclusive=True)
+
+        with ThreadPoolExecutor(len(channels)) as pool:
+            list(pool.map(publish, channels))
+        assert peak_mib(node) < 200
+        eventually(lambda: used() - before < 20, True, 30)
+
+
+@pytest.mark.parametrize("part", ["is alone", "follows"])
+def test_a_crowd_that_is_blocked_keeps_too_little_to_keep_the_alarm_going(monkeypatch, part):
+    def marshal(channel: int, *methods) -> bytes:
+        return b"".join(pika.frame.Method(channel, method).marshal() for method in methods)
+
+    monkeypatch.setenv("WARREN_MEMORY__HIGH_WATERMARK", "150MiB")
+    with Cluster(begins=part != "is alone") as cluster, contextlib.ExitStack() as stack:
+        if part == "is alone":
+            (node := cluster.nodes["a"]).start(None)
+            eventually(lambda: check(node, "alarms"), 200)
+        else:
+            cluster.wait_for_voters(3)
+            node = one_that(cluster, part)
+        connect(node.amqp).channel().queue_declare("q", durable=True)
+        login = pika.spec.Connection.StartOk({}, "PLAIN", "\0guest\0guest")
+        opening = b"AMQP\0\0\x09\x01" + marshal(0, login, pika.spec.Connection.TuneOk(1, 131072, 0), pika.spec.Connection.Open("/"))
+        crowd = []
+        for _ in range(900):
+            crowd.append(wire := stack.enter_context(socket.create_connection((node.host, node.amqp), 30)))
+            wire.sendall(opening + marshal(1, pika.spec.Channel.Open()))
+            heard = b""
+            while marshal(1, pika.spec.Channel.OpenOk()) not in heard:
+                heard += wire.recv(4096) or pytest.fail("it is closed")
+        burst = (marshal(1, pika.spec.Basic.Publish(routing_key="q")) + pika.frame.Header(1, 0, PERSISTENT).marshal()) * 10_000
+        # All of it is there at once. What does not fit into a socket is left out.
+        node.freeze()
+        for wire in crowd:
+            wire.setblocking(False)
+            wire.send(burst)
+        node.signal(signal.SIGCONT)
+        time.sleep(2)
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1").returncode == 0
+        eventually(lambda: get(node, f"nodes/rabbit@{node.name}")["mem_used"] < 150 << 20, True, 40)
 
 
 def test_local_random_picks_no_exclusive_queue_of_another_node():

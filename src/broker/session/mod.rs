@@ -288,6 +288,12 @@ impl Session {
         self.outbox.has_publish_credit(self.gathered)
     }
 
+    /// Whether so many publish that a large read would find no credit for most of what it has.
+    #[must_use]
+    pub fn is_crowded(&self) -> bool {
+        self.outbox.is_crowded()
+    }
+
     /// Whether some of the credit is spent by searches (see `batch`): that returns whatever becomes of the log.
     #[must_use]
     pub fn is_searching(&self) -> bool {

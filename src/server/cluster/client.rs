@@ -25,7 +25,9 @@ use crate::relay::{Leading, PULSE_MS, RemoteSession};
 use super::super::admission::Place;
 use super::super::advertising;
 use super::super::clock::Clock;
-use super::super::connection::{FLOOD, LAST_READS, LAST_SILENCE, LIST_KEEP, facts, let_others_run, with_read_buffer};
+use super::super::connection::{
+    FLOOD, LAST_READS, LAST_SILENCE, LIST_KEEP, REQUESTS_MAX, facts, let_others_run, with_read_buffer,
+};
 use super::super::opening::Opened;
 use super::super::send_timeout::SendTimeout;
 use super::super::stream::{Input, Stream};
@@ -164,7 +166,8 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
     let (clock, id) = (cluster.clock, cluster.clients.numbers().next());
     let facts = ConnectionFacts { protocol: P::PROTOCOL, ..facts(&client.1.link, clock.now()) };
     let record = Arc::new(ConnectionRecord::new(facts, &Arc::default(), &cluster.clients.churn, &Arc::default()));
-    let protocol = P::begin(&cluster, &client, id, seed, &record);
+    let mut protocol = P::begin(&cluster, &client, id, seed, &record);
+    protocol.set_requests_max(REQUESTS_MAX);
     let Opened { stream, link, .. } = client.1;
     let guest = Guest {
         connected_at: Some(clock.now()),
@@ -303,7 +306,7 @@ impl<P: Relayed> Client<P> {
             if self.protocol.status() == Status::Closed || self.end_of_input || is_given_up {
                 return Ok(());
             }
-            if self.takes_requests() && self.protocol.can_go_on() {
+            if self.takes_input() && self.protocol.can_go_on() {
                 // Writing has made room, which nobody would tell.
                 let_others_run().await;
                 continue;
@@ -350,6 +353,11 @@ impl<P: Relayed> Client<P> {
         self.session.takes_requests() || self.protocol.is_alarmed() && self.session.takes_all_but_publishes()
     }
 
+    /// Whether more of what the client says may be handled.
+    fn takes_input(&self) -> bool {
+        self.takes_requests() || self.protocol.is_on_its_own()
+    }
+
     /// Says farewell once all is taken that the client had sent, or nothing more of it can be.
     fn take_leave_if_due(&mut self) {
         if self.farewell.is_none() {
@@ -386,6 +394,8 @@ impl<P: Relayed> Client<P> {
     /// The broker has spoken, so it knows the client, and closes it if this node goes out of service. That may have happened already.
     fn note_heard(&mut self, now: Timestamp) {
         self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS));
+        // Also where the client hears nothing of it: the room of publishes that are confirmed is given back then.
+        self.note_news();
         if std::mem::take(&mut self.is_link_new)
             && !self.protocol.is_ending()
             && let Some(text) = self.cluster.observer.service().dismissal()
@@ -433,7 +443,7 @@ impl<P: Relayed> Client<P> {
             self.session.send_receipts(self.protocol.take_receipts(), now);
             self.protocol.flush(now, &mut self.requests);
             self.submit(now);
-            if !self.takes_requests() || !self.protocol.can_go_on() {
+            if !self.takes_input() || !self.protocol.can_go_on() {
                 break;
             }
             let input = self.protocol.go_on(now, &mut self.requests);
@@ -444,10 +454,14 @@ impl<P: Relayed> Client<P> {
         }
     }
 
-    fn receive(&mut self, input: &[u8], now: Timestamp) {
-        if !input.is_empty() {
-            let rest = self.protocol.receive(input, now, &mut self.requests);
-            self.protocol.keep_input(rest);
+    /// Handles input as far as there is room for what comes of it, which may be ten times as large; the rest is kept.
+    fn receive(&mut self, mut input: &[u8], now: Timestamp) {
+        while !input.is_empty() {
+            input = self.protocol.receive(input, now, &mut self.requests);
+            self.submit(now);
+            if !self.takes_input() || !self.protocol.wants_input() {
+                return self.protocol.keep_input(input);
+            }
         }
         self.submit(now);
     }
@@ -505,20 +519,22 @@ impl<P: Relayed> Client<P> {
     /// How many bytes had arrived.
     fn read(&mut self) -> io::Result<usize> {
         let now = self.clock.now();
-        with_read_buffer(self.protocol.is_alarmed(), |buffer| match self.stream.try_read(buffer) {
-            Ok(0) => {
-                self.end_of_input = true;
-                Ok(0)
+        with_read_buffer(self.protocol.is_alarmed() || self.session.is_crowded(), |buffer| {
+            match self.stream.try_read(buffer) {
+                Ok(0) => {
+                    self.end_of_input = true;
+                    Ok(0)
+                }
+                Ok(length) => {
+                    self.record.traffic.add(TrafficNumber::Received, length as u64);
+                    self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
+                    self.receive(&buffer[..length], now);
+                    self.note_news();
+                    self.farewell.iter_mut().for_each(|farewell| farewell.note_read(length));
+                    Ok(length)
+                }
+                Err(error) => unless_blocked(Err(error)).map(|()| 0),
             }
-            Ok(length) => {
-                self.record.traffic.add(TrafficNumber::Received, length as u64);
-                self.record.traffic.add(TrafficNumber::ReceivedCount, 1);
-                self.receive(&buffer[..length], now);
-                self.note_news();
-                self.farewell.iter_mut().for_each(|farewell| farewell.note_read(length));
-                Ok(length)
-            }
-            Err(error) => unless_blocked(Err(error)).map(|()| 0),
         })
     }
 
@@ -825,7 +841,8 @@ impl<P: Relayed> Client<P> {
 
     /// Whether the client's socket is to be read now. An error if that has been in vain for too long.
     fn listen(&mut self) -> io::Result<bool> {
-        let is_heard = self.protocol.wants_input() && (self.takes_requests() || self.protocol.is_on_its_own());
+        // Others may have made room just now, and what was kept of the input comes first.
+        let is_heard = self.protocol.wants_input() && self.takes_input() && !self.protocol.can_go_on();
         if !is_heard {
             self.protocol.note_deaf();
         }

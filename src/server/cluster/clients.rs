@@ -135,7 +135,7 @@ impl Clients {
             doubted: Notify::new(),
             ending: watch::Sender::default(),
             outage: watch::Sender::default(),
-            kept: KeptPool::default(),
+            kept: KeptPool::below(settings::watermark(config)),
             opening: Semaphore::new(OPENING_MAX),
             credit_worth: settings::credit_worth(config),
             send_timeout: config.memory.send_timeout,
