@@ -78,6 +78,9 @@ pub trait FrontEnd {
         0
     }
 
+    /// The rest of an unfinished message is not read until others have finished theirs, which an alarm may keep them from.
+    fn note_held_up(&mut self) {}
+
     /// The socket is not read for now: what the client says is not heard.
     fn note_deaf(&mut self);
 

@@ -21,6 +21,7 @@ use crate::relay::RemoteClient;
 
 use super::admission::Place;
 use super::cluster::{Guest, Stay};
+use super::intake::Intake;
 use super::opening::{Link, Opened};
 use super::send_timeout::SendTimeout;
 use super::stream::Stream;
@@ -85,6 +86,7 @@ struct Driver<P> {
     /// Its node is, if that is another one.
     is_reachable: bool,
     send_timeout: SendTimeout,
+    intake: Intake,
     /// None for a relayed client of this very node, which has its place where it came in.
     place: Option<Place>,
     /// The broker is stopping: says so once what the client sent before is taken, at this time at the latest.
@@ -316,6 +318,7 @@ async fn drive(
         end_of_input: false,
         is_reachable: true,
         send_timeout,
+        intake: Intake::new(&shared.intakes),
         place,
         farewell: None,
         shared,
@@ -361,6 +364,9 @@ impl<P: FrontEnd> Driver<P> {
                 tokio::time::sleep(super::LEASE_PAUSE).await;
                 continue;
             }
+            let session = &self.session;
+            let has_credit = || session.has_credit() && !session.defers() && !session.is_waiting();
+            self.intake.follow(&mut self.protocol, has_credit, self.shared.clock)?;
             self.write()?;
             if self.protocol.output().len() < OUTPUT_LOW {
                 self.protocol.return_credit(self.shared.credit_worth, &mut self.requests);
@@ -591,8 +597,12 @@ impl<P: FrontEnd> Driver<P> {
             self.go_on();
             return Ok(length);
         }
-        with_read_buffer(self.protocol.is_alarmed() || self.session.is_crowded(), |buffer| {
-            match self.stream.try_take(buffer) {
+        if !self.intake.admits() {
+            return Ok(0);
+        }
+        with_read_buffer(
+            self.protocol.is_alarmed() || self.session.is_crowded() || self.intake.is_crowded(),
+            |buffer| match self.stream.try_take(buffer) {
                 Ok(input) if input.is_empty() => {
                     self.end_of_input = true;
                     Ok(0)
@@ -607,8 +617,8 @@ impl<P: FrontEnd> Driver<P> {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
                 Err(error) => Err(error),
-            }
-        })
+            },
+        )
     }
 
     /// Takes some of what the client sent before the broker stopped; the farewell comes after all of it. After that
@@ -637,7 +647,11 @@ impl<P: FrontEnd> Driver<P> {
                 self.go_on();
                 return Ok(());
             }
-            if self.read()? > 0 || self.end_of_input {
+            if self.intake.waits() {
+                let _ = tokio::time::timeout_at(until, self.intake.turn()).await;
+                return Ok(());
+            }
+            if self.read()? > 0 || self.end_of_input || self.intake.waits() {
                 return Ok(());
             }
             // That nothing was there means little: more than fits the socket's buffers comes in pieces.
@@ -668,7 +682,7 @@ impl<P: FrontEnd> Driver<P> {
     async fn wait(&mut self) -> io::Result<Wake> {
         // Asked once: credit changes with what others do, and nothing is to be read ahead of what was kept.
         let takes_requests = self.takes_requests();
-        let reading = takes_requests && self.protocol.wants_input();
+        let reading = takes_requests && self.protocol.wants_input() && !self.intake.waits();
         let Shared { clock, alarms, .. } = &*self.shared;
         let awaited = if reading { self.protocol.unfinished() } else { self.protocol.stranded() };
         self.send_timeout.note_unfinished(awaited, || clock.now(), || alarms.is_memory_short())?;
@@ -694,7 +708,7 @@ impl<P: FrontEnd> Driver<P> {
             (false, true) => Some(Interest::WRITABLE),
             (false, false) => None,
         };
-        let wants_input = self.protocol.wants_input() && self.session.can_defer_more();
+        let wants_input = self.protocol.wants_input() && self.session.can_defer_more() && !self.intake.waits();
         let (stream, is_blocked) = (&self.stream, self.protocol.is_alarmed() && !wants_input);
         let socket = async {
             match interest {
@@ -713,6 +727,7 @@ impl<P: FrontEnd> Driver<P> {
         };
         tokio::select! {
             () = self.outbox.changed() => Ok(Wake::Other),
+            () = self.intake.turn() => Ok(Wake::Other),
             () = displaced(self.place.as_ref()) => Ok(Wake::Displaced),
             verdict = answer => Ok(Wake::Answered(verdict)),
             ready = socket => {
@@ -729,7 +744,8 @@ impl<P: FrontEnd> Driver<P> {
     fn arm(&mut self) {
         let retry = self.session.defers().then(|| self.shared.clock.now().plus(DEFERRED_MS));
         let deadline = self.protocol.deadline().into_iter().chain(self.session.expires()).chain(retry);
-        let deadline = deadline.chain(self.send_timeout.deadline()).chain(self.trim_at).min();
+        let deadline =
+            deadline.chain(self.send_timeout.deadline()).chain(self.intake.deadline()).chain(self.trim_at).min();
         match (self.armed, deadline) {
             (Some(armed), Some(deadline)) if armed <= deadline => {}
             (_, Some(deadline)) => {

@@ -20,6 +20,7 @@ mod http;
 mod http_backend;
 mod http_client;
 mod imports;
+mod intake;
 mod introspection;
 mod key_files;
 mod listener;
@@ -164,6 +165,7 @@ struct Shared {
     /// A quarter of the delivery credit: deliveries are reported as sent in pieces of this size.
     credit_worth: usize,
     send_timeout: Option<Duration>,
+    intakes: Arc<intake::Intakes>,
     alarms: Alarms,
     publish_credit: u64,
     delivery_credit: u64,
@@ -208,6 +210,7 @@ impl Shared {
             streams: Arc::new(StreamSettings { nodes: observer.map(|_| Arc::default()), ..settings::streams(config) }),
             credit_worth: settings::credit_worth(config),
             send_timeout: config.memory.send_timeout,
+            intakes: settings::intakes(config),
             alarms: Alarms::default(),
             publish_credit: config.memory.connection_publish_credit,
             delivery_credit: config.memory.connection_delivery_credit,

@@ -12,9 +12,9 @@ use super::clock::Clock;
 use super::stream::Stream;
 
 /// How often it is asked whether memory is short, as long as nothing moves.
-const LOOK_MS: u64 = 1000;
+pub(super) const LOOK_MS: u64 = 1000;
 /// Fewer bytes of unfinished messages are about what a connection takes anyway.
-const UNFINISHED_MIN: usize = 32 * 1024;
+pub(super) const UNFINISHED_MIN: usize = 32 * 1024;
 
 /// Of one connection.
 #[derive(Clone, Copy, Debug)]

@@ -1,5 +1,6 @@
 //! From the configuration to what the broker and the protocol are made with.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -13,6 +14,7 @@ use crate::model::names::UserName;
 use crate::protocol::{Budget, amqp091, streams};
 
 use super::admission::{Descriptors, Places};
+use super::intake::Intakes;
 
 /// The error is that the system has no random numbers for salt.
 pub(super) fn broker(config: &Config) -> Result<broker::BrokerSettings, getrandom::Error> {
@@ -137,6 +139,11 @@ pub(super) fn watermark(config: &Config) -> u64 {
 /// So small a part of the watermark, in bytes. One that is next to nothing is meant to block publishers, not everybody.
 fn share_of_watermark(config: &Config, parts: u64) -> u64 {
     (watermark(config) / parts).max(32 << 20)
+}
+
+pub(super) fn intakes(config: &Config) -> Arc<Intakes> {
+    // Not as much as others have at least: what waits for the end of an alarm is not to keep it going.
+    Intakes::new((watermark(config) / 8).max(4 << 20), config.amqp.max_message_size, config.memory.send_timeout)
 }
 
 fn advertised(host: &str, port: Option<u32>) -> streams::Advertised {

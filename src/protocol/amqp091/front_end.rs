@@ -71,6 +71,10 @@ impl FrontEnd for Connection {
         self.stranded()
     }
 
+    fn note_held_up(&mut self) {
+        self.note_held_up();
+    }
+
     fn note_deaf(&mut self) {
         self.note_deaf();
     }

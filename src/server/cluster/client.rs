@@ -26,8 +26,9 @@ use super::super::admission::Place;
 use super::super::advertising;
 use super::super::clock::Clock;
 use super::super::connection::{
-    FLOOD, LAST_READS, LAST_SILENCE, LIST_KEEP, REQUESTS_MAX, facts, let_others_run, with_read_buffer,
+    DISPLACED, FLOOD, LAST_READS, LAST_SILENCE, LIST_KEEP, REQUESTS_MAX, facts, let_others_run, with_read_buffer,
 };
+use super::super::intake::Intake;
 use super::super::opening::Opened;
 use super::super::send_timeout::SendTimeout;
 use super::super::stream::{Input, Stream};
@@ -81,6 +82,7 @@ struct Client<P> {
     readers: Readers,
     room: Room,
     send_timeout: SendTimeout,
+    intake: Intake,
     record: Arc<ConnectionRecord>,
     place: Place,
     /// To the node that leads.
@@ -188,6 +190,7 @@ pub(super) async fn serve<P: Relayed>(cluster: Arc<Cluster>, client: (Timestamp,
         readers: Readers::new(&cluster),
         room: Room::new(&cluster.clients.large),
         send_timeout: SendTimeout::new(cluster.clients.send_timeout),
+        intake: Intake::new(&cluster.clients.intakes),
         record,
         place,
         link: None,
@@ -246,10 +249,9 @@ impl<P: Relayed> Client<P> {
                 tracing::debug!(target: TARGET, connection = id.0, %peer, user, name, "connection closed")
             }
         }
-        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, protocol, room, .. } =
-            *self;
         // Others may wait for that, and the rest can take half a minute.
-        drop((protocol, room));
+        drop((self.protocol, self.room, self.intake));
+        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
         let closed = async move {
             match (outcome, end_of_input) {
                 (Ok(()), false) => stream.close().await,
@@ -295,6 +297,7 @@ impl<P: Relayed> Client<P> {
                     "no close-ok: it is not known whether all is kept that the client has sent",
                 ));
             }
+            self.intake.follow(&mut self.protocol, || self.session.takes_requests(), self.clock)?;
             self.write()?;
             self.readers.note_waiting(self.protocol.output().len() as u64);
             if self.protocol.output().len() < OUTPUT_LOW {
@@ -334,9 +337,7 @@ impl<P: Relayed> Client<P> {
                     let outage = outage.borrow_and_update().clone();
                     self.heed(&outage);
                 }
-                Wake::Displaced => {
-                    return Err(io::Error::other("connection closed before its login: others need its place"));
-                }
+                Wake::Displaced => return Err(io::Error::other(DISPLACED)),
                 Wake::Time if self.room.is_overdue(Instant::now()) => {
                     return Err(io::Error::other("the client does not read a large message, and others need its room"));
                 }
@@ -518,9 +519,13 @@ impl<P: Relayed> Client<P> {
 
     /// How many bytes had arrived.
     fn read(&mut self) -> io::Result<usize> {
+        if !self.intake.admits() {
+            return Ok(0);
+        }
         let now = self.clock.now();
-        with_read_buffer(self.protocol.is_alarmed() || self.session.is_crowded(), |buffer| {
-            match self.stream.try_read(buffer) {
+        with_read_buffer(
+            self.protocol.is_alarmed() || self.session.is_crowded() || self.intake.is_crowded(),
+            |buffer| match self.stream.try_read(buffer) {
                 Ok(0) => {
                     self.end_of_input = true;
                     Ok(0)
@@ -534,8 +539,8 @@ impl<P: Relayed> Client<P> {
                     Ok(length)
                 }
                 Err(error) => unless_blocked(Err(error)).map(|()| 0),
-            }
-        })
+            },
+        )
     }
 
     /// How many bytes had arrived from the node that leads.
@@ -842,7 +847,8 @@ impl<P: Relayed> Client<P> {
     /// Whether the client's socket is to be read now. An error if that has been in vain for too long.
     fn listen(&mut self) -> io::Result<bool> {
         // Others may have made room just now, and what was kept of the input comes first.
-        let is_heard = self.protocol.wants_input() && self.takes_input() && !self.protocol.can_go_on();
+        let is_heard =
+            self.protocol.wants_input() && self.takes_input() && !self.protocol.can_go_on() && !self.intake.waits();
         if !is_heard {
             self.protocol.note_deaf();
         }
@@ -886,6 +892,7 @@ impl<P: Relayed> Client<P> {
         let deadline =
             self.protocol.deadline().into_iter().chain(self.link_deadline).chain(self.send_timeout.deadline());
         let deadline = deadline
+            .chain(self.intake.deadline())
             .map(|deadline| self.clock.instant(deadline))
             .chain(self.news)
             .chain(self.patience)
@@ -913,6 +920,7 @@ impl<P: Relayed> Client<P> {
             _ = outage.changed() => Ok(Wake::Outage),
             () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
             () = self.room.take(incoming), if !has_room => Ok(Wake::Time),
+            () = self.intake.turn() => Ok(Wake::Time),
             stream = finding => Ok(Wake::Found(stream)),
             ready = ready(self.link.as_ref(), has_room, is_telling) => {
                 // What is wrong with it is found when it is read.

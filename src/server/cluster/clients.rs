@@ -25,6 +25,7 @@ use crate::model::statistics::ChurnStatistics;
 use crate::raft::View;
 use crate::relay::{Bodies, KeptPool};
 
+use super::super::intake::Intakes;
 use super::super::pipe::Pipe;
 use super::super::settings;
 use super::super::stream::Stream;
@@ -104,6 +105,7 @@ pub(super) struct Clients {
     /// Bytes of deliveries that are reported as sent together.
     pub(super) credit_worth: usize,
     pub(super) send_timeout: Option<Duration>,
+    pub(super) intakes: Arc<Intakes>,
     /// Here or where the broker is, as of the last reports: what a client does not read waits in both places.
     pub(super) is_memory_short: AtomicBool,
     /// Of their connections and channels, whichever brokers they have had.
@@ -139,6 +141,7 @@ impl Clients {
             opening: Semaphore::new(OPENING_MAX),
             credit_worth: settings::credit_worth(config),
             send_timeout: config.memory.send_timeout,
+            intakes: settings::intakes(config),
             is_memory_short: AtomicBool::new(false),
             churn: Arc::default(),
             traffic: AtomicU64::new(0),

@@ -44,6 +44,13 @@ impl Connection {
         if self.blocked && self.kept >= self.kept_max() && self.assembling > KEPT_MAX { self.assembling } else { 0 }
     }
 
+    /// The rest of a message is not read for now. During an alarm the client is told that it is blocked, as it would be at its end.
+    pub fn note_held_up(&mut self) {
+        if self.is_alarmed() && !self.blocked && self.state == State::Running {
+            self.block();
+        }
+    }
+
     /// Gives back the room that channels have needed once.
     pub fn trim(&mut self) {
         self.channels.values_mut().for_each(|channel| channel.trim());

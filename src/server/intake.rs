@@ -1,0 +1,306 @@
+//! Large messages on their way in. Credit is spent by whole messages, and an alarm holds back those that have not begun: neither
+//! bounds what many clients send at once. So these bytes are counted as they come, and beyond a limit only a few connections go on,
+//! in turns, each to the end of its message.
+//!
+//! What a client announces is not counted: it could take all room with a few bytes. A turn is for a message of any size for the same reason.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::model::front_end::FrontEnd;
+use crate::model::ids::Timestamp;
+
+use super::clock::Clock;
+use super::send_timeout::{LOOK_MS, UNFINISHED_MIN};
+
+/// One client that is slow is not to hold up all others.
+const TURNS_MIN: usize = 2;
+/// For so many bytes that come of a client while others wait, it has a second more.
+const BYTES_A_SECOND: u64 = 128 * 1024;
+
+/// What the connections of a node share.
+#[derive(Debug)]
+pub(super) struct Intakes {
+    bytes_max: usize,
+    /// Bytes of messages that have come in part.
+    unfinished: AtomicUsize,
+    /// Bytes of those that have become whole, and whose connections have had no credit since, or an alarm.
+    finished: AtomicUsize,
+    turns: Arc<Semaphore>,
+    /// Connections that wait for a turn.
+    waiting: AtomicUsize,
+    patience: Option<Duration>,
+}
+
+impl Intakes {
+    /// With a limit of `bytes_max`, and as many turns as messages of `message_max` bytes are half of that. Without `patience` no
+    /// client is too slow.
+    pub(super) fn new(bytes_max: u64, message_max: u64, patience: Option<Duration>) -> Arc<Self> {
+        let within = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
+        let turns = within(bytes_max / 2 / message_max).clamp(TURNS_MIN, Semaphore::MAX_PERMITS);
+        Arc::new(Self {
+            bytes_max: within(bytes_max),
+            unfinished: AtomicUsize::new(0),
+            finished: AtomicUsize::new(0),
+            turns: Arc::new(Semaphore::new(turns)),
+            waiting: AtomicUsize::new(0),
+            patience,
+        })
+    }
+
+    fn are_full(&self) -> bool {
+        self.unfinished.load(Relaxed) + self.finished.load(Relaxed) > self.bytes_max
+    }
+
+    /// Otherwise a turn need not last until the disks have its message: a crowd would get two messages into each sync.
+    fn are_backed_up(&self) -> bool {
+        self.finished.load(Relaxed) > self.bytes_max / 2
+    }
+}
+
+enum Turn {
+    /// A place in the line. It is kept, whatever else the connection does meanwhile.
+    Awaited(Pin<Box<dyn Future<Output = OwnedSemaphorePermit> + Send + Sync>>),
+    Had {
+        _permit: OwnedSemaphorePermit,
+    },
+}
+
+/// For how long a client has kept others waiting, and what has come of it meanwhile.
+#[derive(Default)]
+struct Delay {
+    seconds: u64,
+    bytes: u64,
+}
+
+/// The part of one connection.
+pub(super) struct Intake {
+    all: Arc<Intakes>,
+    unfinished: usize,
+    finished: usize,
+    turn: Option<Turn>,
+    /// There while the rest of a message is up to the client.
+    next_look: Option<Timestamp>,
+    delay: Delay,
+}
+
+impl Intake {
+    pub(super) fn new(all: &Arc<Intakes>) -> Self {
+        Self { all: Arc::clone(all), unfinished: 0, finished: 0, turn: None, next_look: None, delay: Delay::default() }
+    }
+
+    /// To be called after whatever a connection has handled, and before it writes. One that `has_credit` has passed on all it has published.
+    ///
+    /// # Errors
+    ///
+    /// Its client has kept others waiting for too long.
+    pub(super) fn follow(
+        &mut self,
+        protocol: &mut impl FrontEnd,
+        has_credit: impl FnOnce() -> bool,
+        clock: Clock,
+    ) -> io::Result<()> {
+        let unfinished = protocol.unfinished();
+        if unfinished < UNFINISHED_MIN && self.unfinished + self.finished == 0 {
+            return Ok(());
+        }
+        let has_credit = has_credit();
+        // What comes during an alarm may stay in memory as long as that lasts: in front of the sockets of consumers, for one.
+        self.count(unfinished, has_credit && !protocol.is_alarmed());
+        if self.waits() {
+            protocol.note_held_up();
+        }
+        let is_blocked = protocol.is_alarmed() && !protocol.wants_input();
+        self.look(has_credit && !is_blocked, clock.now())
+    }
+
+    fn count(&mut self, unfinished: usize, is_passed_on: bool) {
+        let unfinished = if unfinished < UNFINISHED_MIN { 0 } else { unfinished };
+        let finished = if is_passed_on { 0 } else { self.finished + self.unfinished.saturating_sub(unfinished) };
+        self.delay.bytes += unfinished.saturating_sub(self.unfinished) as u64;
+        // The sums wrap around where they get less.
+        self.all.finished.fetch_add(finished.wrapping_sub(self.finished), Relaxed);
+        self.all.unfinished.fetch_add(unfinished.wrapping_sub(self.unfinished), Relaxed);
+        (self.unfinished, self.finished) = (unfinished, finished);
+        let is_through = unfinished == 0 && (finished == 0 || self.waits() || !self.all.are_backed_up());
+        if is_through || !self.all.are_full() {
+            self.set_turn(None);
+        }
+    }
+
+    /// Counts the seconds in which others wait, unless it is the broker that holds the client up.
+    fn look(&mut self, is_up_to_client: bool, now: Timestamp) -> io::Result<()> {
+        if self.unfinished == 0 {
+            self.delay = Delay::default();
+        }
+        if self.unfinished == 0 || self.waits() || !is_up_to_client {
+            self.next_look = None;
+            return Ok(());
+        }
+        if now < *self.next_look.get_or_insert_with(|| now.plus(LOOK_MS)) {
+            return Ok(());
+        }
+        self.next_look = Some(now.plus(LOOK_MS));
+        if self.all.waiting.load(Relaxed) == 0 {
+            self.delay = Delay::default();
+            return Ok(());
+        }
+        self.delay.seconds += 1;
+        let Delay { seconds, bytes } = self.delay;
+        let unearned = Duration::from_secs(seconds.saturating_sub(bytes / BYTES_A_SECOND));
+        if self.all.patience.is_some_and(|patience| unearned >= patience) {
+            return Err(io::Error::other(format!(
+                "the client is too slow with a large message: {bytes} bytes of it have come in {seconds}s in which others \
+                 waited for its room (memory.send_timeout)"
+            )));
+        }
+        Ok(())
+    }
+
+    /// When [`Self::follow`] wants to be called although nothing has happened.
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.next_look
+    }
+
+    /// Whether the socket may be read, which has input. If not, the connection [waits](Self::waits) from now on.
+    pub(super) fn admits(&mut self) -> bool {
+        if self.unfinished > 0 && self.turn.is_none() && self.all.are_full() {
+            let turns = Arc::clone(&self.all.turns);
+            self.set_turn(Some(match Arc::clone(&turns).try_acquire_owned() {
+                Ok(permit) => Turn::Had { _permit: permit },
+                Err(_) => Turn::Awaited(Box::pin(async { turns.acquire_owned().await.expect("it is never closed") })),
+            }));
+        }
+        !self.waits()
+    }
+
+    /// Whether reads are to be short: what follows the end of a message is to need no turn.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.all.are_full()
+    }
+
+    /// Whether the socket is not to be read before its [turn](Self::turn).
+    pub(super) fn waits(&self) -> bool {
+        matches!(self.turn, Some(Turn::Awaited(_)))
+    }
+
+    /// Returns when the turn has come that it waits for; never if there is none.
+    pub(super) async fn turn(&mut self) {
+        let Some(Turn::Awaited(awaited)) = &mut self.turn else { return std::future::pending().await };
+        let permit = awaited.await;
+        self.set_turn(Some(Turn::Had { _permit: permit }));
+    }
+
+    fn set_turn(&mut self, turn: Option<Turn>) {
+        let waited = self.waits();
+        self.turn = turn;
+        match (waited, self.waits()) {
+            (false, true) => _ = self.all.waiting.fetch_add(1, Relaxed),
+            (true, false) => _ = self.all.waiting.fetch_sub(1, Relaxed),
+            (false, false) | (true, true) => {}
+        }
+    }
+}
+
+impl Drop for Intake {
+    fn drop(&mut self) {
+        self.count(0, true);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// Of a node with a limit of 8 MiB, two turns and three seconds of patience.
+    fn intakes<const N: usize>() -> (Arc<Intakes>, [Intake; N]) {
+        let all = Intakes::new(8 << 20, 16 << 20, Some(Duration::from_secs(3)));
+        (Arc::clone(&all), [(); N].map(|()| Intake::new(&all)))
+    }
+
+    fn is_read(intake: &mut Intake) -> bool {
+        intake.admits() || std::pin::pin!(intake.turn()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[test]
+    fn beyond_the_limit_messages_go_on_in_turns_and_small_ones_need_none() {
+        let (all, [mut first, mut second, mut third, mut fourth, mut small]) = intakes();
+        for intake in [&mut first, &mut second, &mut third, &mut fourth] {
+            intake.count(2 * MIB, true);
+            assert!(is_read(intake) && intake.turn.is_none());
+        }
+        small.count(UNFINISHED_MIN - 1, true);
+        assert!(!small.is_crowded());
+        third.count(9 * MIB, true);
+        let read = [&mut first, &mut second, &mut third, &mut fourth, &mut small].map(is_read);
+        assert_eq!(read, [true, true, false, false, true]);
+        first.count(0, true);
+        first.count(MIB, true);
+        assert_eq!([&mut first, &mut fourth, &mut third].map(is_read), [false, false, true]);
+        drop(third);
+        assert!(is_read(&mut fourth));
+        fourth.count(2 * MIB, true);
+        assert!(fourth.turn.is_none() && is_read(&mut first), "below the limit the line dissolves");
+        drop((first, second, fourth, small));
+        assert_eq!([&all.unfinished, &all.finished, &all.waiting].map(|it| it.load(Relaxed)), [0; 3]);
+        assert_eq!(all.turns.available_permits(), TURNS_MIN);
+    }
+
+    #[test]
+    fn a_whole_message_counts_until_there_is_credit_and_keeps_its_turn_if_much_does() {
+        let (_, [mut small, mut large, mut other, mut next, mut last]) = intakes();
+        for (intake, mib) in [(&mut last, 9), (&mut small, 1), (&mut large, 4), (&mut other, 1), (&mut next, 1)] {
+            intake.count(mib * MIB, true);
+        }
+        assert_eq!([&mut small, &mut large, &mut other, &mut next].map(is_read), [true, true, false, false]);
+        small.count(0, false);
+        large.count(0, false);
+        assert_eq!([&mut other, &mut next].map(is_read), [true, false]);
+        large.count(0, true);
+        assert!(is_read(&mut next));
+        last.count(0, false);
+        assert!(small.is_crowded());
+        last.count(0, true);
+        assert!(!small.is_crowded());
+    }
+
+    #[test]
+    fn only_a_client_is_closed_that_is_slow_while_others_wait() {
+        // In each second others wait while it sends `f`ast, `t`rickles, is `h`eld up by the broker or `e`nds its message; or nobody waits.
+        for (seconds, closed) in [
+            ("tttttt", Some(3)),
+            ("..........", None),
+            ("ffffffffff", None),
+            ("fffttttt", Some(6)),
+            ("ttt.tt.ttt", Some(9)),
+            ("tthhhhhhttt", Some(10)),
+            ("tttetttettt", None),
+        ] {
+            let (all, [mut intake]) = intakes();
+            let mut come = MIB;
+            intake.count(come, true);
+            intake.delay = Delay::default();
+            let found = seconds.chars().zip(0..).position(|(what, second)| {
+                all.waiting.store(usize::from(what != '.'), Relaxed);
+                come = match what {
+                    'f' => come + 128 * 1024,
+                    'e' => 0,
+                    _ => come.max(UNFINISHED_MIN) + 1,
+                };
+                intake.count(come, true);
+                intake.look(what != 'h', Timestamp(second * LOOK_MS)).is_err()
+            });
+            assert_eq!(found, closed, "{seconds}");
+        }
+    }
+}
