@@ -350,11 +350,18 @@ pub(super) enum Arrival {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LoadRequest {
     /// The messages with these indexes.
-    Messages { queue: QueueId, indexes: Vec<u64> },
+    Messages {
+        queue: QueueId,
+        indexes: Vec<u64>,
+        /// Bytes of each, about; 0 unless consumers may get them.
+        size: u64,
+    },
     Stream {
         queue: QueueId,
         wanted: Wanted,
         /// Of chunks, about.
         bytes: u64,
+        /// Bytes that one of them is expected to have; 0 if none are wanted.
+        size: u64,
     },
 }

@@ -418,9 +418,11 @@ impl Broker {
         self.transactions.limit(bytes_max);
     }
 
-    /// The process uses so many bytes. Near the watermark, consumers without a prefetch limit get little from the disk.
-    pub fn limit_unacked(&self, used: u64, watermark: u64) {
+    /// The process uses so many bytes. Near the watermark, consumers without a prefetch limit get little from the disk;
+    /// above it, large messages stay there until clients have read others.
+    pub fn limit_deliveries(&self, used: u64, watermark: u64) {
         self.common.unacked.limit(used, watermark);
+        self.credit_pool().limit_unsent(used, watermark);
     }
 
     /// What the log has in memory: batches on their way to it, and where which entry is.
@@ -771,12 +773,12 @@ impl Broker {
 
     /// The same, without telling the queue's shard.
     fn read_load(&self, timeout: Duration) -> Result<Option<(u16, Envelope)>, CommitError> {
-        let Some(request) = self.loads.take(timeout) else { return Ok(None) };
+        let Some(request) = self.loads.take(timeout, || self.credit_pool().room_for_large()) else { return Ok(None) };
         let answer = match request {
-            LoadRequest::Messages { queue, ref indexes } => self
+            LoadRequest::Messages { queue, ref indexes, .. } => self
                 .read_back(queue, indexes)
                 .map(|entries| (self.shard_of(queue), Envelope::Loaded { queue, indexes: indexes.clone(), entries })),
-            LoadRequest::Stream { queue, wanted, bytes } => self.find_in_stream(queue, wanted, bytes),
+            LoadRequest::Stream { queue, wanted, bytes, .. } => self.find_in_stream(queue, wanted, bytes),
         };
         if answer.is_err() {
             self.loads.put_back(request);

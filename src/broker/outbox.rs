@@ -36,6 +36,11 @@ pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
 /// comes of it is done before the next.
 const OWN_MAX: i64 = 8 * 1024;
 
+/// Bytes of a message with which a connection overdraws its share by much, and in which that is counted.
+pub(super) const LARGE: u64 = 256 * 1024;
+/// Bytes of such deliveries that may wait for their sockets under any watermark.
+const UNSENT_MIN: u64 = 16 << 20;
+
 /// What connections share that publish, or get deliveries, at the same time.
 #[derive(Debug)]
 pub struct CreditPool {
@@ -47,6 +52,10 @@ pub struct CreditPool {
     delivering: AtomicI64,
     /// Bytes of deliveries that may be on their way to each.
     delivery_share: AtomicI64,
+    /// Bytes of deliveries that are on their way to all, of each in multiples of [`LARGE`]; and their limit. Each may have one message
+    /// whatever its share.
+    unsent: AtomicU64,
+    unsent_max: AtomicU64,
     /// Envelopes that shards made themselves, for themselves or others, and that are not handled: letters, for the most
     /// part. A shard counts its part once a turn.
     own: AtomicI64,
@@ -62,6 +71,8 @@ impl Default for CreditPool {
             share: AtomicI64::new(POOL_BYTES),
             delivering: AtomicI64::new(0),
             delivery_share: AtomicI64::new(POOL_BYTES),
+            unsent: AtomicU64::new(0),
+            unsent_max: AtomicU64::new(u64::MAX),
             own: AtomicI64::new(0),
             is_memory_short: AtomicBool::new(false),
             replies: Budget::default(),
@@ -79,6 +90,30 @@ impl CreditPool {
     /// While so many bytes of direct replies wait for their requesters, each of those has room for few.
     pub fn limit_replies(&self, bytes_max: u64) {
         self.replies.limit(bytes_max);
+    }
+
+    /// The process uses so many bytes. Deliveries may take it an eighth beyond its watermark, by what is measured: a body that many get
+    /// is counted for each. Not less, as only an alarm closes clients that do not read, and others would wait for them for ever.
+    pub(super) fn limit_unsent(&self, used: u64, watermark: u64) {
+        let top = watermark.saturating_add(watermark / 8);
+        let bytes_max = self.unsent.load(Ordering::Relaxed).saturating_add(top).saturating_sub(used);
+        self.unsent_max.store(bytes_max.max(watermark / 8).max(UNSENT_MIN), Ordering::Relaxed);
+    }
+
+    /// Bytes that are left of that; none if it is exceeded.
+    pub(super) fn room_for_large(&self) -> Option<u64> {
+        self.unsent_max.load(Ordering::Relaxed).checked_sub(self.unsent.load(Ordering::Relaxed))
+    }
+
+    /// What is on its way to a connection has changed.
+    fn note_delivering(&self, before: i64, after: i64) {
+        if (before < SHARE_MIN) != (after < SHARE_MIN) {
+            self.change_delivering((after - before).signum());
+        }
+        let [before, after] = [before, after].map(|bytes| bytes.unsigned_abs() / LARGE * LARGE);
+        if before != after {
+            self.unsent.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     fn change(&self, by: i64) {
@@ -416,9 +451,7 @@ impl Outbox {
     pub(super) fn spend_delivery_credit(&self, bytes: usize) {
         let bytes = signed(bytes);
         let before = self.delivering.fetch_add(bytes, Ordering::SeqCst);
-        if before < SHARE_MIN && before + bytes >= SHARE_MIN {
-            self.pool.change_delivering(1);
-        }
+        self.pool.note_delivering(before, before + bytes);
     }
 
     /// Whether shards must be told: some have waited, and there is credit for more than a few.
@@ -426,9 +459,7 @@ impl Outbox {
         let bytes = signed(bytes);
         let left = self.delivering.fetch_sub(bytes, Ordering::SeqCst) - bytes;
         assert!(left >= 0, "no more delivery credit comes back than was spent");
-        if left < SHARE_MIN && left + bytes >= SHARE_MIN {
-            self.pool.change_delivering(-1);
-        }
+        self.pool.note_delivering(left + bytes, left);
         self.release_replies(&mut self.replies.lock(), left);
         if !self.starved.load(Ordering::SeqCst) {
             return false;
@@ -458,13 +489,39 @@ impl Outbox {
 impl Drop for Outbox {
     fn drop(&mut self) {
         while self.replies.get_mut().pop(&self.pool.replies).is_some() {}
-        if *self.delivering.get_mut() >= SHARE_MIN {
-            self.pool.change_delivering(-1);
-        }
+        self.pool.note_delivering(*self.delivering.get_mut(), 0);
     }
 }
 
 /// Bytes of what is in memory, as credit counts them.
 fn signed(bytes: usize) -> i64 {
     narrow(bytes, "what is in memory is far below 2^63 bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn deliveries_may_take_the_process_an_eighth_beyond_its_watermark() {
+        let pool = Arc::new(CreditPool::default());
+        let [small, large, gone] = [(); 3].map(|()| Outbox::new(1 << 20, 1 << 20).sharing(&pool));
+        let room = || pool.room_for_large().map(|bytes| bytes >> 20);
+        gone.spend_delivery_credit(100 * MIB);
+        pool.limit_unsent(700 << 20, 800 << 20);
+        small.spend_delivery_credit(MIB / 4 - 1);
+        assert_eq!(room(), Some(200));
+        large.spend_delivery_credit(201 * MIB);
+        assert_eq!(room(), None);
+        // All got the same body.
+        pool.limit_unsent(716 << 20, 800 << 20);
+        assert_eq!(room(), Some(184));
+        // Something else takes the memory.
+        pool.limit_unsent(5000 << 20, 800 << 20);
+        large.return_delivery_credit(201 * MIB);
+        drop(gone);
+        assert_eq!(room(), Some(100));
+    }
 }

@@ -59,7 +59,7 @@ impl Shard {
                     );
                 }
                 Effect::Load { indexes, bytes } => {
-                    let request = LoadRequest::Messages { queue, indexes };
+                    let request = LoadRequest::Messages { queue, size: bytes / indexes.len().max(1) as u64, indexes };
                     loads_wait |=
                         self.queues.get_mut(&queue).is_some_and(|owned| mem::take(&mut owned.has_new_letters));
                     // One that waits for many letters to be routed is to hold up no other queue.

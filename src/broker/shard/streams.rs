@@ -12,7 +12,7 @@ use crate::model::names::UserName;
 use crate::model::request::Event;
 use crate::model::statistics::QueueNumber;
 use crate::model::stream::{StreamAnswer, StreamEvent, StreamRefusal};
-use crate::queue::stream::{DELIVERIES_MAX, Found, Stream};
+use crate::queue::stream::{DELIVERIES_MAX, Found, Stream, Wanted};
 use crate::queue::{Command, Publish, PublishOrigin, Reply};
 
 use super::super::chunks;
@@ -20,6 +20,7 @@ use super::super::envelope::{Asker, LoadRequest};
 use super::super::link::LinkGate;
 use super::super::memos;
 use super::super::origins;
+use super::super::outbox::LARGE;
 use super::super::topology::Topology;
 use super::ledger::Put;
 use super::queues::note_consumer;
@@ -37,6 +38,8 @@ pub(super) struct OwnedStream {
     alarm: Option<Timestamp>,
     /// It is among those that the end of the turn looks at.
     is_touched: bool,
+    /// Bytes of the largest chunk of its last read.
+    chunk_size: u64,
     /// That names are forgotten is told once.
     has_warned: bool,
     pub(super) tracking: TrackingShare,
@@ -48,6 +51,15 @@ impl OwnedStream {
         let held = self.machine.memory();
         note_held(total, mem::replace(&mut self.held, held), held);
         replays.note_bytes(self.definition.id, self.machine.loaded_memory());
+    }
+
+    /// What it wants to have read, in pieces of about so many bytes.
+    fn take_loads(&mut self, bytes: u64) -> impl Iterator<Item = LoadRequest> {
+        let (queue, chunk_size) = (self.definition.id, self.chunk_size);
+        self.machine.take_wanted().map(move |wanted| {
+            let size = if matches!(wanted, Wanted::Chunks { .. }) { chunk_size } else { 0 };
+            LoadRequest::Stream { queue, wanted, bytes, size }
+        })
     }
 
     /// The turns up to this one are on the disk.
@@ -75,6 +87,7 @@ impl Shard {
             held: 0,
             alarm: None,
             is_touched: false,
+            chunk_size: LARGE,
             has_warned: false,
             tracking: TrackingShare::default(),
             machine,
@@ -179,6 +192,9 @@ impl Shard {
             }
             return;
         };
+        if let Found::Chunks { chunks, .. } = &found {
+            owned.chunk_size = chunks.iter().map(|chunk| chunk.bytes()).max().unwrap_or(owned.chunk_size);
+        }
         let count = owned.machine.found(found);
         self.replays.note_read(queue, owned.machine.loaded_memory());
         if count > 0 {
@@ -255,12 +271,7 @@ impl Shard {
             if !owned.machine.serve_round(&mut left, &mut gate, &mut self.effects) {
                 behind.push(queue);
             }
-            let bytes = self.replays.read_bytes();
-            self.output.loads.extend(owned.machine.take_wanted().map(|wanted| LoadRequest::Stream {
-                queue,
-                wanted,
-                bytes,
-            }));
+            self.output.loads.extend(owned.take_loads(self.replays.read_bytes()));
             owned.note_memory(&mut self.held, &mut self.replays);
             let next = owned.machine.next_deadline().into_iter().chain(gate.retry(now)).min();
             if let Some(next) = next.filter(|next| owned.alarm.is_none_or(|alarm| *next < alarm)) {

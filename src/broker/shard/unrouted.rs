@@ -161,7 +161,7 @@ impl Unrouted {
         }
         indexes.sort_unstable();
         self.reading.insert(queue, indexes.clone());
-        Some(LoadRequest::Messages { queue, indexes })
+        Some(LoadRequest::Messages { queue, indexes, size: 0 })
     }
 
     fn note_coming(&mut self, dead: &Dead) {

@@ -1,0 +1,114 @@
+"""Many clients send or get large messages at once. Credit lets each of them have a whole one."""
+
+import contextlib
+import os
+import socket
+import struct
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pika
+import pytest
+
+from nodes import Cluster
+from test_operation import check, ctl, eventually, one_that
+from test_relaying import begin_message, peak_mib, send
+from traffic import PERSISTENT, connect
+
+WATERMARK_MIB = 128
+PIECE, PIECES = 100_000, 80
+
+
+@pytest.fixture
+def nodes(monkeypatch, part):
+    """A cluster, and the node of it that has the clients."""
+    monkeypatch.setenv("WARREN_MEMORY__HIGH_WATERMARK", f"{WATERMARK_MIB}MiB")
+    monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "8s")
+    with Cluster(begins=part != "is alone") as cluster:
+        if part == "is alone":
+            (node := cluster.nodes["a"]).start(None)
+            eventually(lambda: check(node, "alarms"), 200)
+        else:
+            cluster.wait_for_voters(3)
+            node = one_that(cluster, part)
+        yield cluster, node
+
+
+def send_method(channel, method) -> None:
+    send(channel, 1, struct.pack(">I", method.INDEX) + b"".join(method.encode()))
+
+
+@pytest.mark.parametrize(("part", "kind"), [("is alone", "classic"), ("is alone", "stream"), ("follows", "quorum")])
+def test_a_crowd_with_large_messages_takes_the_memory_of_few(nodes, kind):
+    def publish(channel) -> None:
+        # The broker has equal bodies once.
+        piece = os.urandom(PIECE)
+        send_method(channel, pika.spec.Basic.Publish(routing_key="q"))
+        send(channel, 2, struct.pack(">HHQ", 60, 0, PIECES * PIECE) + b"".join(PERSISTENT.encode()))
+        for _ in range(PIECES - 1):
+            send(channel, 3, piece)
+        with contextlib.suppress(threading.BrokenBarrierError):
+            together.wait(2)
+        send(channel, 3, piece)
+
+    def receive(channel) -> None:
+        (wire := channel.connection._impl._transport._sock).settimeout(60)
+        left = PIECES * PIECE
+        while left > 0:
+            left -= len(wire.recv(1 << 20) or pytest.fail("it is closed"))
+
+    def assert_peaks() -> None:
+        peaks = {it.name: peak_mib(it) for it in cluster.nodes.values() if it.process}
+        # All of them are 610 MiB. The log and the links between nodes have a few each.
+        assert max(peaks.values()) < 330, peaks
+
+    cluster, node = nodes
+    (watching := connect(node.amqp).channel()).queue_declare("q", durable=True, arguments={"x-queue-type": kind})
+    channels = [connect(node.amqp).channel() for _ in range(80)]
+    for channel in channels:
+        channel.basic_qos(prefetch_count=1)
+        channel.connection._impl._transport._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
+    together = threading.Barrier(len(channels))
+    with ThreadPoolExecutor(len(channels)) as pool:
+        list(pool.map(publish, channels))
+        eventually(lambda: watching.queue_declare("q", passive=True).method.message_count, len(channels), 60)
+        assert_peaks()
+        for offset, channel in enumerate(channels):
+            arguments = {"x-stream-offset": offset} if kind == "stream" else {}
+            send_method(channel, pika.spec.Basic.Consume(queue="q", consumer_tag="c", arguments=arguments))
+        time.sleep(2)
+        list(pool.map(receive, channels))
+        assert_peaks()
+
+
+@pytest.mark.parametrize("part", ["is alone", "follows"])
+def test_clients_that_sit_on_the_room_for_large_messages_make_way(nodes):
+    def trickle() -> None:
+        while not is_over.wait(0.2):
+            for channel in slow:
+                with contextlib.suppress(OSError):
+                    send(channel, 3, b".")
+
+    cluster, node = nodes
+    good, told, *slow = [connect(node.amqp).channel() for _ in range(5)]
+    good.confirm_delivery()
+    is_over, blocked = threading.Event(), []
+    told.connection.add_on_connection_blocked_callback(lambda _, frame: blocked.append(frame.method.reason))
+    for channel in slow:
+        begin_message(channel, 160 * PIECE, 75)
+    good.basic_publish("", "nowhere", b"a small one needs no room")
+    assert ctl(node, "set_vm_memory_high_watermark", "0").returncode == 0
+    eventually(lambda: check(node, "alarms"), 503)
+    time.sleep(2)
+    with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
+        stack.callback(is_over.set)
+        pool.submit(trickle)
+        time.sleep(1)
+        # It waits for its turn, and has not published anything yet.
+        begin_message(told, 2 * PIECE, 1)
+        told.connection._impl._transport._sock.setblocking(False)
+        eventually(lambda: told.connection.process_data_events(0.1) or len(blocked), 1)
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", f"{WATERMARK_MIB}MiB").returncode == 0
+        eventually(lambda: "too slow with a large message" in cluster.says(node.name), True)
+        good.basic_publish("", "nowhere", bytes(15_000_000))
