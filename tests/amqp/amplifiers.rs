@@ -461,7 +461,6 @@ fn a_transaction_is_refused_beyond_its_limit() {
     let mut client = broker.connect();
     client.declare_queue(1, "committed", 0, &none());
     let before = broker.resident_bytes().unwrap();
-    // What one of them has held is there for the next.
     for _ in 0..3 {
         bounded(&broker, TRANSACTED * 3 / 2, || {
             let mut publisher = transaction(&broker, "", "committed", &[7; BODY], WITHIN);
@@ -472,8 +471,8 @@ fn a_transaction_is_refused_beyond_its_limit() {
             publisher.expect_connection_close(506, text, (60, 40));
         });
         assert_eq!(client.message_count(1, "committed"), 0);
-        let grown_by = growth(&broker, before);
-        assert!(grown_by < TRANSACTED * 3 / 2, "grew by {} MiB", grown_by / MIB);
+        // The next one may be served by another thread, which does not get what is free in this one before that.
+        expect_memory_back(&broker, before);
     }
 }
 
