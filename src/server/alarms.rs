@@ -244,6 +244,7 @@ fn check_memory(shared: &Shared) {
     let alarm = used > watermark;
     // What can leave memory does, so that the alarm ends even if nobody consumes.
     shared.broker.limit_memory(alarm.then_some(watermark / 4));
+    shared.intakes.limit(used, watermark);
     // A watermark of 0 is how operators block publishers for a while.
     let limit = if watermark == 0 { u64::MAX } else { watermark };
     // The node of a relayed client has its publishes as well, and may be this one.

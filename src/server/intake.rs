@@ -1,6 +1,9 @@
 //! Large messages on their way in. Credit is spent by whole messages, and an alarm holds back those that have not begun: neither
-//! bounds what many clients send at once. So these bytes are counted as they come, and beyond a limit only a few connections go on,
-//! in turns, each to the end of its message.
+//! bounds what many clients send at once. So these bytes are counted as they come, and once they have taken the process an eighth beyond
+//! its watermark only a few connections go on, in turns, each to the end of its message.
+//!
+//! Not earlier: in a line all wait for the slowest, and some libraries give up on a socket that is not read for a second. Above the watermark
+//! publishers are blocked anyway, so nobody can begin a message to keep a turn with.
 //!
 //! What a client announces is not counted: it could take all room with a few bytes. A turn is for a message of any size for the same reason.
 
@@ -21,16 +24,21 @@ use super::send_timeout::{LOOK_MS, UNFINISHED_MIN};
 
 /// One client that is slow is not to hold up all others.
 const TURNS_MIN: usize = 2;
+/// Bytes that need no turn, whatever else takes the memory.
+const BYTES_MIN: u64 = 4 << 20;
 /// For so many bytes that come of a client while others wait, it has a second more.
 const BYTES_A_SECOND: u64 = 128 * 1024;
 
 /// What the connections of a node share.
 #[derive(Debug)]
 pub(super) struct Intakes {
-    bytes_max: usize,
+    /// Of `unfinished` and `finished` together, as of the last look at the memory.
+    bytes_max: AtomicUsize,
+    /// Bytes that those who have a turn may keep on their way to the disks.
+    finished_max: usize,
     /// Bytes of messages that have come in part.
     unfinished: AtomicUsize,
-    /// Bytes of those that have become whole, and whose connections have had no credit since, or an alarm.
+    /// Bytes of those that have become whole, and whose connections have had no credit since.
     finished: AtomicUsize,
     turns: Arc<Semaphore>,
     /// Connections that wait for a turn.
@@ -39,13 +47,12 @@ pub(super) struct Intakes {
 }
 
 impl Intakes {
-    /// With a limit of `bytes_max`, and as many turns as messages of `message_max` bytes are half of that. Without `patience` no
-    /// client is too slow.
-    pub(super) fn new(bytes_max: u64, message_max: u64, patience: Option<Duration>) -> Arc<Self> {
-        let within = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-        let turns = within(bytes_max / 2 / message_max).clamp(TURNS_MIN, Semaphore::MAX_PERMITS);
+    /// With as many turns as messages of `message_max` bytes are a sixteenth of the watermark. Without `patience` no client is too slow.
+    pub(super) fn new(watermark: u64, message_max: u64, patience: Option<Duration>) -> Arc<Self> {
+        let turns = within(watermark / 16 / message_max).clamp(TURNS_MIN, Semaphore::MAX_PERMITS);
         Arc::new(Self {
-            bytes_max: within(bytes_max),
+            bytes_max: AtomicUsize::new(within(watermark.max(BYTES_MIN))),
+            finished_max: within(watermark / 16),
             unfinished: AtomicUsize::new(0),
             finished: AtomicUsize::new(0),
             turns: Arc::new(Semaphore::new(turns)),
@@ -54,14 +61,29 @@ impl Intakes {
         })
     }
 
+    /// The process uses so many bytes. A watermark of 0 is how operators block publishers for a while, and says nothing of memory.
+    pub(super) fn limit(&self, used: u64, watermark: u64) {
+        let top = if watermark == 0 { u64::MAX } else { watermark.saturating_add(watermark / 8) };
+        let bytes_max = (self.bytes() as u64).saturating_add(top).saturating_sub(used);
+        self.bytes_max.store(within(bytes_max.max(watermark / 8).max(BYTES_MIN)), Relaxed);
+    }
+
+    fn bytes(&self) -> usize {
+        self.unfinished.load(Relaxed) + self.finished.load(Relaxed)
+    }
+
     fn are_full(&self) -> bool {
-        self.unfinished.load(Relaxed) + self.finished.load(Relaxed) > self.bytes_max
+        self.bytes() > self.bytes_max.load(Relaxed)
     }
 
     /// Otherwise a turn need not last until the disks have its message: a crowd would get two messages into each sync.
     fn are_backed_up(&self) -> bool {
-        self.finished.load(Relaxed) > self.bytes_max / 2
+        self.finished.load(Relaxed) > self.finished_max
     }
+}
+
+fn within(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 enum Turn {
@@ -111,8 +133,7 @@ impl Intake {
             return Ok(());
         }
         let has_credit = has_credit();
-        // What comes during an alarm may stay in memory as long as that lasts: in front of the sockets of consumers, for one.
-        self.count(unfinished, has_credit && !protocol.is_alarmed());
+        self.count(unfinished, has_credit);
         if self.waits() {
             protocol.note_held_up();
         }
@@ -180,6 +201,13 @@ impl Intake {
         !self.waits()
     }
 
+    /// Gives up the turn that it has: what it waits for may be up to those who wait for that.
+    pub(super) fn make_way(&mut self) {
+        if !self.waits() {
+            self.set_turn(None);
+        }
+    }
+
     /// Whether reads are to be short: what follows the end of a message is to need no turn.
     pub(super) fn is_crowded(&self) -> bool {
         self.all.are_full()
@@ -224,7 +252,8 @@ mod tests {
 
     /// Of a node with a limit of 8 MiB, two turns and three seconds of patience.
     fn intakes<const N: usize>() -> (Arc<Intakes>, [Intake; N]) {
-        let all = Intakes::new(8 << 20, 16 << 20, Some(Duration::from_secs(3)));
+        let all = Intakes::new(64 << 20, 16 << 20, Some(Duration::from_secs(3)));
+        all.limit(64 << 20, 64 << 20);
         (Arc::clone(&all), [(); N].map(|()| Intake::new(&all)))
     }
 
@@ -272,6 +301,29 @@ mod tests {
         assert!(small.is_crowded());
         last.count(0, true);
         assert!(!small.is_crowded());
+    }
+
+    #[test]
+    fn nobody_waits_before_the_process_is_an_eighth_beyond_its_watermark() {
+        let (all, [mut intake]) = intakes();
+        intake.count(10 * MIB, true);
+        for (used, watermark, limit) in [(30, 64, 52), (72, 64, 10), (500, 64, 8), (500, 1, 4)] {
+            all.limit(used << 20, watermark << 20);
+            assert_eq!(all.bytes_max.load(Relaxed), limit * MIB, "{used} of {watermark}");
+        }
+        assert!(intake.is_crowded());
+        all.limit(500 << 20, 0);
+        assert!(!intake.is_crowded());
+    }
+
+    #[test]
+    fn who_makes_way_loses_a_turn_and_no_place_in_the_line() {
+        let (_, [mut first, mut second, mut third, mut fourth]) = intakes();
+        [&mut first, &mut second, &mut third, &mut fourth].into_iter().for_each(|it| it.count(9 * MIB, true));
+        assert_eq!([&mut first, &mut second, &mut third, &mut fourth].map(is_read), [true, true, false, false]);
+        third.make_way();
+        first.make_way();
+        assert_eq!([&mut first, &mut fourth, &mut third].map(is_read), [false, false, true]);
     }
 
     #[test]

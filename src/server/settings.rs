@@ -142,8 +142,7 @@ fn share_of_watermark(config: &Config, parts: u64) -> u64 {
 }
 
 pub(super) fn intakes(config: &Config) -> Arc<Intakes> {
-    // Not as much as others have at least: what waits for the end of an alarm is not to keep it going.
-    Intakes::new((watermark(config) / 8).max(4 << 20), config.amqp.max_message_size, config.memory.send_timeout)
+    Intakes::new(watermark(config), config.amqp.max_message_size, config.memory.send_timeout)
 }
 
 fn advertised(host: &str, port: Option<u32>) -> streams::Advertised {

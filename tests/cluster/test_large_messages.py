@@ -60,8 +60,8 @@ def test_a_crowd_with_large_messages_takes_the_memory_of_few(nodes, kind):
 
     def assert_peaks() -> None:
         peaks = {it.name: peak_mib(it) for it in cluster.nodes.values() if it.process}
-        # All of them are 610 MiB. The log and the links between nodes have a few each.
-        assert max(peaks.values()) < 330, peaks
+        # All of them are 610 MiB. What has come in part takes the watermark, and what has left it may stay resident for a moment.
+        assert max(peaks.values()) < 450, peaks
 
     cluster, node = nodes
     (watching := connect(node.amqp).channel()).queue_declare("q", durable=True, arguments={"x-queue-type": kind})
@@ -97,18 +97,56 @@ def test_clients_that_sit_on_the_room_for_large_messages_make_way(nodes):
     told.connection.add_on_connection_blocked_callback(lambda _, frame: blocked.append(frame.method.reason))
     for channel in slow:
         begin_message(channel, 160 * PIECE, 75)
-    good.basic_publish("", "nowhere", b"a small one needs no room")
-    assert ctl(node, "set_vm_memory_high_watermark", "0").returncode == 0
-    eventually(lambda: check(node, "alarms"), 503)
-    time.sleep(2)
     with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
         stack.callback(is_over.set)
         pool.submit(trickle)
         time.sleep(1)
+        # Nobody waits for them while there is memory.
+        good.basic_publish("", "nowhere", bytes(15_000_000))
+        assert "too slow" not in cluster.says(node.name)
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1MiB").returncode == 0
+        eventually(lambda: check(node, "alarms"), 503)
+        time.sleep(2)
         # It waits for its turn, and has not published anything yet.
         begin_message(told, 2 * PIECE, 1)
         told.connection._impl._transport._sock.setblocking(False)
         eventually(lambda: told.connection.process_data_events(0.1) or len(blocked), 1)
-        assert ctl(node, "set_vm_memory_high_watermark", "absolute", f"{WATERMARK_MIB}MiB").returncode == 0
         eventually(lambda: "too slow with a large message" in cluster.says(node.name), True)
+        assert ctl(node, "set_vm_memory_high_watermark", "absolute", f"{WATERMARK_MIB}MiB").returncode == 0
         good.basic_publish("", "nowhere", bytes(15_000_000))
+
+
+@pytest.mark.parametrize("part", ["follows"])
+def test_workers_that_do_not_read_while_they_publish_go_on(nodes):
+    def work(channel) -> None:
+        wire, unread = channel.connection._impl._transport._sock, bytearray()
+        while not is_over.is_set():
+            wire.settimeout(0.2)
+            with contextlib.suppress(TimeoutError):
+                unread += wire.recv(1 << 20) or pytest.fail("it is closed")
+            # It has one message, and the next is on its way.
+            if len(unread) >= PIECES * PIECE:
+                del unread[: PIECES * PIECE]
+                send_method(channel, pika.spec.Basic.Publish(routing_key="results"))
+                send(channel, 2, struct.pack(">HHQ", 60, 0, PIECES * PIECE) + b"".join(PERSISTENT.encode()))
+                for piece in [os.urandom(PIECE)] * PIECES:
+                    send(channel, 3, piece)
+                send_method(channel, pika.spec.Basic.Ack(delivery_tag=0, multiple=True))
+
+    cluster, node = nodes
+    (watching := connect(node.amqp).channel()).confirm_delivery()
+    for name in ["work", "results"]:
+        watching.queue_declare(name, durable=True)
+    for _ in range(24):
+        watching.basic_publish("", "work", os.urandom(PIECE) * PIECES, PERSISTENT)
+    is_over, workers = threading.Event(), [connect(node.amqp).channel() for _ in range(4)]
+    for channel in workers:
+        channel.basic_qos(prefetch_count=2)
+        for buffer in [socket.SO_RCVBUF, socket.SO_SNDBUF]:
+            channel.connection._impl._transport._sock.setsockopt(socket.SOL_SOCKET, buffer, 131072)
+        send_method(channel, pika.spec.Basic.Consume(queue="work", consumer_tag="c"))
+    with ThreadPoolExecutor(len(workers)) as pool, contextlib.ExitStack() as stack:
+        stack.callback(is_over.set)
+        working = pool.map(work, workers)
+        eventually(lambda: watching.queue_declare("results", passive=True).method.message_count, 24, 30)
+    list(working)

@@ -884,6 +884,10 @@ impl<P: Relayed> Client<P> {
             return Ok(Wake::Client);
         }
         let (has_room, incoming) = self.look_for_room();
+        if !has_room && !is_heard {
+            // Its credit is behind a delivery, whose room a client may have that reads again when it has published.
+            self.intake.make_way();
+        }
         if has_room && self.link.as_ref().is_some_and(Stream::has_input) {
             return Ok(Wake::Link);
         }

@@ -94,9 +94,12 @@ impl Cluster {
         // A watermark of 0 is how operators block publishers for a while.
         let is_short = |report: &NodeReport| report.facts.memory_alarm && report.facts.memory_limit > 0;
         let leader = self.leader();
-        let is_short =
-            is_short(own) || leader.is_some_and(|it| self.reports.lock().get(&it.0).is_some_and(|it| is_short(&it.0)));
-        self.clients.is_memory_short.store(is_short, Ordering::Relaxed);
+        let is_short_there = leader.is_some_and(|it| self.reports.lock().get(&it.0).is_some_and(|it| is_short(&it.0)));
+        self.clients.is_memory_short.store(is_short(own) || is_short_there, Ordering::Relaxed);
+        // A broker knows how much of what is resident is free.
+        let used = self.house().map_or(own.facts.memory_used, |house| house.shared.alarms.memory().0);
+        // All that comes in here goes there.
+        self.clients.intakes.limit(if is_short_there { u64::MAX } else { used }, own.facts.memory_limit);
     }
 
     /// Puts the alarms of other nodes in force.
