@@ -33,6 +33,11 @@ impl ReadingGate<'_> {
     pub(super) fn retry(&self, now: Timestamp) -> Option<Timestamp> {
         self.has_deferred.then(|| now.plus(RETRY_MS))
     }
+
+    /// The bytes above which a message waits for the end of an alarm, if one does.
+    pub(super) fn deferred_above(&self) -> Option<u64> {
+        self.has_deferred.then_some(LARGE as u64)
+    }
 }
 
 impl Gate for ReadingGate<'_> {

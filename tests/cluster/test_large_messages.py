@@ -150,3 +150,30 @@ def test_workers_that_do_not_read_while_they_publish_go_on(nodes):
         working = pool.map(work, workers)
         eventually(lambda: watching.queue_declare("results", passive=True).method.message_count, 24, 30)
     list(working)
+
+
+@pytest.mark.parametrize("part", ["is alone"])
+def test_a_stream_keeps_nothing_in_memory_that_waits_for_the_end_of_an_alarm(nodes):
+    def memory() -> int:
+        return int(ctl(node, "list_queues", "--silent", "memory").stdout)
+
+    _, node = nodes
+    (channel := connect(node.amqp).channel()).confirm_delivery()
+    channel.queue_declare("q", durable=True, arguments={"x-queue-type": "stream"})
+    for _ in range(4):
+        channel.basic_publish("", "q", os.urandom(PIECE) * PIECES)
+    # So that all of it has to be read.
+    node.end()
+    node.start(None)
+    eventually(lambda: check(node, "alarms"), 200)
+    channel = connect(node.amqp).channel()
+    assert ctl(node, "set_vm_memory_high_watermark", "absolute", "1MiB").returncode == 0
+    eventually(lambda: check(node, "alarms"), 503)
+    channel.basic_qos(prefetch_count=10)
+    received = []
+    channel.basic_consume("q", lambda *delivery: received.append(len(delivery[3])), arguments={"x-stream-offset": 0})
+    channel.connection.sleep(2)
+    eventually(lambda: memory() < PIECES * PIECE, True, 10)
+    assert received == []
+    assert ctl(node, "set_vm_memory_high_watermark", "absolute", f"{WATERMARK_MIB}MiB").returncode == 0
+    eventually(lambda: channel.connection.process_data_events(0.1) or received, [PIECES * PIECE] * 4)

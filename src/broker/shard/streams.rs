@@ -271,6 +271,8 @@ impl Shard {
             if !owned.machine.serve_round(&mut left, &mut gate, &mut self.effects) {
                 behind.push(queue);
             }
+            // It would keep the alarm going whose end it waits for.
+            gate.deferred_above().into_iter().for_each(|bytes| owned.machine.forget_replayed_above(bytes));
             self.output.loads.extend(owned.take_loads(self.replays.read_bytes()));
             owned.note_memory(&mut self.held, &mut self.replays);
             let next = owned.machine.next_deadline().into_iter().chain(gate.retry(now)).min();

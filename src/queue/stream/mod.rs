@@ -649,6 +649,12 @@ impl Stream {
         self.forget_loaded(|_| true);
     }
 
+    /// The same for chunks that take more than so many bytes.
+    pub fn forget_replayed_above(&mut self, bytes: u64) {
+        self.loaded.retain(|_, chunk| chunk.memory() <= bytes);
+        self.loaded_memory = self.loaded.values().map(|chunk| chunk.memory()).sum();
+    }
+
     /// Bytes of memory that its messages take.
     #[must_use]
     pub fn memory(&self) -> u64 {
