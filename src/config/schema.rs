@@ -645,8 +645,8 @@ schema! {
         channels_limit: Option<u64> = "0", ZeroIsNone(Size::between(0, 1024 * GIB));
 
         /// A connection is closed whose client reads nothing for so long during a memory alarm, or gets no further
-        /// with a message that it has begun: neither can leave memory. Without an alarm only one is that keeps
-        /// others waiting for so long who send large messages too. "0s": never.
+        /// with a message that it has begun: neither can leave memory. So is one that falls so far behind
+        /// 128 KiB a second with a large message while others wait for their turns. "0s": never.
         send_timeout: Option<Duration> = "30s", ZeroIsNone(Time::between(Duration::ZERO, HOUR));
     }
 
