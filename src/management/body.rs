@@ -56,6 +56,9 @@ impl Bodies {
                 // For all of it at once: bodies that each had a part would wait for each other.
                 let share = turn.share.insert(self.share_of(user));
                 turn.bytes = Some(take(&share.bytes, most, TOGETHER_MAX).await);
+                // It takes the place of one whose turn is over. A buffer that grows would leave each of its sizes behind.
+                warren_allocator::reclaim();
+                bytes.reserve_exact(most.min(TOGETHER_MAX as usize).saturating_sub(bytes.len()));
             }
             bytes.extend_from_slice(&data);
         }

@@ -194,7 +194,7 @@ class Bodies(Case):
             self.assertFalse(wait(others, timeout=1).done)
             self.assertEqual([send(connection, b"}") for connection in slow], [2] * 3)
             self.assertEqual([other.result() for other in others], [2] * 40)
-        self.assertLess(self.broker.memory("VmHWM"), 200 << 20)
+        self.assertLess(self.broker.memory("VmHWM"), 125 << 20)
 
 
 class Transactions(Case):
