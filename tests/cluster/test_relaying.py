@@ -30,6 +30,19 @@ def cluster():
         yield cluster
 
 
+@contextlib.contextmanager
+def cluster_with_one_that(part: str):
+    """A cluster, and a node of it that "leads", "follows" or "is alone"."""
+    with Cluster(begins=part != "is alone") as cluster:
+        if part == "is alone":
+            (node := cluster.nodes["a"]).start(None)
+            eventually(lambda: check(node, "alarms"), 200)
+        else:
+            cluster.wait_for_voters(3)
+            node = one_that(cluster, part)
+        yield cluster, node
+
+
 @PARTS
 def test_what_channels_and_connections_of_a_moment_do_is_counted(cluster, part):
     def counted() -> list[int]:
@@ -140,13 +153,7 @@ def test_a_message_is_in_the_memory_of_a_node_once_however_many_do_not_read_it(m
 @pytest.mark.parametrize("part", ["leads", "follows", "follows one that is short", "is alone"])
 def test_clients_that_do_not_read_are_closed_when_they_keep_a_memory_alarm_going(monkeypatch, part):
     monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "3s")
-    with Cluster(begins=part != "is alone") as cluster:
-        if part == "is alone":
-            (node := cluster.nodes["a"]).start(None)
-            eventually(lambda: check(node, "alarms"), 200)
-        else:
-            cluster.wait_for_voters(3)
-            node = one_that(cluster, part.split()[0])
+    with cluster_with_one_that(part.removesuffix(" one that is short")) as (cluster, node):
         good, slow, *deaf = [connect(node.amqp).channel() for _ in range(10)]
         for channel in (slow, *deaf):
             channel.connection._impl._transport._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
@@ -222,13 +229,7 @@ def test_clients_that_stop_within_a_message_are_closed_when_they_keep_a_memory_a
 
     heartbeats = itertools.cycle(pika.frame.Heartbeat().marshal())
     monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "3s")
-    with Cluster(begins=part != "is alone") as cluster:
-        if part == "is alone":
-            (node := cluster.nodes["a"]).start(None)
-            eventually(lambda: check(node, "alarms"), 200)
-        else:
-            cluster.wait_for_voters(3)
-            node = one_that(cluster, part)
+    with cluster_with_one_that(part) as (cluster, node):
         good, slow, *stuck = [connect(node.amqp).channel() for _ in range(10)]
         for channel in (slow, *stuck):
             begin_message(channel, 16_000_000, 150)
@@ -301,13 +302,7 @@ def test_a_crowd_that_is_blocked_keeps_too_little_to_keep_the_alarm_going(monkey
         return b"".join(pika.frame.Method(channel, method).marshal() for method in methods)
 
     monkeypatch.setenv("WARREN_MEMORY__HIGH_WATERMARK", "150MiB")
-    with Cluster(begins=part != "is alone") as cluster, contextlib.ExitStack() as stack:
-        if part == "is alone":
-            (node := cluster.nodes["a"]).start(None)
-            eventually(lambda: check(node, "alarms"), 200)
-        else:
-            cluster.wait_for_voters(3)
-            node = one_that(cluster, part)
+    with cluster_with_one_that(part) as (cluster, node), contextlib.ExitStack() as stack:
         connect(node.amqp).channel().queue_declare("q", durable=True)
         login = pika.spec.Connection.StartOk({}, "PLAIN", "\0guest\0guest")
         opening = b"AMQP\0\0\x09\x01" + marshal(0, login, pika.spec.Connection.TuneOk(1, 131072, 0), pika.spec.Connection.Open("/"))
