@@ -91,6 +91,7 @@ pub(super) enum Pending {
         no_ack: bool,
     },
     AccessGranted,
+    Recover,
     /// The client closes the channel, and is to hear before what is returned or refused of its last publishes.
     Close,
     Commit,
@@ -542,6 +543,7 @@ impl Channel {
         for delivery in self.unacked.take_all() {
             gather(&mut settlements, delivery, SettleOutcome::Requeue);
         }
+        self.record.statistics.set(ChannelNumber::Unacked, 0);
         settlements
     }
 
@@ -573,6 +575,11 @@ impl Channel {
             (Some(Pending::Reply(Some(reply))), _) => turn.send(number, &reply),
             (Some(Pending::Reply(None)), _) => {}
             (Some(Pending::Close), _) => self.close(turn),
+            (Some(Pending::Recover), _) => {
+                // Some were on their way. Clients take all that stands before the answer for given back.
+                turn.requests.extend(self.recover().into_iter().map(Request::Settle));
+                turn.send(number, &AMQPClass::Basic(basic::AMQPMethod::RecoverOk(basic::RecoverOk {})));
+            }
             (Some(Pending::DeclareQueue { nowait }), Answer::QueueDeclared { queue: name, ready, consumers }) => {
                 if !nowait {
                     let reply = queue::DeclareOk {
@@ -707,21 +714,28 @@ impl Channel {
         }
     }
 
-    /// Tells the client what has been confirmed since the last call.
+    /// Tells the client what has been confirmed since the last call, or that its transaction is committed.
     pub(super) fn flush_confirms(&mut self, turn: &mut Turn<'_>) -> Result<(), Exception> {
+        self.write_confirms(turn.output);
+        self.finish_commit(turn)
+    }
+
+    fn write_confirms(&mut self, output: &mut Output) {
         let number = self.number();
-        match &mut self.mode {
-            Mode::Confirm(confirms) => {
-                confirms.flush(|a| content::acknowledge(turn.output, number, a.sequence, a.multiple, a.confirmed));
-                let statistics = &self.record.statistics;
-                let waiting = confirms.waiting() as u64;
-                statistics.set(ChannelNumber::Unconfirmed, waiting);
-                statistics.set(ChannelNumber::Confirmed, statistics.get(ChannelNumber::PublishedConfirm) - waiting);
-                Ok(())
-            }
-            Mode::Transaction(_) => self.finish_commit(turn),
-            Mode::Plain => Ok(()),
-        }
+        let Mode::Confirm(confirms) = &mut self.mode else { return };
+        confirms.flush(|a| content::acknowledge(output, number, a.sequence, a.multiple, a.confirmed));
+        let statistics = &self.record.statistics;
+        let waiting = confirms.waiting() as u64;
+        statistics.set(ChannelNumber::Unconfirmed, waiting);
+        statistics.set(ChannelNumber::Confirmed, statistics.get(ChannelNumber::PublishedConfirm) - waiting);
+    }
+
+    /// The broker is about to say that it is closed. Whether the client has closed it too.
+    pub(super) fn fail(&mut self, output: &mut Output) -> bool {
+        // Now or never: libraries end their whole connection for a frame of a channel that they know to be closed.
+        self.write_confirms(output);
+        self.phase = Phase::Closing;
+        matches!(self.pending.take(), Some(Pending::Close))
     }
 
     fn finish_commit(&mut self, turn: &mut Turn<'_>) -> Result<(), Exception> {

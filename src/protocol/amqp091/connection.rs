@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use amq_protocol::protocol::{AMQPClass, basic, channel as channel_class, connection};
 
-use super::channel::{Channel, Kept, Pending, Phase, Turn, channel_close, take_off, unexpected_frame};
+use super::channel::{Channel, Kept, Phase, Turn, channel_close, take_off, unexpected_frame};
 use super::codec::{BODY, Decoded, Decoder, FRAME_END, Frame, FrameError, HEADER, HEARTBEAT, METHOD, Octets};
 use super::consumers::{Consumer, Consumers};
 use super::content::{PayloadMax, WholePublish};
@@ -466,8 +466,7 @@ impl Connection {
         let Some(channel) = self.channels.get_mut(&number) else { return };
         tracing::debug!(connection = self.id.0, channel = number, error = %exception, "channel error");
         take_off(&mut self.assembling, channel.refuse_publish());
-        channel.phase = Phase::Closing;
-        let has_closed_too = matches!(channel.pending.take(), Some(Pending::Close));
+        let has_closed_too = channel.fail(&mut self.output);
         channel.tags.values().for_each(|consumer| self.consumers.remove(*consumer));
         requests.push(Request::CloseChannel(channel.reference));
         let close = channel_close(&exception, ids);

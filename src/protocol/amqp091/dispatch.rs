@@ -188,8 +188,7 @@ impl Channel {
             }
             basic::AMQPMethod::Recover(recover) if recover.requeue => {
                 let settlements = self.recover();
-                let reply = basic::AMQPMethod::RecoverOk(basic::RecoverOk {});
-                self.ask(turn, Ask::Recover { settlements }, Pending::Reply(Some(AMQPClass::Basic(reply))));
+                self.ask(turn, Ask::Recover { settlements }, Pending::Recover);
                 Ok(())
             }
             basic::AMQPMethod::RecoverAsync(recover) if recover.requeue => {

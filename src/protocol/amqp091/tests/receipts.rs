@@ -73,7 +73,7 @@ impl Client {
     }
 }
 
-fn message() -> Message {
+pub(super) fn message() -> Message {
     Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), b"")
 }
 

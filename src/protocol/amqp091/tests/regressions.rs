@@ -2,11 +2,12 @@
 
 use super::super::Output;
 use super::{NOW, frame, method, methods, running, short, started, written};
+use crate::model::exception::Exception;
 use crate::model::front_end::Status;
 use crate::model::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId};
 use crate::model::message::{Envelope, Message, Properties};
 use crate::model::names::ConsumerTag;
-use crate::model::request::{Answer, Ask, Delivery, Event, Request};
+use crate::model::request::{Answer, Ask, Delivery, Event, Request, SettleOutcome};
 
 /// Opens a channel; its reference.
 fn open(connection: &mut super::Connection, number: u16) -> ChannelRef {
@@ -235,4 +236,38 @@ fn a_client_hears_that_it_is_the_broker_that_has_not_answered_in_time() {
         assert_eq!(last_words.get(11..13), is_told.then_some(&320u16.to_be_bytes()[..]));
         assert_eq!(connection.status(), Status::Closed);
     }
+}
+
+#[test]
+fn no_confirm_follows_the_close_of_its_channel() {
+    let (mut connection, requests) = (running(), &mut Vec::new());
+    let channel = open(&mut connection, 1);
+    connection.receive(&method(1, (85, 10), &[0]), NOW, requests);
+    connection.handle(Event::Answer { channel, answer: Answer::Done }, NOW, requests);
+    let header = frame(2, 1, &[&[0, 60][..], &[0; 12]].concat());
+    let publish = [method(1, (60, 40), &[vec![0, 0], short("x"), short(""), vec![0]].concat()), header].concat();
+    connection.receive(&publish.repeat(3), NOW, requests);
+    written(&mut connection);
+    let confirm = |sequence| Event::Confirm { channel, first: sequence, last: sequence, confirmed: true };
+    let failure = Event::Exception { channel: Some(channel), exception: Exception::precondition_failed("no") };
+    [confirm(1), failure, confirm(2)].into_iter().for_each(|event| connection.handle(event, NOW, requests));
+    connection.flush(NOW, requests);
+    assert_eq!(methods(&written(&mut connection)), [(1, 60, 80), (1, 20, 40)]);
+}
+
+#[test]
+fn what_is_delivered_before_recover_ok_is_given_back() {
+    let (mut connection, mut requests) = (running(), Vec::new());
+    let channel = open(&mut connection, 1);
+    let consumer = consume(&mut connection, channel, "tag");
+    written(&mut connection);
+    connection.receive(&method(1, (60, 110), &[1]), NOW, &mut Vec::new());
+    let (index, message) = (MessageIndex(7), super::receipts::message());
+    let delivery =
+        Delivery { consumer, index, cost: 0, redelivered: false, durably: false, is_of_stream: false, message };
+    connection.handle(Event::Deliver { queue: QueueId(1), delivery }, NOW, &mut requests);
+    connection.handle(Event::Answer { channel, answer: Answer::Done }, NOW, &mut requests);
+    assert_eq!(methods(&written(&mut connection)), [(1, 60, 60), (1, 60, 111)]);
+    let [Request::Settle(settlement)] = &requests[..] else { panic!("{requests:?}") };
+    assert_eq!((&settlement.indexes[..], settlement.outcome), (&[index][..], SettleOutcome::Requeue));
 }
