@@ -145,9 +145,9 @@ impl Broker {
         // Whose claim is void may hold nothing, and then comes back with its consumers and its turns like any other.
         let returning = claims.claimants();
         claims.connections.retain(|claim| led.as_ref().is_none_or(|led| led.honours(claim)));
-        let streams =
-            queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() == QueueType::Stream);
-        claims.drop_contested(&streams.map(|stream| stream.id).collect());
+        // What is gone may have been a stream.
+        let queues = queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() != QueueType::Stream);
+        claims.drop_contested(&queues.map(|queue| queue.id).collect());
         // Listeners that stay are to hear of what has ended with the last leader.
         metadata.tell_news_of_bindings();
         let has_removed_transient = metadata.end_transient(&claims);

@@ -48,12 +48,12 @@ impl Claim {
 }
 
 impl Claims {
-    /// Drops connections that say they hold what another one holds, but for messages of streams. One of them was given up by the
-    /// node that led, and does not know it; which one, nobody knows any more.
-    pub fn drop_contested(&mut self, streams: &BTreeSet<QueueId>) {
+    /// Drops connections that say they hold what another one holds, of these queues, which give a message to one at a time. One of
+    /// them was given up by the node that led, and does not know it; which one, nobody knows any more.
+    pub fn drop_contested(&mut self, queues: &BTreeSet<QueueId>) {
         let (mut holders, mut contested) = (BTreeMap::new(), BTreeSet::new());
         for Claim { connection, held, .. } in &self.connections {
-            for Held { queue, indexes, .. } in held.iter().filter(|held| !streams.contains(&held.queue)) {
+            for Held { queue, indexes, .. } in held.iter().filter(|held| queues.contains(&held.queue)) {
                 let others = indexes.iter().filter_map(|index| holders.insert((*queue, *index), *connection));
                 contested.extend(others.filter(|other| other != connection).flat_map(|other| [other, *connection]));
             }

@@ -903,3 +903,18 @@ def test_what_is_got_without_acknowledgement_is_not_lost_with_the_mistake_of_ano
                     heard += raw.recv(4096) or pytest.fail(f"no close in {heard}")
             got += heard.count(b"payment")
         eventually(lambda: other.queue_declare("q", passive=True).method.message_count, count - got)
+
+
+def test_readers_of_a_stream_that_is_gone_have_held_the_same_and_stay():
+    with Cluster() as cluster:
+        channels = [connect(node.amqp).channel() for node in followers(cluster)]
+        channels[0].queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        channels[0].basic_publish("", "s", b"")
+        for number, channel in enumerate(channels):
+            channel.queue_declare(f"own{number}", exclusive=True)
+            channel.basic_qos(prefetch_count=5)
+            assert next(channel.consume("s", arguments={"x-stream-offset": "first"}, inactivity_timeout=10))[0]
+        channels[0].queue_delete("s")
+        cluster.leader().end()
+        for number, channel in enumerate(channels):
+            channel.queue_declare(f"own{number}", passive=True)
