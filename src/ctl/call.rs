@@ -137,6 +137,11 @@ impl<'a> Call<'a> {
         })
     }
 
+    /// The name that the node says itself, or its data directory does.
+    pub(crate) fn found_node(&self) -> Option<String> {
+        self.client.node_name().or_else(|| self.stopped_node())
+    }
+
     /// Whose data the directory has: some verbs work on that of a node that does not run.
     fn stopped_node(&self) -> Option<String> {
         let TargetPlace::Unix(socket) = &self.client.target.place else { return None };

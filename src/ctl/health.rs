@@ -65,7 +65,7 @@ pub(crate) const VERBS: &[Verb] = &[
     check(
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync",
         "",
-        "Fails while a new replica of a quorum queue is catching up",
+        "Fails while the node is a learner: it is catching up, or a spare, which stays one",
         check_initial_sync,
     )
     .of(QUORUM),

@@ -157,7 +157,13 @@ fn attempt(
 
 /// Refuses a node's name beside the address or the directory of another one: the command would be carried out there.
 fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlError> {
-    let Some(node) = call.arguments.option("node") else { return Ok(()) };
+    let Some(node) = call.arguments.option("node") else {
+        let is_placed = call.arguments.has("uri")
+            || call.arguments.has("data-dir")
+            || surroundings.variable("WARREN_URI").is_some();
+        let meant = surroundings.nodename.as_ref().filter(|_| !is_placed);
+        return meant.map_or(Ok(()), |meant| check_node_at_hand(call, surroundings, meant));
+    };
     // To RabbitMQ's tools a name without a host is one of this machine, and so is `rabbit`.
     if !node.contains('@') && node != "rabbit" && !call.node().ends_with(&format!("@{node}")) {
         let named = call.whole_name(node);
@@ -179,12 +185,23 @@ fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlErr
             "WARREN_URI is the address".to_owned(),
             target::remote_host(node, "").filter(|host| *host == surroundings.node),
         ),
-        (None, None) => return Ok(()),
+        (None, None) => return check_node_at_hand(call, surroundings, node),
     };
     if host.is_some_and(|host| !call.node().ends_with(&format!("@{host}"))) {
         return Err(CtlError::BadArgument(format!("{place} of {}, not of {node}", call.node())));
     }
     Ok(())
+}
+
+/// `RABBITMQ_NODENAME` tells a server what it is called, and a tool whom to ask: that need not be the node whose data directory is at hand.
+fn check_node_at_hand(call: &Call<'_>, surroundings: &Surroundings, meant: &str) -> Result<(), CtlError> {
+    let Some(host) = target::remote_host(meant, "").filter(|host| *host == surroundings.node) else { return Ok(()) };
+    match call.found_node().filter(|found| !found.ends_with(&format!("@{host}"))) {
+        Some(found) => Err(CtlError::BadArgument(format!(
+            "the node here is {found}, not {meant}: name the one that is meant with --data-dir or --uri"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses what RabbitMQ calls a second node of this machine, such as `hare@localhost`: the command would be carried out by the first.

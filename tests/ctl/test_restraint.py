@@ -36,6 +36,12 @@ class Restraint(CtlTest):
         for node in "hair", "hair@localhost":
             self.assertEqual(program("ctl", "-n", node, "delete_vhost", self.vhost, environment=renamed).code, 65)
 
+    def test_the_node_at_hand_is_not_the_one_that_the_variable_names(self):
+        other = {**self.here, "RABBITMQ_NODENAME": "rabbit@other"}
+        for named in [], ["-n", "rabbit@other"]:
+            self.assertEqual(program("ctl", *named, "delete_vhost", self.vhost, environment=other).code, 65)
+        self.assertEqual(program("ctl", "--data-dir", self.here["WARREN_NODE__DATA_DIR"], "ping", environment=other).code, 0)
+
     def test_the_node_of_this_machine_is_not_that_of_an_address(self):
         elsewhere = {"WARREN_NODE__NAME": "own", "WARREN_URI": f"http://{self.broker.listeners['management']}"}
         self.assertEqual(program("ctl", "-n", "rabbit@own", "delete_vhost", self.vhost, environment=elsewhere).code, 65)
