@@ -51,14 +51,20 @@ impl Channel {
 
     /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
     pub(super) fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
-        // It may have ended already, and would then take the place of its successor.
-        let gives_way = |request: &ConsumeRequest| {
-            request.exclusive
-                && matches!(self.asked, Some(Ask::Cancel { consumer, .. }) if consumer == request.consumer)
-        };
-        self.consumers
-            .iter()
-            .filter(move |request| !(self.is_closing || gives_way(request)) || request.queue.as_str() == REPLY_TO)
+        let ends = |request: &ConsumeRequest| self.is_closing || self.is_cancelling(request);
+        self.consumers.iter().filter(move |request| !ends(request) || request.queue.as_str() == REPLY_TO)
+    }
+
+    /// One whose cancel is under way may have ended already, and would take the place of its successor. So it comes when all others are back,
+    /// and only for its queue to end with it, if that is auto-delete.
+    pub(super) fn resumed_last(&self) -> Option<&ConsumeRequest> {
+        let cancelled = self.consumers.iter().find(|request| self.is_cancelling(request));
+        // A leader of an earlier release might refuse one that is exclusive.
+        cancelled.filter(|request| !request.exclusive && request.queue.as_str() != REPLY_TO)
+    }
+
+    fn is_cancelling(&self, request: &ConsumeRequest) -> bool {
+        matches!(self.asked, Some(Ask::Cancel { consumer, .. }) if consumer == request.consumer)
     }
 
     /// A consumer has ended, which may be one of this channel's.

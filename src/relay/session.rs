@@ -598,6 +598,14 @@ impl RemoteSession {
         self.steps.extend(self.streams.had().map(Step::Tell));
         self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
         self.steps.extend(wanted);
+        for channel in self.channels.values() {
+            let last = channel.resumed_last().filter(|request| !self.offsets.contains_key(&request.consumer.serial));
+            let ask = |request: &ConsumeRequest| Request::Ask {
+                channel: channel.reference,
+                ask: Ask::Consume(request.clone()),
+            };
+            self.steps.extend(last.map(ask).map(Step::Ask));
+        }
         self.steps.extend(self.streams.under_way().into_iter().map(Step::Tell));
         for Channel { reference, publishes, unasked, asked, is_closing, .. } in self.channels.values() {
             // Who asks for confirms does so from some publish on.

@@ -95,6 +95,10 @@ impl Session {
             events.push(Event::ConsumerCancelled { consumer, tag });
             return Ok(Some(Answer::Done));
         }
+        // Who comes behind the others is about to be cancelled, and is not to be refused for a successor that is exclusive.
+        if !self.is_returning && self.usable_queue(&name).is_ok_and(|queue| !queue.auto_delete) {
+            return Ok(Some(Answer::Done));
+        }
         self.consume(channel, request).or_else(|exception| {
             if self.has_question() {
                 return Err(exception);
