@@ -37,3 +37,11 @@ impl Budget {
         self.bytes.fetch_sub(bytes, Relaxed);
     }
 }
+
+/// Bytes that large messages on their way may take, of which there are `counted` in a process that has `used` so many: what takes it an
+/// eighth beyond its watermark, and that eighth in any case. A watermark of 0 is how operators block publishers, and says nothing of memory.
+#[must_use]
+pub fn room_in_transit(counted: u64, used: u64, watermark: u64) -> u64 {
+    let top = if watermark == 0 { u64::MAX } else { watermark.saturating_add(watermark / 8) };
+    counted.saturating_add(top).saturating_sub(used).max(watermark / 8)
+}

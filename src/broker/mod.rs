@@ -76,6 +76,7 @@ pub use auth::{
 pub use authority::{
     AuthError, Authenticate, Authority, Authorize, Credentials, Eventually, Identity, Occasion, Question,
 };
+pub use budget::room_in_transit;
 pub use chunks::read_from as read_chunks;
 pub use metadata::{Existed, Kept, Outcome, Refusal, cost, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox, Relay};

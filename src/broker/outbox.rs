@@ -18,7 +18,7 @@ use crate::model::ids::QueueId;
 use crate::model::narrow::narrow;
 use crate::model::request::{Delivery, Event, Incarnations};
 
-use super::budget::Budget;
+use super::budget::{Budget, room_in_transit};
 use super::headroom::Headroom;
 use super::replies::WaitingReplies;
 
@@ -95,9 +95,8 @@ impl CreditPool {
     /// The process uses so many bytes. Deliveries may take it an eighth beyond its watermark, by what is measured: a body that many get
     /// is counted for each. Not less, as only an alarm closes clients that do not read, and others would wait for them for ever.
     pub(super) fn limit_unsent(&self, used: u64, watermark: u64) {
-        let top = watermark.saturating_add(watermark / 8);
-        let bytes_max = self.unsent.load(Ordering::Relaxed).saturating_add(top).saturating_sub(used);
-        self.unsent_max.store(bytes_max.max(watermark / 8).max(UNSENT_MIN), Ordering::Relaxed);
+        let bytes_max = room_in_transit(self.unsent.load(Ordering::Relaxed), used, watermark);
+        self.unsent_max.store(bytes_max.max(UNSENT_MIN), Ordering::Relaxed);
     }
 
     /// Bytes that are left of that; none if it is exceeded.

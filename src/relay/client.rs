@@ -294,6 +294,10 @@ impl FrontEnd for RemoteClient {
         self.is_alarmed
     }
 
+    fn unfinished(&self) -> usize {
+        self.frames.unfinished()
+    }
+
     fn note_deaf(&mut self) {}
 
     fn trim(&mut self) {

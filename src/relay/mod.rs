@@ -291,6 +291,11 @@ impl Frames {
         self.bytes.len() - self.taken + self.pieces_length
     }
 
+    /// Bytes that were copied of a frame whose rest is still to come.
+    fn unfinished(&self) -> usize {
+        if self.has_next() { 0 } else { self.bytes.len() - self.taken }
+    }
+
     /// Whether there is a whole frame.
     fn has_next(&self) -> bool {
         self.lengths().is_some_and(|(length, body)| self.waiting() - FRONT >= length + body)

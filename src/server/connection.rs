@@ -46,6 +46,8 @@ pub(super) const LAST_READS: Duration = Duration::from_secs(1);
 pub(super) const LAST_SILENCE: Duration = Duration::from_millis(20);
 /// How long a client of another node keeps what it has once its link is reset: that node finds out, and then waits for a leader.
 const RELEASING: Duration = Duration::from_secs(20);
+/// How long the large message of a connection that has ended keeps its turn, if the disks do not take it.
+const PASSING_ON: Duration = Duration::from_secs(30);
 pub(super) const DISPLACED: &str = "connection closed before its login: others need its place";
 /// Lists that grew longer than this are given back after a while.
 pub(super) const LIST_KEEP: usize = 256;
@@ -683,6 +685,11 @@ impl<P: FrontEnd> Driver<P> {
         // Asked once: credit changes with what others do, and nothing is to be read ahead of what was kept.
         let takes_requests = self.takes_requests();
         let reading = takes_requests && self.protocol.wants_input() && !self.intake.waits();
+        if self.protocol.is_resumable() && (!self.is_reachable || !self.protocol.wants_input() || self.session.defers())
+        {
+            // Nothing closes it for being slow, and behind the message of another may be the acknowledgement that frees the disk.
+            self.intake.make_way();
+        }
         let Shared { clock, alarms, .. } = &*self.shared;
         let awaited = if reading { self.protocol.unfinished() } else { self.protocol.stranded() };
         self.send_timeout.note_unfinished(awaited, || clock.now(), || alarms.is_memory_short())?;
@@ -838,6 +845,10 @@ impl<P: FrontEnd> Driver<P> {
             (Ok(()), false) => self.stream.close().await,
             (Ok(()), true) => self.stream.answer_close(),
             (Err(_), _) => {}
+        }
+        let (has_left_some, until) = (self.intake.end(), Instant::now() + PASSING_ON);
+        while has_left_some && !self.session.has_credit() && Instant::now() < until {
+            let _ = tokio::time::timeout_at(until, self.outbox.changed()).await;
         }
     }
 }

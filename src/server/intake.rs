@@ -14,8 +14,10 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::broker::room_in_transit;
 use crate::model::front_end::FrontEnd;
 use crate::model::ids::Timestamp;
 
@@ -35,37 +37,49 @@ pub(super) struct Intakes {
     /// Of `unfinished` and `finished` together, as of the last look at the memory.
     bytes_max: AtomicUsize,
     /// Bytes that those who have a turn may keep on their way to the disks.
-    finished_max: usize,
+    finished_max: AtomicUsize,
     /// Bytes of messages that have come in part.
     unfinished: AtomicUsize,
     /// Bytes of those that have become whole, and whose connections have had no credit since.
     finished: AtomicUsize,
     turns: Arc<Semaphore>,
+    /// How many there are, free or not.
+    turn_count: Mutex<usize>,
+    /// Bytes of the largest message.
+    message_max: u64,
     /// Connections that wait for a turn.
     waiting: AtomicUsize,
     patience: Option<Duration>,
 }
 
 impl Intakes {
-    /// With as many turns as messages of `message_max` bytes are a sixteenth of the watermark. Without `patience` no client is too slow.
+    /// Without `patience` no client is too slow.
     pub(super) fn new(watermark: u64, message_max: u64, patience: Option<Duration>) -> Arc<Self> {
-        let turns = within(watermark / 16 / message_max).clamp(TURNS_MIN, Semaphore::MAX_PERMITS);
-        Arc::new(Self {
-            bytes_max: AtomicUsize::new(within(watermark.max(BYTES_MIN))),
-            finished_max: within(watermark / 16),
+        let all = Self {
+            bytes_max: AtomicUsize::new(0),
+            finished_max: AtomicUsize::new(0),
             unfinished: AtomicUsize::new(0),
             finished: AtomicUsize::new(0),
-            turns: Arc::new(Semaphore::new(turns)),
+            turns: Arc::new(Semaphore::new(TURNS_MIN)),
+            turn_count: Mutex::new(TURNS_MIN),
+            message_max,
             waiting: AtomicUsize::new(0),
             patience,
-        })
+        };
+        all.limit(0, watermark);
+        Arc::new(all)
     }
 
-    /// The process uses so many bytes. A watermark of 0 is how operators block publishers for a while, and says nothing of memory.
+    /// The process uses so many bytes, and operators may have changed the watermark. There are as many turns as the largest messages are a sixteenth of it.
     pub(super) fn limit(&self, used: u64, watermark: u64) {
-        let top = if watermark == 0 { u64::MAX } else { watermark.saturating_add(watermark / 8) };
-        let bytes_max = (self.bytes() as u64).saturating_add(top).saturating_sub(used);
-        self.bytes_max.store(within(bytes_max.max(watermark / 8).max(BYTES_MIN)), Relaxed);
+        self.bytes_max.store(within(room_in_transit(self.bytes() as u64, used, watermark).max(BYTES_MIN)), Relaxed);
+        self.finished_max.store(within(watermark / 16), Relaxed);
+        let wanted = within(watermark / 16 / self.message_max).clamp(TURNS_MIN, Semaphore::MAX_PERMITS);
+        let mut count = self.turn_count.lock();
+        let (more, fewer) = (wanted.saturating_sub(*count), count.saturating_sub(wanted));
+        self.turns.add_permits(more);
+        // Those that are taken go at a later look.
+        *count = *count + more - self.turns.forget_permits(fewer);
     }
 
     fn bytes(&self) -> usize {
@@ -78,7 +92,7 @@ impl Intakes {
 
     /// Otherwise a turn need not last until the disks have its message: a crowd would get two messages into each sync.
     fn are_backed_up(&self) -> bool {
-        self.finished.load(Relaxed) > self.finished_max
+        self.finished.load(Relaxed) > self.finished_max.load(Relaxed)
     }
 }
 
@@ -138,7 +152,8 @@ impl Intake {
             protocol.note_held_up();
         }
         let is_blocked = protocol.is_alarmed() && !protocol.wants_input();
-        self.look(has_credit && !is_blocked, clock.now())
+        // The node of a relayed client has all of the message: only the network can be slow with it.
+        self.look(has_credit && !is_blocked && !protocol.is_resumable(), clock.now())
     }
 
     fn count(&mut self, unfinished: usize, is_passed_on: bool) {
@@ -206,6 +221,14 @@ impl Intake {
         if !self.waits() {
             self.set_turn(None);
         }
+    }
+
+    /// The connection has ended. Whether it has left a large message on its way: then this is to be kept until that is passed on, or
+    /// clients that publish and go would need no turns.
+    pub(super) fn end(&mut self) -> bool {
+        self.all.unfinished.fetch_sub(std::mem::take(&mut self.unfinished), Relaxed);
+        self.count(0, false);
+        self.finished > 0
     }
 
     /// Whether reads are to be short: what follows the end of a message is to need no turn.
@@ -314,6 +337,31 @@ mod tests {
         assert!(intake.is_crowded());
         all.limit(500 << 20, 0);
         assert!(!intake.is_crowded());
+    }
+
+    #[test]
+    fn the_number_of_turns_follows_the_watermark() {
+        let (all, mut four) = intakes::<4>();
+        let mut read_at = |watermark: u64| {
+            all.limit(u64::MAX, watermark << 20);
+            four.iter_mut().for_each(|it| it.count(0, true));
+            all.limit(u64::MAX, watermark << 20);
+            four.iter_mut().for_each(|it| it.count(99 * MIB, true));
+            four.iter_mut().map(is_read).filter(|is_read| *is_read).count()
+        };
+        assert_eq!([64, 768, 1024, 64, 768].map(&mut read_at), [2, 3, 4, 2, 3]);
+    }
+
+    #[test]
+    fn what_a_connection_has_left_counts_on_and_what_it_had_begun_does_not() {
+        let (all, [mut whole, mut half, mut next, mut last]) = intakes();
+        [&mut whole, &mut half, &mut next, &mut last].into_iter().for_each(|it| it.count(9 * MIB, true));
+        assert_eq!([&mut whole, &mut half, &mut next, &mut last].map(is_read), [true, true, false, false]);
+        whole.count(0, false);
+        assert_eq!([whole.end(), half.end()], [true, false]);
+        assert_eq!(([&mut next, &mut last].map(is_read), all.bytes()), ([true, false], 27 * MIB));
+        drop(whole);
+        assert!(is_read(&mut last));
     }
 
     #[test]

@@ -11,9 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pika
 import pytest
 
-from nodes import Cluster
-from test_operation import check, ctl, eventually, one_that
-from test_relaying import begin_message, peak_mib, send
+from test_operation import check, ctl, eventually
+from test_relaying import begin_message, cluster_with_one_that, peak_mib, send
 from traffic import PERSISTENT, connect
 
 WATERMARK_MIB = 128
@@ -25,32 +24,30 @@ def nodes(monkeypatch, part):
     """A cluster, and the node of it that has the clients."""
     monkeypatch.setenv("WARREN_MEMORY__HIGH_WATERMARK", f"{WATERMARK_MIB}MiB")
     monkeypatch.setenv("WARREN_MEMORY__SEND_TIMEOUT", "8s")
-    with Cluster(begins=part != "is alone") as cluster:
-        if part == "is alone":
-            (node := cluster.nodes["a"]).start(None)
-            eventually(lambda: check(node, "alarms"), 200)
-        else:
-            cluster.wait_for_voters(3)
-            node = one_that(cluster, part)
-        yield cluster, node
+    with cluster_with_one_that(part) as both:
+        yield both
 
 
 def send_method(channel, method) -> None:
     send(channel, 1, struct.pack(">I", method.INDEX) + b"".join(method.encode()))
 
 
+def publish_large(channel, queue: str, before_the_end=lambda: None) -> None:
+    # The broker has equal bodies once.
+    piece = os.urandom(PIECE)
+    send_method(channel, pika.spec.Basic.Publish(routing_key=queue))
+    send(channel, 2, struct.pack(">HHQ", 60, 0, PIECES * PIECE) + b"".join(PERSISTENT.encode()))
+    for _ in range(PIECES - 1):
+        send(channel, 3, piece)
+    before_the_end()
+    send(channel, 3, piece)
+
+
 @pytest.mark.parametrize(("part", "kind"), [("is alone", "classic"), ("is alone", "stream"), ("follows", "quorum")])
 def test_a_crowd_with_large_messages_takes_the_memory_of_few(nodes, kind):
-    def publish(channel) -> None:
-        # The broker has equal bodies once.
-        piece = os.urandom(PIECE)
-        send_method(channel, pika.spec.Basic.Publish(routing_key="q"))
-        send(channel, 2, struct.pack(">HHQ", 60, 0, PIECES * PIECE) + b"".join(PERSISTENT.encode()))
-        for _ in range(PIECES - 1):
-            send(channel, 3, piece)
+    def wait_for_the_others() -> None:
         with contextlib.suppress(threading.BrokenBarrierError):
             together.wait(2)
-        send(channel, 3, piece)
 
     def receive(channel) -> None:
         (wire := channel.connection._impl._transport._sock).settimeout(60)
@@ -71,7 +68,7 @@ def test_a_crowd_with_large_messages_takes_the_memory_of_few(nodes, kind):
         channel.connection._impl._transport._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
     together = threading.Barrier(len(channels))
     with ThreadPoolExecutor(len(channels)) as pool:
-        list(pool.map(publish, channels))
+        list(pool.map(lambda channel: publish_large(channel, "q", wait_for_the_others), channels))
         eventually(lambda: watching.queue_declare("q", passive=True).method.message_count, len(channels), 60)
         assert_peaks()
         for offset, channel in enumerate(channels):
@@ -80,6 +77,36 @@ def test_a_crowd_with_large_messages_takes_the_memory_of_few(nodes, kind):
         time.sleep(2)
         list(pool.map(receive, channels))
         assert_peaks()
+
+
+def test_what_the_other_nodes_have_taken_comes_to_the_leader_in_turns():
+    with cluster_with_one_that("leads") as (cluster, leader):
+        assert ctl(leader, "set_vm_memory_high_watermark", "absolute", f"{WATERMARK_MIB}MiB").returncode == 0
+        (watching := connect(leader.amqp).channel()).queue_declare("q", durable=True)
+        channels = [connect(node.amqp).channel() for node in cluster.running() if node is not leader for _ in range(40)]
+        together = threading.Barrier(len(channels))
+        with ThreadPoolExecutor(len(channels)) as pool:
+            list(pool.map(lambda channel: publish_large(channel, "q", lambda: together.wait(30)), channels))
+        eventually(lambda: watching.queue_declare("q", passive=True).method.message_count, len(channels), 60)
+        # All of them are 610 MiB.
+        assert peak_mib(leader) < 3 * WATERMARK_MIB
+
+
+@pytest.mark.parametrize("part", ["follows"])
+def test_publishers_that_go_without_a_word_have_their_turns_like_others(nodes):
+    def publish(channel) -> None:
+        publish_large(channel, "q")
+        channel.connection._impl._transport._sock.shutdown(socket.SHUT_WR)
+
+    cluster, node = nodes
+    (watching := connect(node.amqp).channel()).queue_declare("q", durable=True)
+    channels = [connect(node.amqp).channel() for _ in range(100)]
+    with ThreadPoolExecutor(len(channels)) as pool:
+        list(pool.map(publish, channels))
+    eventually(lambda: watching.queue_declare("q", passive=True).method.message_count, len(channels), 60)
+    peaks = {it.name: peak_mib(it) for it in cluster.running()}
+    # All of them are 760 MiB.
+    assert max(peaks.values()) < 450, peaks
 
 
 @pytest.mark.parametrize("part", ["is alone", "follows"])
@@ -127,10 +154,7 @@ def test_workers_that_do_not_read_while_they_publish_go_on(nodes):
             # It has one message, and the next is on its way.
             if len(unread) >= PIECES * PIECE:
                 del unread[: PIECES * PIECE]
-                send_method(channel, pika.spec.Basic.Publish(routing_key="results"))
-                send(channel, 2, struct.pack(">HHQ", 60, 0, PIECES * PIECE) + b"".join(PERSISTENT.encode()))
-                for piece in [os.urandom(PIECE)] * PIECES:
-                    send(channel, 3, piece)
+                publish_large(channel, "results")
                 send_method(channel, pika.spec.Basic.Ack(delivery_tag=0, multiple=True))
 
     cluster, node = nodes

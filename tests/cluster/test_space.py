@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -16,6 +17,7 @@ import members
 import network
 from nodes import BINARY, Cluster, Node, get
 from test_disks import megabytes, metric
+from test_large_messages import publish_large, send_method
 from test_operation import ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
@@ -230,6 +232,36 @@ def test_first_messages_wait_for_space_and_acknowledgements_overtake_them():
         holder.basic_qos(prefetch_count=1)
         holder.basic_ack(method.delivery_tag, multiple=True)
         eventually(lambda: get(node, "queues/%2F/late")["messages"], 13, seconds=30)
+
+
+def test_large_messages_that_wait_for_space_keep_no_acknowledgement_from_the_leader():
+    """It has little memory, and reads them in turns."""
+
+    def held() -> str:
+        return ctl(leader, "list_queues", "--silent", "messages_unacknowledged").stdout.strip()
+
+    with on_small_disks("abc") as cluster, ThreadPoolExecutor(41) as pool:
+        leader, node = cluster.leader(), one_that(cluster, "follows")
+        worker, *crowd = [connect(node.amqp).channel() for _ in range(41)]
+        worker.queue_declare("q", durable=True)
+        worker.basic_publish("", "q", b"", PERSISTENT)
+        eventually(lambda: worker.basic_get("q")[2], b"")
+        eventually(held, "1")
+        have_begun, crowd_ends, worker_ends = threading.Barrier(42), threading.Event(), threading.Event()
+
+        def publish(channel, ends: threading.Event) -> None:
+            publish_large(channel, "q", lambda: (have_begun.wait(60), ends.wait(60)))
+
+        sent, worked = pool.map(publish, crowd, [crowd_ends] * len(crowd)), pool.submit(publish, worker, worker_ends)
+        have_begun.wait(60)
+        assert ctl(leader, "set_vm_memory_high_watermark", "absolute", "1MiB").returncode == 0
+        crowd_ends.set()
+        list(sent)
+        eventually(lambda: get(leader, f"nodes/rabbit@{leader.name}")["disk_free_alarm"], True, 60)
+        worker_ends.set()
+        worked.result()
+        send_method(worker, pika.spec.Basic.Ack(delivery_tag=1))
+        eventually(held, "0", 40)
 
 
 def test_a_transaction_that_is_larger_than_the_disk_is_refused_as_a_whole():

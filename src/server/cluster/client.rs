@@ -250,7 +250,8 @@ impl<P: Relayed> Client<P> {
             }
         }
         // Others may wait for that, and the rest can take half a minute.
-        drop((self.protocol, self.room, self.intake));
+        let intake = self.intake.end().then_some(self.intake);
+        drop((self.protocol, self.room));
         let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
         let closed = async move {
             match (outcome, end_of_input) {
@@ -260,7 +261,7 @@ impl<P: Relayed> Client<P> {
             }
         };
         let told = async {
-            let _listens = ending;
+            let _kept = (ending, intake);
             let is_untold = match link {
                 Some(link) => {
                     !matches!(tokio::time::timeout(CLOSING, end_link(link, session.output())).await, Ok(Ok(())))
