@@ -207,7 +207,7 @@ async fn dispatch(
     let query = Query::parse(&[forced, parts.uri.query().unwrap_or_default()].concat());
     let target = match query.get("node").filter(|_| is_about_a_node(route)) {
         Some(name) if *name == management.settings.node_name => management.target(),
-        Some(name) => management.node.other(name).ok_or_else(Failure::not_found)?,
+        Some(name) => management.node.other(name).ok_or_else(|| away_or_unknown(management, name))?,
         None => target,
     };
     let topology = management.broker.topology();
@@ -255,6 +255,11 @@ async fn dispatch(
         answer = acting_for(Some(user), (endpoint.handler)(call)) => answer,
         () = patience => Err(Failure::unavailable(unfinished(management, route.patience_ms()))),
     }
+}
+
+fn away_or_unknown(management: &Management, name: &str) -> Failure {
+    let is_away = management.leaderless.is_none() && management.other_nodes().iter().any(|node| node.name == name);
+    if is_away { Failure::unavailable(format!("nodedown: {name} is away")) } else { Failure::not_found() }
 }
 
 /// Waits for the consumers that come back to a new leader, where an answer may count them: tools remove what has none.

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pika.exceptions import AMQPError, ConnectionClosedByBroker
 
-from nodes import BINARY, Cluster, Node, get
+from nodes import BINARY, Cluster, Node, get, send
 from test_operation import UNAVAILABLE, check, cluster, ctl, eventually, one_that  # noqa: F401
 from traffic import PERSISTENT, connect
 
@@ -167,6 +167,7 @@ def test_what_is_said_of_one_node_is_true_of_that_one():
         eventually(lambda: get(asked, f"nodes/rabbit@{away.name}")["entries_behind"] >= 20, True)
         states = {f"rabbit@{node.name}": "nodedown" if node is away else "running" for node in (leader, asked, away)}
         assert get(asked, "vhosts/%2F")["cluster_state"] == states
+        assert [send(asked, "POST", f"warren/maintenance?node=rabbit@{name}")[0] for name in (away.name, "typo")] == [503, 404]
 
 
 def test_a_client_that_does_not_answer_keeps_no_drained_node_in_the_lead():

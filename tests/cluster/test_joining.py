@@ -331,6 +331,20 @@ def test_a_node_that_has_given_up_its_data_waits_for_the_others(apart):
     assert queues(b) == ["orders"] and "former" not in does(b, "list_vhosts")
 
 
+def test_a_node_that_was_reset_before_it_was_given_peers_joins_them(apart):
+    a, b, c = apart.nodes.values()
+    join(b, a)
+    keep_a_message(a, "kept")
+    c.end(signal.SIGTERM)
+    c.options = []
+    c.start(",".join(f"{node.name}=127.0.0.1:{node.port}" for node in (a, c)))
+    wait_until_it_serves(c)
+    assert queues(c) == [] and "name one of them" in refuses(c, "join_cluster", f"127.0.0.1:{b.port}")
+    join(c, a)
+    apart.wait_for_voters(3)
+    assert queues(c) == ["kept"]
+
+
 def test_a_node_whose_configuration_names_others_is_not_reset():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

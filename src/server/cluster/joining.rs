@@ -299,12 +299,6 @@ impl Cluster {
         if members.iter().count() > 1 {
             return Err(format!("this node belongs to a cluster with {}: reset it first", membership::names(&members)));
         }
-        if !self.acquaintances.names_nobody {
-            return Err(
-                "this node joins those of its cluster.peers or cluster.dns, when it has an empty node.data_dir"
-                    .to_owned(),
-            );
-        }
         let ask = async |address: &str| {
             // As what it is going to be.
             let empty = || Introduction { cluster: 0, is_empty: true, joins: None, ..self.introduction() };
@@ -320,6 +314,10 @@ impl Cluster {
         }
         if other.from.cluster == 0 {
             return Err(format!("{node} belongs to no cluster yet: it is starting, or waits for others itself"));
+        }
+        // Without data it would go by its configuration.
+        if !self.acquaintances.names_nobody && self.links.name_of(number_of(&other.from.name)).is_none() {
+            return Err(format!("{node} is not among those of cluster.peers or cluster.dns here: name one of them"));
         }
         let destination = Destination { cluster: other.from.cluster, named: other.from.name.clone() };
         let known = [(other.from.name, other.from.address)].into_iter().chain(other.others);

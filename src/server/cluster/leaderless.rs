@@ -24,6 +24,9 @@ use super::{Cluster, data, orders};
 const KEPT_MS: u64 = 10_000;
 /// Milliseconds after which it is made again if it has no definitions: what was in the way may have passed.
 const RETRY_MS: u64 = 3_000;
+/// What can be done instead of an order that needs a leader.
+const TO_RESET: &str = "To have this node give up its data all the same, stop it and empty its node.data_dir";
+const TO_CLOSE: &str = "The process can be stopped (shutdown); force_boot, too, takes a restart of it";
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -132,10 +135,10 @@ impl TargetNode for Waiting {
             match order {
                 order if orders::is_too_late(&cluster, &order) => Err(orders::TOO_LATE.to_owned()),
                 Order::Reset if cluster.is_outside() => cluster.reset(),
-                Order::Reset => Err(cluster.why_nobody_leads()),
+                Order::Reset => Err(format!("{}. {TO_RESET}", cluster.why_nobody_leads())),
                 // Its clients wait for a node to lead, which alone could close them.
                 Order::SetService(state) if state.is_closed() && !cluster.is_outside() => {
-                    Err(cluster.why_nobody_leads())
+                    Err(format!("{}. {TO_CLOSE}", cluster.why_nobody_leads()))
                 }
                 order => cluster.observer.obey(order).await,
             }
