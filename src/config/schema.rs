@@ -212,6 +212,10 @@ schema! {
         /// that leads goes by its own value. "0s": never.
         balance_after: Option<Duration> = "0s", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
+        /// When the node that leads has not reached another one for so long, and a third reaches all that it does and that one too, the third
+        /// leads: so all nodes keep their clients and get the log. Their clients wait for 10 s. The node that leads goes by its own value. "0s": never.
+        bridge_after: Option<Duration> = "2s", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
+
         /// Whether a node that reaches no majority lets clients in, answers declarations of what is there and has streams read, all as its
         /// own disk has it. With false it closes all clients after 10 seconds, and new ones at once.
         read_in_minority: bool = "true", Boolean;

@@ -308,6 +308,48 @@ impl ClusterNode {
     pub fn is_any_leading(nodes: &[Self]) -> bool {
         nodes.iter().any(|node| node.part == Part::Leads)
     }
+
+    /// Whether it has said that it reaches and hears the node with that name. Earlier releases do not tell.
+    #[must_use]
+    pub fn reaches(&self, name: &str) -> bool {
+        self.links().iter().any(|link| link.name == name)
+    }
+
+    /// The same of all other members that run.
+    #[must_use]
+    pub fn reaches_all(&self, nodes: &[Self]) -> bool {
+        let mut others = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
+        others.all(|node| node.name == self.name || self.reaches(&node.name))
+    }
+
+    /// Whether both run, and both have said that they reach some nodes and not each other.
+    #[must_use]
+    pub fn is_cut_from(&self, other: &Self) -> bool {
+        let misses = |one: &Self, name| one.is_running && !one.links().is_empty() && !one.reaches(name);
+        self.name != other.name && misses(self, &other.name) && misses(other, &self.name)
+    }
+
+    fn links(&self) -> &[LinkFacts] {
+        self.report.as_ref().map_or(&[], |report| &report.facts.links)
+    }
+
+    /// A voter that runs, and reaches a node for each letter.
+    #[cfg(test)]
+    pub(crate) fn reaching(name: &str, letters: &str) -> Self {
+        let (address, flow, mut report) = (([127, 0, 0, 1], 0).into(), Flow::default(), NodeReport::default());
+        let link =
+            |name: char| LinkFacts { name: name.into(), local: address, peer: address, sent: flow, received: flow };
+        report.facts.links = letters.chars().map(link).collect();
+        Self {
+            name: name.to_owned(),
+            address: String::new(),
+            part: Part::Votes,
+            is_running: true,
+            has_other_data: false,
+            behind: 0,
+            report: Some(report),
+        }
+    }
 }
 
 /// What came of reading the configuration again.

@@ -28,6 +28,7 @@ macro_rules! keys {
 /// The keys that can change, which then hold for connections, virtual hosts and so on that are new.
 static KEYS: &[(&str, Take)] = keys![
     cluster.balance_after,
+    cluster.bridge_after,
     cluster.read_in_minority,
     cluster.replace_voter_after,
     amqp.heartbeat,

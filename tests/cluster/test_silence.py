@@ -236,20 +236,58 @@ def a_purge_is_done_and_its_answer_is_lost(cluster: Cluster, leader: Node, node:
         purged.result()
 
 
-def an_exclusive_consumer_does_not_hear_that_it_has_ended(cluster: Cluster, leader: Node, node: Node) -> None:
+def a_consumer_does_not_hear_that_it_has_ended(cluster: Cluster, leader: Node, node: Node, is_exclusive=False) -> None:
     (channel, port), other = holder_with_port(leader, node), channel_at(third_of(cluster, leader, node))
     for name in ("q", "idle"):
         other.queue_declare(name, durable=True)
     # So that its successor comes back after it.
     for _ in range(50):
         other.basic_consume("idle", print)
-    tag = channel.basic_consume("q", print, exclusive=True)
+    tag = channel.basic_consume("q", print, exclusive=is_exclusive)
     with ThreadPoolExecutor() as beside, last_words_lost(leader, node, port):
         cancelled = beside.submit(channel.basic_cancel, tag)
         eventually(lambda: other.queue_declare("q", passive=True).method.consumer_count, 0)
         other.basic_consume("q", print, exclusive=True)
     cancelled.result()
     assert other.queue_declare("q", passive=True).method.consumer_count == 1
+
+
+def an_exclusive_consumer_does_not_hear_that_it_has_ended(cluster: Cluster, leader: Node, node: Node) -> None:
+    a_consumer_does_not_hear_that_it_has_ended(cluster, leader, node, is_exclusive=True)
+
+
+def a_single_active_consumer_does_not_hear_that_it_has_ended(cluster: Cluster, leader: Node, node: Node) -> None:
+    (channel, port), third = holder_with_port(leader, node), third_of(cluster, leader, node)
+    other, next_in_line, first, got = channel_at(third), channel_at(third), [], []
+    other.queue_declare("q", durable=True, arguments={"x-single-active-consumer": True})
+    tag = channel.basic_consume("q", lambda *delivery: first.append(delivery[-1]))
+    other.basic_publish("", "q", b"first")
+    eventually(lambda: channel.connection.sleep(0.1) or first, [b"first"])
+    # So that it comes back after the one behind it.
+    next_in_line.queue_declare("idle", durable=True)
+    for _ in range(50):
+        next_in_line.basic_consume("idle", print)
+    next_in_line.basic_consume("q", lambda *delivery: got.append(delivery[-1]))
+    other.basic_consume("q", print)
+    with ThreadPoolExecutor() as beside, last_words_lost(leader, node, port):
+        cancelled = beside.submit(channel.basic_cancel, tag)
+        eventually(lambda: next_in_line.connection.sleep(0.1) or other.basic_publish("", "q", b"again") or bool(got), True)
+    cancelled.result()
+    other.basic_publish("", "q", b"after")
+    eventually(lambda: next_in_line.connection.sleep(0.1) or b"after" in got, True)
+
+
+def the_cancel_of_a_last_consumer_is_lost(_cluster: Cluster, leader: Node, node: Node) -> None:
+    channel, port = holder_with_port(leader, node)
+    channel.queue_declare("q", durable=True, auto_delete=True)
+    tag = channel.basic_consume("q", print)
+    with ThreadPoolExecutor() as beside, network.swallowing(node, port):
+        cancelled = beside.submit(channel.basic_cancel, tag)
+        time.sleep(0.5)
+        leader.end()
+    cancelled.result()
+    with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="404"):
+        channel.queue_declare("q", passive=True)
 
 
 def a_reader_does_not_hear_that_its_stream_is_deleted(cluster: Cluster, leader: Node, node: Node) -> None:
@@ -489,6 +527,27 @@ def a_consumer_without_acknowledgements_is_closed_while_it_is_away(_cluster: Clu
     eventually(lambda: len(got) + count_at(other, "work"), 5)
 
 
+def a_third_node_reaches_two_that_are_cut_from_each_other(cluster: Cluster, leader: Node, node: Node) -> None:
+    def attention() -> list[str]:
+        return [item["title"] for item in get(third, "attention")["items"] if item["kind"] == "partial_partition"]
+
+    third, (holding, _), other = third_of(cluster, leader, node), holder_with_port(leader, node), channel_at(leader)
+    holding.queue_declare("own", exclusive=True)
+    with network.split([node], [leader]):
+        holding.basic_publish("", "work", b"once", PERSISTENT)
+        assert cluster.leader() is third
+        assert [other.basic_get("work", auto_ack=True)[2] for _ in range(2)] == [b"once", None]
+        holding.queue_declare("own", passive=True)
+        eventually(lambda: ctl(node, "check_if_node_is_quorum_critical").returncode, 0)
+        eventually(lambda: ctl(leader, "check_if_node_is_quorum_critical").returncode, 0)
+        cut = "rabbit@{} is cut off from rabbit@{}".format(*sorted([leader.name, node.name]))
+        refused = ctl(third, "check_if_node_is_quorum_critical")
+        assert refused.returncode != 0 and cut in refused.stderr, refused
+        eventually(attention, [cut], 30)
+        assert cluster.leader() is third
+    eventually(lambda: ctl(third, "check_if_node_is_quorum_critical").returncode, 0, 20)
+
+
 def only_the_way_to_the_leader_is_cut(cluster: Cluster, leader: Node, node: Node) -> None:
     with network.split([node], [leader]):
         eventually(lambda: f"others follow rabbit@{leader.name}, so look at the network" in cluster.says(node.name), True, 20)
@@ -669,7 +728,10 @@ FAULTS = [
     a_client_does_not_hear_that_it_is_closed,
     a_get_is_done_and_its_answer_is_lost,
     a_purge_is_done_and_its_answer_is_lost,
+    a_consumer_does_not_hear_that_it_has_ended,
     an_exclusive_consumer_does_not_hear_that_it_has_ended,
+    a_single_active_consumer_does_not_hear_that_it_has_ended,
+    the_cancel_of_a_last_consumer_is_lost,
     a_reader_does_not_hear_that_its_stream_is_deleted,
     a_stream_client_hears_nothing_of_what_it_has_written,
     a_stream_client_does_not_hear_that_its_stream_is_another,
@@ -680,6 +742,7 @@ FAULTS = [
     the_owner_of_a_queue_is_late_for_the_next_leader,
     a_commit_is_late_for_the_next_leader,
     a_consumer_without_acknowledgements_is_closed_while_it_is_away,
+    a_third_node_reaches_two_that_are_cut_from_each_other,
     only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,
@@ -702,7 +765,11 @@ FAULTS = [
     all_start_on_disks_that_are_full,
     strangers_hold_connections_open,
 ]
-OPTIONS = {messages_that_are_all_replicated_are_there_once: ["--set", "cluster.replicate_transient=all"]}
+OPTIONS = {
+    messages_that_are_all_replicated_are_there_once: ["--set", "cluster.replicate_transient=all"],
+    only_the_way_to_the_leader_is_cut: ["--set", "cluster.bridge_after=0s"],
+    a_node_is_replaced_that_only_the_leader_misses: ["--set", "cluster.bridge_after=0s"],
+}
 
 
 def try_fault(fault) -> None:

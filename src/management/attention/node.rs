@@ -23,6 +23,8 @@ const FORECAST_MINUTES: u64 = 60;
 const FAILURES_MANY: u64 = 10;
 /// After this time without another one they are forgotten.
 const FAILURES_MS: u64 = 10 * MINUTE_MS;
+/// Nodes that come back find each other within this time.
+const CUT_MS: u64 = 5_000;
 const CERTIFICATE_DAYS: i64 = 30;
 
 #[derive(Default)]
@@ -40,8 +42,8 @@ pub(super) struct NodeWatch {
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, short of disk space, and of memory, and whether their clock was set.
-    others: BTreeMap<String, [Held; 4]>,
+    /// Whether they are away, short of disk space, and of memory, whether their clock was set, and whether they miss others.
+    others: BTreeMap<String, [Held; 5]>,
 }
 
 impl NodeWatch {
@@ -92,15 +94,20 @@ impl NodeWatch {
             let trouble = NodeTrouble::FewVoters { voters: all, nodes: count };
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
-        for node in members {
-            let [away, short, memory, clock] = self.others.entry(node.name.clone()).or_default();
+        for node in members.clone() {
+            let [away, short, memory, clock, cut] = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
             let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
             let (used, limit) = crowded.unwrap_or_default();
             let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
             let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { is_last } };
+            // Each pair is told once.
+            let missed = members.clone().filter(|other| node.name < other.name && node.is_cut_from(other));
+            let missed: Vec<String> = missed.map(|other| other.name.clone()).collect();
+            let cut_since = cut.see(!missed.is_empty(), now_ms, CUT_MS);
             for (trouble, since) in [
+                (NodeTrouble::CutFrom(missed), cut_since),
                 (absence, away.see(!node.is_running, now_ms, 0)),
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
                 (NodeTrouble::OtherMemory { used, limit }, memory.see(crowded.is_some(), now_ms, 0)),
@@ -210,15 +217,8 @@ mod tests {
     }
 
     fn node(name: &str, is_running: bool) -> ClusterNode {
-        ClusterNode {
-            has_other_data: false,
-            name: name.to_owned(),
-            address: String::new(),
-            part: if name == "a" { Part::Leads } else { Part::Votes },
-            is_running,
-            behind: 0,
-            report: None,
-        }
+        let part = if name == "a" { Part::Leads } else { Part::Votes };
+        ClusterNode { part, is_running, ..ClusterNode::reaching(name, "") }
     }
 
     #[test]

@@ -83,6 +83,8 @@ pub(in crate::management) enum NodeTrouble {
         /// Whether most of the others would not be enough any more if one more went.
         is_last: bool,
     },
+    /// A node that the leader reaches does not reach these others.
+    CutFrom(Vec<String>),
     /// A node runs with data that do not go with those of this one.
     OtherData,
     /// Of another node of the cluster; bytes.
@@ -318,6 +320,15 @@ impl ClientTrouble {
 const NONE_TO_SPARE: &str = "If one more node goes, nothing can be published any more until one is back.";
 const OTHERS_GO_ON: &str = "The others go on; what it misses, it gets when it is back.";
 
+fn cut(name: &str, others: &str) -> Words {
+    words(
+        format!("{name} is cut off from {others}"),
+        "The node that leads reaches all of them, so their clients are served; without it there may be no majority."
+            .to_owned(),
+        "Look at the network between them, and at their logs.",
+    )
+}
+
 fn away(name: &str, consequence: &str) -> Words {
     let advice = "Start it again; if its disk is lost, with an empty node.data_dir.";
     words(format!("{name} is away"), consequence.to_owned(), advice)
@@ -348,6 +359,7 @@ impl NodeTrouble {
             Self::MemoryAlarm { .. } | Self::OtherMemory { .. } => "memory_alarm",
             Self::DiskAlarm { .. } | Self::OtherDisks => "disk_alarm",
             Self::Away { .. } => "node_away",
+            Self::CutFrom(_) => "partial_partition",
             Self::FewVoters { .. } => "few_voters",
             Self::ClockSet { .. } => "clock_set",
             Self::OtherData => "node_other_data",
@@ -387,10 +399,11 @@ impl NodeTrouble {
                 "Make room on their disks, or drain the largest queues.",
             ),
             Self::Away { is_last } => away(name, if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }),
+            Self::CutFrom(others) => cut(name, &others.join(", ")),
             Self::OtherData => words(
                 format!("{name} runs with other data"),
                 "It takes no part here, may have messages that this broker lacks, and may serve clients as a second one.".to_owned(),
-                "Find out whose data is wanted; the log says how they differ. Then start the other side with an empty node.data_dir.",
+                "Find out whose data is wanted; the log says how they differ. Then start the nodes whose data is not with an empty node.data_dir.",
             ),
             Self::OtherDisk { free } => words(
                 format!("{name} has little disk space"),

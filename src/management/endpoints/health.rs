@@ -91,17 +91,31 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
         let closed = service.stopped.then_some("stopped (stop_app)").or_else(|| service.drained.then_some("drained"));
         away.or_else(|| report?.trouble()).or(behind).or(closed).map(|what| format!("{} is {what}", node.name))
     };
-    let wants: Vec<String> = voters.clone().filter_map(want).collect();
+    let mut wants: Vec<String> = voters.clone().filter_map(want).collect();
     let (all, running) = (voters.clone().count(), voters.clone().filter(|node| node.is_running).count());
     if nodes.len() < 2 {
         return Ok(Answer::json(json!({"status": "ok", "reason": "single node cluster"})));
     }
     let counts = nodes.iter().any(|node| node.name == *call.target.name && node.part.is_voter());
     if (all - wants.len()).saturating_sub(counts.into()) > all / 2 {
-        return ok();
+        let rest: Vec<_> = voters.filter(|node| node.name != *call.target.name && want(node).is_none()).collect();
+        wants.extend(match cuts_that_matter(&rest, all) {
+            cuts if cuts.is_empty() => return ok(),
+            cuts => cuts,
+        });
     }
     let text = "There are queues that would lose their quorum if the target node is shut down";
     Ok(Answer::unhealthy(json!({"nodes": all, "running": running, "not_counted": wants}), text))
+}
+
+/// Those of these voters that do not reach each other, in words, unless one of them reaches most of `all` voters.
+fn cuts_that_matter(voters: &[&ClusterNode], all: usize) -> Vec<String> {
+    if voters.iter().any(|one| voters.iter().filter(|other| !one.is_cut_from(other)).count() > all / 2) {
+        return Vec::new();
+    }
+    let pairs = voters.iter().flat_map(|one| voters.iter().map(move |other| (one, other)));
+    let cuts = pairs.filter(|(one, other)| one.name < other.name && one.is_cut_from(other));
+    cuts.map(|(one, other)| format!("{} is cut off from {}", one.name, other.name)).collect()
 }
 
 /// All nodes that are known belong to the cluster, whether they run or not.

@@ -62,7 +62,8 @@ impl Balance {
         }
         let needed = own_rate.map_or(u64::MAX, |rate| rate.saturating_mul(FACTOR).max(RATE_MIN));
         let mut busiest = None;
-        for node in nodes.iter().filter(|node| objection(node).is_none()) {
+        // One that misses a node would give the lead back.
+        for node in nodes.iter().filter(|node| objection(node).is_none() && node.reaches_all(nodes)) {
             let Some(reading) = node.report.as_ref().and_then(Reading::of) else { continue };
             let enough = before.get(&node.name).and_then(|(earlier, periods)| {
                 Some((reading.rate_since(*earlier).filter(|rate| *rate >= needed)?, periods + 1))
@@ -115,14 +116,10 @@ mod tests {
     /// Who is chosen after each period of a second, with a dot for nobody. A period has the traffic of the leader and of `b` and `c`, in
     /// units of the least rate; `change` is done to those two after the second one.
     fn chosen(periods: &[[u64; 3]], change: fn(&mut [ClusterNode; 2])) -> String {
-        let node = |name: &str| ClusterNode {
-            name: name.to_owned(),
-            address: String::new(),
-            part: Part::Votes,
-            is_running: true,
-            has_other_data: false,
-            behind: 0,
-            report: Some(NodeReport { client_bytes: Some(0), ..NodeReport::default() }),
+        let node = |name: &str| {
+            let mut node = ClusterNode::reaching(name, "bc");
+            node.report.iter_mut().for_each(|report| report.client_bytes = Some(0));
+            node
         };
         let (mut balance, mut own, mut nodes) = (Balance::default(), Reading { bytes: 0, ms: 0 }, ["b", "c"].map(node));
         assert_eq!(balance.look(own, &nodes), None);
@@ -166,6 +163,7 @@ mod tests {
         assert_eq!(chosen(&periods, |[b, _]| report(b).client_bytes = None), "........");
         assert_eq!(chosen(&periods, |[b, _]| b.part = Part::Learns), "........");
         assert_eq!(chosen(&periods, |[_, c]| c.is_running = false), "........");
+        assert_eq!(chosen(&periods, |[b, _]| report(b).facts.links.clear()), "........");
         // Another process counts from nothing.
         assert_eq!(chosen(&periods, |[b, _]| report(b).client_bytes = Some(0)), ".......b");
     }

@@ -13,6 +13,7 @@
 
 mod answering;
 mod balancing;
+mod bridging;
 mod callers;
 mod circuits;
 mod client;
@@ -542,7 +543,7 @@ impl Cluster {
         // Some may be known from the log already.
         members.mark_changed();
         let (mut leaderless, mut forming, mut told, mut with_space) = (0, 0, Members::default(), None);
-        let mut stall = stall::Stall::default();
+        let (mut stall, mut heard) = (stall::Stall::default(), 0);
         for count in 0_u64.. {
             // Where clocks agree, the beats of the others come while this thread is awake.
             let mut tick = pin!(self.clock.next_multiple(if count == 0 { Duration::ZERO } else { BEAT }));
@@ -586,6 +587,11 @@ impl Cluster {
             self.tell_space(&mut with_space, &told);
             if is_leading {
                 self.take_in(&members.borrow().clone());
+            }
+            // Checks go by who reaches whom.
+            let heard_before = std::mem::replace(&mut heard, self.detector.lock().alive().count());
+            if heard > heard_before {
+                self.report();
             }
             if count.is_multiple_of(REPORT_BEATS) {
                 self.links.read_meters(now);
@@ -892,6 +898,7 @@ impl Cluster {
         house.shared.tasks.spawn(Arc::clone(self).oversee(Arc::clone(&house)));
         house.shared.tasks.spawn(Arc::clone(self).reconcile());
         house.shared.tasks.spawn(Arc::clone(self).balance());
+        house.shared.tasks.spawn(Arc::clone(self).bridge());
     }
 
     /// Lets nobody in any more, and tells nobody to go on here.

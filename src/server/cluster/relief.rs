@@ -308,15 +308,7 @@ mod tests {
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
-            ClusterNode {
-                name: word.to_owned(),
-                address: String::new(),
-                part,
-                is_running,
-                has_other_data: false,
-                behind,
-                report,
-            }
+            ClusterNode { part, is_running, behind, report, ..ClusterNode::reaching(word, "") }
         };
         ["leader"].into_iter().chain(others.split(' ')).map(node).collect()
     }

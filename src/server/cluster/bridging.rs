@@ -1,0 +1,145 @@
+//! A partial partition: the node that leads and another one do not reach each other, and a third reaches both. Left so, that other one would close
+//! its clients and get nothing more of the log, for as long as it lasts. So the third, the bridge, comes to lead.
+//!
+//! A bridge reaches all that the leader does and more: on a network that stays as it is, the lead comes to rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::management::{ClusterNode, Part};
+
+use super::relief::objection;
+use super::{Cluster, OVERSIGHT};
+
+/// How much longer it takes for a node that the bridge had lost as well. Its clients have not waited for this, and one that comes back
+/// reaches the others one after the other.
+const LATE_MS: u64 = 15_000;
+/// No node gives way twice within this time, however the network comes and goes: each change keeps all clients waiting for a moment.
+const REST_MS: u64 = 60_000;
+
+/// Of the process, which outlives its terms.
+static RESTS_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
+
+/// What the node that leads has seen of who reaches whom.
+#[derive(Debug, Default)]
+struct Bridges {
+    /// Members that it did not reach at the last look.
+    missed: BTreeSet<String>,
+    /// By bridge and missed node: from which uptime of the bridge on it is to lead, in milliseconds. So it takes a report that is so much later.
+    due: BTreeMap<(String, String), u64>,
+}
+
+impl Bridges {
+    /// The node that is to lead, and the one for whose sake.
+    fn look(&mut self, nodes: &[ClusterNode], patience_ms: u64) -> Option<(String, String)> {
+        let members = || nodes.iter().filter(|node| node.part != Part::Outside);
+        let missed = members().filter(|node| !node.is_running && !node.has_other_data).map(|node| node.name.clone());
+        let missed_before = std::mem::replace(&mut self.missed, missed.collect());
+        let (due_before, mut ripe) = (std::mem::take(&mut self.due), Vec::new());
+        for bridge in members().filter(|node| node.is_running) {
+            let Some(report) = &bridge.report else { continue };
+            let can_lead = objection(bridge).is_none() && !report.is_catching_up && bridge.reaches_all(nodes);
+            for name in self.missed.iter().filter(|name| bridge.reaches(name)) {
+                let (pair, now_ms) = ((bridge.name.clone(), name.clone()), report.facts.uptime_ms);
+                let first = now_ms + patience_ms + if missed_before.contains(name) { LATE_MS } else { 0 };
+                let due_ms = due_before.get(&pair).copied().unwrap_or(first);
+                ripe.extend((can_lead && now_ms >= due_ms).then(|| (bridge.behind, pair.clone())));
+                self.due.insert(pair, due_ms);
+            }
+        }
+        let served = |bridge: &str| self.due.keys().filter(|(name, _)| name == bridge).count();
+        ripe.into_iter().min_by_key(|(behind, pair)| (std::cmp::Reverse(served(&pair.0)), *behind)).map(|it| it.1)
+    }
+}
+
+impl Cluster {
+    /// While this node leads: has another one do so that reaches more nodes.
+    pub(super) async fn bridge(self: Arc<Self>) {
+        let mut bridges = Bridges::default();
+        loop {
+            self.clock.next_multiple(OVERSIGHT).await;
+            // A reload may change it.
+            let patience = self.observer.loaded.lock().config.cluster.bridge_after;
+            let found = patience.and_then(|patience| bridges.look(&self.nodes(), milliseconds(patience)));
+            let is_rested = self.now_ms() >= RESTS_UNTIL_MS.load(Ordering::Relaxed);
+            let Some((bridge, missed)) = found.filter(|_| is_rested) else { continue };
+            RESTS_UNTIL_MS.store(self.now_ms() + REST_MS, Ordering::Relaxed);
+            let why = format!("this node and {missed} do not reach each other, and another one reaches both");
+            if let Err(error) = Arc::clone(&self).transfer(&bridge, &why).await {
+                tracing::warn!("{why}, but {error}");
+            }
+        }
+    }
+}
+
+fn milliseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).expect("it is a year at most")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Who is chosen in each second, with a dot for nobody. `a` leads. A second has a word for each other node: its name, in upper case if
+    /// `a` reaches it, and whom it reaches.
+    fn chosen(seconds: &[&str], change: fn(&mut ClusterNode)) -> String {
+        let mut bridges = Bridges::default();
+        let mut look = |(second, words): (u64, &&str)| {
+            let node = |word: &str| {
+                let (name, reached) = word.split_at(1);
+                let mut node = ClusterNode::reaching(&name.to_lowercase(), reached);
+                node.report.iter_mut().for_each(|report| report.facts.uptime_ms = second * 1000);
+                node.is_running = node.name != name;
+                change(&mut node);
+                node
+            };
+            let leader = ClusterNode { part: Part::Leads, report: None, ..ClusterNode::reaching("a", "") };
+            let nodes: Vec<ClusterNode> = words.split(' ').map(node).chain([leader]).collect();
+            bridges.look(&nodes, 2000).map_or_else(|| ".".to_owned(), |(bridge, _)| bridge)
+        };
+        (0..).zip(seconds).map(&mut look).collect()
+    }
+
+    #[test]
+    fn the_lead_goes_to_who_reaches_more() {
+        let (whole, cut, gone) = ("Bac Cab", "Bac c", "Ba c");
+        for (seconds, expected) in [
+            (vec![whole, cut, cut, cut], "...b"),
+            (vec![cut, cut, cut], "..b"),
+            (vec![whole, cut, cut, whole, cut, cut], "......"),
+            // The last report of the bridge is from before the node has died.
+            (vec![whole, cut, gone, gone, gone], "....."),
+            ([vec![gone], vec![cut; 18]].concat(), "..................b"),
+            // Those that follow need not reach each other.
+            (vec!["Ba Ca"; 4], "...."),
+            // It would win one and lose another.
+            (vec!["Bace c Dae Eabd"; 4], "...."),
+            (vec!["Bacd c Dabce e"; 3], "..d"),
+        ] {
+            assert_eq!(chosen(&seconds, |_| {}), expected, "{seconds:?}");
+        }
+    }
+
+    #[test]
+    fn one_that_could_not_lead_at_first_does_not_begin_to_wait_anew() {
+        let starts = |node: &mut ClusterNode| {
+            node.report.iter_mut().for_each(|report| report.is_catching_up = report.facts.uptime_ms < 3000);
+        };
+        assert_eq!(chosen(&["Bac c"; 4], starts), "...b");
+    }
+
+    #[test]
+    fn not_to_one_that_is_unwell_or_silent_nor_for_one_that_is_refused() {
+        let changes: [fn(&mut ClusterNode); 6] = [
+            |node| node.report.iter_mut().for_each(|report| report.service.drained = true),
+            |node| node.report.iter_mut().for_each(|report| report.is_catching_up = true),
+            |node| node.report.iter_mut().for_each(|report| report.facts.uptime_ms = 0),
+            |node| node.part = Part::Learns,
+            |node| node.part = if node.is_running { Part::Votes } else { Part::Outside },
+            |node| node.has_other_data = !node.is_running,
+        ];
+        assert_eq!(changes.map(|change| chosen(&["Bac c"; 4], change)), ["...."; 6]);
+    }
+}
