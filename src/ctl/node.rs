@@ -348,9 +348,15 @@ pub(crate) fn not_rabbitmq(call: &Call<'_>, status: u16) -> Done {
 /// Sets or ends one of the states in which the node does not serve.
 pub(crate) fn set_state(call: &Call<'_>, state: &str, change: NodeChange) -> Done {
     let path = format!("/api/warren/{state}");
-    let reply = match change {
-        NodeChange::Begin => call.client.post(&path, &json!({}))?,
-        NodeChange::End => call.client.delete(&path)?,
+    let ask = || match change {
+        NodeChange::Begin => call.client.post(&path, &json!({})),
+        NodeChange::End => call.client.delete(&path),
+    };
+    // A leader that is drained may give way before it has answered. To ask twice does no harm.
+    let reply = match ask() {
+        Err(CtlError::Unreachable { .. }) => ask()?,
+        Ok(reply) if reply.json()["error"] == "in_doubt" => ask()?,
+        first => first?,
     };
     not_rabbitmq(call, reply.status)?;
     reply.success().map(drop)

@@ -1,6 +1,8 @@
 """A command does no more than was asked, and at no other broker."""
 
+import http.server
 import json
+import threading
 import unittest
 
 from support import URI, CtlTest, program
@@ -58,3 +60,27 @@ class Restraint(CtlTest):
         self.fails(65, "other virtual hosts", "import_definitions", "-p", self.vhost, stdin=export)
         self.fails(65, "no name", "clear_topic_permissions", "guest", "")
         self.fails(65, "one level", "set_log_level", "--category", "connection", "info")
+
+
+class Repeating(unittest.TestCase):
+    def test_a_change_of_service_whose_answer_is_lost_is_asked_for_once_more_and_a_deletion_is_not(self):
+        class LosesEveryOtherAnswer(http.server.BaseHTTPRequestHandler):
+            def do_POST(self):
+                asked.append(self.path)
+                self.rfile.read(int(self.headers.get("content-length", 0)))
+                if len(asked) % 2 == 0:
+                    self.send_response(204)
+                    self.end_headers()
+
+            do_DELETE = do_POST
+
+            def log_message(self, *_):
+                pass
+
+        asked = []
+        with http.server.HTTPServer(("127.0.0.1", 0), LosesEveryOtherAnswer) as server:
+            threading.Thread(target=server.serve_forever, daemon=True).start()
+            uri = f"http://127.0.0.1:{server.server_port}"
+            codes = [program("ctl", "--uri", uri, *words).code for words in (["stop_app"], ["delete_vhost", "v"])]
+            server.shutdown()
+        self.assertEqual((codes, asked), ([0, 69], ["/api/warren/app/stopped"] * 2 + ["/api/vhosts/v"]))
