@@ -329,6 +329,11 @@ impl ClusterNode {
         self.name != other.name && misses(self, &other.name) && misses(other, &self.name)
     }
 
+    /// The members of which that holds.
+    pub fn cuts<'a>(&'a self, nodes: &'a [Self]) -> impl Iterator<Item = &'a str> {
+        nodes.iter().filter(|other| other.part != Part::Outside && self.is_cut_from(other)).map(|other| &*other.name)
+    }
+
     fn links(&self) -> &[LinkFacts] {
         self.report.as_ref().map_or(&[], |report| &report.facts.links)
     }

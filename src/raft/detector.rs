@@ -228,6 +228,11 @@ impl Detector {
         self.peers.iter().filter(|(_, peer)| peer.is_there).map(|(node, _)| *node)
     }
 
+    /// Those of them who hear this node as well.
+    pub fn answering(&self, now_ms: u64) -> impl Iterator<Item = u16> {
+        self.alive().filter(move |node| now_ms < self.peers[node].echoed_ms + SILENCE_MS)
+    }
+
     /// Until when no other node has a lease than this one. That of the only voter ends as well: others may become voters before it looks again.
     #[must_use]
     pub fn lease(&self, members: &Members, now_ms: u64) -> u64 {

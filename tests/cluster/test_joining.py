@@ -340,7 +340,7 @@ def test_a_node_that_was_reset_before_it_was_given_peers_joins_them(apart):
     c.start(",".join(f"{node.name}=127.0.0.1:{node.port}" for node in (a, c)))
     wait_until_it_serves(c)
     assert queues(c) == [] and "name one of them" in refuses(c, "join_cluster", f"127.0.0.1:{b.port}")
-    join(c, a)
+    does(c, "join_cluster", "rabbit@a")
     apart.wait_for_voters(3)
     assert queues(c) == ["kept"]
 

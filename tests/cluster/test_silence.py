@@ -14,7 +14,7 @@ import pika
 import pytest
 
 import network
-from nodes import Cluster, Node, free_ports, get
+from nodes import Cluster, Node, free_ports, get, send
 from readiness import is_readable
 from test_operation import ctl, eventually
 from test_standing_in import Reader, wait_until_none_is_behind, write
@@ -544,8 +544,16 @@ def a_third_node_reaches_two_that_are_cut_from_each_other(cluster: Cluster, lead
         refused = ctl(third, "check_if_node_is_quorum_critical")
         assert refused.returncode != 0 and cut in refused.stderr, refused
         eventually(attention, [cut], 30)
-        assert cluster.leader() is third
+        status, text = send(third, "POST", f"nodes/rabbit@{leader.name}/lead")
+        assert status == 400 and f"is cut off from rabbit@{node.name}" in text and cluster.leader() is third
     eventually(lambda: ctl(third, "check_if_node_is_quorum_critical").returncode, 0, 20)
+
+
+def a_node_hears_nobody_and_the_lead_stays(cluster: Cluster, leader: Node, node: Node) -> None:
+    """The third hears it, and could do no more for it."""
+    with network.deaf(node):
+        time.sleep(7)
+    assert cluster.leader() is leader and "do not reach each other" not in cluster.says(leader.name)
 
 
 def only_the_way_to_the_leader_is_cut(cluster: Cluster, leader: Node, node: Node) -> None:
@@ -743,6 +751,7 @@ FAULTS = [
     a_commit_is_late_for_the_next_leader,
     a_consumer_without_acknowledgements_is_closed_while_it_is_away,
     a_third_node_reaches_two_that_are_cut_from_each_other,
+    a_node_hears_nobody_and_the_lead_stays,
     only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
     a_node_that_follows_is_cut_off,

@@ -94,7 +94,7 @@ impl NodeWatch {
             let trouble = NodeTrouble::FewVoters { voters: all, nodes: count };
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
-        for node in members.clone() {
+        for node in members {
             let [away, short, memory, clock, cut] = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
@@ -103,8 +103,8 @@ impl NodeWatch {
             let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
             let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { is_last } };
             // Each pair is told once.
-            let missed = members.clone().filter(|other| node.name < other.name && node.is_cut_from(other));
-            let missed: Vec<String> = missed.map(|other| other.name.clone()).collect();
+            let missed: Vec<String> =
+                node.cuts(nodes).filter(|other| *node.name < **other).map(str::to_owned).collect();
             let cut_since = cut.see(!missed.is_empty(), now_ms, CUT_MS);
             for (trouble, since) in [
                 (NodeTrouble::CutFrom(missed), cut_since),

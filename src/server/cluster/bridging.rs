@@ -16,11 +16,26 @@ use super::{Cluster, OVERSIGHT};
 /// How much longer it takes for a node that the bridge had lost as well. Its clients have not waited for this, and one that comes back
 /// reaches the others one after the other.
 const LATE_MS: u64 = 15_000;
-/// No node gives way twice within this time, however the network comes and goes: each change keeps all clients waiting for a moment.
+/// A node gives way so many times in a row, and then once in that time, however the network comes and goes: each change keeps all clients
+/// waiting for a moment.
+const BURST: u64 = 3;
 const REST_MS: u64 = 60_000;
+/// By then a transfer has been made or given up.
+const TRANSFER: Duration = Duration::from_secs(3);
 
 /// Of the process, which outlives its terms.
-static RESTS_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
+static PACE: Pace = Pace(AtomicU64::new(0));
+
+/// When it has rested for all the times that it has given way, in milliseconds.
+struct Pace(AtomicU64);
+
+impl Pace {
+    /// Whether it may give way once more, which is counted then.
+    fn allows(&self, now_ms: u64) -> bool {
+        let next = |rested_ms: u64| Some(rested_ms.max(now_ms) + REST_MS).filter(|it| *it <= now_ms + BURST * REST_MS);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+    }
+}
 
 /// What the node that leads has seen of who reaches whom.
 #[derive(Debug, Default)]
@@ -63,13 +78,12 @@ impl Cluster {
             // A reload may change it.
             let patience = self.observer.loaded.lock().config.cluster.bridge_after;
             let found = patience.and_then(|patience| bridges.look(&self.nodes(), milliseconds(patience)));
-            let is_rested = self.now_ms() >= RESTS_UNTIL_MS.load(Ordering::Relaxed);
-            let Some((bridge, missed)) = found.filter(|_| is_rested) else { continue };
-            RESTS_UNTIL_MS.store(self.now_ms() + REST_MS, Ordering::Relaxed);
+            let Some((bridge, missed)) = found.filter(|_| PACE.allows(self.now_ms())) else { continue };
             let why = format!("this node and {missed} do not reach each other, and another one reaches both");
             if let Err(error) = Arc::clone(&self).transfer(&bridge, &why).await {
                 tracing::warn!("{why}, but {error}");
             }
+            tokio::time::sleep(TRANSFER).await;
         }
     }
 }
@@ -120,6 +134,13 @@ mod tests {
         ] {
             assert_eq!(chosen(&seconds, |_| {}), expected, "{seconds:?}");
         }
+    }
+
+    #[test]
+    fn a_node_gives_way_three_times_in_a_row_and_then_once_a_minute() {
+        let pace = Pace(AtomicU64::new(0));
+        let allowed = |seconds: &u64| pace.allows(seconds * 1000);
+        assert_eq!((0..200).step_by(10).filter(allowed).collect::<Vec<_>>(), [0, 10, 20, 60, 120, 180]);
     }
 
     #[test]

@@ -286,7 +286,8 @@ impl Cluster {
 
     /// The way to a node that would let this one in, and to those it knows; none for one of this cluster.
     async fn find_other(&self, node: &str) -> Result<Option<Departure>, String> {
-        let (members, address) = (self.members(), address_of(node, self.acquaintances.port));
+        let of_peer = self.acquaintances.seeds.get(short_name(node)).cloned();
+        let (members, address) = (self.members(), of_peer.unwrap_or_else(|| address_of(node, self.acquaintances.port)));
         let mut places = members.labels().filter_map(|(.., label)| label.split_once('='));
         if let Some((name, _)) = places.find(|(name, place)| *name == short_name(node) || *place == address) {
             // The log here does not know of that.

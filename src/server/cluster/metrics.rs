@@ -30,8 +30,8 @@ impl Cluster {
     }
 
     pub(in crate::server) fn link_facts(&self) -> Vec<LinkFacts> {
-        let alive: Vec<u16> = self.detector.lock().alive().collect();
-        self.links.facts(&alive)
+        let answering: Vec<u16> = self.detector.lock().answering(self.now_ms()).collect();
+        self.links.facts(&answering)
     }
 
     /// The node that leads has said what the cluster is called, and what it is called for good.

@@ -589,7 +589,7 @@ impl Cluster {
                 self.take_in(&members.borrow().clone());
             }
             // Checks go by who reaches whom.
-            let heard_before = std::mem::replace(&mut heard, self.detector.lock().alive().count());
+            let heard_before = std::mem::replace(&mut heard, self.detector.lock().answering(now).count());
             if heard > heard_before {
                 self.report();
             }

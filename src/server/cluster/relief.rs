@@ -49,7 +49,7 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter that is to lead next, of those that stay and have disk space: one whose certificate lasts before others, as nobody could connect to those; then one in service, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay and have disk space: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && report.trouble().is_none());
     able.min_by_key(|(node, report)| {
@@ -57,6 +57,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
             report.certificate_ends,
             report.service.drained,
             report.service.is_closed(),
+            node.cuts(nodes).count(),
             !has_ample_space(report),
             node.behind,
         )
@@ -241,9 +242,13 @@ impl Cluster {
     ///
     /// Why it is not to.
     pub(in crate::server) async fn transfer(self: Arc<Self>, name: &str, why: &str) -> Result<(), String> {
-        let (heir, found) = (number_of(short_name(name)), self.nodes().into_iter().find(|node| node.name == name));
-        if let Some(objection) = found.as_ref().map_or(Some("is not known"), objection) {
+        let (heir, nodes) = (number_of(short_name(name)), self.nodes());
+        let found = nodes.iter().find(|node| node.name == name);
+        if let Some(objection) = found.map_or(Some("is not known"), objection) {
             return Err(format!("{name} cannot lead, it {objection}"));
+        }
+        if let Some(other) = found.and_then(|node| node.cuts(&nodes).next()) {
+            return Err(format!("{name} cannot lead, it is cut off from {other}"));
         }
         // What is known of it is a second old, and clients are not to wait for nothing.
         if let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await {
@@ -324,6 +329,13 @@ mod tests {
     fn a_leader_whose_certificate_ends_stays_unless_those_of_most_voters_last() {
         let others = ["well well", "well ending", "well away", "ending away", "well well well ending"];
         assert_eq!(others.map(|others| most_certificates_last(&nodes(others))), [true, false, true, false, true]);
+    }
+
+    #[test]
+    fn an_heir_reaches_the_others_if_one_does() {
+        let node = |(name, reached, behind)| ClusterNode { behind, ..ClusterNode::reaching(name, reached) };
+        let nodes = [("b", "ac", 0), ("c", "abd", 9), ("d", "ac", 0)].map(node);
+        assert_eq!(heir(&nodes).map(|(node, _)| &*node.name), Some("c"));
     }
 
     #[test]
