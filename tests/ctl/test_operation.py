@@ -86,7 +86,10 @@ class Program(CtlTest):
     def test_a_node_is_found_by_the_name_that_the_configuration_gives_it(self):
         if URI:
             self.skipTest("it is about the socket of a data directory")
-        environment = {"RABBITMQ_NODENAME": "rabbit@estate", "WARREN_NODE__DATA_DIR": str(self.broker.path / "data")}
+        named = Broker("--node-name", "estate")
+        self.addCleanup(named.stop)
+        named.start()
+        environment = {"RABBITMQ_NODENAME": "rabbit@estate", "WARREN_NODE__DATA_DIR": str(named.path / "data")}
         words = ["ctl", "--erlang-cookie", "abc", "-n", "rabbit@estate", "ping", "-q", "--print-stacktrace"]
         result = program(*words, environment=environment)
         self.assertEqual((result.code, result.out, result.err), (0, "Ping succeeded\n", ""), result)
