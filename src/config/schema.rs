@@ -213,7 +213,8 @@ schema! {
         balance_after: Option<Duration> = "0s", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
         /// When the node that leads has not reached another one for so long, and a third reaches all that it does and that one too, the third
-        /// leads: so all nodes keep their clients and get the log. Their clients wait for 10 s. The node that leads goes by its own value. "0s": never.
+        /// leads: so all nodes get the log. A node that is cut off closes its clients after 10 s, so only a few seconds here keep them. The node that
+        /// leads goes by its own value. "0s": never.
         bridge_after: Option<Duration> = "2s", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
         /// Whether a node that reaches no majority lets clients in, answers declarations of what is there and has streams read, all as its
