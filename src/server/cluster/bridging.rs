@@ -137,6 +137,40 @@ mod tests {
     }
 
     #[test]
+    fn on_each_network_of_five_the_lead_comes_to_rest_where_no_neighbour_reaches_more() {
+        const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
+        for network in 0..1_u32 << 10 {
+            let link = |one: usize, other: usize| one.max(other) * (one.max(other) - 1) / 2 + one.min(other);
+            let reach = |one: usize| -> BTreeSet<usize> {
+                (0..5).filter(|other| one == *other || network >> link(one, *other) & 1 == 1).collect()
+            };
+            let heir_of = |leader: usize| {
+                let mut bridges = Bridges::default();
+                let node = |number: usize, uptime_ms: u64| {
+                    let reached: String =
+                        reach(number).iter().filter(|it| **it != number).map(|it| NAMES[*it]).collect();
+                    let mut node = ClusterNode::reaching(NAMES[number], &reached);
+                    node.report.iter_mut().for_each(|report| report.facts.uptime_ms = uptime_ms);
+                    node.is_running = reach(leader).contains(&number);
+                    node.part = if number == leader { Part::Leads } else { Part::Votes };
+                    node
+                };
+                let mut look = |uptime_ms| bridges.look(&[0, 1, 2, 3, 4].map(|number| node(number, uptime_ms)), 2000);
+                let (heir, _) = look(0).or_else(|| look(2000))?;
+                NAMES.iter().position(|name| *name == heir)
+            };
+            let reaches_more =
+                |one: usize, other: usize| reach(one).is_superset(&reach(other)) && reach(one) != reach(other);
+            let mut leader = 0;
+            while let Some(heir) = heir_of(leader) {
+                assert!(reaches_more(heir, leader), "network {network:010b}: from {leader} to {heir}");
+                leader = heir;
+            }
+            assert!(!(0..5).any(|other| reaches_more(other, leader)), "network {network:010b}: it stays with {leader}");
+        }
+    }
+
+    #[test]
     fn a_node_gives_way_three_times_in_a_row_and_then_once_a_minute() {
         let pace = Pace(AtomicU64::new(0));
         let allowed = |seconds: &u64| pace.allows(seconds * 1000);
