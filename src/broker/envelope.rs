@@ -93,6 +93,8 @@ pub(super) enum Envelope {
     NeverBack(ConnectionId),
     /// Consumers that another leader had are back, or are waited for no longer.
     Gathered,
+    /// The broker has begun to wind down.
+    WindDown,
     /// Reports `Joined` once all before it is done.
     Join(ChannelRef),
     /// Reports `Joined` once all before it is done, and durable as far as it is to be.

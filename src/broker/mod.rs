@@ -269,8 +269,6 @@ pub struct Broker {
     /// Locked under the shards.
     origins: Mutex<Origins>,
     stopping: AtomicBool,
-    /// When it began to wind down; `u64::MAX` while it does not.
-    winds_down_since: AtomicU64,
     /// No shard begins a turn.
     is_paused: AtomicBool,
     /// Who is asked about logins with a password; unset: nobody but the broker's own users.
@@ -498,7 +496,7 @@ impl Broker {
         cell.flushed.take_all(&mut flushed);
         state.flushed(&flushed);
         let topology = self.topology.load();
-        let now = now.min(Timestamp(self.winds_down_since.load(Ordering::Acquire)));
+        let now = now.min(Timestamp(self.common.winds_down_since.load(Ordering::Acquire)));
         // Last, so that the shard has all queues that the mail or this snapshot knows of.
         let mut declared = VecDeque::new();
         cell.declared.take_all(&mut declared);
@@ -854,14 +852,15 @@ impl Broker {
 
     /// Lets what is under way come to its end, until [`Self::resume`]: time stands still for the queues, and clients of other nodes are not heard.
     pub fn wind_down(&self, now: Timestamp) {
-        self.winds_down_since.fetch_min(now.0, Ordering::AcqRel);
+        self.common.winds_down_since.fetch_min(now.0, Ordering::AcqRel);
+        (0..self.shard_count()).for_each(|shard| self.post(shard, Envelope::WindDown));
         self.end_pause();
     }
 
     /// Whether that is so.
     #[must_use]
     pub fn winds_down(&self) -> bool {
-        self.winds_down_since.load(Ordering::Acquire) != u64::MAX
+        self.common.winds_down()
     }
 
     /// Has the shards of a broker that winds down do nothing more. All that they have done is submitted to the log when this returns.
@@ -872,7 +871,7 @@ impl Broker {
 
     /// Goes on as before it wound down.
     pub fn resume(&self) {
-        self.winds_down_since.store(u64::MAX, Ordering::Release);
+        self.common.winds_down_since.store(u64::MAX, Ordering::Release);
         self.end_pause();
         self.registry.all().iter().for_each(Registered::wake);
     }

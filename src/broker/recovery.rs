@@ -252,7 +252,6 @@ impl Broker {
             resumption,
             origins: Mutex::new(Origins::open(origins.as_ref(), now)),
             stopping: AtomicBool::new(false),
-            winds_down_since: u64::MAX.into(),
             is_paused: AtomicBool::new(false),
             authenticator: std::sync::OnceLock::new(),
             login_attempts: super::LoginAttempts::default(),

@@ -4,7 +4,7 @@ The broker promises:
 
 - What was confirmed is delivered until somebody acknowledges it.
 - When it has answered a question about a queue, all that the client did there before holds: acknowledgements are not
-  forgotten, nor what was delivered. A quorum queue notes that before it delivers.
+  forgotten, nor what was delivered. A queue notes that before it delivers.
 - So it is when it has answered a commit. What was published in a transaction that was never committed reaches nobody.
 - With automatic acknowledgement a message may be lost with a connection that breaks off, but not with one that is closed, by whomever.
 - Messages of one channel come from a queue in their order, and those that come again are marked as redelivered.
@@ -125,7 +125,7 @@ class Oracle:
         self.counts[reader.library, "redeliveries"] += redelivered
         if not redelivered:
             message.fresh += 1
-            if message.fresh > 1 and self.queues[message.queue] == "quorum":
+            if message.fresh > 1:
                 self.violation(f"{message} came again without the mark of a redelivery")
             channel = message.publisher, message.channel
             if message.number <= reader.last.get(channel, -1):

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import http.client
+import itertools
 import signal
 import socket
 import threading
@@ -130,6 +131,56 @@ def test_a_leader_that_gives_way_hands_over_what_it_has_delivered(way):
         eventually(lambda: channel.connection.sleep(0.2) or len(as_new) >= enough, True)
         assert len(as_new) == len(set(as_new))
         assert [visitor.exception() for visitor in visitors] == [None] * len(visitors)
+
+
+def filled(node: Node, queue_type: str, count: int, priority: int | None = None):
+    """A channel whose queue `work` has so many numbers, committed."""
+    channel = connect(node.amqp).channel()
+    lanes = {"x-max-priority": 9} if priority and queue_type == "classic" else {}
+    channel.queue_declare("work", durable=True, arguments={"x-queue-type": queue_type, **lanes})
+    for number in range(count):
+        channel.basic_publish("", "work", str(number), pika.BasicProperties(delivery_mode=2, priority=priority))
+    channel.queue_declare("work", passive=True)
+    channel.confirm_delivery()
+    channel.basic_publish("", "work", str(count), PERSISTENT)
+    return channel
+
+
+def marks_of(node: Node, count: int) -> dict[int, bool]:
+    """Whether each of the next messages of `work` comes as redelivered."""
+    with connect(node.amqp) as connection:
+        deliveries = connection.channel().consume("work", inactivity_timeout=20)
+        return {int(body): method.redelivered for method, _, body in itertools.islice(deliveries, count)}
+
+
+@pytest.mark.parametrize("priority", [None, 7])
+@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+def test_what_a_leader_delivered_in_its_last_moment_comes_again_as_redelivered(queue_type, priority):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        channel = filled(leader, queue_type, 100, priority)
+        channel.basic_qos(prefetch_count=10)
+        held = [int(body) for _, _, body in itertools.islice(channel.consume("work"), 10)]
+        leader.end()
+        marks = marks_of(cluster.leader(), 101)
+        assert [number for number in held if not marks[number]] == []
+        assert not marks[99]
+
+
+@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+def test_a_leader_that_gives_way_calls_nothing_delivered_that_was_not(queue_type):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), followers(cluster)[0]
+        channel = filled(node, queue_type, 6000)
+        channel.basic_qos(prefetch_count=10)
+        for method, _, _ in itertools.islice(channel.consume("work"), 3000):
+            channel.basic_ack(method.delivery_tag)
+        channel.queue_declare("work", passive=True)
+        leader.end(signal.SIGTERM)
+        # The first consumer is still there, and holds ten.
+        assert marks_of(node, 2991) == dict.fromkeys(range(3010, 6001), False)
 
 
 def test_a_leader_that_stops_delivers_nothing_to_consumers_that_it_has_sent_on():

@@ -1,7 +1,7 @@
 //! What the shards of a broker share.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::model::message::Message;
 use crate::model::request::UNASKED;
@@ -32,6 +32,8 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) is_resuming: Arc<AtomicBool>,
     /// Since when clients can come, in milliseconds; `u64::MAX` while they cannot. Queues expire for no other time.
     pub(in crate::broker) open_since: Arc<AtomicU64>,
+    /// Since when the broker lets what is under way come to its end, in milliseconds; `u64::MAX` while it does not.
+    pub(in crate::broker) winds_down_since: Arc<AtomicU64>,
     /// What relayed clients may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
@@ -42,6 +44,10 @@ impl Common {
     /// For a broker of several nodes.
     pub(in crate::broker) fn shared(replicate_transient: Replicated, known: Option<Known>) -> Self {
         Self { is_shared: true, replicate_transient, known: known.map(Arc::new), ..Self::default() }
+    }
+
+    pub(in crate::broker) fn winds_down(&self) -> bool {
+        self.winds_down_since.load(Ordering::Acquire) != u64::MAX
     }
 
     /// Has a message kept like a confirmed one that the broker passes on by itself, and answers for.
@@ -75,6 +81,7 @@ impl Default for Common {
             replicate_transient: Replicated::None,
             is_resuming: Arc::default(),
             open_since: Arc::default(),
+            winds_down_since: Arc::new(AtomicU64::new(u64::MAX)),
             known: None,
             stirred: Arc::default(),
             uncommitted: Arc::default(),

@@ -102,19 +102,15 @@ impl Shard {
         }
     }
 
-    /// Whether all is on the disk that a delivery follows from. What came back to a quorum queue does not go ahead of the record of
-    /// its return.
+    /// Whether all is on the disk that a delivery follows from. What came back does not go ahead of the record of its return, or of
+    /// the note that its holder has left.
     fn is_free(&mut self, queue: QueueId, delivery: &Delivery) -> bool {
         let Some(owned) = self.queues.get_mut(&queue) else { return self.is_durable_in_stream(queue, delivery.index) };
         let Some(marks) = &mut owned.marks else { return true };
-        if !marks.are_ahead() {
-            if delivery.index.0 > owned.last_record && !delivery.message.is_persistent() {
-                // It has passed through without a record.
-                return true;
-            }
-            // What came back from a client of another node waits for the note of its leaving.
-            return !owned.machine.is_logged(&delivery.message)
-                || !delivery.redelivered && marks.allow(delivery.index.0, self.turns);
+        let has_passed_through = delivery.index.0 > owned.last_record && !delivery.message.is_persistent();
+        if !delivery.durably && (has_passed_through || !owned.machine.is_logged(&delivery.message)) {
+            // It has no record.
+            return true;
         }
         !delivery.redelivered && owned.machine.is_usual(&delivery.message) && marks.allow(delivery.index.0, self.turns)
     }

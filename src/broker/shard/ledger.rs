@@ -162,11 +162,23 @@ impl Shard {
         }
     }
 
+    /// Has the log told exactly what was delivered, so that the next node that leads calls nothing else redelivered.
+    pub(super) fn wind_down(&mut self) {
+        let is_ahead = |owned: &OwnedQueue| {
+            owned.marks.as_ref().is_some_and(|marks| marks.are_ahead_of(owned.machine.delivered_through()))
+        };
+        let mut ahead: Vec<QueueId> =
+            self.queues.iter().filter(|(_, owned)| is_ahead(owned)).map(|(id, _)| *id).collect();
+        ahead.sort_unstable();
+        self.dirty.append(&mut ahead);
+    }
+
     /// Looks at the queues that were worked on: what the log has to know, what they hold, and their earliest deadline. A
     /// deadline that moved later is left: the early alarm finds nothing due and sets the right one.
     pub(super) fn end_turn(&mut self, now: Timestamp) {
         let share = self.memory_budget / SHARE_DIVISOR / (self.queues.len() as u64).max(1);
         let recording_min = RECORDING_MIN.min(self.memory_budget / 32).min(share);
+        let winds_down = self.common.winds_down();
         for queue in self.dirty.drain(..) {
             let Some(owned) = self.queues.get_mut(&queue) else { continue };
             if owned.turn == self.turns.current {
@@ -186,9 +198,9 @@ impl Shard {
                 self.ranges.extend(self.settled.drain(..).map(|range| Range { first: range.first, last: range.last }));
                 self.batch.settle(memos::log_of(queue), &self.ranges);
                 self.ranges.clear();
-                if let Some(mark) = delivery_mark(owned, now, self.turns) {
+                if let Some(mark) = delivery_mark(owned, winds_down, now, self.turns) {
                     self.batch.delivered(LogId(queue.0), mark);
-                    if owned.marks.as_ref().is_some_and(|marks| marks.are_ahead()) {
+                    if owned.marks.is_some() {
                         // Deliveries wait for it, or will soon.
                         self.batch.set_urgent();
                     }
@@ -229,17 +241,15 @@ impl Shard {
 
 /// The mark that the log is to have of what was delivered; none when the one it has will do.
 #[inline]
-fn delivery_mark(owned: &mut OwnedQueue, now: Timestamp, turns: Turns) -> Option<u64> {
+fn delivery_mark(owned: &mut OwnedQueue, winds_down: bool, now: Timestamp, turns: Turns) -> Option<u64> {
     let delivered = owned.machine.delivered_through();
     if let Some(marks) = &mut owned.marks {
         // The log takes no mark before it has had a record.
         if owned.last_record == 0 {
             return None;
         }
-        if marks.are_ahead() {
-            return marks.end_turn((owned.last_record, delivered), owned.machine.has_consumers(), now, turns);
-        }
-        marks.note_record(owned.last_record, turns);
+        let is_read = owned.machine.has_consumers() && !winds_down;
+        return marks.end_turn((owned.last_record, delivered), is_read, now, turns);
     }
     let is_new = delivered > owned.marked && owned.marked < owned.last_record;
     is_new.then(|| {

@@ -1,4 +1,4 @@
-//! Up to where a quorum queue may deliver at once. A message is handed out when its record is on the disk, and with it a mark
+//! Up to where a quorum queue, or any queue of a cluster, may deliver at once. A message is handed out when its record is on the disk, and with it a mark
 //! that says that it may have been: otherwise it would come again as if for the first time. The mark is made ahead of need, so
 //! that it costs one record for many deliveries, and most of them wait for nothing.
 
@@ -11,7 +11,7 @@ use crate::model::ids::Timestamp;
 /// How far ahead of the deliveries a mark is, in messages, at most. After a crash as many may be called redelivered that were not; so
 /// it begins with none, and stays there for consumers to whom a sync is no time.
 const STEP_MAX: u64 = 64 * 1024;
-/// A mark that lasted less than this was too short, in milliseconds; one that lasted longer than the other was too long.
+/// A mark that lasted less than this was too short, in milliseconds; one that has lasted longer than the other is taken back.
 const SHORT_MS: u64 = 100;
 const LONG_MS: u64 = 2000;
 
@@ -79,48 +79,28 @@ pub(super) struct Marks {
     marked: u64,
     step: u64,
     marked_at: Timestamp,
-    /// There are marks ahead of need: a quorum queue has them.
-    is_ahead: bool,
 }
 
 impl Marks {
-    /// Of a classic queue where several nodes are one broker: what is delivered is to be there when another one leads, so that its
-    /// publisher and its consumer agree on what there is.
-    pub(super) fn of_records(recorded: u64) -> Self {
-        Self { is_ahead: false, ..Self::new(recorded, 0) }
-    }
-
-    /// Whether they say up to where messages may have been delivered.
-    pub(super) fn are_ahead(&self) -> bool {
-        self.is_ahead
-    }
-
-    /// Notes the last record that a turn had for the log.
-    pub(super) fn note_record(&mut self, recorded: u64, turns: Turns) {
-        self.records.note(recorded, turns);
-    }
-
     /// Of a queue whose log has records up to the first index, and a mark.
     pub(super) fn new(recorded: u64, marked: u64) -> Self {
         let there = |durable| Written { durable, waiting: VecDeque::new() };
-        Self {
-            records: there(recorded),
-            marks: there(marked),
-            marked,
-            step: 0,
-            marked_at: Timestamp(0),
-            is_ahead: true,
-        }
+        Self { records: there(recorded), marks: there(marked), marked, step: 0, marked_at: Timestamp(0) }
+    }
+
+    /// Whether the log says of more than so many that they may have been delivered.
+    pub(super) fn are_ahead_of(&self, delivered: u64) -> bool {
+        self.marked > delivered
     }
 
     /// Whether the message can be delivered before anything else is durable.
     #[inline]
     pub(super) fn allow(&mut self, index: u64, turns: Turns) -> bool {
-        (!self.is_ahead || index <= self.marks.through(turns)) && index <= self.records.through(turns)
+        index <= self.marks.through(turns) && index <= self.records.through(turns)
     }
 
     /// Notes what a turn had for the log; the mark that it is to have besides. While somebody reads the queue, that is ahead of
-    /// what was delivered; otherwise it says exactly that.
+    /// what was delivered, as long as the pace holds for which it was made; otherwise it says exactly that.
     pub(super) fn end_turn(
         &mut self,
         (recorded, delivered): (u64, u64),
@@ -129,24 +109,21 @@ impl Marks {
         turns: Turns,
     ) -> Option<u64> {
         self.records.note(recorded, turns);
-        if !is_read {
-            if self.marked == delivered {
-                return None;
-            }
+        let lasted = now.0.saturating_sub(self.marked_at.0);
+        let goes_on = is_read && lasted < LONG_MS;
+        if !goes_on && self.are_ahead_of(delivered) {
             let durable = self.marks.through(turns).min(delivered);
             self.marks = Written { durable, waiting: VecDeque::new() };
-            (self.marked, self.step) = (delivered, 0);
-        } else if delivered + self.step / 2 > self.marked {
-            let lasted = now.0.saturating_sub(self.marked_at.0);
-            self.step = match lasted {
-                ..SHORT_MS => (self.step * 2).clamp(1, STEP_MAX),
-                SHORT_MS..LONG_MS => self.step,
-                LONG_MS.. => self.step / 2,
-            };
-            (self.marked, self.marked_at) = (delivered + self.step, now);
-        } else {
+        } else if self.marked >= recorded || delivered + self.step / 2 <= self.marked {
+            // Messages without a record are no reason to write.
             return None;
         }
+        self.step = match (goes_on, lasted) {
+            (false, _) => 0,
+            (true, ..SHORT_MS) => (self.step * 2).clamp(1, STEP_MAX),
+            (true, SHORT_MS..) => self.step,
+        };
+        (self.marked, self.marked_at) = (delivered + self.step, now);
         self.marks.note(self.marked, turns);
         Some(self.marked)
     }
@@ -183,8 +160,8 @@ mod tests {
 
     #[test]
     fn records_are_free_turn_by_turn() {
-        let mut marks = Marks::of_records(0);
-        (1..100).for_each(|turn| marks.note_record(turn, turns(turn, 0)));
+        let mut marks = Marks::new(0, 100);
+        (1..100).for_each(|turn| assert_eq!(marks.end_turn((turn, 0), true, Timestamp(0), turns(turn, 0)), None));
         assert_eq!(marks.records.waiting.len(), WAITING_MAX);
         assert!(marks.allow(3, turns(100, 3)) && !marks.allow(4, turns(100, 3)));
         assert!(!marks.allow(99, turns(100, 98)) && marks.allow(99, turns(100, 99)));
@@ -198,12 +175,24 @@ mod tests {
             written += u64::from(marks.end_turn((1 << 40, delivered), true, Timestamp(turn), turns(turn, 0)).is_some());
         }
         assert!((10..200).contains(&written), "{written} marks for a million deliveries");
-        for turn in 1..100 {
-            delivered += 1;
-            let _ = marks.end_turn((1 << 40, delivered), true, Timestamp(turn * 100_000_000), turns(turn, 0));
+    }
+
+    #[test]
+    fn a_mark_of_a_pace_that_is_over_is_taken_back() {
+        let mut marks = Marks { step: STEP_MAX, ..Marks::new(100, 0) };
+        assert_eq!(marks.end_turn((100, 100), true, Timestamp(0), turns(1, 0)), Some(100 + STEP_MAX));
+        assert_eq!(marks.end_turn((5000, 101), true, Timestamp(LONG_MS - 1), turns(2, 1)), None);
+        assert_eq!(marks.end_turn((5000, 102), true, Timestamp(LONG_MS), turns(3, 2)), Some(102));
+        assert!(marks.allow(102, turns(4, 2)) && !marks.allow(103, turns(4, 3)));
+    }
+
+    #[test]
+    fn messages_without_records_need_no_marks() {
+        let mut marks = Marks::new(10, 0);
+        assert_eq!(marks.end_turn((10, 10), true, Timestamp(LONG_MS), turns(1, 0)), Some(10));
+        for turn in 2..100 {
+            assert_eq!(marks.end_turn((10, turn * 10), turn % 2 == 0, Timestamp(turn * LONG_MS), turns(turn, 0)), None);
         }
-        let _ = marks.end_turn((1 << 40, delivered + STEP_MAX), true, Timestamp(u64::MAX), turns(20_000, 0));
-        assert!(marks.step < STEP_MAX);
     }
 
     #[test]

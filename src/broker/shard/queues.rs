@@ -57,15 +57,11 @@ impl Shard {
             self.claimed.entry(holder.connection).or_default().note_holder(holder, id);
         }
         let marked = machine.delivered_through();
+        let has_marks =
+            queue.options.quorum.is_some() || self.common.is_shared && machine.durability() != Durability::Transient;
         let owned = OwnedQueue {
             marked,
-            marks: match queue.options.quorum {
-                Some(_) => Some(Box::new(Marks::new(machine.next_index() - 1, marked))),
-                None if self.common.is_shared && machine.durability() != Durability::Transient => {
-                    Some(Box::new(Marks::of_records(machine.next_index() - 1)))
-                }
-                None => None,
-            },
+            marks: has_marks.then(|| Box::new(Marks::new(machine.next_index() - 1, marked))),
             publishers: queue.options.quorum.map(|_| Box::default()),
             last_record: machine.next_index() - 1,
             recording: false,

@@ -157,6 +157,7 @@ impl Shard {
             Envelope::NodeLost(connection) => self.node_lost(connection, now, topology),
             Envelope::NeverBack(connection) => self.never_back(connection, now, topology),
             Envelope::Gathered => self.gathered(now, topology),
+            Envelope::WindDown => self.wind_down(),
             Envelope::Join(channel) => self.tell(channel.connection, Event::Internal(Internal::Joined { channel })),
             Envelope::JoinDurably(channel) => self.join(Join::Channel(channel)),
             Envelope::Barrier(ticket) => self.keep_letter(Some(ticket), now, topology),

@@ -154,9 +154,9 @@ impl Oracle {
         watch(number, &receipt);
         let Receipt { client, term, redelivered } = receipt;
         let is_current = term >= self.term;
-        let Published { kind, fate, .. } = self.message(number);
+        let Published { fate, .. } = self.message(number);
         assert!(fate.gone.is_none_or(|gone| term < gone), "{number} comes back after its end: {fate:?}");
-        if *kind == Kind::Quorum && !redelivered {
+        if !redelivered {
             let is_first = !fate.came_as_new && fate.delivered.is_none_or(|first| term <= first);
             assert!(is_first, "{number} comes again without `redelivered`: {fate:?}");
             fate.came_as_new = true;
