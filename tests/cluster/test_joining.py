@@ -407,3 +407,20 @@ def test_pods_of_rabbitmqs_operator_are_one_cluster():
         for verb in ("await_online_quorum_plus_one", "await_online_synchronized_mirror", "drain"):
             does(first, verb, "-t", "604800")
         assert get(others[0], "cluster-name")["name"] == "shop"
+
+
+@pytest.mark.parametrize("who", ["leads", "follows"])
+def test_a_node_is_forgotten_after_its_stop_app_as_rabbitmq_has_it(apart, who):
+    a, b, c = apart.nodes.values()
+    join(b, a)
+    join(c, a)
+    apart.wait_for_voters(3)
+    keep_a_message(a, "orders")
+    leaving = a if who == "leads" else c
+    assert "is running" in refuses(b, "forget_cluster_node", f"rabbit@{leaving.name}")
+    does(leaving, "stop_app")
+    does(b, "forget_cluster_node", f"rabbit@{leaving.name}")
+    does(leaving, "reset")
+    does(leaving, "start_app")
+    assert (names(leaving), queues(leaving), queues(b)) == ([leaving.name], [], ["orders"])
+    eventually(lambda: names(b), sorted(set("abc") - {leaving.name}))

@@ -72,7 +72,7 @@ fn check_others(nodes: &[ClusterNode], name: &str) -> Result<(), String> {
 }
 
 impl Cluster {
-    /// Takes a node out that is not there any more.
+    /// Takes a node out that is not there any more, or was stopped by `stop_app`.
     ///
     /// # Errors
     ///
@@ -81,6 +81,15 @@ impl Cluster {
         let _turn = self.releasing.acquire().await;
         let name = short_name(name);
         let (Member { node, .. }, _) = self.member(name)?;
+        let whole_name = format!("rabbit@{name}");
+        let is_stopped =
+            |it: &ClusterNode| it.name == whole_name && it.report.as_ref().is_some_and(|it| it.service.stopped);
+        let is_stopped =
+            if name == self.own.0 { self.observer.service().stopped } else { self.nodes().iter().any(is_stopped) };
+        if is_stopped && name == self.own.0 {
+            check_others(&self.nodes(), &whole_name)?;
+            return Err(format!("{whole_name} leads: another node has to, before this one can be taken out"));
+        }
         // Of two voters none can be stopped first: the other one could not go on.
         let is_needed = self.members().voters().count() == 2 && self.members().voters().any(|voter| voter.node == node);
         if is_needed && name == self.own.0 {
@@ -93,8 +102,10 @@ impl Cluster {
             ));
         }
         if !is_needed && (name == self.own.0 || self.detector.lock().alive().any(|other| other == node.0)) {
-            check_others(&self.nodes(), &format!("rabbit@{name}"))?;
-            return Err(format!("{name} is running: stop it first (shutdown; stop_app leaves its process running)"));
+            check_others(&self.nodes(), &whole_name)?;
+            if !is_stopped {
+                return Err(format!("{name} is running: stop it first (shutdown or stop_app)"));
+            }
         }
         self.take_out(name).await
     }
