@@ -39,6 +39,8 @@ pub(crate) struct Client {
     pub(crate) target: Target,
     /// For each request, from connecting to the last byte; zero is no limit.
     pub(crate) timeout: Duration,
+    /// What it took to ask for names, whose failure is not told: that much less is left for the request behind it.
+    spent: Cell<Duration>,
     /// The verb, for the message about a timeout.
     verb: String,
     connection: RefCell<Option<SendRequest<Full<Bytes>>>>,
@@ -143,6 +145,7 @@ impl Client {
             runtime,
             target,
             timeout,
+            spent: Cell::default(),
             verb: verb.to_owned(),
             connection,
             authorities,
@@ -236,7 +239,10 @@ impl Client {
 
     fn glance(&self, path: &str) -> Option<Value> {
         let asked = async { self.whole(self.exchange(&Method::GET, path, None, &[]).await?).await };
-        Some(self.in_time(asked).ok()?.json())
+        let (spent, began) = (self.spent.get(), Instant::now());
+        let reply = self.in_time(asked);
+        self.spent.set(spent + began.elapsed());
+        Some(reply.ok()?.json())
     }
 
     async fn whole(&self, answer: Response<Incoming>) -> Result<Reply, CtlError> {
@@ -316,7 +322,11 @@ impl Client {
             }
             let late =
                 || CtlError::TimedOut { verb: self.verb.clone(), target: self.target.name(), timeout: self.timeout };
-            tokio::time::timeout(self.timeout, work).await.unwrap_or_else(|_| Err(late()))
+            let left = self.timeout.saturating_sub(self.spent.take());
+            if left.is_zero() {
+                return Err(late());
+            }
+            tokio::time::timeout(left, work).await.unwrap_or_else(|_| Err(late()))
         })
     }
 

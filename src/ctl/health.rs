@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use super::call::Call;
 use super::client::{Reply, path};
 use super::error::{CtlError, code};
+use super::leaderless;
 use super::report;
 use super::target::TargetPlace;
 use super::verb::{BOTH, DIAGNOSTICS, Done, Group, QUEUES, Tool, Verb};
@@ -123,7 +124,9 @@ pub(crate) fn stopped(call: &Call<'_>) -> Result<Option<String>, CtlError> {
 
 /// Nothing is well with a broker that is stopped.
 fn needs_app(call: &Call<'_>) -> Done {
-    stopped(call)?.map_or(Ok(()), |reason| Err(failed(format!("Node {}: {reason}", call.node()))))
+    // Whether that is so is no matter of who leads.
+    let reason = stopped(call)?.filter(|reason| !reason.starts_with(leaderless::WHY));
+    reason.map_or(Ok(()), |reason| Err(failed(format!("Node {}: {reason}", call.node()))))
 }
 
 fn all_alarms(call: &Call<'_>) -> Result<Vec<String>, CtlError> {

@@ -6,11 +6,17 @@ use super::error::CtlError;
 /// Each such answer has it, with why none leads.
 pub(super) const HEADER: &str = "x-warren-no-leader";
 
+/// How that begins.
+pub(super) const WHY: &str = "no node leads";
+
 /// Besides those that list something.
 const SHOWING: &[&str] = &[
     "certificates",
     "check_certificate_expiration",
     "check_local_alarms",
+    "check_port_connectivity",
+    "check_port_listener",
+    "check_protocol_listener",
     "cluster_status",
     "environment",
     "export_definitions",
@@ -33,5 +39,5 @@ pub(super) fn only_shows(verb: &str) -> bool {
 
 /// Whether a request was refused because none leads.
 pub(super) fn is_why(error: &CtlError) -> bool {
-    matches!(error, CtlError::Refused { status: 503, reason } if reason.starts_with("no node leads"))
+    matches!(error, CtlError::Refused { status: 503, reason } if reason.starts_with(WHY))
 }

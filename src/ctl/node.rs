@@ -173,7 +173,7 @@ fn alive(call: &Call<'_>) -> Done {
         call.client.get("/api/whoami")?;
         return Ok(());
     }
-    if reply.status == 503 && reply.reason().starts_with("no node leads") {
+    if reply.status == 503 && reply.reason().starts_with(leaderless::WHY) {
         // This one is there, and waits for the others.
         return Ok(());
     }

@@ -318,6 +318,9 @@ pub(super) fn grow_on(call: &Call<'_>, node: &str, strategy: &str) -> Done {
 fn warn_of_part(call: &Call<'_>, node: &str) -> Done {
     let (nodes, membership) = (nodes(call)?, call.arguments.option("membership"));
     let is = |part: &str| nodes.iter().any(|it| it["name"] == node && it["cluster_part"] == part);
+    if nodes.iter().any(|it| it["name"] == node && it["running"] != true) {
+        eprintln!("Warning: {node} is away: it is of no use before it is back and has caught up");
+    }
     if is("learner") && membership == Some("voter") {
         eprintln!(
             "Warning: {node} is a learner: it votes once it has everything, if that makes the number of voters odd"
@@ -337,9 +340,14 @@ fn grow_to_count(call: &Call<'_>) -> Done {
     call.banner(&format!("Growing {strategy} quorum queues on {count} nodes..."));
     patterns(call)?;
     let before = quorum_queues(call)?;
-    let members = counting(&nodes(call)?);
-    for node in running(call, "non_voter")?.iter().take(usize::from(count).saturating_sub(members)) {
+    let nodes = nodes(call)?;
+    let members = counting(&nodes);
+    let (wanted, candidates) = (usize::from(count).saturating_sub(members), running(call, "non_voter")?);
+    for node in candidates.iter().take(wanted) {
         grow_on(call, node, strategy)?;
+    }
+    if nodes.len() > 1 && candidates.len() < wanted {
+        eprintln!("Warning: {} nodes can count, not {count}: no other non-voter runs", members + candidates.len());
     }
     changed(call, &before, None)
 }

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 use super::call::Call;
 use super::client::path;
 use super::error::{CtlError, code};
+use super::leaderless;
 use super::node::not_rabbitmq;
+use super::quorum::delete_as_follower;
 use super::report::{self, Sections, listener_line, memory_lines, unit};
 use super::verb::{BOTH, DIAGNOSTICS, Done, Group, Verb};
 
@@ -31,7 +33,7 @@ pub(crate) const VERBS: &[Verb] = &[
         Group::Cluster,
         "forget_cluster_node",
         "<node> [--offline]",
-        "Takes a node out of the cluster that does not run any more; for --offline see force_boot",
+        "Takes a node out of the cluster that does not run any more, or after its stop_app; for --offline see force_boot",
         forget_cluster_node,
     ),
     Verb::new(Group::Monitoring, "environment", "", "Shows the effective configuration", environment).of(BOTH),
@@ -70,7 +72,8 @@ struct Node {
     overview: Value,
     node: Value,
     memory: Value,
-    vhosts: usize,
+    /// None at a node that has no definitions yet.
+    vhosts: Option<usize>,
 }
 
 impl Node {
@@ -79,7 +82,10 @@ impl Node {
         let name = overview["node"].as_str().unwrap_or_default();
         let node = call.client.get(&path(&["nodes", name]))?;
         let memory = call.client.find(&path(&["nodes", name, "memory"]))?.unwrap_or_default();
-        let vhosts = call.client.get("/api/vhosts?columns=name")?.as_array().map_or(0, Vec::len);
+        let vhosts = match call.client.get("/api/vhosts?columns=name") {
+            Err(error) if leaderless::is_why(&error) => None,
+            vhosts => vhosts?.as_array().map(Vec::len),
+        };
         Ok(Self { overview, node, memory: memory["memory"].clone(), vhosts })
     }
 
@@ -230,7 +236,7 @@ fn forget_cluster_node(call: &Call<'_>) -> Done {
     }
     let node = call.node_argument(0);
     call.banner(&format!("Removing node {node} from the cluster"));
-    let reply = call.client.request(&Method::DELETE, &path(&["nodes", &node]), None)?;
+    let reply = delete_as_follower(call, &node, &path(&["nodes", &node]))?;
     if reply.status == 404 {
         return Err(CtlError::failed(code::USAGE, format!("{node} does not belong to the cluster")));
     }

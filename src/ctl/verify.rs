@@ -31,6 +31,12 @@ fn run(call: &Call<'_>) -> Done {
     }
     let bytes = &ended["bytes"];
     call.line(&format!("the running broker has read {bytes} bytes of segments, not its write-ahead log: ok"));
+    // What a reader or another node comes across is repaired at once, and no round finds it.
+    if let Some(count) = ended["repaired_entries"].as_u64().filter(|count| *count > 0) {
+        eprintln!(
+            "Warning: since its start it has replaced {count} damaged entries with those of other nodes: look at that disk"
+        );
+    }
     Ok(())
 }
 

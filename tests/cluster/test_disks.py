@@ -116,7 +116,8 @@ def test_a_running_node_is_verified_and_mended():
         eventually(lambda: ": written anew, with" in cluster.says(follower.name), True)
         counted = [metric(follower, f"log_{name}_total") for name in ("scrub_damage", "repaired_entries", "repairs")]
         assert counted == ["1", "1", "0"]
-        assert verify(follower).returncode == 0
+        again = verify(follower)
+        assert again.returncode == 0 and "has replaced 1 damaged entries" in again.stderr, again
         follower.end(signal.SIGTERM)
         assert verify(follower).returncode == 0
 

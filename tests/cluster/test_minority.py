@@ -166,3 +166,33 @@ def test_a_change_that_is_under_way_when_the_majority_goes_is_said_to_be_uncerta
         told = ctl(leader, "declare_exchange", "late")
         # On a slow machine the node has stepped back before it is asked.
         assert told.returncode == UNAVAILABLE and ("may have been done or not" in told.stderr or WHY in told.stderr), told
+
+
+def timed(node: Node, *words: str) -> tuple[int, float]:
+    began = time.monotonic()
+    return ctl(node, *words).returncode, time.monotonic() - began
+
+
+def test_a_node_whose_cluster_has_not_begun_answers_without_waiting_for_it():
+    with Cluster(begins=False) as cluster:
+        cluster.start("a")
+        node = cluster.nodes["a"]
+        eventually(lambda: (told := timed(node, "status"))[0] == 0 and told[1] < 3, True)
+
+
+def test_ports_are_checked_whether_or_not_a_node_leads():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = cluster.nodes["c"]
+        leave_alone(cluster, node)
+        done(node, "check_port_listener", str(node.amqp))
+        done(node, "check_protocol_listener", "amqp")
+        done(node, "check_port_connectivity")
+        assert "No listener for port 1 " in ctl(node, "check_port_listener", "1").stderr
+
+
+def test_a_tool_gives_up_on_a_frozen_node_when_its_time_is_over():
+    with Cluster() as cluster:
+        cluster.nodes["a"].freeze()
+        code, seconds = timed(cluster.nodes["a"], "ping", "--timeout", "4")
+        assert code == 75 and seconds < 8

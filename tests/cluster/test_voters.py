@@ -188,6 +188,8 @@ def test_the_tools_say_who_does_not_count():
         assert f"count and are away: {name(away)}" in ctl(leader, "shrink", name(spare)).stderr
         assert "is a non-voter" in ctl(leader, "transfer_leadership", "q", name(spare), "--all-queues").stderr
         assert "is a learner" in ctl(leader, "add_member", "q", name(spare), "--membership", "voter").stderr
+        assert f"{name(away)} is away" in ctl(leader, "grow", name(away), "all").stderr
+        assert "can count, not 7" in ctl(leader, "grow_to_count", "7", "all").stderr
 
 
 def test_members_can_be_kept_from_the_network(monkeypatch):

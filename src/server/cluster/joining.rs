@@ -161,6 +161,12 @@ impl Cluster {
             && (*founders > 1 || beats >= ALONE_BEATS)
     }
 
+    /// Whether this node knows of no voters, and does not hear all with whom it is to begin.
+    pub(super) fn lacks_others_to_begin(&self) -> bool {
+        let (known, heard) = (self.links.nodes().len(), self.detector.lock().alive().count());
+        self.members().voters().next().is_none() && heard < known.max(self.acquaintances.founders.saturating_sub(1))
+    }
+
     /// Notes its name in the data directory once this node belongs to a cluster: until then any other one would do as well. Likewise
     /// which cluster that is, as a log that is damaged may not say.
     pub(super) async fn note_belonging(self: Arc<Self>) {

@@ -164,8 +164,10 @@ pub(super) struct Cluster {
     observer: Observer,
     api: leaderless::Api,
     stand_in: stand_in::StandIn,
-    /// For a while none has led, and too few voters are there for one to come: requests do not wait for it.
+    /// For a while none has led, and too few voters are there for one to come.
     is_minority: AtomicBool,
+    /// That, or this node belongs to none that could lead: requests do not wait for one.
+    is_waiting_in_vain: AtomicBool,
     /// What the others have said of themselves, and how many entries they lacked then.
     reports: Mutex<BTreeMap<u16, (NodeReport, u64)>>,
     /// The name of the cluster and the one that stays, as this node has heard them last.
@@ -271,6 +273,7 @@ impl Cluster {
                 api: leaderless::Api::default(),
                 stand_in: stand_in::StandIn::default(),
                 is_minority: AtomicBool::new(false),
+                is_waiting_in_vain: AtomicBool::new(false),
                 reports: Mutex::default(),
                 names: watch::Sender::default(),
                 reporting: observer::Reporting::default(),
@@ -633,6 +636,8 @@ impl Cluster {
             all > 0 && there <= all / 2
         };
         self.is_minority.store(is_minority, Ordering::Relaxed);
+        let is_apart = beats >= MINORITY_BEATS && (self.is_taken_out() || self.lacks_others_to_begin());
+        self.is_waiting_in_vain.store(is_minority || is_apart, Ordering::Relaxed);
     }
 
     fn is_to_lead(&self) -> bool {
