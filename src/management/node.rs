@@ -221,6 +221,8 @@ pub struct NodeReport {
     pub time_ms: Option<u64>,
     /// The process that has made it, and how many that had begun before. Earlier releases do not tell.
     pub serial: Option<(u64, u64)>,
+    /// Nodes to which its way fails again and again, or takes no new connections. Earlier releases do not tell.
+    pub unsteady: Vec<String>,
 }
 
 impl NodeReport {
@@ -309,24 +311,31 @@ impl ClusterNode {
         nodes.iter().any(|node| node.part == Part::Leads)
     }
 
-    /// Whether it has said that it reaches and hears the node with that name. Earlier releases do not tell.
+    /// Whether it has said that it reaches and hears the node with that name, and steadily. Earlier releases do not tell.
     #[must_use]
     pub fn reaches(&self, name: &str) -> bool {
-        self.links().iter().any(|link| link.name == name)
+        self.links().iter().any(|link| link.name == name) && !self.finds_unsteady(name)
+    }
+
+    fn finds_unsteady(&self, name: &str) -> bool {
+        self.report.as_ref().is_some_and(|report| report.unsteady.iter().any(|other| other == name))
     }
 
     /// The same of all other members that run.
     #[must_use]
     pub fn reaches_all(&self, nodes: &[Self]) -> bool {
         let mut others = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
-        others.all(|node| node.name == self.name || self.reaches(&node.name))
+        others.all(|node| node.name == self.name || self.reaches(&node.name) && !self.is_cut_from(node))
     }
 
-    /// Whether both run, and both have said that they reach some nodes and not each other.
+    /// Whether both run, and both have said that they reach some nodes and not each other, or one that the way is unsteady. That one alone
+    /// misses the other says nothing: it may not have heard yet that the other is back.
     #[must_use]
     pub fn is_cut_from(&self, other: &Self) -> bool {
-        let misses = |one: &Self, name| one.is_running && !one.links().is_empty() && !one.reaches(name);
-        self.name != other.name && misses(self, &other.name) && misses(other, &self.name)
+        let misses = |one: &Self, name| !one.links().is_empty() && !one.reaches(name);
+        let is_unsteady = self.finds_unsteady(&other.name) || other.finds_unsteady(&self.name);
+        let is_pair = self.name != other.name && self.is_running && other.is_running;
+        is_pair && (is_unsteady || misses(self, &other.name) && misses(other, &self.name))
     }
 
     /// The members of which that holds.

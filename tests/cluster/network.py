@@ -158,6 +158,11 @@ def no_new_connections(node: Node, other: Node):
     return _dropping(node, f"OUTPUT --destination {other.host} --protocol tcp --syn")
 
 
+def cannot_speak_to(node: Node, other: Node):
+    """The connections of the first to the second carry nothing; those of the second work."""
+    return _dropping(node, f"OUTPUT --destination {other.host} --protocol tcp --dport {other.port}")
+
+
 def ports_towards(node: Node, other: Node) -> dict[int, int]:
     """Those from which a node has connections to another one, and the bytes that have come to each."""
     command = [*node.within, "ss", "-HOtni", "state", "established", "dst", f"{other.host}:{other.port}"]
@@ -194,6 +199,14 @@ def deaf(node: Node):
 def mute(node: Node):
     """Nobody hears it, and it hears the others."""
     return _dropping(node, f"OUTPUT --destination {NODES} {CONTENT}")
+
+
+@contextlib.contextmanager
+def black_hole(node: Node, other: Node) -> Iterator[None]:
+    """Large packets between the two are lost, and nobody is told: as by a wrong MTU."""
+    large = "--protocol tcp --match length --length 1400:65535"
+    with _dropping(node, f"INPUT --source {other.host} {large}"), _dropping(other, f"INPUT --source {node.host} {large}"):
+        yield
 
 
 def lossy(node: Node):

@@ -4,6 +4,7 @@ import contextlib
 import multiprocessing
 import pathlib
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -528,9 +529,6 @@ def a_consumer_without_acknowledgements_is_closed_while_it_is_away(_cluster: Clu
 
 
 def a_third_node_reaches_two_that_are_cut_from_each_other(cluster: Cluster, leader: Node, node: Node) -> None:
-    def attention() -> list[str]:
-        return [item["title"] for item in get(third, "attention")["items"] if item["kind"] == "partial_partition"]
-
     third, (holding, _), other = third_of(cluster, leader, node), holder_with_port(leader, node), channel_at(leader)
     holding.queue_declare("own", exclusive=True)
     with network.split([node], [leader]):
@@ -543,7 +541,7 @@ def a_third_node_reaches_two_that_are_cut_from_each_other(cluster: Cluster, lead
         cut = "rabbit@{} is cut off from rabbit@{}".format(*sorted([leader.name, node.name]))
         refused = ctl(third, "check_if_node_is_quorum_critical")
         assert refused.returncode != 0 and cut in refused.stderr, refused
-        eventually(attention, [cut], 30)
+        eventually(lambda: cuts_named(third), [cut], 30)
         status, text = send(third, "POST", f"nodes/rabbit@{leader.name}/lead")
         assert status == 400 and f"is cut off from rabbit@{node.name}" in text and cluster.leader() is third
     eventually(lambda: ctl(third, "check_if_node_is_quorum_critical").returncode, 0, 20)
@@ -554,6 +552,65 @@ def a_node_hears_nobody_and_the_lead_stays(cluster: Cluster, leader: Node, node:
     with network.deaf(node):
         time.sleep(7)
     assert cluster.leader() is leader and "do not reach each other" not in cluster.says(leader.name)
+
+
+def cuts_named(node: Node) -> list[str]:
+    return [item["title"] for item in get(node, "attention")["items"] if item["kind"] == "partial_partition"]
+
+
+def is_critical(node: Node) -> bool:
+    return ctl(node, "check_if_node_is_quorum_critical").returncode != 0
+
+
+def large_packets_are_lost_between_two_that_follow(cluster: Cluster, leader: Node, node: Node) -> None:
+    """Each new connection between them works for a moment."""
+    with network.black_hole(node, third_of(cluster, leader, node)):
+        time.sleep(10)
+        until = time.monotonic() + 12
+        while time.monotonic() < until:
+            assert is_critical(leader) and len(cuts_named(leader)) == 1
+            time.sleep(0.3)
+    eventually(lambda: is_critical(leader), False, 30)
+
+
+def a_firewall_lets_no_new_connection_to_the_leader_through(cluster: Cluster, leader: Node, node: Node) -> None:
+    third, channel = third_of(cluster, leader, node), channel_at(node)
+    with network.no_new_connections(node, leader):
+        eventually(lambda: "this node leads" in cluster.says(third.name), True, 30)
+        channel.basic_publish("", "work", b"", PERSISTENT)
+        eventually(lambda: len(cuts_named(node)), 1, 30)
+        status, text = send(third, "POST", f"nodes/rabbit@{leader.name}/lead")
+        assert status == 400 and "is cut off from" in text and is_critical(third)
+    eventually(lambda: is_critical(third), False, 20)
+
+
+def a_node_is_elected_by_one_that_stops_and_is_heard_by_no_other(cluster: Cluster, leader: Node, node: Node) -> None:
+    """It does not keep its clients waiting for what it can never commit."""
+    first, second = (it for it in cluster.running() if it is not leader)
+    channel = channel_at(first)
+    with network.cannot_speak_to(first, second):
+        time.sleep(3)
+        leader.end(signal.SIGTERM)
+        began = time.monotonic()
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+            channel.basic_publish("", "work", b"", PERSISTENT)
+        assert time.monotonic() - began < 30
+
+
+def the_only_node_that_reaches_a_majority_is_drained(cluster: Cluster, leader: Node, node: Node) -> None:
+    one, other, *gone = (it for it in cluster.running() if it is not leader)
+    for it in gone:
+        it.end()
+    channel = channel_at(one)
+    with network.split([one], [other]):
+        eventually(lambda: len(cuts_named(leader)), 1, 30)
+        unconfirmed = channel.connection.channel()
+        unconfirmed.basic_publish("", "work", b"not persistent")
+        assert count_at(unconfirmed, "work") == 1
+        assert send(leader, "POST", "warren/maintenance")[0] < 300
+        time.sleep(4)
+        assert count_at(channel, "work") == 1 and cluster.says(leader.name).count("this node leads") == 1
+    eventually(lambda: cluster.leader() is leader, False, 30)
 
 
 def only_the_way_to_the_leader_is_cut(cluster: Cluster, leader: Node, node: Node) -> None:
@@ -751,6 +808,10 @@ FAULTS = [
     a_commit_is_late_for_the_next_leader,
     a_consumer_without_acknowledgements_is_closed_while_it_is_away,
     a_third_node_reaches_two_that_are_cut_from_each_other,
+    large_packets_are_lost_between_two_that_follow,
+    a_firewall_lets_no_new_connection_to_the_leader_through,
+    a_node_is_elected_by_one_that_stops_and_is_heard_by_no_other,
+    the_only_node_that_reaches_a_majority_is_drained,
     a_node_hears_nobody_and_the_lead_stays,
     only_the_way_to_the_leader_is_cut,
     a_machine_is_gone_and_comes_back,
@@ -776,15 +837,36 @@ FAULTS = [
 ]
 OPTIONS = {
     messages_that_are_all_replicated_are_there_once: ["--set", "cluster.replicate_transient=all"],
-    only_the_way_to_the_leader_is_cut: ["--set", "cluster.bridge_after=0s"],
-    a_node_is_replaced_that_only_the_leader_misses: ["--set", "cluster.bridge_after=0s"],
 }
+# These are about a way to a leader that stays one.
+UNBRIDGED = [
+    only_the_way_to_the_leader_is_cut,
+    a_node_is_replaced_that_only_the_leader_misses,
+    one_link_falls_silent_with_bytes_under_way,
+    the_link_of_a_reader_fails,
+    a_queue_waits_for_a_client_that_is_back,
+    a_client_does_not_hear_that_it_is_closed,
+    a_get_is_done_and_its_answer_is_lost,
+    a_purge_is_done_and_its_answer_is_lost,
+    a_consumer_does_not_hear_that_it_has_ended,
+    an_exclusive_consumer_does_not_hear_that_it_has_ended,
+    a_single_active_consumer_does_not_hear_that_it_has_ended,
+    a_reader_does_not_hear_that_its_stream_is_deleted,
+    a_stream_client_hears_nothing_of_what_it_has_written,
+    a_stream_client_does_not_hear_that_its_stream_is_another,
+    messages_that_are_all_replicated_are_there_once,
+    a_message_that_is_not_persistent_is_overtaken_in_the_log,
+    a_message_dies_at_once_and_its_confirm_is_lost,
+    a_client_comes_while_its_node_gets_no_trunk,
+]
+NAMES = {the_only_node_that_reaches_a_majority_is_drained: "abcde"}
 
 
 def try_fault(fault) -> None:
     """In a process of its own."""
-    with network.remote_cluster("abc", *OPTIONS.get(fault, [])) as cluster:
-        cluster.wait_for_voters(3)
+    options = OPTIONS.get(fault, []) + (["--set", "cluster.bridge_after=0s"] if fault in UNBRIDGED else [])
+    with network.remote_cluster(NAMES.get(fault, "abc"), *options) as cluster:
+        cluster.wait_for_voters(len(cluster.nodes))
         leader = cluster.leader()
         try:
             fault(cluster, leader, next(node for node in cluster.running() if node is not leader))

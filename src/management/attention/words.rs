@@ -83,7 +83,7 @@ pub(in crate::management) enum NodeTrouble {
         /// Whether most of the others would not be enough any more if one more went.
         is_last: bool,
     },
-    /// A node that the leader reaches does not reach these others.
+    /// A node that the leader hears does not reach these others, or not steadily.
     CutFrom(Vec<String>),
     /// A node runs with data that do not go with those of this one.
     OtherData,
@@ -323,7 +323,7 @@ const OTHERS_GO_ON: &str = "The others go on; what it misses, it gets when it is
 fn cut(name: &str, others: &str) -> Words {
     words(
         format!("{name} is cut off from {others}"),
-        "The node that leads reaches all of them, so their clients are served; without it there may be no majority."
+        "The way is broken, fails again and again, or takes no new connections. Without the node that leads there may be no majority; if it is one of them, the clients of the other may not be served."
             .to_owned(),
         "Look at the network between them, and at their logs.",
     )

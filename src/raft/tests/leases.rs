@@ -193,7 +193,8 @@ impl World {
     fn work(&mut self, node: u16, running: &mut Running) {
         let (now, leader) = (self.now + running.ahead_ms, running.leader);
         if now.is_multiple_of(BEAT_MS) {
-            let changes = running.detector.tick(running.leads(), now);
+            let changes =
+                running.detector.tick(running.leads() || running.process.groups.leader(ALL) == Some(Node(node)), now);
             running.tell(changes);
             running.process.groups.beat();
         }

@@ -5,37 +5,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::management::{ClusterNode, Part};
 
+use super::pace::Pace;
 use super::relief::objection;
 use super::{Cluster, OVERSIGHT};
 
 /// How much longer it takes for a node that the bridge had lost as well. Its clients have not waited for this, and one that comes back
 /// reaches the others one after the other.
 const LATE_MS: u64 = 15_000;
-/// A node gives way so many times in a row, and then once in that time, however the network comes and goes: each change keeps all clients
-/// waiting for a moment.
-const BURST: u64 = 3;
-const REST_MS: u64 = 60_000;
 /// By then a transfer has been made or given up.
 const TRANSFER: Duration = Duration::from_secs(3);
 
 /// Of the process, which outlives its terms.
-static PACE: Pace = Pace(AtomicU64::new(0));
-
-/// When it has rested for all the times that it has given way, in milliseconds.
-struct Pace(AtomicU64);
-
-impl Pace {
-    /// Whether it may give way once more, which is counted then.
-    fn allows(&self, now_ms: u64) -> bool {
-        let next = |rested_ms: u64| Some(rested_ms.max(now_ms) + REST_MS).filter(|it| *it <= now_ms + BURST * REST_MS);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
-    }
-}
+static PACE: Pace = Pace::new();
 
 /// What the node that leads has seen of who reaches whom.
 #[derive(Debug, Default)]
@@ -50,7 +35,9 @@ impl Bridges {
     /// The node that is to lead, and the one for whose sake.
     fn look(&mut self, nodes: &[ClusterNode], patience_ms: u64) -> Option<(String, String)> {
         let members = || nodes.iter().filter(|node| node.part != Part::Outside);
-        let missed = members().filter(|node| !node.is_running && !node.has_other_data).map(|node| node.name.clone());
+        let is_cut = |node: &ClusterNode| members().any(|other| other.part == Part::Leads && other.is_cut_from(node));
+        let is_missed = |node: &&ClusterNode| !node.is_running && !node.has_other_data || is_cut(node);
+        let missed = members().filter(is_missed).map(|node| node.name.clone());
         let missed_before = std::mem::replace(&mut self.missed, missed.collect());
         let (due_before, mut ripe) = (std::mem::take(&mut self.due), Vec::new());
         for bridge in members().filter(|node| node.is_running) {
@@ -168,13 +155,6 @@ mod tests {
             }
             assert!(!(0..5).any(|other| reaches_more(other, leader)), "network {network:010b}: it stays with {leader}");
         }
-    }
-
-    #[test]
-    fn a_node_gives_way_three_times_in_a_row_and_then_once_a_minute() {
-        let pace = Pace(AtomicU64::new(0));
-        let allowed = |seconds: &u64| pace.allows(seconds * 1000);
-        assert_eq!((0..200).step_by(10).filter(allowed).collect::<Vec<_>>(), [0, 10, 20, 60, 120, 180]);
     }
 
     #[test]

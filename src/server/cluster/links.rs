@@ -40,6 +40,7 @@ use super::super::stream::Stream;
 use super::frames::{self, Incoming, Outgoing, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
 use super::meter::{Counter, Meter};
+use super::steadiness::Steadiness;
 use super::strangers::Strangers;
 use super::{Cluster, excerpts, joining, number_of, orders};
 
@@ -71,6 +72,8 @@ const A_MOMENT: Duration = Duration::from_secs(8);
 const PROBE_AFTER: Duration = Duration::from_secs(10);
 const PROBE_EVERY: Duration = Duration::from_secs(3);
 const PROBES: u32 = 6;
+/// How often it is tried whether a node takes new connections, and how long each may take: one lost packet costs a second.
+const TRYING: Duration = Duration::from_secs(2);
 
 /// The other nodes, and what goes out to them.
 #[derive(Clone, Default)]
@@ -91,6 +94,7 @@ struct Link {
     kept: Option<oneshot::Sender<()>>,
     /// The newest that both speak; 0 until it has said that.
     version: u32,
+    steadiness: Steadiness,
     outgoing: Outgoing,
     sent: Meter,
     received: Meter,
@@ -118,6 +122,7 @@ impl Links {
             process: 0,
             kept: None,
             version: 0,
+            steadiness: Steadiness::default(),
             outgoing,
             sent,
             received: Meter::default(),
@@ -186,6 +191,29 @@ impl Links {
         if let Some(link) = self.0.lock().get_mut(&node) {
             (link.reached, link.was_at) = (ends, ends.map(|(_, to)| to).or(link.was_at));
         }
+    }
+
+    /// Notes which nodes answer, each with its process.
+    pub(super) fn note_answering(&self, processes: &[(u16, u64)], now_ms: u64) {
+        for (node, link) in self.0.lock().iter_mut() {
+            link.steadiness.look(processes.iter().find(|(other, _)| other == node).map(|(_, it)| *it), now_ms);
+        }
+    }
+
+    fn note_probe(&self, node: u16, has_connected: bool) {
+        if let Some(link) = self.0.lock().get_mut(&node) {
+            link.steadiness.note_probe(has_connected);
+        }
+    }
+
+    /// The nodes to which the way cannot be counted on, as RabbitMQ names them.
+    pub(super) fn unsteady(&self) -> Vec<String> {
+        let links = self.0.lock();
+        links
+            .values()
+            .filter(|link| link.steadiness.is_unsteady())
+            .map(|link| format!("rabbit@{}", link.name))
+            .collect()
     }
 
     /// What counts the bytes that come from a node.
@@ -304,6 +332,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
                     // Whatever ends it, the next attempt tells why.
                     _ = waiting.write_to(&mut stream, part_bytes) => {}
                     _ = ended => attempt = 0,
+                    () = probe(&cluster, node) => {}
                 }
                 cluster.links.note_reached(node, None);
             }
@@ -322,6 +351,19 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
         tokio::time::sleep(RETRY).await;
     }
     cluster.refusals.lock().remove(&node);
+}
+
+/// Tries again and again whether a node that is reached takes another connection.
+async fn probe(cluster: &Cluster, node: u16) {
+    let mut has_connected = true;
+    loop {
+        cluster.links.note_probe(node, has_connected);
+        // With the beats, so that an idle node is not woken for it.
+        cluster.clock.next_multiple(if has_connected { TRYING } else { RETRY }).await;
+        if let Some(address) = cluster.links.was_at(node) {
+            has_connected = dialing::connect(address, TRYING).await.is_ok();
+        }
+    }
 }
 
 /// The connection for frames. Name servers fail when networks do: then the node is tried first where it was.

@@ -43,6 +43,7 @@ mod metrics;
 mod observer;
 mod offers;
 mod orders;
+mod pace;
 mod passage;
 mod readers;
 mod relayed;
@@ -52,6 +53,7 @@ mod snapshots;
 mod space;
 mod stall;
 mod stand_in;
+mod steadiness;
 mod strangers;
 mod timekeeping;
 mod trunks;
@@ -560,7 +562,9 @@ impl Cluster {
             let is_leading = matches!(self.standing(), Standing::Leads(_));
             self.look_for_stall(&mut stall, &told);
             let now = self.now_ms();
-            let changes = self.detector.lock().tick(is_leading, now);
+            // One that is elected and commits nothing, as nobody hears it, has to find that out as well.
+            let is_elected = self.leader() == Some(Node(number_of(&self.own.0)));
+            let changes = self.detector.lock().tick(is_leading || is_elected, now);
             for change in changes {
                 if let Change::Gone(node) = change {
                     tracing::warn!(node = self.name_of(node), "nothing is heard of another node");
@@ -592,7 +596,7 @@ impl Cluster {
                 self.take_in(&members.borrow().clone());
             }
             // Checks go by who reaches whom.
-            let heard_before = std::mem::replace(&mut heard, self.detector.lock().answering(now).count());
+            let heard_before = std::mem::replace(&mut heard, self.look_at_ways(now));
             if heard > heard_before {
                 self.report();
             }
@@ -609,6 +613,16 @@ impl Cluster {
             }
             self.journal.tell(Letter::Beat);
         }
+    }
+
+    /// Notes who answers. How many do.
+    fn look_at_ways(&self, now_ms: u64) -> usize {
+        let detector = self.detector.lock();
+        let with_process = |node| Some((node, detector.process_of(node)?));
+        let answering: Vec<(u16, u64)> = detector.answering(now_ms).filter_map(with_process).collect();
+        drop(detector);
+        self.links.note_answering(&answering, now_ms);
+        answering.len()
     }
 
     /// Ends clients whose process is gone, and tells nodes of links that have failed here, until they answer.
@@ -657,6 +671,7 @@ impl Cluster {
         let others_have_data = self.links.nodes().into_iter().any(|node| self.detector.lock().has_data(node));
         let unheard = self.detector.lock().unheard_leader().and_then(|node| self.links.name_of(node));
         let is_forming = self.is_forming(&self.members());
+        let leader = self.leader().map(|node| format!("rabbit@{}", self.name_of(node)));
         let why = if self.is_taken_out() {
             format!("no node leads that this one belongs to: it {TAKEN_OUT}")
         } else if is_forming {
@@ -674,6 +689,10 @@ impl Cluster {
         } else if let Some(leader) = unheard.filter(|_| refusals.is_empty()) {
             format!(
                 "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two"
+            )
+        } else if let Some(leader) = leader.filter(|leader| self.links.unsteady().contains(leader)) {
+            format!(
+                "no node leads that this one can connect to: it follows {leader}, so look at the network between the two"
             )
         } else {
             membership::who_is_needed(&self.members())

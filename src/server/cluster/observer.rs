@@ -166,6 +166,7 @@ impl Observer {
             certificate_ends: cluster.keys.load().is_ending(),
             time_ms: Some(self.clock.now().0),
             serial: None,
+            unsteady: cluster.links.unsteady(),
         }
     }
 

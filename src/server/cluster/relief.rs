@@ -11,6 +11,7 @@ use crate::raft::Node;
 use super::super::alarms::heed;
 use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
+use super::pace::Pace;
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
@@ -29,6 +30,9 @@ const LAST_WRITE: Duration = Duration::from_millis(500);
 const TRANSFER: Duration = Duration::from_millis(800);
 /// How long its last deliveries have to reach the nodes of their clients, which then stop listening.
 const LAST_DELIVERIES: Duration = Duration::from_millis(50);
+
+/// Of a node that is drained, or whose certificate ends, and is elected again and again. Of the process, which outlives its terms.
+static PACE: Pace = Pace::new();
 
 /// Alarms of other nodes that block publishers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,10 +53,14 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter that is to lead next, of those that stay and have disk space: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
+    let voters = || nodes.iter().filter(|node| node.part.is_voter());
+    let can_be_elected = |node: &ClusterNode| {
+        voters().filter(|it| it.is_running && !it.is_cut_from(node)).count() > voters().count() / 2
+    };
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && report.trouble().is_none());
-    able.min_by_key(|(node, report)| {
+    able.filter(|(node, _)| can_be_elected(node)).min_by_key(|(node, report)| {
         (
             report.certificate_ends,
             report.service.drained,
@@ -127,6 +135,9 @@ impl Cluster {
             drained = if self.observer.adjustments.lock().service.drained { drained.saturating_add(1) } else { 0 };
             let is_drained = drained > 1 && (house.is_drained() || drained > DRAINING);
             ending = if self.keys.load().is_ending() { ending.saturating_add(1) } else { 0 };
+            if drained == 0 && ending == 0 {
+                PACE.forget();
+            }
             let is_short = std::mem::replace(&mut was_short, house.shared.alarms.is_own_disk_short()) && was_short;
             alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
             relieved = if alarms(&nodes).disk { 0 } else { ALONE_SHORT.min(relieved + 1) };
@@ -146,6 +157,9 @@ impl Cluster {
             } else {
                 continue;
             };
+            if !is_short && !PACE.allows(self.now_ms()) {
+                continue;
+            }
             tracing::warn!(node = heir.name, "{why}: another node is to lead");
             let (heir, was_stuck) = (Node(number_of(short_name(&heir.name))), self.journal.is_stuck());
             if is_short {
@@ -336,6 +350,17 @@ mod tests {
         let node = |(name, reached, behind)| ClusterNode { behind, ..ClusterNode::reaching(name, reached) };
         let nodes = [("b", "ac", 0), ("c", "abd", 9), ("d", "ac", 0)].map(node);
         assert_eq!(heir(&nodes).map(|(node, _)| &*node.name), Some("c"));
+    }
+
+    #[test]
+    fn no_node_is_an_heir_that_could_not_be_elected() {
+        let leader = ClusterNode { part: Part::Leads, report: None, ..ClusterNode::reaching("a", "") };
+        let around = |reached: [&str; 4]| {
+            let others =
+                ["b", "c", "d", "e"].into_iter().zip(reached).map(|(name, it)| ClusterNode::reaching(name, it));
+            heir(&others.chain([leader.clone()]).collect::<Vec<_>>()).map(|(node, _)| node.name.clone())
+        };
+        assert_eq!((around(["a"; 4]), around(["a", "ad", "ac", "a"])), (None, Some("c".to_owned())));
     }
 
     #[test]

@@ -118,7 +118,7 @@ impl World {
             self.connect(at);
         }
         let (now, process) = (self.detector_ms(), self.process_mut(at));
-        let changes = process.detector.tick(process.term().is_some(), now);
+        let changes = process.detector.tick(process.term().is_some() || process.view.leader == Some(node(at)), now);
         self.note_changes(at, changes);
         let process = self.process_mut(at);
         for (other, absence) in process.absences.iter_mut().enumerate().filter(|(other, _)| *other != at) {
