@@ -10,6 +10,7 @@ use super::call::Call;
 use super::client::{Reply, path};
 use super::error::{CtlError, code};
 use super::leaderless;
+use super::quorum::NEAR;
 use super::report;
 use super::target::TargetPlace;
 use super::verb::{BOTH, DIAGNOSTICS, Done, Group, QUEUES, Tool, Verb};
@@ -66,7 +67,7 @@ pub(crate) const VERBS: &[Verb] = &[
     check(
         "check_if_new_quorum_queue_replicas_have_finished_initial_sync",
         "",
-        "Fails while the node is a learner: it is catching up, or a spare, which stays one",
+        "Fails until the node has caught up and votes, or is a spare",
         check_initial_sync,
     )
     .of(QUORUM),
@@ -359,6 +360,10 @@ fn check_for_leaders(call: &Call<'_>) -> Done {
 fn check_initial_sync(call: &Call<'_>) -> Done {
     let node = call.node();
     call.banner(&format!("Checking if node {node} runs promotable replicas of any queues ..."));
+    if is_spare(&call.client.get("/api/nodes?columns=name,cluster_part,entries_behind")?, node) {
+        call.line(&format!("Node {node} has everything, and is a spare: it votes when a voter stays away"));
+        return Ok(());
+    }
     let queues = call.client.get("/api/queues?columns=vhost,name,type")?;
     let quorum = queues.as_array().into_iter().flatten().filter(|queue| queue["type"] == "quorum");
     for queue in quorum {
@@ -377,6 +382,16 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
     }
     call.line(&format!("Node {node} reported no queues with promotable replicas"));
     Ok(())
+}
+
+/// Whether a node is a learner with all entries, and stays one: the only one, beside three voters, or five.
+fn is_spare(nodes: &Value, name: &str) -> bool {
+    let having =
+        |part: &'static str| nodes.as_array().into_iter().flatten().filter(move |node| node["cluster_part"] == part);
+    let has_all = |node: &Value| node["entries_behind"].as_u64().is_some_and(|behind| behind < NEAR);
+    let voters = having("leader").count() + having("voter").count();
+    let is_only = matches!(having("learner").collect::<Vec<_>>()[..], [only] if only["name"] == name && has_all(only));
+    is_only && voters >= 3 && !voters.is_multiple_of(2)
 }
 
 fn no_mirrors(call: &Call<'_>) -> Done {

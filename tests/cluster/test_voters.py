@@ -183,6 +183,7 @@ def test_the_tools_say_who_does_not_count():
     with with_spare("0s") as cluster:
         spare, leader, away = wait_for_spare(cluster), cluster.leader(), having(cluster, "voter")[0]
         connect(leader.amqp).channel().queue_declare("q", durable=True, arguments=QUORUM)
+        eventually(lambda: ctl(spare, "check_if_new_quorum_queue_replicas_have_finished_initial_sync").returncode, 0)
         away.end()
         eventually(lambda: len(cluster.parts()), 3)
         assert f"count and are away: {name(away)}" in ctl(leader, "shrink", name(spare)).stderr
