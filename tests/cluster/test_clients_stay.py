@@ -168,8 +168,10 @@ def test_what_a_leader_delivered_in_its_last_moment_comes_again_as_redelivered(q
         assert not marks[99]
 
 
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
-def test_a_leader_that_gives_way_calls_nothing_delivered_that_was_not(queue_type):
+def test_nothing_is_called_delivered_behind_a_consumer_that_has_stalled(queue_type, number):
+    """A leader that gives way says so at once, and any other in two seconds."""
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
         leader, node = cluster.leader(), followers(cluster)[0]
@@ -178,7 +180,8 @@ def test_a_leader_that_gives_way_calls_nothing_delivered_that_was_not(queue_type
         for method, _, _ in itertools.islice(channel.consume("work"), 3000):
             channel.basic_ack(method.delivery_tag)
         channel.queue_declare("work", passive=True)
-        leader.end(signal.SIGTERM)
+        time.sleep(4 if number == signal.SIGKILL else 0)
+        leader.end(number)
         # The first consumer is still there, and holds ten.
         assert marks_of(node, 2991) == dict.fromkeys(range(3010, 6001), False)
 

@@ -227,7 +227,10 @@ impl Shard {
                 owned.machine.record_all(is_deep);
             }
             let disconnected = owned.disconnected.iter().map(|(until, _)| *until);
-            let Some(next) = disconnected.chain(rationed).chain(owned.machine.next_deadline()).min() else { continue };
+            let reached = (owned.last_record, owned.machine.delivered_through());
+            let stale = owned.marks.as_ref().and_then(|marks| marks.deadline(reached));
+            let deadlines = disconnected.chain(rationed).chain(stale).chain(owned.machine.next_deadline());
+            let Some(next) = deadlines.min() else { continue };
             if owned.alarm.is_none_or(|alarm| next < alarm) {
                 if let Some(alarm) = owned.alarm {
                     self.alarms.remove(&(alarm, queue));

@@ -93,6 +93,11 @@ impl Marks {
         self.marked > delivered
     }
 
+    /// When the mark is to be taken back even if nothing happens to the queue: it covers records that were not delivered.
+    pub(super) fn deadline(&self, (recorded, delivered): (u64, u64)) -> Option<Timestamp> {
+        (self.marked.min(recorded) > delivered).then(|| self.marked_at.plus(LONG_MS))
+    }
+
     /// Whether the message can be delivered before anything else is durable.
     #[inline]
     pub(super) fn allow(&mut self, index: u64, turns: Turns) -> bool {
@@ -182,7 +187,9 @@ mod tests {
         let mut marks = Marks { step: STEP_MAX, ..Marks::new(100, 0) };
         assert_eq!(marks.end_turn((100, 100), true, Timestamp(0), turns(1, 0)), Some(100 + STEP_MAX));
         assert_eq!(marks.end_turn((5000, 101), true, Timestamp(LONG_MS - 1), turns(2, 1)), None);
+        assert_eq!([(101, 101), (5000, 101)].map(|it| marks.deadline(it)), [None, Some(Timestamp(LONG_MS))]);
         assert_eq!(marks.end_turn((5000, 102), true, Timestamp(LONG_MS), turns(3, 2)), Some(102));
+        assert_eq!(marks.deadline((5000, 102)), None);
         assert!(marks.allow(102, turns(4, 2)) && !marks.allow(103, turns(4, 3)));
     }
 
