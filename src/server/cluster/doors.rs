@@ -87,7 +87,7 @@ impl Cluster {
         let purpose = if caller.addresses.is_some() { Purpose::Http } else { Purpose::Local };
         let found = tokio::select! {
             biased;
-            () = std::future::ready(()), if self.is_waiting_in_vain.load(Ordering::Relaxed) => None,
+            () = std::future::ready(()), if self.api.answers_at_once.load(Ordering::Relaxed) => None,
             found = timeout(PATIENCE, self.find(purpose, caller.addresses.map(guest))) => found.ok(),
             () = caller.place.is_taken() => return,
         };

@@ -1,6 +1,7 @@
 //! The management API of this node while none leads: made when somebody asks, of what the log has, and kept as long as that stays.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -30,7 +31,11 @@ const TO_CLOSE: &str = "The process can be stopped (shutdown); force_boot, too, 
 
 /// See the module's documentation.
 #[derive(Default)]
-pub(super) struct Api(Mutex<Option<Made>>);
+pub(super) struct Api {
+    made: Mutex<Option<Made>>,
+    /// For a while this node has been in a minority, or in no cluster: requests do not wait for a node to lead.
+    pub(super) answers_at_once: AtomicBool,
+}
 
 struct Made {
     /// How far the log was: see [`position`].
@@ -50,14 +55,14 @@ impl Made {
 impl Api {
     /// A node leads: the memory is given back, unless somebody has just asked.
     pub(super) fn forget(&self, now_ms: u64) {
-        if let Ok(mut made) = self.0.try_lock() {
+        if let Ok(mut made) = self.made.try_lock() {
             made.take_if(|made| made.used_ms + KEPT_MS < now_ms);
         }
     }
 
     pub(super) async fn management(&self, cluster: &Arc<Cluster>) -> Result<Arc<Management>, String> {
         // One at a time: strangers can ask, and making it costs as much as the definitions are long.
-        let mut made = self.0.lock().await;
+        let mut made = self.made.lock().await;
         let (position, now_ms) = (cluster.log.group(ALL).as_ref().map(position), cluster.now_ms());
         if let Some(made) = made.as_mut().filter(|made| made.is_good(position, now_ms)) {
             made.used_ms = now_ms;

@@ -168,8 +168,6 @@ pub(super) struct Cluster {
     stand_in: stand_in::StandIn,
     /// For a while none has led, and too few voters are there for one to come.
     is_minority: AtomicBool,
-    /// That, or this node belongs to none that could lead: requests do not wait for one.
-    is_waiting_in_vain: AtomicBool,
     /// What the others have said of themselves, and how many entries they lacked then.
     reports: Mutex<BTreeMap<u16, (NodeReport, u64)>>,
     /// The name of the cluster and the one that stays, as this node has heard them last.
@@ -275,7 +273,6 @@ impl Cluster {
                 api: leaderless::Api::default(),
                 stand_in: stand_in::StandIn::default(),
                 is_minority: AtomicBool::new(false),
-                is_waiting_in_vain: AtomicBool::new(false),
                 reports: Mutex::default(),
                 names: watch::Sender::default(),
                 reporting: observer::Reporting::default(),
@@ -651,7 +648,7 @@ impl Cluster {
         };
         self.is_minority.store(is_minority, Ordering::Relaxed);
         let is_apart = beats >= MINORITY_BEATS && (self.is_taken_out() || self.lacks_others_to_begin());
-        self.is_waiting_in_vain.store(is_minority || is_apart, Ordering::Relaxed);
+        self.api.answers_at_once.store(is_minority || is_apart, Ordering::Relaxed);
     }
 
     fn is_to_lead(&self) -> bool {
