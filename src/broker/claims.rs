@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::log::{Chunk, Log, LogError, LogId};
+use crate::log::{Chunk, Log, LogError};
 use crate::model::claim::{Claims, Held};
 use crate::model::entity::Queue;
 use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
@@ -10,7 +10,7 @@ use crate::model::message::Message;
 use crate::queue::{Holder, Loaded};
 
 use super::stored;
-use super::weighing::READ_MAX;
+use super::weighing::{READ_MAX, Reading, among};
 
 /// What is claimed, by queue.
 #[derive(Default)]
@@ -64,29 +64,37 @@ impl Claimed {
         chunks: &mut Vec<Chunk>,
     ) -> Result<Vec<(Holder, Loaded)>, LogError> {
         let Some(wanted) = self.queues.remove(queue) else { return Ok(Vec::new()) };
-        let mut found = Vec::new();
-        for chunk in chunks.iter_mut() {
-            let held: Vec<u64> = wanted
-                .range(chunk.first..=chunk.last)
-                .map(|(index, _)| *index)
-                .filter(|index| chunk.has(*index))
-                .collect();
+        let (mut found, mut reading, mut scratch) = (Vec::new(), Reading::default(), Vec::new());
+        for (number, chunk) in chunks.iter_mut().enumerate() {
+            let between = wanted.range(chunk.first..=chunk.last).map(|(index, _)| *index);
+            let held = among(chunk, between, |index| wanted.contains_key(&index));
             if held.is_empty() {
                 continue;
             }
             self.bytes += chunk.length;
-            let (cost, stub) = (chunk.cost, take_out(chunk, &held));
             // Nothing is to be dropped by an estimate.
             if self.bytes > READ_MAX && chunk.deadline == u64::MAX && options.max_length_bytes.is_none() {
+                let stub = take_out(chunk, &held);
                 let loaded =
                     |index| Loaded { index: MessageIndex(index), message: stub.clone(), expires: None, deaths: None };
                 found.extend(held.iter().map(|index| (wanted[index], loaded(*index))));
             } else {
-                let read = read(*queue, log, &held, &wanted)?;
-                chunk.cost = cost.saturating_sub(read.iter().map(|(_, it)| it.message.body_length() as u64).sum());
-                found.extend(read);
+                reading.add((number, chunk), &held);
+                let cost = chunk.cost;
+                take_out(chunk, &held);
+                chunk.cost = cost;
             }
         }
+        reading.read(log, *queue, |number, entry| match stored::read(entry, &mut scratch) {
+            Ok(mut loaded) => {
+                chunks[number].cost = chunks[number].cost.saturating_sub(loaded.message.body_length() as u64);
+                loaded.message.shed();
+                found.push((wanted[&entry.head.index], Loaded { deaths: None, ..loaded }));
+            }
+            Err(error) => {
+                tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
+            }
+        })?;
         chunks.retain(|chunk| chunk.members.as_ref().is_none_or(|live| !live.is_empty()));
         found.sort_unstable_by_key(|(_, loaded)| loaded.index);
         Ok(found)
@@ -106,28 +114,4 @@ fn take_out(chunk: &mut Chunk, held: &[u64]) -> Message {
     }
     chunk.members = Some(left);
     stub
-}
-
-fn read(
-    queue: QueueId,
-    log: &Log,
-    found: &[u64],
-    wanted: &BTreeMap<u64, Holder>,
-) -> Result<Vec<(Holder, Loaded)>, LogError> {
-    let (mut held, mut scratch) = (Vec::with_capacity(found.len()), Vec::new());
-    let read = log.read_each(LogId(queue.0), found)?;
-    super::tell(&read.reports);
-    for entry in &read.entries {
-        match (stored::read(entry, &mut scratch), wanted.get(&entry.head.index)) {
-            (Ok(mut loaded), Some(holder)) => {
-                loaded.message.shed();
-                held.push((*holder, Loaded { deaths: None, ..loaded }));
-            }
-            (Err(error), _) => {
-                tracing::error!(log_id = queue.0, index = entry.head.index, %error, "a stored message is unreadable");
-            }
-            (Ok(_), None) => {}
-        }
-    }
-    Ok(held)
 }

@@ -1,6 +1,7 @@
 """Limits and credit hold for each node, and when another one comes to lead."""
 
 import contextlib
+import pathlib
 import signal
 import time
 
@@ -257,3 +258,21 @@ def test_a_transaction_is_refused_before_it_blocks_everybody():
             for _ in range(50):
                 fill(channel, "any", 440, 4000)
                 channel.queue_declare("any", passive=True)
+
+
+def test_what_is_held_is_read_once_however_many_priorities_it_has():
+    def read_bytes() -> int:
+        return int(pathlib.Path(f"/proc/{cluster.nodes['b'].process.pid}/io").read_text().split()[1])
+
+    with led_by_a() as cluster:
+        channel, got = connect(cluster.nodes["c"].amqp).channel(), []
+        channel.queue_declare("q", durable=True, arguments={"x-max-priority": 250})
+        for number in range(10_000):
+            channel.basic_publish("", "q", b"", pika.BasicProperties(delivery_mode=2, priority=number % 250))
+        channel.basic_consume("q", lambda *delivery: got.append(delivery))
+        receives(channel, got, 10_000)
+        before = read_bytes()
+        lead(cluster, "b")
+        assert channel.queue_declare("q", passive=True).method.message_count == 0
+        # They have about a megabyte.
+        assert read_bytes() - before < 50 << 20
