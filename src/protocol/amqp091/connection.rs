@@ -388,8 +388,8 @@ impl Connection {
                 channel.kept.push_back(kept);
                 if blocked {
                     self.hold_back(number);
-                    self.ask_for_permit();
                 }
+                self.adjust_permit();
             }
             Phase::Open => self.with_channel(number, now, requests, |channel, turn| channel.frame(turn, frame)),
         }
@@ -507,7 +507,7 @@ impl Connection {
         self.channels = BTreeMap::new();
         self.record.close_all_channels();
         self.record.facts.lock().state = ConnectionState::Closing;
-        self.kept = 0;
+        (self.kept, self.permit) = (0, None);
         self.assembling = 0;
         self.blocked = false;
     }
@@ -796,6 +796,7 @@ impl Connection {
                     take_off(&mut self.assembling, channel.refuse_publish());
                     channel.tags.values().for_each(|consumer| self.consumers.remove(*consumer));
                     take_off(&mut self.kept, channel.kept.iter().map(Kept::cost).sum());
+                    self.adjust_permit();
                 }
                 self.send(number, &AMQPClass::Channel(close_ok()));
             }
@@ -901,7 +902,7 @@ impl Connection {
 
     fn block(&mut self) {
         self.blocked = true;
-        self.ask_for_permit();
+        self.adjust_permit();
         self.record.facts.lock().state = ConnectionState::Blocked;
         if self.client.connection_blocked
             && let Some(reason) = &self.alarm
@@ -912,7 +913,7 @@ impl Connection {
     }
 
     fn unblock(&mut self, now: Timestamp, requests: &mut Vec<Request>) {
-        (self.alarm, self.permit) = (None, None);
+        self.alarm = None;
         if mem::take(&mut self.blocked) {
             self.record.facts.lock().state = ConnectionState::Running;
             if self.client.connection_blocked {

@@ -1,5 +1,5 @@
-//! How far blocked connections are read. They are read at all so that acknowledgements and a close get through; but the publishes in front
-//! of those stay in memory until the alarm ends, and with a megabyte for each of many it never would.
+//! How far connections are read whose channels wait, for an answer or for the end of an alarm. They are read at all so that other channels,
+//! acknowledgements and a close get through; but what is in front of those stays in memory, and a megabyte for each of many is an alarm by itself.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Bytes kept for channels that wait, above which the socket is not read.
 pub(super) const KEPT_MAX: usize = 1024 * 1024;
-/// The same for a blocked connection without a permit.
+/// The same for a connection without a permit.
 pub(super) const KEPT_MIN: usize = 16 * 1024;
 /// Those with permits have so small a part of the watermark.
 const WATERMARK_SHARE: u64 = 16;

@@ -55,14 +55,22 @@ fn short(text: &str) -> Vec<u8> {
 
 /// A connection with the header read, in which nobody has logged in.
 fn started() -> Connection {
-    let mut connection = Connection::new(Arc::new(settings()), ConnectionId(1), 1, NOW);
+    started_with(Arc::new(settings()))
+}
+
+fn started_with(settings: Arc<AmqpSettings>) -> Connection {
+    let mut connection = Connection::new(settings, ConnectionId(1), 1, NOW);
     connection.receive(b"AMQP\0\0\x09\x01", NOW, &mut Vec::new());
     connection
 }
 
 /// A connection that is open, with a client that can do everything, and nothing to write.
 fn running() -> Connection {
-    let mut connection = started();
+    running_with(Arc::new(settings()))
+}
+
+fn running_with(settings: Arc<AmqpSettings>) -> Connection {
+    let mut connection = started_with(settings);
     let requests = &mut Vec::new();
     let capability = |name: &str| [short(name), vec![b't', 1]].concat();
     let capabilities = [capability("consumer_cancel_notify"), capability("connection.blocked")].concat();

@@ -58,12 +58,14 @@ impl Connection {
 
     /// Bytes of frames above which no more input is taken.
     pub(super) fn kept_max(&self) -> usize {
-        if self.blocked && self.permit.is_none() { KEPT_MIN } else { KEPT_MAX }
+        if self.permit.is_none() { KEPT_MIN } else { KEPT_MAX }
     }
 
-    /// To be called when it is blocked, and for each frame that it keeps from then on.
-    pub(super) fn ask_for_permit(&mut self) {
-        if self.kept >= KEPT_MIN && self.permit.is_none() {
+    /// To be called when what is kept has changed.
+    pub(super) fn adjust_permit(&mut self) {
+        if self.kept < KEPT_MIN {
+            self.permit = None;
+        } else if self.permit.is_none() {
             self.permit = self.settings.read_ahead.permit();
         }
     }
@@ -94,6 +96,7 @@ impl Connection {
             let Some(kept) = channel.kept.pop_front() else { return };
             take_off(&mut self.kept, kept.cost());
             channel.kept_others -= usize::from(kept.is_other_method());
+            self.adjust_permit();
             self.with_channel(number, now, requests, |channel, turn| channel.frame(turn, &kept.frame(number)));
         }
     }
@@ -104,6 +107,7 @@ impl Connection {
         let all = mem::take(&mut channel.kept);
         channel.kept_others = 0;
         take_off(&mut self.kept, all.iter().map(Kept::cost).sum());
+        self.adjust_permit();
         all.iter().for_each(|kept| self.on_closing_channel(number, &kept.frame(number), now, requests));
     }
 

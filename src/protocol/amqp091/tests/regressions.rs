@@ -1,7 +1,9 @@
 //! Situations that went wrong once, or would be easy to get wrong.
 
-use super::super::Output;
-use super::{NOW, frame, method, methods, running, short, started, written};
+use std::sync::Arc;
+
+use super::super::{AmqpSettings, Output, ReadAhead};
+use super::{NOW, frame, method, methods, running, running_with, settings, short, started, written};
 use crate::model::exception::Exception;
 use crate::model::front_end::Status;
 use crate::model::ids::{ChannelRef, ConsumerId, MessageIndex, QueueId};
@@ -270,4 +272,24 @@ fn what_is_delivered_before_recover_ok_is_given_back() {
     assert_eq!(methods(&written(&mut connection)), [(1, 60, 60), (1, 60, 111)]);
     let [Request::Settle(settlement)] = &requests[..] else { panic!("{requests:?}") };
     assert_eq!((&settlement.indexes[..], settlement.outcome), (&[index][..], SettleOutcome::Requeue));
+}
+
+#[test]
+fn few_connections_are_read_far_behind_a_request_that_waits() {
+    let settings = Arc::new(AmqpSettings { read_ahead: ReadAhead::below(0), ..settings() });
+    let declare = method(1, (50, 10), &[vec![0, 0], short(&"q".repeat(250)), vec![1, 0, 0, 0, 0]].concat());
+    let flood = |_| {
+        let (mut connection, mut bytes) = (running_with(Arc::clone(&settings)), 0);
+        open(&mut connection, 1);
+        while connection.wants_input() {
+            connection.receive(&declare, NOW, &mut Vec::new());
+            bytes += declare.len();
+        }
+        (connection, bytes > 64 << 10)
+    };
+    let mut crowd: Vec<_> = (0..6).map(flood).collect();
+    assert_eq!(crowd.iter().map(|(_, is_far)| *is_far).collect::<Vec<_>>(), [true, true, true, true, false, false]);
+    let (mut first, _) = crowd.remove(0);
+    first.handle(Event::Exception { channel: None, exception: Exception::not_allowed("no") }, NOW, &mut Vec::new());
+    assert!(flood(0).1, "one that keeps nothing any more has made room");
 }
