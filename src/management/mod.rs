@@ -57,7 +57,7 @@ pub use leaderless::Leaderless;
 pub use logins::{Form, Logins, TokenLogin};
 pub use node::{
     AdvertisedAddress, Certificate, ClientFacts, ClusterNode, Flow, LinkFacts, Listener, LogFacts, Node, NodeFacts,
-    NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState, Target, TargetNode,
+    NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState, Target, TargetNode, Unsteady,
 };
 pub use passwords::PasswordRules;
 pub use sampler::Sampler;

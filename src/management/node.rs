@@ -221,8 +221,8 @@ pub struct NodeReport {
     pub time_ms: Option<u64>,
     /// The process that has made it, and how many that had begun before. Earlier releases do not tell.
     pub serial: Option<(u64, u64)>,
-    /// Nodes to which its way fails again and again, or takes no new connections. Earlier releases do not tell.
-    pub unsteady: Vec<String>,
+    /// Earlier releases do not tell.
+    pub unsteady: Unsteady,
 }
 
 impl NodeReport {
@@ -286,6 +286,16 @@ impl Part {
     }
 }
 
+/// The nodes to which the way of one cannot be counted on, by their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Unsteady {
+    /// It fails again and again.
+    pub flapping: Vec<String>,
+    /// It takes no new connections. The way back may.
+    pub shut: Vec<String>,
+}
+
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterNode {
@@ -302,6 +312,8 @@ pub struct ClusterNode {
     pub behind: u64,
     /// None of the node that is asked, and as long as a node has not said anything.
     pub report: Option<NodeReport>,
+    /// Also of the node that is asked.
+    pub unsteady: Unsteady,
 }
 
 impl ClusterNode {
@@ -311,31 +323,40 @@ impl ClusterNode {
         nodes.iter().any(|node| node.part == Part::Leads)
     }
 
-    /// Whether it has said that it reaches and hears the node with that name, and steadily. Earlier releases do not tell.
+    /// Whether it has said that it reaches and hears the node with that name, and not only now and then. Earlier releases do not tell.
     #[must_use]
     pub fn reaches(&self, name: &str) -> bool {
-        self.links().iter().any(|link| link.name == name) && !self.finds_unsteady(name)
+        self.links().iter().any(|link| link.name == name) && !self.unsteady.flapping.iter().any(|other| other == name)
     }
 
-    fn finds_unsteady(&self, name: &str) -> bool {
-        self.report.as_ref().is_some_and(|report| report.unsteady.iter().any(|other| other == name))
-    }
-
-    /// The same of all other members that run.
+    /// Whether that holds of all other members that run, and it could lead each of them.
     #[must_use]
     pub fn reaches_all(&self, nodes: &[Self]) -> bool {
         let mut others = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
-        others.all(|node| node.name == self.name || self.reaches(&node.name) && !self.is_cut_from(node))
+        others.all(|node| node.name == self.name || self.reaches(&node.name) && !self.is_lost_to(node))
     }
 
-    /// Whether both run, and both have said that they reach some nodes and not each other, or one that the way is unsteady. That one alone
-    /// misses the other says nothing: it may not have heard yet that the other is back.
+    /// Whether both run, and the other could not serve its clients if this one led: both have said that they reach some nodes and not each other, or
+    /// one that the way flaps, or the other that it gets no new connection. That one alone misses the other says nothing: it may not have heard yet
+    /// that the other is back.
+    #[must_use]
+    pub fn is_lost_to(&self, other: &Self) -> bool {
+        let misses = |one: &Self, name| !one.links().is_empty() && !one.reaches(name);
+        let flaps = self.unsteady.flapping.contains(&other.name) || other.unsteady.flapping.contains(&self.name);
+        let is_pair = self.name != other.name && self.is_running && other.is_running;
+        let is_shut = other.unsteady.shut.contains(&self.name);
+        is_pair && (flaps || is_shut || misses(self, &other.name) && misses(other, &self.name))
+    }
+
+    /// The members of which that holds.
+    pub fn losses<'a>(&'a self, nodes: &'a [Self]) -> impl Iterator<Item = &'a str> {
+        nodes.iter().filter(|other| other.part != Part::Outside && self.is_lost_to(other)).map(|other| &*other.name)
+    }
+
+    /// Whether either is lost to the other.
     #[must_use]
     pub fn is_cut_from(&self, other: &Self) -> bool {
-        let misses = |one: &Self, name| !one.links().is_empty() && !one.reaches(name);
-        let is_unsteady = self.finds_unsteady(&other.name) || other.finds_unsteady(&self.name);
-        let is_pair = self.name != other.name && self.is_running && other.is_running;
-        is_pair && (is_unsteady || misses(self, &other.name) && misses(other, &self.name))
+        self.is_lost_to(other) || other.is_lost_to(self)
     }
 
     /// The members of which that holds.
@@ -362,6 +383,7 @@ impl ClusterNode {
             has_other_data: false,
             behind: 0,
             report: Some(report),
+            unsteady: Unsteady::default(),
         }
     }
 }

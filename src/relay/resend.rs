@@ -82,6 +82,12 @@ impl Resend {
         self.kept.push_back(segment);
     }
 
+    /// The number of the oldest segment that is not acknowledged, if there is one.
+    #[must_use]
+    pub fn unacknowledged(&self) -> Option<u64> {
+        (!self.kept.is_empty()).then_some(self.acknowledged)
+    }
+
     /// Has the other end hear something, unless it is about to.
     pub fn beat(&mut self) {
         if self.output.is_empty() {

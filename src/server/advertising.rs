@@ -60,13 +60,9 @@ mod tests {
             [("a", "b c", "a b c"), ("a", "away - c", "a c"), ("-", "b c", ""), ("one", "one one", "one")]
         {
             let node = |host: &str| ClusterNode {
-                has_other_data: false,
-                name: String::new(),
-                address: String::new(),
-                part: Part::Votes,
                 is_running: host != "away",
-                behind: 0,
                 report: Some(NodeReport { advertised: addresses(host), ..NodeReport::default() }),
+                ..ClusterNode::reaching("", "")
             };
             let found = nodes(&addresses(leader), &others.split(' ').map(node).collect::<Vec<_>>());
             assert_eq!(found.plain.into_iter().map(|(host, _)| host).collect::<Vec<_>>().join(" "), told);

@@ -209,6 +209,11 @@ def black_hole(node: Node, other: Node) -> Iterator[None]:
         yield
 
 
+def large_packets_lost(node: Node):
+    """Those that it sends to any other node."""
+    return _dropping(node, f"OUTPUT --destination {NODES} --protocol tcp --match length --length 1400:65535")
+
+
 def lossy(node: Node):
     """One packet of twenty is lost."""
     chance = "--match statistic --mode random --probability 0.05"

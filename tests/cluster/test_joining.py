@@ -409,6 +409,15 @@ def test_pods_of_rabbitmqs_operator_are_one_cluster():
         assert get(others[0], "cluster-name")["name"] == "shop"
 
 
+def test_a_node_that_is_forgotten_while_it_runs_knows_that():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leaving = one_that(cluster, "follows")
+        does(leaving, "stop_app")
+        does(cluster.leader(), "forget_cluster_node", f"rabbit@{leaving.name}")
+        eventually(lambda: f"rabbit@{leaving.name}: outside" in ctl(leaving, "cluster_status").stdout, True)
+
+
 @pytest.mark.parametrize("who", ["leads", "follows"])
 def test_a_node_is_forgotten_after_its_stop_app_as_rabbitmq_has_it(apart, who):
     a, b, c = apart.nodes.values()

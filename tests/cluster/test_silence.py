@@ -584,6 +584,22 @@ def a_firewall_lets_no_new_connection_to_the_leader_through(cluster: Cluster, le
     eventually(lambda: is_critical(third), False, 20)
 
 
+def the_leader_takes_no_new_connections(cluster: Cluster, leader: Node, node: Node) -> None:
+    third = third_of(cluster, leader, node)
+    with network.no_new_connections(node, leader), network.no_new_connections(third, leader):
+        eventually(lambda: "this node leads" in cluster.says(node.name) + cluster.says(third.name), True, 30)
+        for it in cluster.running():
+            channel_at(it).basic_publish("", "work", b"", PERSISTENT)
+
+
+def the_large_packets_of_a_node_are_lost(_cluster: Cluster, _leader: Node, node: Node) -> None:
+    """It hears the leader, and each new connection begins well. Its clients are sent to other nodes."""
+    channel, began = channel_at(node), time.monotonic()
+    with network.large_packets_lost(node), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+        channel.basic_publish("", "work", bytes(3000), PERSISTENT)
+    assert time.monotonic() - began < 45
+
+
 def a_node_is_elected_by_one_that_stops_and_is_heard_by_no_other(cluster: Cluster, leader: Node, node: Node) -> None:
     """It does not keep its clients waiting for what it can never commit."""
     first, second = (it for it in cluster.running() if it is not leader)
@@ -810,6 +826,8 @@ FAULTS = [
     a_third_node_reaches_two_that_are_cut_from_each_other,
     large_packets_are_lost_between_two_that_follow,
     a_firewall_lets_no_new_connection_to_the_leader_through,
+    the_leader_takes_no_new_connections,
+    the_large_packets_of_a_node_are_lost,
     a_node_is_elected_by_one_that_stops_and_is_heard_by_no_other,
     the_only_node_that_reaches_a_majority_is_drained,
     a_node_hears_nobody_and_the_lead_stays,

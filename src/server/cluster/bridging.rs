@@ -35,7 +35,7 @@ impl Bridges {
     /// The node that is to lead, and the one for whose sake.
     fn look(&mut self, nodes: &[ClusterNode], patience_ms: u64) -> Option<(String, String)> {
         let members = || nodes.iter().filter(|node| node.part != Part::Outside);
-        let is_cut = |node: &ClusterNode| members().any(|other| other.part == Part::Leads && other.is_cut_from(node));
+        let is_cut = |node: &ClusterNode| members().any(|other| other.part == Part::Leads && other.is_lost_to(node));
         let is_missed = |node: &&ClusterNode| !node.is_running && !node.has_other_data || is_cut(node);
         let missed = members().filter(is_missed).map(|node| node.name.clone());
         let missed_before = std::mem::replace(&mut self.missed, missed.collect());
@@ -121,6 +121,14 @@ mod tests {
         ] {
             assert_eq!(chosen(&seconds, |_| {}), expected, "{seconds:?}");
         }
+    }
+
+    #[test]
+    fn a_way_that_takes_no_new_connections_counts_against_the_node_at_its_end() {
+        let all_to_the_leader = |node: &mut ClusterNode| node.unsteady.shut = vec!["a".to_owned()];
+        assert_eq!(chosen(&["Bac Cab"; 3], all_to_the_leader), "..b");
+        let all_to_all = |node: &mut ClusterNode| node.unsteady.shut = ["a", "b", "c"].map(str::to_owned).into();
+        assert_eq!(chosen(&["Bac Cab"; 3], all_to_all), "...");
     }
 
     #[test]

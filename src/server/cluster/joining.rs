@@ -274,6 +274,14 @@ impl Cluster {
         self.refusals.lock().values().any(|why| why.contains(TAKEN_OUT))
     }
 
+    /// The same, and no leader says otherwise. One that has this node among its peers goes on speaking to it.
+    pub(super) fn is_turned_out(&self) -> bool {
+        match self.leader() {
+            Some(leader) => self.refusals.lock().get(&leader.0).is_some_and(|why| why.contains(TAKEN_OUT)),
+            None => self.is_taken_out(),
+        }
+    }
+
     /// Who is to take this node in, if it has given up its data for theirs.
     pub(super) fn awaited(&self) -> Option<String> {
         let nodes = self.acquaintances.remembered.iter().map(|(name, address)| format!("{name} at {address}"));

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tokio_rustls::client::TlsStream;
 
 use crate::broker::Letter;
-use crate::management::{LinkFacts, NodeReport};
+use crate::management::{LinkFacts, NodeReport, Unsteady};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
 use crate::raft::link::{BEAT, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES};
@@ -207,13 +207,16 @@ impl Links {
     }
 
     /// The nodes to which the way cannot be counted on, as RabbitMQ names them.
-    pub(super) fn unsteady(&self) -> Vec<String> {
+    pub(super) fn unsteady(&self) -> Unsteady {
         let links = self.0.lock();
-        links
-            .values()
-            .filter(|link| link.steadiness.is_unsteady())
-            .map(|link| format!("rabbit@{}", link.name))
-            .collect()
+        let names = |is_such: fn(&Steadiness) -> bool| {
+            links
+                .values()
+                .filter(|link| is_such(&link.steadiness))
+                .map(|link| format!("rabbit@{}", link.name))
+                .collect()
+        };
+        Unsteady { flapping: names(Steadiness::flaps), shut: names(Steadiness::is_shut) }
     }
 
     /// What counts the bytes that come from a node.

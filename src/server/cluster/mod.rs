@@ -647,7 +647,7 @@ impl Cluster {
             all > 0 && there <= all / 2
         };
         self.is_minority.store(is_minority, Ordering::Relaxed);
-        let is_apart = beats >= MINORITY_BEATS && (self.is_taken_out() || self.lacks_others_to_begin());
+        let is_apart = self.is_turned_out() || beats >= MINORITY_BEATS && self.lacks_others_to_begin();
         self.api.answers_at_once.store(is_minority || is_apart, Ordering::Relaxed);
     }
 
@@ -687,7 +687,7 @@ impl Cluster {
             format!(
                 "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two"
             )
-        } else if let Some(leader) = leader.filter(|leader| self.links.unsteady().contains(leader)) {
+        } else if let Some(leader) = leader.filter(|leader| self.links.unsteady().shut.contains(leader)) {
             format!(
                 "no node leads that this one can connect to: it follows {leader}, so look at the network between the two"
             )
@@ -864,7 +864,7 @@ impl Cluster {
             let detector = self.detector.lock();
             (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
         };
-        let is_taken_out = leader.is_none() && self.is_taken_out();
+        let (is_taken_out, own_ways) = (self.is_turned_out(), self.links.unsteady());
         let (refusals, position) = (self.refusals.lock().clone(), self.position());
         let reports = self.reports.lock();
         let of_leader = leader.and_then(|leader| reports.get(&leader.0)).map_or(0, |(report, _)| report.position);
@@ -896,7 +896,18 @@ impl Cluster {
                 position.saturating_sub(report.as_ref().map_or(0, |it| it.position))
             };
             let has_other_data = refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
-            ClusterNode { name: format!("rabbit@{name}"), address, part, is_running, has_other_data, behind, report }
+            let told = report.as_ref().map(|report| report.unsteady.clone());
+            let unsteady = if is_own { own_ways.clone() } else { told.unwrap_or_default() };
+            ClusterNode {
+                name: format!("rabbit@{name}"),
+                address,
+                part,
+                is_running,
+                has_other_data,
+                behind,
+                report,
+                unsteady,
+            }
         };
         places.into_iter().map(describe).collect()
     }

@@ -56,16 +56,15 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
 /// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
-    let can_be_elected = |node: &ClusterNode| {
-        voters().filter(|it| it.is_running && !it.is_cut_from(node)).count() > voters().count() / 2
-    };
+    let can_be_elected =
+        |node: &ClusterNode| voters().filter(|it| it.is_running && !node.is_lost_to(it)).count() > voters().count() / 2;
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && report.trouble().is_none());
     able.filter(|(node, _)| can_be_elected(node)).min_by_key(|(node, report)| {
         (
             report.certificate_ends,
             report.service.drained,
             report.service.is_closed(),
-            node.cuts(nodes).count(),
+            node.losses(nodes).count(),
             !has_ample_space(report),
             node.behind,
         )
@@ -261,7 +260,7 @@ impl Cluster {
         if let Some(objection) = found.map_or(Some("is not known"), objection) {
             return Err(format!("{name} cannot lead, it {objection}"));
         }
-        if let Some(other) = found.and_then(|node| node.cuts(&nodes).next()) {
+        if let Some(other) = found.and_then(|node| node.losses(&nodes).next()) {
             return Err(format!("{name} cannot lead, it is cut off from {other}"));
         }
         // What is known of it is a second old, and clients are not to wait for nothing.

@@ -142,13 +142,10 @@ mod tests {
                 report.is_broken = word == "broken";
                 report.filling_bytes = (word == "leader").then_some(needed << 20);
                 ClusterNode {
-                    name: word.to_owned(),
-                    address: String::new(),
                     part: if word == "learner" { Part::Learns } else { Part::Votes },
                     is_running: word != "away",
-                    has_other_data: false,
-                    behind: 0,
                     report: (word != "own").then_some(report),
+                    ..ClusterNode::reaching(word, "")
                 }
             };
             let nodes: Vec<_> = others.split(' ').chain(["own"]).map(node).collect();

@@ -4,7 +4,9 @@
 
 /// A way that is lost twice within this time flaps.
 const FLAP_MS: u64 = 60_000;
-/// It does so no more when it has worked for so long: longer than a connection lasts on which nothing comes.
+/// Losses within this time are one: a node that ceases to lead judges anew who is there.
+const SAME_MS: u64 = 2_000;
+/// It flaps no more when it has worked for so long: longer than a connection lasts on which nothing comes.
 const HOLD_MS: u64 = 6_000;
 /// Probes in a row that find no way, from which on there is none.
 const FAILED_PROBES: u8 = 2;
@@ -26,7 +28,7 @@ impl Steadiness {
     /// To be told with each beat which process of the node answers, if any.
     pub(super) fn look(&mut self, answering: Option<u64>, now_ms: u64) {
         let Some(process) = answering else {
-            if self.answers_since.take().is_some() {
+            if self.answers_since.take().is_some() && self.lost_at.is_none_or(|before| now_ms >= before + SAME_MS) {
                 self.flaps |= self.lost_at.replace(now_ms).is_some_and(|before| now_ms < before + FLAP_MS);
             }
             return;
@@ -42,8 +44,13 @@ impl Steadiness {
         self.failed_probes = if has_connected { 0 } else { self.failed_probes.saturating_add(1) };
     }
 
-    pub(super) fn is_unsteady(&self) -> bool {
-        self.flaps || self.failed_probes >= FAILED_PROBES
+    pub(super) fn flaps(&self) -> bool {
+        self.flaps
+    }
+
+    /// Whether it takes no new connections.
+    pub(super) fn is_shut(&self) -> bool {
+        self.failed_probes >= FAILED_PROBES
     }
 }
 
@@ -59,7 +66,7 @@ mod tests {
                 'f' | 's' => way.note_probe(what == 's'),
                 _ => way.look(what.to_digit(10).map(u64::from), number * 1000),
             }
-            if way.is_unsteady() { 'u' } else { '.' }
+            if way.flaps() || way.is_shut() { 'u' } else { '.' }
         };
         (0..).zip(seconds.chars()).map(second).collect()
     }
@@ -77,5 +84,8 @@ mod tests {
             assert_eq!(unsteady(seconds), expected, "{seconds}");
         }
         assert!(!unsteady(&format!("1-{}-1", "1".repeat(60))).contains('u'));
+        let mut way = Steadiness::default();
+        [(Some(1), 0), (None, 1000), (Some(1), 1100), (None, 1500)].into_iter().for_each(|(it, ms)| way.look(it, ms));
+        assert!(!way.flaps(), "that is how a leader finds that it is cut off");
     }
 }

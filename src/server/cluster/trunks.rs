@@ -37,6 +37,8 @@ const BEAT: Duration = Duration::from_secs(1);
 /// Beats of silence after which a connection is given up, and after which the trunk is.
 const CONNECTION_BEATS: u32 = 5;
 const TRUNK_BEATS: u32 = 20;
+/// Beats in which no segment arrives, after which it is given up as well. A way that loses large packets carries greetings, and is never silent.
+const STUCK_BEATS: u32 = TRUNK_BEATS + 2;
 /// Between two attempts to connect.
 const RETRY: Duration = Duration::from_millis(200);
 /// Circuits that wait until their trunk takes them; further ones wait for a place.
@@ -76,6 +78,8 @@ struct End {
     has_begun: bool,
     beats: Interval,
     silent_beats: u32,
+    /// The oldest segment that is on its way, and for how many beats it has been that.
+    stuck: Option<(u64, u32)>,
 }
 
 /// Why a trunk is over.
@@ -85,6 +89,8 @@ enum Over {
     Ended,
     #[error("nothing has come for {TRUNK_BEATS} s")]
     Silence,
+    #[error("nothing that was sent has arrived for {STUCK_BEATS} s: are large packets lost?")]
+    Stuck,
     #[error("{0}")]
     Refused(HelloError),
     #[error("that node has given it up")]
@@ -176,7 +182,20 @@ impl End {
         let mut beats = tokio::time::interval_at(tokio::time::Instant::now() + BEAT, BEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (cluster, resend, circuits) = (Arc::clone(cluster), Resend::default(), Circuits::default());
-        (Box::new(Self { cluster, other, resend, circuits, pipes, has_begun: false, beats, silent_beats: 0 }), opening)
+        (
+            Box::new(Self {
+                cluster,
+                other,
+                resend,
+                circuits,
+                pipes,
+                has_begun: false,
+                beats,
+                silent_beats: 0,
+                stuck: None,
+            }),
+            opening,
+        )
     }
 
     /// The life of the end that connects.
@@ -243,10 +262,17 @@ impl End {
                 stream = &mut next => return stream,
                 // Before the first connection this may be of an earlier process, and that is no reason not to try.
                 () = self.cluster.guests.ended(self.other.0, self.other.1), if self.has_begun => return Err(Over::Ended),
-                _ = self.beats.tick() => self.silent_beats += 1,
+                _ = self.beats.tick() => self.count_beat()?,
             }
         }
         Err(Over::Silence)
+    }
+
+    fn count_beat(&mut self) -> Result<(), Over> {
+        self.silent_beats += 1;
+        let beats = |segment| self.stuck.filter(|(before, _)| *before == segment).map_or(0, |(_, beats)| beats + 1);
+        self.stuck = self.resend.unacknowledged().map(|segment| (segment, beats(segment)));
+        if self.stuck.is_some_and(|(_, beats)| beats >= STUCK_BEATS) { Err(Over::Stuck) } else { Ok(()) }
     }
 
     /// Has the circuits use a connection until that fails.
@@ -271,7 +297,7 @@ impl End {
             tokio::select! {
                 biased;
                 _ = self.beats.tick() => {
-                    self.silent_beats += 1;
+                    self.count_beat()?;
                     self.resend.beat();
                 }
                 Some(pipe) = self.pipes.recv() => {

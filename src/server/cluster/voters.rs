@@ -27,16 +27,19 @@ struct Absences(BTreeMap<String, u64>);
 impl Absences {
     /// The voter that has been so for the longest time without a break, and that time.
     fn look(&mut self, nodes: &[ClusterNode], now_ms: u64) -> Option<(&str, Duration)> {
-        let away = nodes.iter().filter(|node| is_missed(node));
+        let away = nodes.iter().filter(|node| is_missed(node, nodes));
         self.0 = away.map(|node| (node.name.clone(), self.0.get(&node.name).copied().unwrap_or(now_ms))).collect();
         let (name, since_ms) = self.0.iter().min_by_key(|(_, since_ms)| **since_ms)?;
         Some((name, Duration::from_millis(now_ms - since_ms)))
     }
 }
 
-/// Whether it is a voter that is away, or as good as that: one without disk space does not keep publishers going.
-fn is_missed(node: &ClusterNode) -> bool {
-    node.part == Part::Votes && (!node.is_running || node.report.as_ref().is_some_and(|report| report.facts.disk_alarm))
+/// Whether it is a voter that is away, or as good as that: one without disk space does not keep publishers going, nor one that the leader
+/// has for moments only.
+fn is_missed(node: &ClusterNode, nodes: &[ClusterNode]) -> bool {
+    let flaps = nodes.iter().any(|other| other.part == Part::Leads && other.unsteady.flapping.contains(&node.name));
+    node.part == Part::Votes
+        && (!node.is_running || flaps || node.report.as_ref().is_some_and(|report| report.facts.disk_alarm))
 }
 
 /// Whether a node could take the place of a voter, with the log up to `position`.
@@ -200,7 +203,7 @@ impl Cluster {
         self.check_releases()?;
         self.hear_others(short_name(name)).await?;
         let nodes = self.nodes();
-        let is_away = nodes.iter().any(|node| node.name == name && is_missed(node));
+        let is_away = nodes.iter().any(|node| node.name == name && is_missed(node, &nodes));
         // With an even number the spare is about to vote for somebody else.
         let is_odd = !self.members().voters().count().is_multiple_of(2);
         if is_away && is_odd && nodes.iter().any(|node| is_spare(node, position)) {
@@ -311,7 +314,7 @@ mod tests {
     fn node(name: &str, part: Part) -> ClusterNode {
         let (name, address, report) =
             (name.to_owned(), String::new(), NodeReport { position: 7, ..NodeReport::default() });
-        ClusterNode { name, address, part, is_running: true, has_other_data: false, behind: 0, report: Some(report) }
+        ClusterNode { address, part, report: Some(report), ..ClusterNode::reaching(&name, "") }
     }
 
     #[test]
@@ -327,6 +330,15 @@ mod tests {
             let nodes = [node("b", Part::Votes), node("c", Part::Votes), node("d", Part::Learns)];
             let nodes = nodes.map(|node| ClusterNode { is_running: !away.contains(&node.name), ..node });
             assert_eq!(absences.look(&nodes, now_ms).map(|(name, time)| (name, time.as_millis())), longest);
+        }
+    }
+
+    #[test]
+    fn a_voter_whose_way_to_the_leader_flaps_is_away_also_in_its_good_moments() {
+        for (part, is_away) in [(Part::Leads, true), (Part::Votes, false)] {
+            let mut nodes = [node("a", part), node("b", Part::Votes)];
+            nodes[0].unsteady.flapping.push("b".to_owned());
+            assert_eq!(is_missed(&nodes[1], &nodes), is_away);
         }
     }
 
