@@ -201,17 +201,9 @@ def mute(node: Node):
     return _dropping(node, f"OUTPUT --destination {NODES} {CONTENT}")
 
 
-@contextlib.contextmanager
-def black_hole(node: Node, other: Node) -> Iterator[None]:
-    """Large packets between the two are lost, and nobody is told: as by a wrong MTU."""
-    large = "--protocol tcp --match length --length 1400:65535"
-    with _dropping(node, f"INPUT --source {other.host} {large}"), _dropping(other, f"INPUT --source {node.host} {large}"):
-        yield
-
-
-def large_packets_lost(node: Node):
-    """Those that it sends to any other node."""
-    return _dropping(node, f"OUTPUT --destination {NODES} --protocol tcp --match length --length 1400:65535")
+def black_hole(sender: Node, receiver: Node):
+    """Large packets are lost on that way, and nobody is told: as by a wrong MTU."""
+    return _dropping(receiver, f"INPUT --source {sender.host} --protocol tcp --match length --length 1400:65535")
 
 
 def lossy(node: Node):

@@ -564,7 +564,8 @@ def is_critical(node: Node) -> bool:
 
 def large_packets_are_lost_between_two_that_follow(cluster: Cluster, leader: Node, node: Node) -> None:
     """Each new connection between them works for a moment."""
-    with network.black_hole(node, third_of(cluster, leader, node)):
+    third = third_of(cluster, leader, node)
+    with network.black_hole(node, third), network.black_hole(third, node):
         time.sleep(10)
         until = time.monotonic() + 12
         while time.monotonic() < until:
@@ -592,11 +593,12 @@ def the_leader_takes_no_new_connections(cluster: Cluster, leader: Node, node: No
             channel_at(it).basic_publish("", "work", b"", PERSISTENT)
 
 
-def the_large_packets_of_a_node_are_lost(_cluster: Cluster, _leader: Node, node: Node) -> None:
+def the_large_packets_of_a_node_are_lost(cluster: Cluster, leader: Node, node: Node) -> None:
     """It hears the leader, and each new connection begins well. Its clients are sent to other nodes."""
     channel, began = channel_at(node), time.monotonic()
-    with network.large_packets_lost(node), pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
-        channel.basic_publish("", "work", bytes(3000), PERSISTENT)
+    with network.black_hole(node, leader), network.black_hole(node, third_of(cluster, leader, node)):
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
+            channel.basic_publish("", "work", bytes(3000), PERSISTENT)
     assert time.monotonic() - began < 45
 
 
