@@ -211,14 +211,6 @@ pub struct Chunk {
     pub class: u8,
 }
 
-impl Chunk {
-    /// Whether an index between its first and its last is live.
-    #[must_use]
-    pub fn has(&self, index: u64) -> bool {
-        self.members.as_ref().is_none_or(|live| live.binary_search(&index).is_ok())
-    }
-}
-
 /// A log as found when the log was opened. Entries marked transient are not in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredLog {
