@@ -76,7 +76,10 @@ impl<'a> FlushSource<'a> {
         let mut visit = |record: &Record| gathered.take(record);
         match self {
             Self::All(file) => wal::records(file, &mut visit),
-            Self::Appended(file, _) => wal::records_of(file, &alive, &mut visit),
+            Self::Appended(file, _) => {
+                let mut batches = wal::Batches::of(file);
+                alive.into_iter().filter_map(|wanted| batches.read(wanted, &mut visit).transpose()).collect()
+            }
         }
     }
 

@@ -411,11 +411,11 @@ pub(super) fn proposals(
             some.map(|placed| Some((placed.position, placed.place, state.wal_file(placed.place.file)?.clone())));
         found.collect::<Option<_>>().unwrap_or_default()
     };
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let (mut found, mut bytes, mut visitor) = (Vec::new(), 0, Visitor::new(shared));
     for same in wanted.chunk_by(|a, b| a.1 == b.1) {
         let [(_, place, file), ..] = same else { continue };
         let mut rest = same.iter().map(|(position, ..)| *position).peekable();
-        visit(shared, file, *place, &mut |assembled, _, _| {
+        visitor.visit(file, *place, &mut |assembled, _, _| {
             if let Assembled::Whole(parts) = assembled
                 && parts.log() == log
                 && rest.next_if_eq(&parts.position()).is_some()
@@ -505,11 +505,11 @@ fn unflushed(
             places.push((place, position, file.clone()));
         }
     }
-    let mut is_whole = true;
+    let (mut is_whole, mut visitor) = (true, Visitor::new(shared));
     for same in places.chunk_by(|a, b| a.0 == b.0) {
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
-        is_whole &= visit(shared, file, *place, &mut |assembled, header, payload| match assembled {
+        is_whole &= visitor.visit(file, *place, &mut |assembled, header, payload| match assembled {
             Assembled::Alone if is_entry(header.kind) && header.head.log.group() == group => {
                 take(header, payload);
             }
@@ -525,22 +525,37 @@ fn unflushed(
     Ok(if places.iter().all(|(place, ..)| place.file > flushed) { found } else { Found::Flushed })
 }
 
-/// Reads a batch. Whether it was whole.
-fn visit(
-    shared: &Shared,
-    file: &WalFile,
-    place: Place,
-    visit: &mut dyn FnMut(&Assembled, &Header, &Bytes),
-) -> Result<bool, LogError> {
-    let mut assembly = Assembly::default();
-    let reports = wal::records_of(file, &[wal::Wanted { place: place.batch, length_max: u64::MAX }], &mut |record| {
-        visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
-    })?;
-    // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.
-    if !reports.is_empty() && place.file > shared.state.lock().index.flushed {
-        shared.check(&reports)?;
+/// Reads batches in their order, file after file.
+struct Visitor<'a> {
+    shared: &'a Shared,
+    /// Of the file with that sequence.
+    batches: Option<(u64, wal::Batches<'a>)>,
+}
+
+impl<'a> Visitor<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        Self { shared, batches: None }
     }
-    Ok(reports.is_empty())
+
+    /// Reads a batch. Whether it was whole.
+    fn visit(
+        &mut self,
+        file: &'a WalFile,
+        place: Place,
+        visit: &mut dyn FnMut(&Assembled, &Header, &Bytes),
+    ) -> Result<bool, LogError> {
+        self.batches.take_if(|(sequence, _)| *sequence != file.sequence);
+        let (_, batches) = self.batches.get_or_insert_with(|| (file.sequence, wal::Batches::of(file)));
+        let mut assembly = Assembly::default();
+        let report = batches.read(wal::Wanted { place: place.batch, length_max: u64::MAX }, &mut |record| {
+            visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
+        })?;
+        // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.
+        if report.is_some() && place.file > self.shared.state.lock().index.flushed {
+            self.shared.check(report.as_slice())?;
+        }
+        Ok(report.is_none())
+    }
 }
 
 /// The uncommitted proposals of some groups, to be written again, so that the files that have them can be flushed. Whoever

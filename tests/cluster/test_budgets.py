@@ -260,19 +260,26 @@ def test_a_transaction_is_refused_before_it_blocks_everybody():
                 channel.queue_declare("any", passive=True)
 
 
-def test_what_is_held_is_read_once_however_many_priorities_it_has():
+@pytest.mark.parametrize("commits, each", [(1, 10_000), (1000, 1)])
+def test_what_is_held_is_read_once_however_many_priorities_it_has(commits: int, each: int):
+    """Transactions, as it depends on the machine how many writes other publishes come to, and each takes a block."""
+
     def read_bytes() -> int:
         return int(pathlib.Path(f"/proc/{cluster.nodes['b'].process.pid}/io").read_text().split()[1])
 
     with led_by_a() as cluster:
         channel, got = connect(cluster.nodes["c"].amqp).channel(), []
         channel.queue_declare("q", durable=True, arguments={"x-max-priority": 250})
-        for number in range(10_000):
-            channel.basic_publish("", "q", b"", pika.BasicProperties(delivery_mode=2, priority=number % 250))
+        publisher = connect(cluster.nodes["a"].amqp).channel()
+        publisher.tx_select()
+        for number in range(commits * each):
+            publisher.basic_publish("", "q", b"", pika.BasicProperties(delivery_mode=2, priority=number % 250))
+            if (number + 1) % each == 0:
+                publisher.tx_commit()
         channel.basic_consume("q", lambda *delivery: got.append(delivery))
-        receives(channel, got, 10_000)
+        receives(channel, got, commits * each)
         before = read_bytes()
         lead(cluster, "b")
         assert channel.queue_declare("q", passive=True).method.message_count == 0
-        # They have about a megabyte.
-        assert read_bytes() - before < 50 << 20
+        # They take one megabyte, or a few in their blocks.
+        assert read_bytes() - before < 20 << 20

@@ -65,33 +65,41 @@ pub(in crate::log) fn records(file: &WalFile, visit: &mut Visit<'_>) -> Result<V
     Ok(reports)
 }
 
-/// Reads the records of some batches of a full file, in order. They are verified; what is damaged is left out and reported.
-pub(in crate::log) fn records_of(
-    file: &WalFile,
-    batches: &[Wanted],
-    visit: &mut Visit<'_>,
-) -> Result<Vec<Report>, LogError> {
-    let mut reports = Vec::new();
-    let mut reader = Reader { piece_length: SPARSE_PIECE, ..Reader::new(file, file.length) };
-    for Wanted { place, length_max } in batches {
+/// Reads some batches of a file, which were written before it was made. Small ones that lie together are read at once.
+#[derive(Debug)]
+pub(in crate::log) struct Batches<'a> {
+    file: &'a WalFile,
+    reader: Reader<'a>,
+}
+
+impl<'a> Batches<'a> {
+    pub(in crate::log) fn of(file: &'a WalFile) -> Self {
+        Self { file, reader: Reader { piece_length: SPARSE_PIECE, ..Reader::new(file, file.length) } }
+    }
+
+    /// Reads the records of one, in order. They are verified; what is damaged is left out and reported.
+    pub(in crate::log) fn read(
+        &mut self,
+        Wanted { place, length_max }: Wanted,
+        visit: &mut Visit<'_>,
+    ) -> Result<Option<Report>, LogError> {
+        let Self { file, reader } = self;
         let bytes = reader.bytes(place.offset, BATCH_HEADER)?;
         let header = match BatchHeader::read(&bytes, place.offset, file.sequence, file.salt) {
             Read::Valid(header) if header.number == place.number => header,
             Read::Valid(_) | Read::Newer(_) | Read::Foreign | Read::Damaged => {
-                reports.push(lost_batches(&path(file.sequence), place.offset, place.number, place.number));
-                continue;
+                return Ok(Some(lost_batches(&path(file.sequence), place.offset, place.number, place.number)));
             }
         };
         let found = Found { offset: place.offset, header };
-        if let Some(records) = read_short_records(&mut reader, &found, *length_max)? {
-            records.iter().for_each(&mut *visit);
-            continue;
+        if let Some(records) = read_short_records(reader, &found, length_max)? {
+            records.iter().for_each(visit);
+            return Ok(None);
         }
-        let body = read_batch(&mut reader, &found)?;
-        reports.extend(body.report(&path(file.sequence), &found));
-        body.records.iter().for_each(&mut *visit);
+        let body = read_batch(reader, &found)?;
+        body.records.iter().for_each(visit);
+        Ok(body.report(&path(file.sequence), &found))
     }
-    Ok(reports)
 }
 
 /// Reads those records of a batch that have up to so many bytes. None if the whole batch is to be read: that is not much more, one of
