@@ -26,6 +26,8 @@ const SEGMENTS_MAX: usize = 64;
 /// How many runs a segment of crumbs has to have, and how many are joined at once: WAL files wait for their flush meanwhile.
 const CRUMBS_MIN: u64 = 256;
 const CRUMBS_MAX: u64 = 64 * 1024;
+/// The runs of so many segments, if that is more: with tens of thousands of logs too few would come together to gain anything.
+const CRUMBS_SEGMENTS: u64 = 8;
 /// So many have to become one.
 const CRUMBS_GAIN: u64 = 4;
 /// Logs looked at while the lock is held.
@@ -72,7 +74,8 @@ pub(super) fn choose_crumbs(
     let has_crumbs = |it: &&Candidate| !it.damaged && it.runs >= CRUMBS_MIN && it.is_of_crumbs;
     let (mut numbers, mut bytes, mut runs) = (Vec::new(), 0, 0);
     for next in candidates.iter().filter(has_crumbs).filter(|it| it.copied <= segment_bytes / CRUMBS_GAIN) {
-        if bytes + next.copied > segment_bytes || runs + next.runs > CRUMBS_MAX || numbers.len() == SEGMENTS_MAX {
+        let has_runs_enough = runs + next.runs > CRUMBS_MAX && numbers.len() as u64 >= CRUMBS_SEGMENTS;
+        if bytes + next.copied > segment_bytes || has_runs_enough || numbers.len() == SEGMENTS_MAX {
             if numbers.len() as u64 >= CRUMBS_GAIN && count_logs(&numbers) * CRUMBS_GAIN <= runs {
                 return Some(numbers);
             }

@@ -476,6 +476,19 @@ fn a_transaction_is_refused_beyond_its_limit() {
     }
 }
 
+/// Little is held, and its commit would leave gigabytes in the log's index.
+#[test]
+fn a_transaction_is_refused_for_its_queues() {
+    let Some(broker) = own_broker("") else { return };
+    let mut client = broker.connect();
+    client.call(1, &exchange::declare("all", "fanout", 0, &none()));
+    queues_at(&mut client, "all", 8192);
+    let mut publisher = transaction(&broker, "all", "", b"", 2000);
+    (0..48).for_each(|_| publisher.publish(1, "all", "", b""));
+    let text = "RESOURCE_ERROR - the transactions of a connection may hold 268435456 bytes of publishes";
+    publisher.expect_connection_close(506, text, (60, 40));
+}
+
 #[test]
 fn a_large_transaction_is_committed() {
     const MESSAGES: u32 = WITHIN / 4;

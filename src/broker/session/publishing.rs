@@ -37,6 +37,9 @@ const COMMIT_BYTES: usize = 1024 * 1024;
 /// Publish credit, in bytes, for each queue but the first that a message goes to: its place in the queue, and its record.
 const RECIPIENT_COST: usize = 128;
 
+/// Entries of a file of the log, at most. A queue costs as much in the log's index as in credit for each file that it has something in.
+const FILE_ENTRIES: usize = 64 * 1024;
+
 /// What the check of a key against a topic permission counts as: a pattern does not tell what it has taken.
 const COMPARISONS_OF_CHECK: usize = 1024;
 
@@ -48,9 +51,11 @@ pub(super) struct HeldPublish {
 }
 
 impl HeldPublish {
-    /// Bytes of memory that it takes.
+    /// Bytes of memory that it takes, and may leave in the log's index: no alarm stops a commit. The more queues it goes to, the fewer
+    /// entries of each share a place there.
     pub(super) fn memory(&self) -> u64 {
-        self.publish.memory() + HELD_COST
+        let queues = self.route.queues;
+        self.publish.memory() + HELD_COST + (queues * RECIPIENT_COST * queues.min(FILE_ENTRIES) / FILE_ENTRIES) as u64
     }
 
     /// Its route, which other publishes may share.

@@ -246,3 +246,22 @@ fn crumbs_of_many_logs_are_joined() {
     store.log = opened.log;
     assert!((1000..1900).all(|log| store.read_all(log) == 30));
 }
+
+#[test]
+fn so_are_those_of_very_many() {
+    const LOGS: u64 = 20_000;
+    let (disk, options) = (MemoryDisk::new(), Options { segment_bytes: 64 * MIB, ..SMALL });
+    let Opened { log, mut writer, .. } = Log::open(Arc::new(disk.clone()), options).expect("the log opens");
+    for index in 1..=9 {
+        let mut batch = Batch::default();
+        (1..=LOGS).for_each(|log| batch.append(&head(log, index), &[b"x"], &[]));
+        maintain(&log);
+        commit(&mut writer, &batch);
+    }
+    flush(&log, &mut writer);
+    disk.kill();
+    let opened = Log::open(Arc::new(disk), options).expect("the log opens");
+    let chunks: usize = opened.logs.iter().map(|log| log.chunks.len()).sum();
+    assert!(chunks as u64 <= 2 * LOGS, "{chunks} chunks");
+    assert_eq!(indexes(&opened, LOGS), (1..=9).collect::<Vec<u64>>());
+}
