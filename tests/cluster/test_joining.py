@@ -2,6 +2,7 @@
 
 import os
 import signal
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -282,6 +283,9 @@ def test_a_node_that_was_forgotten_is_reset_and_joins_again(apart):
     eventually(lambda: ctl(a, "forget_cluster_node", "rabbit@c").returncode, 0)
     start_by_itself(c)
     eventually(lambda: "c was taken out of the cluster" in apart.says("c"), True)
+    # So a client with a list of nodes goes on to the next one.
+    with socket.create_connection(("127.0.0.1", c.amqp), timeout=5) as client:
+        assert client.recv(1) == b""
     does(c, "--quiet", "stop_app")
     does(c, "--quiet", "reset")
     assert (names(c), queues(c)) == (["c"], [])
@@ -416,6 +420,7 @@ def test_a_node_that_is_forgotten_while_it_runs_knows_that():
         does(leaving, "stop_app")
         does(cluster.leader(), "forget_cluster_node", f"rabbit@{leaving.name}")
         eventually(lambda: f"rabbit@{leaving.name}: outside" in ctl(leaving, "cluster_status").stdout, True)
+        assert "was taken out of the cluster" in refuses(leaving, "start_app")
 
 
 @pytest.mark.parametrize("who", ["leads", "follows"])

@@ -45,7 +45,7 @@ impl Cluster {
         place: Place,
     ) {
         if self.keeps_clients_out() {
-            return tracing::debug!(peer = %client.1.link.peer, "connection refused: this node reaches no majority");
+            return tracing::debug!(peer = %client.1.link.peer, "connection refused: this node reaches no majority, or was taken out");
         }
         let is_led_by_earlier = || self.leader().is_some_and(|leader| self.links.is_before(leader.0, RELAYED_STREAMS));
         drop(match protocol {

@@ -145,6 +145,9 @@ impl TargetNode for Waiting {
                 Order::SetService(state) if state.is_closed() && !cluster.is_outside() => {
                     Err(format!("{}. {TO_CLOSE}", cluster.why_nobody_leads()))
                 }
+                Order::SetService(state) if !state.is_closed() && cluster.is_turned_out() => {
+                    Err(cluster.why_nobody_leads())
+                }
                 order => cluster.observer.obey(order).await,
             }
         })

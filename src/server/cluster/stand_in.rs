@@ -57,9 +57,10 @@ impl Cluster {
         }
     }
 
-    /// Whether clients are not even to wait here: by the operator's word they are better off with another node.
+    /// Whether clients are not even to wait here: by the operator's word they are better off with another node, or no leader will ever serve them.
     pub(super) fn keeps_clients_out(&self) -> bool {
         self.is_minority.load(Ordering::Relaxed) && !self.observer.loaded.lock().config.cluster.read_in_minority
+            || self.is_turned_out()
     }
 
     /// Not with data that lack something, nor with those that other nodes refuse: that does not pass by itself.
