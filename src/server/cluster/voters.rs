@@ -37,12 +37,23 @@ impl Absences {
 /// Whether it is a voter that is away, or as good as that: one without disk space does not keep publishers going, nor one that the leader
 /// has for moments only.
 fn is_missed(node: &ClusterNode, nodes: &[ClusterNode]) -> bool {
-    let flaps = nodes.iter().any(|other| other.part == Part::Leads && other.unsteady.flapping.contains(&node.name));
     node.part == Part::Votes
-        && (!node.is_running || flaps || node.report.as_ref().is_some_and(|report| report.facts.disk_alarm))
+        && (!node.is_running
+            || flaps(node, nodes)
+            || node.report.as_ref().is_some_and(|report| report.facts.disk_alarm))
 }
 
-/// Whether a node could take the place of a voter, with the log up to `position`.
+/// Whether its way to the leader does.
+fn flaps(node: &ClusterNode, nodes: &[ClusterNode]) -> bool {
+    nodes.iter().any(|other| other.part == Part::Leads && other.unsteady.flapping.contains(&node.name))
+}
+
+/// Whether some node could take the place of a voter, with the log up to `position`.
+fn has_spare(nodes: &[ClusterNode], position: u64) -> bool {
+    nodes.iter().any(|node| is_spare(node, position) && !flaps(node, nodes))
+}
+
+/// The same of one node, however its way is.
 fn is_spare(node: &ClusterNode, position: u64) -> bool {
     let is_well = node.report.as_ref().is_some_and(|report| report.trouble().is_none() && report.position >= position);
     node.part == Part::Learns && node.is_running && is_well
@@ -185,7 +196,7 @@ impl Cluster {
             positions = [positions[1], positions[2], self.position()];
             let (nodes, patience) = (self.nodes(), self.observer.loaded.lock().config.cluster.replace_voter_after);
             let lost = absences.look(&nodes, self.now_ms()).filter(|(_, away)| patience.is_some_and(|it| *away >= it));
-            let Some((name, _)) = lost.filter(|_| nodes.iter().any(|node| is_spare(node, positions[0]))) else {
+            let Some((name, _)) = lost.filter(|_| has_spare(&nodes, positions[0])) else {
                 continue;
             };
             let failure = self.replace(name, positions[0]).await.err();
@@ -206,7 +217,7 @@ impl Cluster {
         let is_away = nodes.iter().any(|node| node.name == name && is_missed(node, &nodes));
         // With an even number the spare is about to vote for somebody else.
         let is_odd = !self.members().voters().count().is_multiple_of(2);
-        if is_away && is_odd && nodes.iter().any(|node| is_spare(node, position)) {
+        if is_away && is_odd && has_spare(&nodes, position) {
             self.reassign(name, member, Role::Learner).await?;
             tracing::warn!(
                 node = name,
@@ -340,6 +351,14 @@ mod tests {
             nodes[0].unsteady.flapping.push("b".to_owned());
             assert_eq!(is_missed(&nodes[1], &nodes), is_away);
         }
+    }
+
+    #[test]
+    fn nor_is_such_a_learner_a_spare() {
+        let mut nodes = [node("a", Part::Leads), node("d", Part::Learns)];
+        assert!(has_spare(&nodes, 7));
+        nodes[0].unsteady.flapping.push("d".to_owned());
+        assert!(!has_spare(&nodes, 7));
     }
 
     #[test]
