@@ -233,6 +233,13 @@ impl Detector {
         self.alive().filter(move |node| now_ms < self.peers[node].echoed_ms + SILENCE_MS)
     }
 
+    /// The nodes with which beats go both ways, and their processes. A leader has no less patience for that than any other: or one that
+    /// stands still for a moment would seem to be cut off from the leader alone.
+    pub fn in_touch(&self, now_ms: u64) -> impl Iterator<Item = (u16, u64)> {
+        let is_so = move |peer: &Peer| peer.process != 0 && now_ms < peer.heard_ms.min(peer.echoed_ms) + SILENCE_MS;
+        self.peers.iter().filter(move |(_, peer)| is_so(peer)).map(|(node, peer)| (*node, peer.process))
+    }
+
     /// Until when no other node has a lease than this one. That of the only voter ends as well: others may become voters before it looks again.
     #[must_use]
     pub fn lease(&self, members: &Members, now_ms: u64) -> u64 {
@@ -381,5 +388,15 @@ mod tests {
         assert_eq!(detector.tick(true, 2_000), [], "it has just been elected");
         assert!(detector.lease(&voters(&[1, 2]), 2_000) < 2_000);
         assert_eq!(detector.tick(true, 1_900 + LEASE_MS), [Change::Gone(Node(2))]);
+    }
+
+    #[test]
+    fn a_leader_is_in_touch_for_as_long_as_any_other() {
+        for is_leading in [false, true] {
+            let mut detector = Detector::new(1, 0);
+            detector.connected(2, 9, 0);
+            detector.tick(is_leading, SILENCE_MS - 1);
+            assert!(detector.in_touch(SILENCE_MS - 1).eq([(2, 9)]) && detector.in_touch(SILENCE_MS).eq([]));
+        }
     }
 }

@@ -1,7 +1,8 @@
-"""A node that led, was frozen, and does not know yet that another one leads."""
+"""A node that led, was frozen, and does not know yet that another one leads; and one that follows and stands still now and then."""
 
 import contextlib
 import signal
+import time
 
 import pytest
 from pika.exceptions import AMQPError
@@ -67,3 +68,23 @@ def empty(node: Node, queue: str) -> None:
         channel.basic_ack(method.delivery_tag)
     assert channel.queue_declare(queue, passive=True).method.message_count == 0
     connection.close()
+
+
+def test_short_pauses_of_a_node_that_follows_are_no_partial_partition():
+    """They are long enough for the leader to miss it, and not for the third node."""
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        node = next(node for node in cluster.running() if node is not leader)
+        is_short = True
+        for _ in range(3):
+            began = time.monotonic()
+            node.freeze()
+            time.sleep(1.1)
+            node.signal(signal.SIGCONT)
+            is_short &= time.monotonic() - began < 1.2
+            time.sleep(2.5)
+        time.sleep(3)
+        if not is_short:
+            pytest.skip("the machine has made the pauses longer")
+        assert "do not reach each other" not in cluster.says(leader.name)

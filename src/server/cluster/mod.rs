@@ -615,11 +615,10 @@ impl Cluster {
     /// Notes who answers. How many do.
     fn look_at_ways(&self, now_ms: u64) -> usize {
         let detector = self.detector.lock();
-        let with_process = |node| Some((node, detector.process_of(node)?));
-        let answering: Vec<(u16, u64)> = detector.answering(now_ms).filter_map(with_process).collect();
+        let (in_touch, answering) = (detector.in_touch(now_ms).collect::<Vec<_>>(), detector.answering(now_ms).count());
         drop(detector);
-        self.links.note_answering(&answering, now_ms);
-        answering.len()
+        self.links.note_answering(&in_touch, now_ms);
+        answering
     }
 
     /// Ends clients whose process is gone, and tells nodes of links that have failed here, until they answer.
