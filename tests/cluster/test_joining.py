@@ -434,7 +434,8 @@ def test_a_node_is_forgotten_after_its_stop_app_as_rabbitmq_has_it(apart, who):
     assert "is running" in refuses(b, "forget_cluster_node", f"rabbit@{leaving.name}")
     does(leaving, "stop_app")
     does(b, "forget_cluster_node", f"rabbit@{leaving.name}")
-    does(leaving, "reset")
+    # It waits three seconds to hear of that.
+    eventually(lambda: ctl(leaving, "reset").returncode, 0)
     does(leaving, "start_app")
     assert (names(leaving), queues(leaving), queues(b)) == ([leaving.name], [], ["orders"])
     eventually(lambda: names(b), sorted(set("abc") - {leaving.name}))

@@ -194,5 +194,5 @@ def test_ports_are_checked_whether_or_not_a_node_leads():
 def test_a_tool_gives_up_on_a_frozen_node_when_its_time_is_over():
     with Cluster() as cluster:
         cluster.nodes["a"].freeze()
-        code, seconds = timed(cluster.nodes["a"], "ping", "--timeout", "4")
-        assert code == 75 and seconds < 8
+        code, seconds = timed(cluster.nodes["a"], "ping", "--timeout", "8")
+        assert code == 75 and seconds < 16

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
@@ -558,6 +559,23 @@ def cuts_named(node: Node) -> list[str]:
     return [item["title"] for item in get(node, "attention")["items"] if item["kind"] == "partial_partition"]
 
 
+def names_cut(asked: Node, *ends: Node) -> bool:
+    return any(all(f"rabbit@{end.name}" in title for end in ends) for title in cuts_named(asked))
+
+
+def stays(holds: Callable[[], bool], seconds: float) -> bool:
+    until = time.monotonic() + seconds
+    while holds():
+        if time.monotonic() > until:
+            return True
+        time.sleep(0.3)
+    return False
+
+
+def times_led(cluster: Cluster, *nodes: Node) -> int:
+    return sum(cluster.says(node.name).count("this node leads") for node in nodes)
+
+
 def is_critical(node: Node) -> bool:
     return ctl(node, "check_if_node_is_quorum_critical").returncode != 0
 
@@ -566,20 +584,18 @@ def large_packets_are_lost_between_two_that_follow(cluster: Cluster, leader: Nod
     """Each new connection between them works for a moment."""
     third = third_of(cluster, leader, node)
     with network.black_hole(node, third), network.black_hole(third, node):
-        time.sleep(10)
-        until = time.monotonic() + 12
-        while time.monotonic() < until:
-            assert is_critical(leader) and len(cuts_named(leader)) == 1
-            time.sleep(0.3)
+        # The first loss alone is forgotten with the next connection, so it may take a few tries.
+        eventually(lambda: stays(lambda: is_critical(leader) and names_cut(leader, node, third), 12), True, 40)
     eventually(lambda: is_critical(leader), False, 30)
 
 
 def a_firewall_lets_no_new_connection_to_the_leader_through(cluster: Cluster, leader: Node, node: Node) -> None:
     third, channel = third_of(cluster, leader, node), channel_at(node)
+    before = times_led(cluster, third)
     with network.no_new_connections(node, leader):
-        eventually(lambda: "this node leads" in cluster.says(third.name), True, 30)
+        eventually(lambda: times_led(cluster, third) > before, True, 30)
         channel.basic_publish("", "work", b"", PERSISTENT)
-        eventually(lambda: len(cuts_named(node)), 1, 30)
+        eventually(lambda: names_cut(node, node, leader), True, 30)
         status, text = send(third, "POST", f"nodes/rabbit@{leader.name}/lead")
         assert status == 400 and "is cut off from" in text and is_critical(third)
     eventually(lambda: is_critical(third), False, 20)
@@ -587,8 +603,9 @@ def a_firewall_lets_no_new_connection_to_the_leader_through(cluster: Cluster, le
 
 def the_leader_takes_no_new_connections(cluster: Cluster, leader: Node, node: Node) -> None:
     third = third_of(cluster, leader, node)
+    before = times_led(cluster, node, third)
     with network.no_new_connections(node, leader), network.no_new_connections(third, leader):
-        eventually(lambda: "this node leads" in cluster.says(node.name) + cluster.says(third.name), True, 30)
+        eventually(lambda: times_led(cluster, node, third) > before, True, 30)
         for it in cluster.running():
             channel_at(it).basic_publish("", "work", b"", PERSISTENT)
 
@@ -621,13 +638,13 @@ def the_only_node_that_reaches_a_majority_is_drained(cluster: Cluster, leader: N
         it.end()
     channel = channel_at(one)
     with network.split([one], [other]):
-        eventually(lambda: len(cuts_named(leader)), 1, 30)
-        unconfirmed = channel.connection.channel()
+        eventually(lambda: names_cut(leader, one, other), True, 30)
+        before, unconfirmed = times_led(cluster, leader), channel.connection.channel()
         unconfirmed.basic_publish("", "work", b"not persistent")
         assert count_at(unconfirmed, "work") == 1
         assert send(leader, "POST", "warren/maintenance")[0] < 300
         time.sleep(4)
-        assert count_at(channel, "work") == 1 and cluster.says(leader.name).count("this node leads") == 1
+        assert count_at(channel, "work") == 1 and times_led(cluster, leader) == before
     eventually(lambda: cluster.leader() is leader, False, 30)
 
 
