@@ -14,7 +14,7 @@ use crate::model::names::{ExchangeName, UserName, VhostName};
 use crate::model::request::{Event, Internal};
 use crate::model::stream::{StreamOrder, TrackedKind};
 use crate::model::vhost::{Protection, VhostMetadata};
-use crate::queue::{Loaded, with_deliveries};
+use crate::queue::Loaded;
 
 use super::Broker;
 use super::CommitError;
@@ -138,7 +138,7 @@ impl Broker {
         let entries = self.read_back(queue, &indexes)?;
         for seen in &mut seen {
             if let Some(Loaded { message, .. }) = Loaded::find(&entries, seen.index) {
-                let counted = seen.deliveries.take().and_then(|deliveries| with_deliveries(message, deliveries));
+                let counted = seen.deliveries.take().and_then(|deliveries| deliveries.show_in(message));
                 seen.message = counted.unwrap_or_else(|| message.clone());
             }
         }

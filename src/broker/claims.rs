@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::log::{Chunk, Log, LogError};
-use crate::model::claim::{Claims, Held};
+use crate::model::browse::Deliveries;
+use crate::model::claim::{Claims, Held, Returned};
 use crate::model::entity::Queue;
 use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
 use crate::model::message::Message;
-use crate::queue::{Holder, Loaded};
+use crate::queue::{Attempts, Holder, Loaded, Memo};
 
 use super::stored;
 use super::weighing::{READ_MAX, Reading, among};
@@ -16,6 +17,7 @@ use super::weighing::{READ_MAX, Reading, among};
 #[derive(Default)]
 pub(super) struct Claimed {
     queues: BTreeMap<QueueId, BTreeMap<u64, Holder>>,
+    returned: BTreeMap<QueueId, Vec<Returned>>,
     /// Who was served, of those who come back; one who holds something before others.
     readers: BTreeMap<QueueId, ConsumerId>,
     /// How many each has: several readers of a stream may hold the same message.
@@ -39,7 +41,29 @@ impl Claimed {
                 counts.entry(*queue).or_default().push((*consumer, indexes.len() as u64));
             }
         }
-        Self { queues, readers, counts, bytes: 0 }
+        let mut returned: BTreeMap<QueueId, Vec<Returned>> = BTreeMap::new();
+        for one in claims.connections.iter().flat_map(|claim| &claim.returned) {
+            returned.entry(one.queue).or_default().push(*one);
+        }
+        Self { queues, returned, readers, counts, bytes: 0 }
+    }
+
+    /// Has what was given back count as held, where that makes a difference and the queue's `memos`, which ascend, know nothing of it.
+    pub(super) fn hold_returned(&mut self, Queue { id, options, .. }: &Queue, memos: &[(u64, Memo)]) {
+        let (Some(returned), Some(rules)) = (self.returned.remove(id), options.quorum) else { return };
+        let attempts = |(_, memo): &(u64, Memo)| match memo {
+            Memo::Returned { index, attempts } => Some((*index, *attempts)),
+            Memo::Delivered { .. } | Memo::Consumed => None,
+        };
+        let latest: BTreeMap<MessageIndex, Attempts> = memos.iter().filter_map(attempts).collect();
+        for Returned { index, consumer, by_get, has_failed, deliveries, at, .. } in returned {
+            let is_out = latest.get(&index).map_or(deliveries == Deliveries::FIRST, |known| {
+                Deliveries { acquired: known.acquired, failed: known.failed } == deliveries && !known.is_parked(at)
+            });
+            if is_out && (has_failed || rules.delayed_retry.is_some()) {
+                self.queues.entry(*id).or_default().entry(index.0).or_insert(Holder { consumer, by_get });
+            }
+        }
     }
 
     pub(super) fn reader(&self, queue: QueueId) -> Option<ConsumerId> {

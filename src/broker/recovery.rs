@@ -309,6 +309,7 @@ fn revive(
     }
     if let Some(mut own) = own {
         recovered.next_index = recovered.next_index.max(own.next_index);
+        claimed.hold_returned(queue, &recovered.memos);
         recovered.held = claimed.take(queue, log, &mut own.chunks)?;
         let parked = weighing::parked(&recovered.memos, now);
         weighing::set_apart(queue, log, &mut own.chunks, &parked, &mut claimed.bytes)?;

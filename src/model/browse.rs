@@ -1,8 +1,15 @@
 //! Looks at the messages of a queue that change nothing: where one begins, and what it finds.
 
+use serde::{Deserialize, Serialize};
+
 use super::ids::Timestamp;
-use super::message::Message;
+use super::message::{Envelope, Message, Properties};
 use super::names::ConsumerTag;
+use super::table::FieldValue;
+
+/// Headers that tell whoever gets a message again how often it was delivered, and how often that failed.
+const ACQUIRED: &str = "x-acquired-count";
+const FAILED: &str = "x-delivery-count";
 
 /// Which messages are looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,11 +62,50 @@ pub struct Seen {
 }
 
 /// How often a message of a quorum queue was delivered.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Deliveries {
     pub acquired: u32,
     /// Those that count against the limit.
     pub failed: u32,
+}
+
+impl Deliveries {
+    /// Of a message that is out for the first time.
+    pub const FIRST: Self = Self { acquired: 1, failed: 0 };
+
+    /// The message with headers that tell them; none if its own cannot be read.
+    #[must_use]
+    pub fn show_in(self, message: &Message) -> Option<Message> {
+        let Self { acquired, failed } = self;
+        let properties = message.properties();
+        let mut headers = properties.header_table().ok()?;
+        headers.0.retain(|(name, _)| &**name != ACQUIRED && (&**name != FAILED || failed == 0));
+        headers.push(ACQUIRED, FieldValue::I64(acquired.into()));
+        if failed > 0 {
+            headers.push(FAILED, FieldValue::I64(failed.into()));
+        }
+        let mut table = Vec::new();
+        headers.encode(&mut table);
+        let (_length, content) = table.split_at(4);
+        let properties = Properties { headers: Some(content), ..properties };
+        let mut encoded = Vec::new();
+        properties.encode(&mut encoded);
+        let properties = Properties { raw: &encoded, ..properties };
+        let envelope = Envelope { exchange: message.exchange(), routing_key: message.routing_key() };
+        Some(message.rewritten(&mut Vec::new(), envelope, &properties))
+    }
+
+    /// Those that [`Self::show_in`] has told. They are the last headers: its publisher's may have the same names.
+    #[must_use]
+    pub fn shown_in(message: &Message) -> Option<Self> {
+        let mut headers = message.properties().header_table().ok()?.0;
+        let mut take = |wanted: &str| match headers.pop_if(|(name, _)| &**name == wanted)? {
+            (_, FieldValue::I64(count)) => u32::try_from(count).ok(),
+            _ => None,
+        };
+        let failed = take(FAILED).unwrap_or(0);
+        Some(Self { acquired: take(ACQUIRED)?, failed })
+    }
 }
 
 /// Where a message was, so that it can be taken from there and be put back.

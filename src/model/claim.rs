@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId};
+use super::browse::Deliveries;
+use super::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 
 /// One connection that goes on with the next node that leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -14,6 +15,25 @@ pub struct Claim {
     /// The term of the node that knows of it: if another one has led since, what is held here may be somebody else's.
     pub term: u64,
     pub held: Vec<Held>,
+    /// Between nodes these follow behind all claims, where an earlier release does not look.
+    #[serde(skip)]
+    pub returned: Vec<Returned>,
+}
+
+/// A message that was given back. Unless the log knows of that, it is held like the others until its node says so again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Returned {
+    pub queue: QueueId,
+    pub index: MessageIndex,
+    pub consumer: ConsumerId,
+    /// See [`Held::by_get`].
+    pub by_get: bool,
+    /// It counts against the limit of deliveries.
+    pub has_failed: bool,
+    /// Up to the one that has ended so, this one included.
+    pub deliveries: Deliveries,
+    /// When it was given back.
+    pub at: Timestamp,
 }
 
 /// Messages of one queue that one consumer has got and not settled, as far as it is known that the broker knows of that.
@@ -88,7 +108,8 @@ mod tests {
 
     #[test]
     fn who_says_something_else_than_before_shares_nothing() {
-        let claim = |id: u64, term| Claim { connection: ConnectionId(id), term, held: Vec::new() };
+        let claim =
+            |id: u64, term| Claim { connection: ConnectionId(id), term, held: Vec::new(), returned: Vec::new() };
         let claims = |connections| Claims { continues: true, connections }.digest();
         let before = claims(vec![claim(1, 1), claim(2, 1), claim(3, 1)]);
         let again = claims(vec![claim(1, 1), claim(2, 2), claim(4, 1)]);

@@ -38,7 +38,6 @@ use crate::model::request::{Delivery, SettleOutcome};
 use excess::Excess;
 pub use moving::Lifted;
 use returns::Return;
-pub use returns::with_deliveries;
 
 /// Consumer timeouts of more unacknowledged deliveries than this are found up to a sixteenth of the timeout late, so
 /// that looking for them stays cheap.

@@ -50,7 +50,7 @@ use crate::model::request::{Delivery, SettleOutcome};
 use crate::model::table::FieldTable;
 
 pub use dead_letter::DeathHistory;
-pub use fifo::{Fifo, Lifted, with_deliveries};
+pub use fifo::{Fifo, Lifted};
 pub use memos::{Attempts, Memo};
 pub use record::{ColdChunk, Durability, Holder, IndexRange, Loaded, Members, Reach, RecoveredQueue};
 pub use tally::Tally;

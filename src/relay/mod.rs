@@ -15,6 +15,7 @@ mod client;
 mod kept;
 mod publishes;
 mod resend;
+mod returns;
 mod session;
 mod streams;
 #[cfg(test)]

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use super::channel::{Channel, settlements_of};
 use super::kept::{Kept, KeptPool};
 use super::publishes::Publishes;
+use super::returns::Returns;
 use super::streams::Streams;
 use super::{BadFrame, Bodies, Frames, Incoming, News, StreamNews, Telling, append};
-use crate::model::claim::{Claim, Held};
+use crate::model::claim::{Claim, Held, Returned};
 use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::{UserName, VhostName};
 use crate::model::output::Output;
@@ -129,6 +130,7 @@ pub struct RemoteSession {
     timed_out_through: Option<u32>,
     settled: VecDeque<Settlement>,
     settled_count: usize,
+    returns: Returns,
     /// The number of the `Sync` that is under way, and how many of the settlements and of the stored offsets it covers.
     syncing: Option<(u64, usize, usize)>,
     last_sync: (u64, Timestamp),
@@ -173,6 +175,7 @@ impl RemoteSession {
             timed_out_through: None,
             settled: VecDeque::new(),
             settled_count: 0,
+            returns: Returns::default(),
             syncing: None,
             last_sync: (0, Timestamp(0)),
             waiting: Vec::new(),
@@ -298,9 +301,10 @@ impl RemoteSession {
 
     /// Asks whether the log has what was settled, and the offsets that were stored.
     pub fn sync_if_due(&mut self, now: Timestamp) {
-        let offsets = self.streams.unsynced();
-        let is_due = self.settled_count + offsets >= SETTLED_MIN || now >= self.last_sync.1.plus(SETTLED_MS);
-        if self.is_current && self.syncing.is_none() && self.settled.len() + offsets > 0 && is_due {
+        // Twice, so that there is room for more of them until the answer is there.
+        let (offsets, returns) = (self.streams.unsynced(), 2 * self.returns.len());
+        let is_due = self.settled_count + offsets + returns >= SETTLED_MIN || now >= self.last_sync.1.plus(SETTLED_MS);
+        if self.is_current && self.syncing.is_none() && self.settled.len() + offsets + returns > 0 && is_due {
             let number = self.last_sync.0 + 1;
             (self.last_sync, self.syncing) = ((number, now), Some((number, self.settled.len(), offsets)));
             self.tell(&Request::Sync { number });
@@ -317,6 +321,7 @@ impl RemoteSession {
         if let Some((_, settlements, offsets)) = self.syncing.take_if(|(awaited, ..)| *awaited == number) {
             self.settled_count -= self.settled.drain(..settlements).map(|it| it.indexes.len()).sum::<usize>();
             self.streams.synced(offsets, &mut self.kept);
+            self.returns.synced(number);
             // What has come meanwhile may be so much that the client is not heard, and asks for nothing.
             self.sync_if_due(now);
         }
@@ -474,6 +479,8 @@ impl RemoteSession {
         if delivery.is_of_stream {
             // Its index is one above its offset.
             self.offsets.insert(serial, Some(delivery.index.0));
+        } else if delivery.redelivered {
+            self.returns.note_redelivery((queue, delivery.index), &delivery.message, delivery.consumer.channel);
         }
         if mem::replace(&mut self.last_reader, serial) != serial {
             self.readers.insert(serial, queue);
@@ -489,7 +496,7 @@ impl RemoteSession {
         self.referrals.clear();
         self.resumes = true;
         for channel in self.channels.values_mut() {
-            // As with what is given back by itself: it may have been done, and somebody else may have the message.
+            // What it gives back is among the returns: that may have been done, and somebody else may have the message.
             if let Some(Ask::Commit { settlements } | Ask::Recover { settlements }) = &mut channel.asked {
                 settlements
                     .retain(|settlement| matches!(settlement.outcome, SettleOutcome::Ack | SettleOutcome::Reject));
@@ -557,7 +564,8 @@ impl RemoteSession {
             let by_get = !returning.contains(&consumer);
             Held { queue, consumer, by_get, indexes }
         });
-        Some(Claim { connection: self.connection, term, held: held.collect() })
+        let returned = self.returns.iter().map(|it| Returned { by_get: !returning.contains(&it.consumer), ..it });
+        Some(Claim { connection: self.connection, term, held: held.collect(), returned: returned.collect() })
     }
 
     /// There is a node that leads: tells it all that it has to know.
@@ -581,7 +589,11 @@ impl RemoteSession {
         self.steps.extend(login.into_iter().chain(vhost).chain(secret));
         let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
         self.steps.extend(opened);
-        self.steps.extend(self.settled.iter().cloned().map(|settlement| Step::Tell(Request::Settle(settlement))));
+        if self.leading == Leading::Nobody {
+            self.returns = Returns::default();
+        }
+        let settled = self.settled.iter().cloned().chain(self.returns.settlements());
+        self.steps.extend(settled.map(|settlement| Step::Tell(Request::Settle(settlement))));
         let mut asks = Vec::new();
         for channel @ Channel { reference, prefetch, .. } in self.channels.values() {
             let ask = |ask| Request::Ask { channel: *reference, ask };
@@ -707,14 +719,10 @@ impl RemoteSession {
                 };
                 self.kept.add(bytes);
             }
-            // What nobody claims is back in its queue anyway. Said again, it would take the message from whoever has got it since.
-            Request::Settle(Settlement { outcome: SettleOutcome::Requeue | SettleOutcome::Fail, .. }) => {}
-            Request::Settle(settlement) => {
-                self.settled_count += settlement.indexes.len();
-                self.settled.push_back(settlement.clone());
-            }
+            Request::Settle(settlement) => self.note_settlement(settlement, now),
             Request::Ask { channel, ask } => {
                 let Some(channel) = self.channels.get_mut(&channel.serial) else { return };
+                settlements_of(ask).iter().for_each(|it| self.returns.note(it, self.last_sync.0, now));
                 if matches!(ask, Ask::Rollback) {
                     self.kept.remove(channel.publishes.clear());
                 } else if matches!(ask, Ask::Commit { .. }) {
@@ -740,6 +748,15 @@ impl RemoteSession {
             Request::AskOfStreams { number, ask } => self.streams.note_ask(*number, ask, now, &mut self.kept),
             Request::OrderOfStream { stream, order } => self.streams.note_order(*stream, order, now, &mut self.kept),
             Request::Progress { .. } => unreachable!("no front end says that"),
+        }
+    }
+
+    fn note_settlement(&mut self, settlement: &Settlement, now: Timestamp) {
+        self.returns.note(settlement, self.last_sync.0, now);
+        // What is given back may be somebody else's by now.
+        if matches!(settlement.outcome, SettleOutcome::Ack | SettleOutcome::Reject) {
+            self.settled_count += settlement.indexes.len();
+            self.settled.push_back(settlement.clone());
         }
     }
 
@@ -869,6 +886,9 @@ impl RemoteSession {
     /// What a channel asked is done.
     fn answered(&mut self, serial: u32, answer: &Answer) {
         let Some(channel) = self.channels.get_mut(&serial) else { return };
+        if let Answer::Got { queue, index, redelivered: true, message, .. } = answer {
+            self.returns.note_redelivery((*queue, *index), message, channel.reference.number);
+        }
         match channel.asked.take() {
             Some(Ask::Consume(mut request)) => {
                 if let Answer::Reading(offset) = answer {
@@ -913,6 +933,7 @@ impl RemoteSession {
 
     fn time_out(&mut self, consumer: ConsumerId) {
         self.forget(consumer);
+        self.returns.forget_consumer(consumer);
         if self.timed_out.len() == TIMED_OUT_MAX {
             self.timed_out_through = self.timed_out_through.max(self.timed_out.pop_front().map(|it| it.serial));
         }
@@ -937,6 +958,7 @@ impl RemoteSession {
 
     fn remove(&mut self, serial: u32) -> Option<Channel> {
         let mut channel = self.channels.remove(&serial)?;
+        self.returns.forget_channel(channel.reference.number);
         self.kept.remove(channel.publishes.clear() + channel.unasked.clear());
         for ConsumeRequest { consumer, .. } in &channel.consumers {
             self.readers.remove(&consumer.serial);

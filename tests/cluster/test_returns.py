@@ -1,4 +1,4 @@
-"""Messages that come back by no fault of theirs are not dropped for it."""
+"""Messages that come back by no fault of theirs are not dropped for it; those that fail are counted once, whoever leads."""
 
 import signal
 
@@ -12,6 +12,7 @@ from test_operation import eventually
 from test_replays import count
 from test_slips import start_alone
 from test_standing_in import channel_at
+from traffic import connect
 
 
 def consumer(node, queue: str = "q"):
@@ -50,6 +51,40 @@ def test_the_stop_of_a_broker_that_is_alone_fails_no_delivery():
         node.end(signal.SIGTERM)
         start_alone(node)
         assert count(channel_at(node), "q") == 1
+
+
+@pytest.mark.parametrize("is_heard", [False, True])
+def test_a_failure_in_the_last_moment_of_a_leader_counts_once(is_heard: bool):
+    rules = {
+        "first": {},
+        "third": {},
+        "transaction": {},
+        "delayed": {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000},
+        "limited": {"x-delivery-limit": 0},
+    }
+    with led_by_a() as cluster:
+        channel = channel_at(cluster.nodes["c"])
+        transaction = connect(cluster.nodes["c"].amqp).channel()
+        transaction.tx_select()
+        for name, arguments in rules.items():
+            channel.queue_declare(name, durable=True, arguments={**QUORUM, **arguments})
+            fill(channel, name, 1)
+        for _ in range(2):
+            channel.basic_reject(channel.basic_get("third")[0].delivery_tag)
+        transaction.basic_reject(transaction.basic_get("transaction")[0].delivery_tag)
+        held = [channel.basic_get(name)[0].delivery_tag for name in rules if name != "transaction"]
+        if not is_heard:
+            cluster.nodes["a"].freeze()
+        for tag in held:
+            channel.basic_reject(tag)
+        transaction.tx_commit()
+        if is_heard:
+            # Behind the rejections in the log, and its node does not know that.
+            fill(channel, "any", 1)
+        cluster.nodes["a"].end()
+        found = {name: channel.basic_get(name)[1] for name in rules}
+        counts = {name: it and (it.headers["x-acquired-count"], it.headers.get("x-delivery-count")) for name, it in found.items()}
+        assert counts == {"first": (1, 1), "third": (3, 3), "transaction": (1, 1), "delayed": None, "limited": None}
 
 
 def test_consumers_take_what_comes_back_before_a_limit_does():

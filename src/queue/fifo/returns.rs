@@ -8,13 +8,8 @@ use super::{DROPS_MAX, Fifo};
 use crate::model::browse::Deliveries;
 use crate::model::entity::{DelayedRetry, QuorumOptions, RetriedReturns, RetryBackoff};
 use crate::model::ids::Timestamp;
-use crate::model::message::{Envelope, Message, Properties};
+use crate::model::message::Message;
 use crate::model::random::Random;
-use crate::model::table::FieldValue;
-
-/// Headers that tell whoever gets a message again how often it was delivered, and how often that failed.
-const ACQUIRED: &str = "x-acquired-count";
-const FAILED: &str = "x-delivery-count";
 
 /// How a message comes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +106,7 @@ impl Fifo {
     /// shown as it is.
     #[cold]
     pub(super) fn with_attempts(&self, index: u64, message: &Message) -> Option<Message> {
-        with_deliveries(message, self.deliveries(index)?)
+        self.deliveries(index)?.show_in(message)
     }
 
     /// Of a message that was delivered; classic queues do not count.
@@ -120,27 +115,6 @@ impl Fifo {
         let Attempts { acquired, failed, .. } = self.attempts_of(index);
         Some(Deliveries { acquired, failed })
     }
-}
-
-/// The message with headers that tell how often it was delivered; none if its own cannot be read.
-#[must_use]
-pub fn with_deliveries(message: &Message, Deliveries { acquired, failed }: Deliveries) -> Option<Message> {
-    let properties = message.properties();
-    let mut headers = properties.header_table().ok()?;
-    headers.0.retain(|(name, _)| &**name != ACQUIRED && (&**name != FAILED || failed == 0));
-    headers.push(ACQUIRED, FieldValue::I64(acquired.into()));
-    if failed > 0 {
-        headers.push(FAILED, FieldValue::I64(failed.into()));
-    }
-    let mut table = Vec::new();
-    headers.encode(&mut table);
-    let (_length, content) = table.split_at(4);
-    let properties = Properties { headers: Some(content), ..properties };
-    let mut encoded = Vec::new();
-    properties.encode(&mut encoded);
-    let properties = Properties { raw: &encoded, ..properties };
-    let envelope = Envelope { exchange: message.exchange(), routing_key: message.routing_key() };
-    Some(message.rewritten(&mut Vec::new(), envelope, &properties))
 }
 
 /// How long a message waits before it is delivered again; `lot` decides where chance does.

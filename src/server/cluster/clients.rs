@@ -31,7 +31,7 @@ use super::super::settings;
 use super::super::stream::Stream;
 use super::hello::{Guest, HelloError, Purpose, TRUNKS};
 use super::large::Budget;
-use super::{Cluster, links, number_of, trunks};
+use super::{Cluster, hearing, links, number_of, trunks};
 
 /// How long a client waits until somebody leads.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
@@ -221,7 +221,7 @@ impl Clients {
         let until = Instant::now() + PARTING;
         while self.state.lock().linked > 0 && tokio::time::timeout_at(until, self.parted.notified()).await.is_ok() {}
         let connections: Vec<Claim> = self.state.lock().claims.values().flatten().cloned().collect();
-        let claims = postcard::to_stdvec(&Claims { continues, connections }).map_err(io::Error::other)?;
+        let claims = hearing::encode(&Claims { continues, connections }).map_err(io::Error::other)?;
         stream.write_all(&(claims.len() as u64).to_le_bytes()).await?;
         stream.write_all(&claims).await?;
         tokio::io::AsyncWriteExt::flush(&mut stream).await?;

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, watch};
 
-use crate::model::claim::{Claims, Digest};
+use crate::model::claim::{Claims, Digest, Returned};
 use crate::model::ids::ConnectionId;
 use crate::raft::{Node, Standing};
 
@@ -52,6 +52,20 @@ impl Hearing {
     }
 }
 
+/// Claims as a node says them.
+pub(super) fn encode(claims: &Claims) -> postcard::Result<Vec<u8>> {
+    let returned: Vec<&[Returned]> = claims.connections.iter().map(|claim| &claim.returned[..]).collect();
+    postcard::to_stdvec(&(claims, returned))
+}
+
+fn decode(text: &[u8]) -> postcard::Result<Claims> {
+    let (mut claims, rest): (Claims, _) = postcard::take_from_bytes(text)?;
+    // An earlier release says no more.
+    let returned: Vec<Vec<Returned>> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+    claims.connections.iter_mut().zip(returned).for_each(|(claim, returned)| claim.returned = returned);
+    Ok(claims)
+}
+
 impl Cluster {
     /// Takes what clients of a node have, and answers whose came in time.
     pub(super) async fn take_claims(&self, node: u16, mut stream: Stream) {
@@ -60,7 +74,7 @@ impl Cluster {
             let mut text = Vec::new();
             (&mut stream).take(length).read_to_end(&mut text).await?;
             // Who is not understood gets an answer as well: without one, no client of that node would be let in again.
-            let claims: Arc<Claims> = Arc::new(postcard::from_bytes(&text).unwrap_or_default());
+            let claims: Arc<Claims> = Arc::new(decode(&text).unwrap_or_default());
             let (digest, these) = (claims.digest(), Arc::downgrade(&claims));
             // The broker that they are not meant for may still be there.
             let mut view = self.view();
@@ -133,5 +147,28 @@ impl Cluster {
     /// The broker of this node has what it goes on with.
     pub(in crate::server) fn note_begin(&self, term: u64, known: Vec<ConnectionId>) {
         self.hearing.begun.send_replace(Some(Begun { term, known }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::browse::Deliveries;
+    use crate::model::claim::Claim;
+    use crate::model::ids::{ConsumerId, MessageIndex, QueueId, Timestamp};
+
+    #[test]
+    fn releases_with_and_without_returns_understand_each_other() {
+        let (connection, queue, index, at) = (ConnectionId(1), QueueId(2), MessageIndex(3), Timestamp(4));
+        let (consumer, deliveries) = (ConsumerId { connection, serial: 5, channel: 6 }, Deliveries::FIRST);
+        let claims = |returned| Claims {
+            continues: true,
+            connections: vec![Claim { connection, term: 7, held: Vec::new(), returned }],
+        };
+        let later = claims(vec![Returned { queue, index, consumer, by_get: false, has_failed: true, deliveries, at }]);
+        let (earlier, text) = (claims(Vec::new()), encode(&later).unwrap());
+        assert_eq!(decode(&text), Ok(later));
+        assert_eq!(postcard::from_bytes(&text).as_ref(), Ok(&earlier));
+        assert_eq!(decode(&postcard::to_stdvec(&earlier).unwrap()), Ok(earlier));
     }
 }
