@@ -333,24 +333,43 @@ impl ClusterNode {
     #[must_use]
     pub fn reaches_all(&self, nodes: &[Self]) -> bool {
         let mut others = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
-        others.all(|node| node.name == self.name || self.reaches(&node.name) && !self.is_lost_to(node))
+        others.all(|node| node.name == self.name || self.reaches(&node.name) && !self.would_lose(node, nodes))
     }
 
     /// Whether both run, and the other could not serve its clients if this one led: both have said that they reach some nodes and not each other, or
     /// one that the way flaps, or the other that it gets no new connection. That one alone misses the other says nothing: it may not have heard yet
     /// that the other is back.
-    #[must_use]
-    pub fn is_lost_to(&self, other: &Self) -> bool {
+    fn is_lost_to(&self, other: &Self) -> bool {
+        self.is_apart_from(other, other.unsteady.shut.contains(&self.name))
+    }
+
+    fn is_apart_from(&self, other: &Self, is_shut: bool) -> bool {
         let misses = |one: &Self, name| !one.links().is_empty() && !one.reaches(name);
         let flaps = self.unsteady.flapping.contains(&other.name) || other.unsteady.flapping.contains(&self.name);
         let is_pair = self.name != other.name && self.is_running && other.is_running;
-        let is_shut = other.unsteady.shut.contains(&self.name);
         is_pair && (flaps || is_shut || misses(self, &other.name) && misses(other, &self.name))
+    }
+
+    /// Whether it gets a new connection to none of the members that run: that is its own fault, not theirs.
+    #[must_use]
+    pub fn is_locked_in(&self, nodes: &[Self]) -> bool {
+        let is_shut = |node: &Self| self.unsteady.shut.contains(&node.name);
+        // The node that is asked has no report.
+        let is_beyond = |node: &Self| is_shut(node) || self.report.is_some() && !self.reaches(&node.name);
+        let others = || nodes.iter().filter(|it| it.is_running && it.part != Part::Outside && it.name != self.name);
+        others().any(is_shut) && others().all(is_beyond)
+    }
+
+    /// Whether the other is lost to this one, as far as that speaks against this one as the leader: one that is locked in is lost to any other as well.
+    #[must_use]
+    pub fn would_lose(&self, other: &Self, nodes: &[Self]) -> bool {
+        self.is_apart_from(other, other.unsteady.shut.contains(&self.name) && !other.is_locked_in(nodes))
     }
 
     /// The members of which that holds.
     pub fn losses<'a>(&'a self, nodes: &'a [Self]) -> impl Iterator<Item = &'a str> {
-        nodes.iter().filter(|other| other.part != Part::Outside && self.is_lost_to(other)).map(|other| &*other.name)
+        let lost = nodes.iter().filter(|other| other.part != Part::Outside && self.would_lose(other, nodes));
+        lost.map(|other| &*other.name)
     }
 
     /// Whether either is lost to the other.

@@ -616,7 +616,31 @@ def the_large_packets_of_a_node_are_lost(cluster: Cluster, leader: Node, node: N
     with network.black_hole(node, leader), network.black_hole(node, third_of(cluster, leader, node)):
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
             channel.basic_publish("", "work", bytes(3000), PERSISTENT)
+        assert send(node, "GET", "health/checks/is-in-service")[0] == 503
     assert time.monotonic() - began < 45
+
+
+def the_leader_gets_no_new_connections_and_a_node_starts_again(cluster: Cluster, leader: Node, node: Node) -> None:
+    third = third_of(cluster, leader, node)
+    before = times_led(cluster, third)
+    with network.no_new_connections(leader, node), network.no_new_connections(leader, third):
+        eventually(lambda: names_cut(leader, leader, node) and names_cut(leader, leader, third), True, 30)
+        assert cluster.leader() is leader, "all are served"
+        node.end()
+        cluster.start(node.name)
+        eventually(lambda: times_led(cluster, third) > before, True, 40)
+        channel_at(node).basic_publish("", "work", b"", PERSISTENT)
+
+
+def the_leader_gets_no_new_connections_and_gives_way(cluster: Cluster, leader: Node, node: Node) -> None:
+    """And the lead stays there."""
+    third = third_of(cluster, leader, node)
+    before = times_led(cluster, node), times_led(cluster, leader, third)
+    with network.no_new_connections(leader, node), network.no_new_connections(leader, third):
+        eventually(lambda: names_cut(leader, leader, node) and names_cut(leader, leader, third), True, 30)
+        assert send(leader, "POST", f"nodes/rabbit@{node.name}/lead")[0] < 300
+        eventually(lambda: times_led(cluster, node) > before[0], True)
+        assert stays(lambda: times_led(cluster, leader, third) == before[1], 6)
 
 
 def a_node_is_elected_by_one_that_stops_and_is_heard_by_no_other(cluster: Cluster, leader: Node, node: Node) -> None:
@@ -846,6 +870,8 @@ FAULTS = [
     large_packets_are_lost_between_two_that_follow,
     a_firewall_lets_no_new_connection_to_the_leader_through,
     the_leader_takes_no_new_connections,
+    the_leader_gets_no_new_connections_and_a_node_starts_again,
+    the_leader_gets_no_new_connections_and_gives_way,
     the_large_packets_of_a_node_are_lost,
     a_node_is_elected_by_one_that_stops_and_is_heard_by_no_other,
     the_only_node_that_reaches_a_majority_is_drained,

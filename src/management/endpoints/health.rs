@@ -67,6 +67,14 @@ pub(crate) async fn running(call: Call) -> Result<Answer, Failure> {
 /// Clients are served: the node is neither stopped, nor under maintenance, nor are its listeners suspended.
 pub(crate) async fn in_service(call: Call) -> Result<Answer, Failure> {
     needs_service(&call)?;
+    let loses_it = |node: &ClusterNode| {
+        node.part == Part::Leads && node.unsteady.flapping.iter().any(|name| *name == *call.target.name)
+    };
+    if call.management.node.cluster().iter().any(loses_it) {
+        return Err(Failure::unhealthy(
+            "the node that leads loses this one again and again: look at the network between them",
+        ));
+    }
     ok()
 }
 

@@ -35,7 +35,8 @@ impl Bridges {
     /// The node that is to lead, and the one for whose sake.
     fn look(&mut self, nodes: &[ClusterNode], patience_ms: u64) -> Option<(String, String)> {
         let members = || nodes.iter().filter(|node| node.part != Part::Outside);
-        let is_cut = |node: &ClusterNode| members().any(|other| other.part == Part::Leads && other.is_lost_to(node));
+        let is_cut =
+            |node: &ClusterNode| members().any(|other| other.part == Part::Leads && other.would_lose(node, nodes));
         let is_missed = |node: &&ClusterNode| !node.is_running && !node.has_other_data || is_cut(node);
         let missed = members().filter(is_missed).map(|node| node.name.clone());
         let missed_before = std::mem::replace(&mut self.missed, missed.collect());
@@ -129,6 +130,18 @@ mod tests {
         assert_eq!(chosen(&["Bac Cab"; 3], all_to_the_leader), "..b");
         let all_to_all = |node: &mut ClusterNode| node.unsteady.shut = ["a", "b", "c"].map(str::to_owned).into();
         assert_eq!(chosen(&["Bac Cab"; 3], all_to_all), "...");
+    }
+
+    #[test]
+    fn a_node_that_gets_no_new_connection_anywhere_is_no_reason_to_move_and_none_to_stay() {
+        let locked_in = |node: &mut ClusterNode| {
+            node.unsteady.shut = if node.name == "c" { ["a", "b"].map(str::to_owned).into() } else { Vec::new() };
+        };
+        assert_eq!(chosen(&["Bac Cab"; 3], locked_in), "...");
+        let mut nodes = [("a", ""), ("b", "ac"), ("c", "")].map(|(name, reached)| ClusterNode::reaching(name, reached));
+        (nodes[0].part, nodes[0].report, nodes[0].unsteady.shut) = (Part::Leads, None, vec!["b".to_owned()]);
+        nodes[2].is_running = false;
+        assert_eq!(Bridges::default().look(&nodes, 0), Some(("b".to_owned(), "c".to_owned())));
     }
 
     #[test]

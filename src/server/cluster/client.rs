@@ -786,11 +786,14 @@ impl<P: Relayed> Client<P> {
         }
     }
 
-    /// Whether a node leads that has not begun yet, or to which a way is looked for. None is when only its own link has broken.
+    /// Whether a node leads that has not begun yet, or to which a way is looked for. None is when only its own link has broken,
+    /// and none will be found that is known not to work.
     fn is_about_to_be_let_in(&self) -> bool {
         let is_between = matches!(*self.cluster.clients.era.borrow(), Era::Between);
         let is_looking = self.finding.is_some() && !self.is_broken_off;
-        self.link.is_none() && (is_between || is_looking) && self.cluster.leader().is_some()
+        self.link.is_none()
+            && (is_between || is_looking)
+            && self.cluster.leader().is_some_and(|it| self.cluster.links.is_steady(it.0))
     }
 
     /// Tells what listings show, unless it is too soon or the link is crowded.

@@ -206,6 +206,11 @@ impl Links {
         }
     }
 
+    /// Whether nothing is known against the way to a node, which may be this one.
+    pub(super) fn is_steady(&self, node: u16) -> bool {
+        self.0.lock().get(&node).is_none_or(|link| !link.steadiness.flaps() && !link.steadiness.is_shut())
+    }
+
     /// The nodes to which the way cannot be counted on, as RabbitMQ names them.
     pub(super) fn unsteady(&self) -> Unsteady {
         let links = self.0.lock();

@@ -56,8 +56,9 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
 /// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
-    let can_be_elected =
-        |node: &ClusterNode| voters().filter(|it| it.is_running && !node.is_lost_to(it)).count() > voters().count() / 2;
+    let can_be_elected = |node: &ClusterNode| {
+        voters().filter(|it| it.is_running && !node.would_lose(it, nodes)).count() > voters().count() / 2
+    };
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && report.trouble().is_none());
     able.filter(|(node, _)| can_be_elected(node)).min_by_key(|(node, report)| {
         (
@@ -65,6 +66,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
             report.service.drained,
             report.service.is_closed(),
             node.losses(nodes).count(),
+            node.is_locked_in(nodes),
             !has_ample_space(report),
             node.behind,
         )
@@ -263,8 +265,9 @@ impl Cluster {
         if let Some(other) = found.and_then(|node| node.losses(&nodes).next()) {
             return Err(format!("{name} cannot lead, it is cut off from {other}"));
         }
-        // What is known of it is a second old, and clients are not to wait for nothing.
-        if let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await {
+        // What is known of it is a second old, and clients are not to wait for nothing. One that is locked in cannot ask.
+        let is_locked_in = nodes.iter().any(|node| node.part == Part::Leads && node.is_locked_in(&nodes));
+        if !is_locked_in && let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await {
             return Err(format!("{name} cannot lead, it does not answer: {error}"));
         }
         let house = self.house_for(None)?;
