@@ -203,11 +203,13 @@ impl Detector {
         self.peers.get(&node).filter(|peer| peer.is_there)?.status
     }
 
-    /// Who is there and may have clients that hold something. Those of a node that has led end with its process, unless it is among
-    /// those whose clients are `staying`.
-    pub fn claimants(&self, staying: &[u16]) -> impl Iterator<Item = u16> {
+    /// Who is heard and may have clients that hold something. Those of a node that has led end with its process, unless it is among
+    /// those whose clients are `staying`. It need not be there: a leader that has stood still has no echo of anybody for a moment.
+    pub fn claimants(&self, staying: &[u16], now_ms: u64) -> impl Iterator<Item = u16> {
         let has_clients = |node, status: Status| !status.is_fresh && (!status.leads || staying.contains(&node));
-        self.alive().filter(move |node| self.status_of(*node).is_none_or(|status| has_clients(*node, status)))
+        let is_heard = move |peer: &Peer| peer.is_there || peer.process != 0 && now_ms < peer.heard_ms + SILENCE_MS;
+        let heard = self.peers.iter().filter(move |(_, peer)| is_heard(peer));
+        heard.filter(move |(node, peer)| peer.status.is_none_or(|it| has_clients(**node, it))).map(|(node, _)| *node)
     }
 
     /// The process of a node that is there.
@@ -339,11 +341,20 @@ mod tests {
         detector.hear(2, beat(1, 0, Status { leads: true, ..IDLE }), 0);
         let fresh = beat(1, 0, Status { is_fresh: true, ..IDLE });
         assert!(detector.hear(3, fresh, 0) && !detector.hear(3, fresh, 0) && !detector.hear(4, beat(1, 0, IDLE), 0));
-        assert!(detector.claimants(&[]).eq([4, 5]));
-        assert!(detector.claimants(&[2, 3]).eq([2, 4, 5]));
+        assert!(detector.claimants(&[], 0).eq([4, 5]));
+        assert!(detector.claimants(&[2, 3], 0).eq([2, 4, 5]));
         detector.hear(3, beat(2, 0, IDLE), 0);
         detector.connected(2, 10, 0);
-        assert!(detector.claimants(&[]).eq(2..6));
+        assert!(detector.claimants(&[], 0).eq(2..6));
+    }
+
+    #[test]
+    fn a_leader_that_has_stood_still_awaits_the_claims_of_whom_it_hears() {
+        let mut detector = Detector::new(1, 0);
+        (2..4).for_each(|node| _ = detector.connected(node, 9, 0));
+        detector.hear(2, beat(1, 0, IDLE), 3_000);
+        assert_eq!(detector.tick(true, 3_000), [Change::Gone(Node(2)), Change::Gone(Node(3))]);
+        assert!(detector.claimants(&[], 3_100).eq([2]) && detector.claimants(&[], 3_000 + SILENCE_MS).eq([]));
     }
 
     #[test]

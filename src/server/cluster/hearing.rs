@@ -121,7 +121,8 @@ impl Cluster {
     /// A node that is there, this one among them, and has not said what its clients have.
     pub(super) fn missing_claims(&self) -> Option<u16> {
         let staying = self.links.speaking(STEPS_DOWN);
-        let nodes: Vec<u16> = self.detector.lock().claimants(&staying).chain([number_of(&self.own.0)]).collect();
+        let nodes: Vec<u16> =
+            self.detector.lock().claimants(&staying, self.now_ms()).chain([number_of(&self.own.0)]).collect();
         let claims = self.hearing.claims.lock();
         nodes.into_iter().find(|node| !claims.contains_key(node))
     }
