@@ -6,18 +6,24 @@ use crate::log::{Chunk, Log, LogError};
 use crate::model::browse::Deliveries;
 use crate::model::claim::{Claims, Held, Returned};
 use crate::model::entity::Queue;
-use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
+use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
-use crate::queue::{Attempts, Holder, Loaded, Memo};
+use crate::model::request::SettleOutcome;
+use crate::queue::{Attempts, Command, Holder, Loaded, Memo};
 
 use super::stored;
 use super::weighing::{READ_MAX, Reading, among};
+
+/// No connection has that number.
+const NOBODY: ConsumerId = ConsumerId { connection: ConnectionId(0), serial: 0, channel: 0 };
 
 /// What is claimed, by queue.
 #[derive(Default)]
 pub(super) struct Claimed {
     queues: BTreeMap<QueueId, BTreeMap<u64, Holder>>,
     returned: BTreeMap<QueueId, Vec<Returned>>,
+    /// Those of them that were beyond their limit of deliveries with that.
+    spent: Vec<(QueueId, Vec<MessageIndex>)>,
     /// Who was served, of those who come back; one who holds something before others.
     readers: BTreeMap<QueueId, ConsumerId>,
     /// How many each has: several readers of a stream may hold the same message.
@@ -45,25 +51,51 @@ impl Claimed {
         for one in claims.connections.iter().flat_map(|claim| &claim.returned) {
             returned.entry(one.queue).or_default().push(*one);
         }
-        Self { queues, returned, readers, counts, bytes: 0 }
+        Self { queues, returned, spent: Vec::new(), readers, counts, bytes: 0 }
     }
 
-    /// Has what was given back count as held, where that makes a difference and the queue's `memos`, which ascend, know nothing of it.
-    pub(super) fn hold_returned(&mut self, Queue { id, options, .. }: &Queue, memos: &[(u64, Memo)]) {
-        let (Some(returned), Some(rules)) = (self.returned.remove(id), options.quorum) else { return };
+    /// Counts what was given back, unless the queue's `memos`, which ascend, know of it. The new attempts of those that stay in `chunks`; one
+    /// that has failed once too often is held from now on, until [`Self::last_failures`].
+    pub(super) fn count_returns(
+        &mut self,
+        Queue { id, options, .. }: &Queue,
+        (memos, chunks): (&[(u64, Memo)], &[Chunk]),
+        now: Timestamp,
+    ) -> Vec<(u64, Attempts)> {
+        let (Some(returned), Some(rules)) = (self.returned.remove(id), options.quorum) else { return Vec::new() };
         let attempts = |(_, memo): &(u64, Memo)| match memo {
             Memo::Returned { index, attempts } => Some((*index, *attempts)),
             Memo::Delivered { .. } | Memo::Consumed => None,
         };
         let latest: BTreeMap<MessageIndex, Attempts> = memos.iter().filter_map(attempts).collect();
-        for Returned { index, consumer, by_get, has_failed, deliveries, at, .. } in returned {
-            let is_out = latest.get(&index).map_or(deliveries == Deliveries::FIRST, |known| {
-                Deliveries { acquired: known.acquired, failed: known.failed } == deliveries && !known.is_parked(at)
-            });
-            if is_out && (has_failed || rules.delayed_retry.is_some()) {
-                self.queues.entry(*id).or_default().entry(index.0).or_insert(Holder { consumer, by_get });
+        let held = self.queues.entry(*id).or_default();
+        let mut unheard = BTreeMap::new();
+        for Returned { index, has_failed, deliveries: Deliveries { acquired, failed }, .. } in returned {
+            let out = Attempts { acquired, failed, ..Attempts::FIRST };
+            if latest.get(&index).unwrap_or(&Attempts::FIRST) == &out && !held.contains_key(&index.0) {
+                unheard.insert(index.0, (out, has_failed));
             }
         }
+        let (mut counted, mut spent) = (Vec::new(), Vec::new());
+        for chunk in chunks {
+            let between = unheard.range(chunk.first..=chunk.last).map(|(index, _)| *index);
+            for index in among(chunk, between, |index| unheard.contains_key(&index)) {
+                let (out, has_failed) = unheard[&index];
+                match out.after_return(rules, has_failed, index, now) {
+                    Some(attempts) => counted.extend((attempts != out).then_some((index, attempts))),
+                    None => spent.push(MessageIndex(index)),
+                }
+            }
+        }
+        held.extend(spent.iter().map(|index| (index.0, Holder { consumer: NOBODY, by_get: true })));
+        self.spent.extend((!spent.is_empty()).then_some((*id, spent)));
+        counted
+    }
+
+    /// What lets those die. Their letters need all queues to be there.
+    pub(super) fn last_failures(self) -> impl Iterator<Item = (QueueId, Command)> {
+        let fail = |indexes| Command::Settle { consumer: NOBODY, indexes, outcome: SettleOutcome::Fail };
+        self.spent.into_iter().map(move |(queue, indexes)| (queue, fail(indexes)))
     }
 
     pub(super) fn reader(&self, queue: QueueId) -> Option<ConsumerId> {

@@ -15,6 +15,7 @@ use crate::log::{self, Batch, Keeping, Log, LogError, LogId, METADATA, Recovered
 use crate::model::claim::Claims;
 use crate::model::entity::{Queue, QueueType};
 use crate::model::ids::Timestamp;
+use crate::model::narrow::narrow;
 use crate::model::statistics::LogStatistics;
 use crate::queue::stream::{Piece, RecoveredStream, Stream};
 use crate::queue::{ColdChunk, Fifo, IndexRange, Members, RecoveredQueue};
@@ -202,19 +203,9 @@ impl Broker {
         let origins = logs.remove(&ORIGINS.0);
         let common = if is_shared { Common::shared(settings.replicate_transient, known) } else { Common::default() };
         common.tracking.set_limit(settings.limits.tracking_bytes);
-        let (mut claimed, mut unused) = (Claimed::of(&claims), Unused::default());
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
-        let is_replica = recalled.is_some();
-        let has_machine = |queue: &Arc<Queue>| !is_replica || queue.queue_type() == QueueType::Stream;
-        for queue in queues_of(metadata.topology()).into_iter().filter(has_machine) {
-            let found = (logs.remove(&queue.id.0), logs.remove(&memos::log_of(queue.id).0));
-            let shard = usize::from(shard_of(queue.id, count));
-            let mut envelope = adoption(queue, (&log, is_replica), found, &mut claimed, now)?;
-            if let Envelope::Adopt { queue, machine } = &mut envelope {
-                unused.note(queue.id, machine, &claims);
-            }
-            shards[shard].inbox.push_back(envelope);
-        }
+        let queues = queues_of(metadata.topology());
+        let unused = hand_out(queues, (&log, recalled.is_some()), &mut logs, (&claims, &mut shards), now)?;
         // What is left are queues whose deletion is in the definitions, and whose records were still there at the end.
         let mut unknown = Batch::default();
         orphans::keep(&*disk, &mut logs, is_complete, &mut metadata)?;
@@ -285,6 +276,29 @@ pub(super) fn queues_of(topology: &Topology) -> Vec<Arc<Queue>> {
     topology.vhosts.values().flat_map(|vhost| vhost.queues.values()).cloned().collect()
 }
 
+/// Gives queues to their shards, with what `logs` have of them, which is taken out there. A replica has only streams.
+fn hand_out(
+    queues: Vec<Arc<Queue>>,
+    (log, is_replica): (&Log, bool),
+    logs: &mut BTreeMap<u64, RecoveredLog>,
+    (claims, shards): (&Claims, &mut [Shard]),
+    now: Timestamp,
+) -> Result<Unused, OpenError> {
+    let (mut claimed, mut unused, count) =
+        (Claimed::of(claims), Unused::default(), narrow(shards.len(), "shards are few"));
+    let mut post = |queue, envelope| shards[usize::from(shard_of(queue, count))].inbox.push_back(envelope);
+    for queue in queues.into_iter().filter(|queue| !is_replica || queue.queue_type() == QueueType::Stream) {
+        let (id, found) = (queue.id, (logs.remove(&queue.id.0), logs.remove(&memos::log_of(queue.id).0)));
+        let mut envelope = adoption(queue, (log, is_replica), found, &mut claimed, now)?;
+        if let Envelope::Adopt { machine, .. } = &mut envelope {
+            unused.note(id, machine, claims);
+        }
+        post(id, envelope);
+    }
+    claimed.last_failures().for_each(|(queue, command)| post(queue, Envelope::Command { queue, command, ask: None }));
+    Ok(unused)
+}
+
 /// A queue with the messages that the log has for it.
 fn revive(
     queue: &Queue,
@@ -309,9 +323,10 @@ fn revive(
     }
     if let Some(mut own) = own {
         recovered.next_index = recovered.next_index.max(own.next_index);
-        claimed.hold_returned(queue, &recovered.memos);
+        recovered.returned = claimed.count_returns(queue, (&recovered.memos, &own.chunks), now);
         recovered.held = claimed.take(queue, log, &mut own.chunks)?;
-        let parked = weighing::parked(&recovered.memos, now);
+        let mut parked = weighing::parked(&recovered.memos, now);
+        parked.extend(recovered.returned.iter().filter(|(_, it)| it.is_parked(now)).map(|(index, _)| *index));
         weighing::set_apart(queue, log, &mut own.chunks, &parked, &mut claimed.bytes)?;
         recovered.delivered_through = own.delivered;
         recovered.chunks = own.chunks.into_iter().map(cold_chunk).collect();

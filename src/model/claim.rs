@@ -6,7 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use super::browse::Deliveries;
-use super::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
+use super::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId};
 
 /// One connection that goes on with the next node that leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -20,20 +20,15 @@ pub struct Claim {
     pub returned: Vec<Returned>,
 }
 
-/// A message that was given back. Unless the log knows of that, it is held like the others until its node says so again.
+/// A message that was given back, which the log may or may not know of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Returned {
     pub queue: QueueId,
     pub index: MessageIndex,
-    pub consumer: ConsumerId,
-    /// See [`Held::by_get`].
-    pub by_get: bool,
     /// It counts against the limit of deliveries.
     pub has_failed: bool,
     /// Up to the one that has ended so, this one included.
     pub deliveries: Deliveries,
-    /// When it was given back.
-    pub at: Timestamp,
 }
 
 /// Messages of one queue that one consumer has got and not settled, as far as it is known that the broker knows of that.

@@ -27,7 +27,7 @@ pub struct Attempts {
     pub acquired: u32,
     /// Those of them that count against the limit of deliveries.
     pub failed: u32,
-    /// It is not delivered again before.
+    /// It is not delivered again before; 0 once it has been.
     pub not_before: Timestamp,
     /// Why it is a dead letter that is to arrive somewhere else.
     pub died: Option<Reason>,

@@ -88,6 +88,8 @@ pub struct RecoveredQueue {
     pub memos: Vec<(u64, Memo)>,
     /// Messages that somebody has got who is still there; they are in no chunk, and may be stubs.
     pub held: Vec<(Holder, Loaded)>,
+    /// Messages in the chunks that have come back since the memos were made, with their attempts as they are now.
+    pub returned: Vec<(u64, Attempts)>,
     /// Who was served last, and comes back: with a single active consumer it is that one.
     pub reader: Option<ConsumerId>,
     /// It does not outlive the broker, which another node goes on with. From then on all its messages have records.

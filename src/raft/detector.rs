@@ -354,7 +354,7 @@ mod tests {
         (2..4).for_each(|node| _ = detector.connected(node, 9, 0));
         detector.hear(2, beat(1, 0, IDLE), 3_000);
         assert_eq!(detector.tick(true, 3_000), [Change::Gone(Node(2)), Change::Gone(Node(3))]);
-        assert!(detector.claimants(&[], 3_100).eq([2]) && detector.claimants(&[], 3_000 + SILENCE_MS).eq([]));
+        assert!(detector.claimants(&[], 3_100).eq([2]) && detector.claimants(&[], 3_000 + SILENCE_MS).count() == 0);
     }
 
     #[test]

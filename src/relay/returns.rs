@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::model::browse::Deliveries;
 use crate::model::claim::Returned;
-use crate::model::ids::{ConsumerId, MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{ConsumerId, MessageIndex, QueueId};
 use crate::model::message::Message;
 use crate::model::request::{SettleOutcome, Settlement};
 
@@ -17,15 +17,15 @@ const KEPT_MAX: usize = 1024;
 pub(super) struct Returns {
     /// What the client holds of those that were delivered before, and the number of its channel.
     again: BTreeMap<(QueueId, MessageIndex), (Deliveries, u16)>,
-    /// With the number of the last `Sync` before it.
-    returned: BTreeMap<(QueueId, MessageIndex), (Returned, u64)>,
+    /// With who has had it, and the number of the last `Sync` before it.
+    returned: BTreeMap<(QueueId, MessageIndex), (Returned, ConsumerId, u64)>,
 }
 
 impl Returns {
     /// A message comes that was delivered before.
     #[cold]
     pub(super) fn note_redelivery(&mut self, place: (QueueId, MessageIndex), message: &Message, channel: u16) {
-        // Said again, that would be about this delivery.
+        // So the log knows of that.
         self.returned.remove(&place);
         if let Some(before) = Deliveries::shown_in(message) {
             self.again.insert(place, (Deliveries { acquired: before.acquired.saturating_add(1), ..before }, channel));
@@ -37,7 +37,7 @@ impl Returns {
 
     /// The client has settled something, behind the `Sync` with that number.
     #[inline]
-    pub(super) fn note(&mut self, settlement: &Settlement, sync: u64, at: Timestamp) {
+    pub(super) fn note(&mut self, settlement: &Settlement, sync: u64) {
         let Settlement { queue, consumer, outcome, .. } = *settlement;
         let has_failed = outcome == SettleOutcome::Fail;
         let is_return = has_failed || outcome == SettleOutcome::Requeue;
@@ -47,24 +47,19 @@ impl Returns {
         for &index in &settlement.indexes {
             let deliveries = self.again.remove(&(queue, index)).map_or(Deliveries::FIRST, |(deliveries, _)| deliveries);
             if is_return && self.returned.len() < KEPT_MAX {
-                let returned = Returned { queue, index, consumer, by_get: false, has_failed, deliveries, at };
-                self.returned.insert((queue, index), (returned, sync));
+                self.returned
+                    .insert((queue, index), (Returned { queue, index, has_failed, deliveries }, consumer, sync));
             }
         }
     }
 
     /// The log has all that came before the `Sync` with that number.
     pub(super) fn synced(&mut self, number: u64) {
-        self.returned.retain(|_, (_, sync)| *sync >= number);
+        self.returned.retain(|_, (.., sync)| *sync >= number);
     }
 
     pub(super) fn forget_channel(&mut self, number: u16) {
         self.again.retain(|_, (_, channel)| *channel != number);
-    }
-
-    /// What it has held was taken from it before.
-    pub(super) fn forget_consumer(&mut self, consumer: ConsumerId) {
-        self.returned.retain(|_, (returned, _)| returned.consumer != consumer);
     }
 
     /// Of those that the log may not know of.
@@ -72,16 +67,9 @@ impl Returns {
         self.returned.len()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = Returned> {
-        self.returned.values().map(|(returned, _)| *returned)
-    }
-
-    /// What the next node that leads is told. Where it has not taken the claim, the consumer does not hold the message and nothing comes of it.
-    pub(super) fn settlements(&self) -> impl Iterator<Item = Settlement> {
-        self.iter().map(|Returned { queue, consumer, index, has_failed, .. }| {
-            let outcome = if has_failed { SettleOutcome::Fail } else { SettleOutcome::Requeue };
-            Settlement { queue, consumer, indexes: vec![index], outcome }
-        })
+    /// Those, and who has had them.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Returned, ConsumerId)> {
+        self.returned.values().map(|(returned, consumer, _)| (*returned, *consumer))
     }
 }
 
@@ -105,13 +93,13 @@ mod tests {
 
     #[test]
     fn a_return_is_known_by_its_delivery_until_the_log_has_it_or_the_message_comes_again() {
-        let known = |returns: &Returns| returns.iter().map(|it| (it.index.0, it.deliveries)).collect::<Vec<_>>();
+        let known = |returns: &Returns| returns.iter().map(|(it, _)| (it.index.0, it.deliveries)).collect::<Vec<_>>();
         let mut returns = Returns::default();
-        returns.note(&settlement(1..3, SettleOutcome::Fail), 0, Timestamp(0));
+        returns.note(&settlement(1..3, SettleOutcome::Fail), 0);
         redeliver(&mut returns, 1, Deliveries { acquired: 1, failed: 1 });
         assert_eq!(known(&returns), [(2, Deliveries::FIRST)]);
-        returns.note(&settlement(1..2, SettleOutcome::Requeue), 1, Timestamp(0));
-        returns.note(&settlement(3..4, SettleOutcome::Ack), 1, Timestamp(0));
+        returns.note(&settlement(1..2, SettleOutcome::Requeue), 1);
+        returns.note(&settlement(3..4, SettleOutcome::Ack), 1);
         returns.synced(1);
         assert_eq!(known(&returns), [(1, Deliveries { acquired: 2, failed: 1 })]);
     }
@@ -121,7 +109,7 @@ mod tests {
         let (mut returns, many) = (Returns::default(), 2 * KEPT_MAX as u64);
         (0..many).for_each(|index| redeliver(&mut returns, index, Deliveries::FIRST));
         assert_eq!(returns.again.len(), KEPT_MAX);
-        returns.note(&settlement(0..many, SettleOutcome::Fail), 0, Timestamp(0));
+        returns.note(&settlement(0..many, SettleOutcome::Fail), 0);
         assert_eq!((returns.len(), returns.again.len()), (KEPT_MAX, 0));
     }
 }

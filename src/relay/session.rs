@@ -15,7 +15,7 @@ use super::publishes::Publishes;
 use super::returns::Returns;
 use super::streams::Streams;
 use super::{BadFrame, Bodies, Frames, Incoming, News, StreamNews, Telling, append};
-use crate::model::claim::{Claim, Held, Returned};
+use crate::model::claim::{Claim, Held};
 use crate::model::ids::{ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::{UserName, VhostName};
 use crate::model::output::Output;
@@ -311,10 +311,11 @@ impl RemoteSession {
         }
     }
 
-    /// Whether [`Self::sync_if_due`] is to be called now and then although the client is silent: old offsets cannot be stored again.
+    /// Whether [`Self::sync_if_due`] is to be called now and then although the client is silent: old offsets cannot be stored again, and
+    /// old returns are not to be counted by rules that have changed since.
     #[must_use]
     pub fn wants_sync(&self) -> bool {
-        self.streams.unsynced() > 0
+        self.streams.unsynced() + self.returns.len() > 0
     }
 
     fn synced(&mut self, number: u64, now: Timestamp) {
@@ -554,17 +555,19 @@ impl RemoteSession {
         for Settlement { queue, consumer, indexes, .. } in self.settled.iter().chain(self.later_settlements()) {
             held.entry((*queue, *consumer)).or_default().extend(indexes);
         }
-        held.retain(|(_, consumer), _| !self.timed_out.contains(consumer));
         let returning: BTreeSet<ConsumerId> =
             self.channels.values().flat_map(Channel::resumed).map(|it| it.consumer).collect();
         let is_known = |holder: &ConsumerId| returning.contains(holder) || self.channels.contains_key(&holder.serial);
-        held.retain(|(_, holder), _| is_known(holder) || Some(holder.serial) > self.timed_out_through);
+        let may_hold = |holder: &ConsumerId| {
+            !self.timed_out.contains(holder) && (is_known(holder) || Some(holder.serial) > self.timed_out_through)
+        };
+        held.retain(|(_, holder), _| may_hold(holder));
         let held = held.into_iter().map(|((queue, consumer), indexes)| {
             // Also one that has ended: a queue with a single active consumer would wait for it.
             let by_get = !returning.contains(&consumer);
             Held { queue, consumer, by_get, indexes }
         });
-        let returned = self.returns.iter().map(|it| Returned { by_get: !returning.contains(&it.consumer), ..it });
+        let returned = self.returns.iter().filter(|(_, holder)| may_hold(holder)).map(|(returned, _)| returned);
         Some(Claim { connection: self.connection, term, held: held.collect(), returned: returned.collect() })
     }
 
@@ -589,11 +592,7 @@ impl RemoteSession {
         self.steps.extend(login.into_iter().chain(vhost).chain(secret));
         let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
         self.steps.extend(opened);
-        if self.leading == Leading::Nobody {
-            self.returns = Returns::default();
-        }
-        let settled = self.settled.iter().cloned().chain(self.returns.settlements());
-        self.steps.extend(settled.map(|settlement| Step::Tell(Request::Settle(settlement))));
+        self.steps.extend(self.settled.iter().cloned().map(|settlement| Step::Tell(Request::Settle(settlement))));
         let mut asks = Vec::new();
         for channel @ Channel { reference, prefetch, .. } in self.channels.values() {
             let ask = |ask| Request::Ask { channel: *reference, ask };
@@ -719,10 +718,10 @@ impl RemoteSession {
                 };
                 self.kept.add(bytes);
             }
-            Request::Settle(settlement) => self.note_settlement(settlement, now),
+            Request::Settle(settlement) => self.note_settlement(settlement),
             Request::Ask { channel, ask } => {
                 let Some(channel) = self.channels.get_mut(&channel.serial) else { return };
-                settlements_of(ask).iter().for_each(|it| self.returns.note(it, self.last_sync.0, now));
+                settlements_of(ask).iter().for_each(|it| self.returns.note(it, self.last_sync.0));
                 if matches!(ask, Ask::Rollback) {
                     self.kept.remove(channel.publishes.clear());
                 } else if matches!(ask, Ask::Commit { .. }) {
@@ -751,8 +750,8 @@ impl RemoteSession {
         }
     }
 
-    fn note_settlement(&mut self, settlement: &Settlement, now: Timestamp) {
-        self.returns.note(settlement, self.last_sync.0, now);
+    fn note_settlement(&mut self, settlement: &Settlement) {
+        self.returns.note(settlement, self.last_sync.0);
         // What is given back may be somebody else's by now.
         if matches!(settlement.outcome, SettleOutcome::Ack | SettleOutcome::Reject) {
             self.settled_count += settlement.indexes.len();
@@ -933,7 +932,6 @@ impl RemoteSession {
 
     fn time_out(&mut self, consumer: ConsumerId) {
         self.forget(consumer);
-        self.returns.forget_consumer(consumer);
         if self.timed_out.len() == TIMED_OUT_MAX {
             self.timed_out_through = self.timed_out_through.max(self.timed_out.pop_front().map(|it| it.serial));
         }

@@ -87,6 +87,19 @@ def test_a_failure_in_the_last_moment_of_a_leader_counts_once(is_heard: bool):
         assert counts == {"first": (1, 1), "third": (3, 3), "transaction": (1, 1), "delayed": None, "limited": None}
 
 
+def test_a_rejection_that_came_too_late_counts_for_no_later_leader():
+    with led_by_a() as cluster:
+        channel = channel_at(cluster.nodes["c"])
+        channel.queue_declare("q", durable=True, arguments={**QUORUM, "x-delivery-limit": 0, "x-consumer-timeout": 1000})
+        fill(channel, "q", 1)
+        slow, got = consumer(cluster.nodes["c"])
+        receives(slow, got, 1)
+        eventually(lambda: slow.connection.sleep(0.1) or slow.consumer_tags, [])
+        cluster.nodes["a"].freeze()
+        slow.basic_reject(got[0][1].delivery_tag)
+        assert count(slow, "q") == 1
+
+
 def test_consumers_take_what_comes_back_before_a_limit_does():
     with led_by_a() as cluster:
         a, b, c = cluster.nodes.values()

@@ -576,7 +576,8 @@ fn a_transaction_counts_each_route_that_it_keeps_once() {
     let more = (0..100).map(|_| bench.request("amq.fanout", "", NO_PROPERTIES)).collect();
     let without = submit(&mut bench, transactional(more)) / 100;
     assert!(with_route - without >= 8000, "{with_route} {without}");
-    assert!(without < 1000, "{without}");
+    // And 2 kB in the log's index.
+    assert!((2000..3000).contains(&without), "{without}");
     // headers: CC with no key
     let copied = b"\x20\x00\x00\x00\x00\x08\x02CCA\x00\x00\x00\x00";
     let more = (0..100).map(|_| bench.request("amq.fanout", "", copied)).collect();

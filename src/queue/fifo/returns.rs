@@ -54,21 +54,15 @@ impl Fifo {
         how: Return,
         effects: &mut Vec<Effect>,
     ) {
-        let mut attempts = Attempts { died: None, ..self.attempts_of(index) };
-        if how == Return::Failed {
-            attempts.failed = attempts.failed.saturating_add(1);
-        }
-        if rules.delivery_limit.is_some_and(|limit| attempts.failed > limit) {
+        let Some(attempts) = self.attempts_of(index).after_return(rules, how == Return::Failed, index, now) else {
             return self.dead_letter(now, (index, entry), Reason::DeliveryLimit, effects);
-        }
-        let wait_ms = rules.delayed_retry.map_or(0, |retry| wait_ms(retry, how, attempts.failed, now.0 ^ index));
-        if wait_ms == 0 {
-            self.records.note_attempts(index, attempts);
-            return self.ready.give_back(index, entry);
-        }
-        attempts.not_before = now.plus(wait_ms);
+        };
         self.records.note_attempts(index, attempts);
-        self.delayed.get_or_insert_default().push(attempts.not_before, index).insert(index, entry);
+        if attempts.is_parked(now) {
+            self.delayed.get_or_insert_default().push(attempts.not_before, index).insert(index, entry);
+        } else {
+            self.ready.give_back(index, entry);
+        }
     }
 
     /// Makes messages ready again that have waited long enough.
@@ -92,14 +86,15 @@ impl Fifo {
         let shown = self.with_attempts(index, message);
         if self.options.quorum.is_some() {
             let attempts = self.attempts_of(index);
-            self.records.note_attempts(index, Attempts { acquired: attempts.acquired.saturating_add(1), ..attempts });
+            let acquired = attempts.acquired.saturating_add(1);
+            self.records.note_attempts(index, Attempts { acquired, not_before: Timestamp(0), ..attempts });
         }
         shown
     }
 
     /// Of a message that was delivered: the first time is not noted.
     fn attempts_of(&self, index: u64) -> Attempts {
-        self.records.attempts(index).unwrap_or_else(|| Attempts { acquired: 1, ..Attempts::default() })
+        self.records.attempts(index).unwrap_or(Attempts::FIRST)
     }
 
     /// The message as whoever gets it again is to see it, with headers that tell how often it was delivered; none where it is
@@ -114,6 +109,26 @@ impl Fifo {
         self.options.quorum?;
         let Attempts { acquired, failed, .. } = self.attempts_of(index);
         Some(Deliveries { acquired, failed })
+    }
+}
+
+impl Attempts {
+    /// Of a message that is out for the first time, which no memo says.
+    pub const FIRST: Self = Self { acquired: 1, failed: 0, not_before: Timestamp(0), died: None };
+
+    /// What they are once the message with that index has come back; none if it has failed once too often.
+    #[must_use]
+    pub fn after_return(self, rules: QuorumOptions, has_failed: bool, index: u64, now: Timestamp) -> Option<Self> {
+        let failed = self.failed.saturating_add(has_failed.into());
+        let how = if has_failed { Return::Failed } else { Return::GivenBack };
+        let wait_ms = rules.delayed_retry.map_or(0, |retry| wait_ms(retry, how, failed, now.0 ^ index));
+        let not_before = if wait_ms == 0 { Timestamp(0) } else { now.plus(wait_ms) };
+        rules.delivery_limit.is_none_or(|limit| failed <= limit).then_some(Self {
+            failed,
+            not_before,
+            died: None,
+            ..self
+        })
     }
 }
 

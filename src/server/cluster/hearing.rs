@@ -156,17 +156,16 @@ mod tests {
     use super::*;
     use crate::model::browse::Deliveries;
     use crate::model::claim::Claim;
-    use crate::model::ids::{ConsumerId, MessageIndex, QueueId, Timestamp};
+    use crate::model::ids::{MessageIndex, QueueId};
 
     #[test]
     fn releases_with_and_without_returns_understand_each_other() {
-        let (connection, queue, index, at) = (ConnectionId(1), QueueId(2), MessageIndex(3), Timestamp(4));
-        let (consumer, deliveries) = (ConsumerId { connection, serial: 5, channel: 6 }, Deliveries::FIRST);
+        let (connection, queue, index) = (ConnectionId(1), QueueId(2), MessageIndex(3));
         let claims = |returned| Claims {
             continues: true,
             connections: vec![Claim { connection, term: 7, held: Vec::new(), returned }],
         };
-        let later = claims(vec![Returned { queue, index, consumer, by_get: false, has_failed: true, deliveries, at }]);
+        let later = claims(vec![Returned { queue, index, has_failed: true, deliveries: Deliveries::FIRST }]);
         let (earlier, text) = (claims(Vec::new()), encode(&later).unwrap());
         assert_eq!(decode(&text), Ok(later));
         assert_eq!(postcard::from_bytes(&text).as_ref(), Ok(&earlier));
