@@ -145,6 +145,8 @@ pub(super) struct Group {
     pub(super) inherited: Option<Box<Inherited>>,
     /// Proposals are missing that a cut will make good.
     has_gap: bool,
+    /// Those that were read behind it, until the WAL has been read.
+    beyond: Vec<(Proposed, Box<[LogChange]>, Place)>,
     /// Committed, as is known once the WAL has been read.
     later: u64,
 }
@@ -289,7 +291,9 @@ impl Index {
             {
                 // They come when all proposals before are committed, and only then.
                 self.commit(group, last);
-                self.group_mut(group).staged.push((place, *log, *range));
+                let group = self.group_mut(group);
+                group.beyond.clear();
+                group.staged.push((place, *log, *range));
             }
             self.apply(change);
         }
@@ -300,18 +304,16 @@ impl Index {
         let group = self.group_mut(log);
         if position.index > group.known.last + 1 && commit >= position.index {
             // Whoever was alone goes on with what is left.
-            let last = group.known.last;
-            self.commit(log, last);
-            let group = self.group_mut(log);
-            (group.known.last, group.known.commit) = (position.index - 1, position.index - 1);
-            (group.complete_from, group.has_gap) = (position.index, true);
+            self.skip_to(log, position.index);
         }
         let group = self.group_mut(log);
         if position.index != group.known.last + 1 {
-            // Only when the log is opened: what was written again later was flushed where it was first.
+            // Only when the log is opened: what was written again later was flushed where it was first, or something is damaged.
             group.has_gap = true;
-            return;
+            group.beyond.push((*proposed, changes.into(), place));
+            return self.touch(changes);
         }
+        group.beyond.clear();
         group.note(position);
         group.told = group.told.max(commit);
         let mut entries: Vec<(LogId, Range)> = Vec::new();
@@ -337,6 +339,53 @@ impl Index {
         } else {
             self.touch(changes);
         }
+    }
+
+    /// All before a proposal is committed, and some of it lost.
+    fn skip_to(&mut self, log: LogId, index: u64) {
+        let last = self.group_mut(log).known.last;
+        self.commit(log, last);
+        let group = self.group_mut(log);
+        (group.known.last, group.known.commit) = (index - 1, index - 1);
+        (group.complete_from, group.has_gap) = (index, true);
+    }
+
+    /// After the WAL was read: takes in the proposals behind those that are lost, since this node may be the last to have them. Only where
+    /// the lost ones were committed: others may still be cut off. How many are left out.
+    pub(super) fn go_beyond_gaps(&mut self) -> usize {
+        let groups: Vec<LogId> = self.logs.keys().copied().filter(|log| self.group(*log).is_some()).collect();
+        groups.into_iter().map(|log| self.go_beyond_gap(log)).sum()
+    }
+
+    fn go_beyond_gap(&mut self, log: LogId) -> usize {
+        let Some(group) = self.logs.get_mut(&log).and_then(|state| state.group.as_deref_mut()) else { return 0 };
+        let beyond = std::mem::take(&mut group.beyond);
+        let Some(committed) = beyond.iter().map(|(proposed, ..)| proposed.commit.max(group.later)).max() else {
+            return 0;
+        };
+        group.known.is_broken = true;
+        for (at, (proposed, changes, place)) in beyond.iter().enumerate() {
+            let (Position { term, index }, known) = (proposed.position, &self.group_mut(log).known);
+            if index <= known.last {
+                continue;
+            }
+            if index > known.last + 1 {
+                if committed < index - 1 {
+                    return beyond.len() - at;
+                }
+                if known.term_of(known.last) != Some(term) {
+                    // A cut may be lost with them.
+                    let from = known.commit + 1;
+                    self.cut(log, from);
+                    self.group_mut(log).note(Position { term, index: from });
+                }
+                self.skip_to(log, index);
+            }
+            self.propose(proposed, changes, *place);
+        }
+        // Those that wait for their commit follow each other.
+        self.group_mut(log).has_gap = false;
+        0
     }
 
     /// Checkpoints of the logs that proposals change are due when the file is flushed that has the proposals, whichever is
@@ -388,7 +437,9 @@ impl Index {
         let group = self.group_mut(log);
         assert!(from > group.known.commit, "what is committed is not cut: {from} of {log:?}");
         let kept = group.tail.partition_point(|placed| placed.position.index < from);
-        let files: Vec<u64> = group.tail.drain(kept..).map(|placed| placed.place.file).collect();
+        let beyond = group.beyond.extract_if(.., |(proposed, ..)| proposed.position.index >= from).map(|it| it.2);
+        let places = group.tail.drain(kept..).map(|placed| placed.place).chain(beyond);
+        let files: Vec<u64> = places.map(|place| place.file).collect();
         if from <= group.known.last + 1 {
             group.has_gap = false;
             group.known.last = from - 1;
@@ -444,7 +495,7 @@ impl Index {
         (group.known.last, group.known.commit) = (outcome.base.index, outcome.base.index);
         group.complete_from = outcome.base.index + 1;
         group.told = group.told.max(outcome.settled);
-        group.has_gap = false;
+        (group.has_gap, group.beyond) = (false, Vec::new());
         // None of them is here, but the logs have had them.
         let last = |through| Range { first: through, last: through };
         let entries = outcome.logs.iter().filter(|(_, there)| there.through > 0);

@@ -186,6 +186,10 @@ fn replay(
         loss.text =
             format!("{}; {strays} more records are lost here with the proposals that they were part of", loss.text);
     }
+    let left_out = index.go_beyond_gaps();
+    if let Some(loss) = reports.iter_mut().rfind(|report| report.severity == Severity::Loss).filter(|_| left_out > 0) {
+        loss.text = format!("{}; so is all that was written after it, {left_out} proposals", loss.text);
+    }
     // Those of segments as well: a footer has promises, and what is settled.
     index.check_groups(reports.iter().any(|report| report.severity == Severity::Loss));
     for log in index.streams.clone() {

@@ -385,3 +385,41 @@ fn a_new_owner_keeps_no_holes_that_damage_has_left() {
     disk.flip_bit(&path, at as u64, 0);
     assert_eq!(terms(&log), [(1, 1), (2, 1)]);
 }
+
+#[test]
+fn what_follows_a_damaged_proposal_is_kept_and_nothing_that_was_cut_off() {
+    for damaged in 2..=8 {
+        let disk = MemoryDisk::new();
+        let Opened { mut writer, .. } = open(&disk);
+        let mut expected = Vec::new();
+        for index in 1..=10 {
+            // The fifth takes the place of one of the term before.
+            let (term, mut batch) = (if index < 5 { 1 } else { 2 }, Batch::default());
+            if index == 5 {
+                propose(&mut writer, position(1, 5), 4, 5..6);
+                batch.cut(GROUP, 5);
+            }
+            let mut records = Batch::default();
+            records.set_term(term);
+            let mark: &[u8] = if index == damaged { b"the damaged one" } else { b"" };
+            records.append(&head(GROUP.0, index), &[&term.to_le_bytes(), mark], &[]);
+            batch.propose(GROUP, &Proposal::new(GROUP, position(term, index), index - 1, &[&records]));
+            commit(&mut writer, &batch);
+            // Where the term changes in the gap, one before it that is not known to be committed may have been cut off.
+            expected.extend((index != damaged && (index, damaged) != (3, 4)).then_some((index, term as u8)));
+        }
+        drop(writer);
+        disk.kill();
+        for path in disk.paths().into_iter().filter(|path| path.starts_with("wal/")) {
+            let at = disk.bytes(&path).unwrap().windows(15).position(|bytes| bytes == b"the damaged one");
+            at.into_iter().for_each(|at| assert!(disk.flip_bit(&path, at as u64, 0)));
+        }
+        for _ in 0..2 {
+            let Opened { log, writer: _writer, .. } = open(&disk);
+            assert!(log.is_broken(GROUP) && log.group(GROUP).unwrap().last == 10, "{damaged}");
+            log.commit(&[(GROUP, 10)]);
+            assert_eq!(terms(&log), expected, "{damaged}");
+            disk.kill();
+        }
+    }
+}
