@@ -78,6 +78,11 @@ impl Scrubber {
         thread::Builder::new().name("scrubber".to_owned()).spawn(work).map(|_| ())
     }
 
+    /// Otherwise no round that is asked for ever ends.
+    pub(super) fn has_started(&self) -> bool {
+        self.log.get().is_some()
+    }
+
     pub(super) fn facts(&self) -> ScrubFacts {
         let repaired_entries = self.log.get().map_or(0, Log::repaired_entries);
         ScrubFacts { repaired_entries, ..self.state.lock().facts.clone() }
@@ -150,6 +155,10 @@ impl Scrubber {
     fn step(&self, log: &Log, scrub: &mut Scrub, lost: &impl Fn(&LogError)) -> Option<u64> {
         match log.scrub(scrub).transpose()? {
             Ok(read) => {
+                if read.reports.iter().any(|report| report.severity == Severity::Replaced) {
+                    // What others have just given, they may not have for long.
+                    log.resume_repair();
+                }
                 let damage = read.reports.into_iter().filter(|report| report.severity != Severity::Notice);
                 damage.for_each(|report| self.note_damage(report));
                 return Some(read.bytes);

@@ -116,8 +116,11 @@ def test_a_running_node_is_verified_and_mended():
         eventually(lambda: ": written anew, with" in cluster.says(follower.name), True)
         counted = [metric(follower, f"log_{name}_total") for name in ("scrub_damage", "repaired_entries", "repairs")]
         assert counted == ["1", "1", "0"]
+        titles = lambda: [it["title"] for it in get(follower, "attention")["items"] if it["kind"] == "disk_damage"]
+        eventually(titles, [f"Damage was found on the disk of rabbit@{follower.name}"], 30)
         again = verify(follower)
         assert again.returncode == 0 and "has replaced 1 damaged entries" in again.stderr, again
+        eventually(titles, [], 30)
         follower.end(signal.SIGTERM)
         assert verify(follower).returncode == 0
 
@@ -452,6 +455,38 @@ def test_the_last_node_goes_on_with_what_is_left_when_told_to():
             assert count_stream(cluster.leader()) == 60 - int(lost[0].name.split("-")[1])
             last.end()
         assert "force_boot gives that up" in cluster.says(last.name)
+
+
+def test_nodes_with_a_damaged_wal_are_named_and_one_goes_on_with_all_that_followed():
+    bodies = [b"the message %03d" % number for number in range(100)]
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        with connect(cluster.leader().amqp) as connection:
+            (channel := connection.channel()).confirm_delivery()
+            channel.queue_declare("q", durable=True)
+            for one in bodies:
+                channel.basic_publish("", "q", one, PERSISTENT)
+        a, b, c = cluster.nodes.values()
+        eventually(lambda: all(any(bodies[-1] in it.read_bytes() for it in node.data.glob("wal/*")) for node in (a, b, c)), True)
+        for node in (a, b, c):
+            node.freeze()
+        for node in (a, b, c):
+            node.end()
+        for node, one in ((b, bodies[10]), (c, bodies[20])):
+            for path in node.data.glob("wal/*"):
+                path.write_bytes(path.read_bytes().replace(one, one.upper()))
+        for name in cluster.nodes:
+            cluster.start(name)
+        said = lambda: (told := ctl(a, "cluster_status")).stdout + told.stderr
+        eventually(lambda: "rabbit@b (damaged), rabbit@c (damaged)" in (text := said()) and "force_boot has one" in text, True)
+        assert "this node is damaged" in verify(b).stderr
+        for node in (a, b, c):
+            node.end()
+        assert ctl(b, "force_boot").returncode == 0
+        cluster.start("b")
+        with patiently(cluster.leader()) as connection:
+            channel = connection.channel()
+            assert list(iter(lambda: channel.basic_get("q", auto_ack=True)[2], None)) == bodies[:10] + bodies[11:]
 
 
 def test_a_node_without_its_wal_counts_only_when_it_has_everything_anew():

@@ -36,14 +36,15 @@ pub(super) struct NodeWatch {
     files: Held,
     guest: Held,
     clock: Held,
+    damage: Held,
     few_voters: Held,
     definitions: Held,
     /// Time and bytes free, the oldest first.
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, short of disk space, and of memory, whether their clock was set, and whether they miss others.
-    others: BTreeMap<String, [Held; 5]>,
+    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, and have found damage.
+    others: BTreeMap<String, [Held; 6]>,
 }
 
 impl NodeWatch {
@@ -95,7 +96,7 @@ impl NodeWatch {
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
         for node in members {
-            let [away, short, memory, clock, cut] = self.others.entry(node.name.clone()).or_default();
+            let [away, short, memory, clock, cut, damage] = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
             let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
@@ -112,6 +113,7 @@ impl NodeWatch {
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
                 (NodeTrouble::OtherMemory { used, limit }, memory.see(crowded.is_some(), now_ms, 0)),
                 (NodeTrouble::ClockSet { ahead_seconds }, clock.see(ahead_seconds != 0, now_ms, 0)),
+                (NodeTrouble::Damage, damage.see(facts.is_some_and(has_found_damage), now_ms, 0)),
             ] {
                 let place = Place::OtherNode(node.name.clone());
                 found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place, since_ms }));
@@ -137,6 +139,7 @@ impl NodeWatch {
         add(NodeTrouble::OpenFiles { open, max }, self.files.see(is_short, now_ms, 0));
         let ahead_seconds = facts.clock_ahead_seconds;
         add(NodeTrouble::ClockSet { ahead_seconds }, self.clock.see(ahead_seconds != 0, now_ms, 0));
+        add(NodeTrouble::Damage, self.damage.see(has_found_damage(facts), now_ms, 0));
     }
 
     /// Minutes until the disk's limit is reached at the pace of the last ones.
@@ -174,6 +177,10 @@ impl NodeWatch {
         }
         self.logins.retain(|_, (_, seen_ms)| *seen_ms == now_ms);
     }
+}
+
+fn has_found_damage(facts: &NodeFacts) -> bool {
+    !facts.scrub.damage.is_empty()
 }
 
 /// Whether anybody who reaches a listener can log in with the name and the password that everybody knows.

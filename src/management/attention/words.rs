@@ -129,6 +129,8 @@ pub(in crate::management) enum NodeTrouble {
         days: i64,
     },
     DefaultPassword,
+    /// The latest scrub has found some.
+    Damage,
 }
 
 impl From<QueueTrouble> for Trouble {
@@ -342,6 +344,14 @@ fn few_voters(voters: usize, nodes: usize) -> Words {
     )
 }
 
+fn damage(name: &str) -> Words {
+    words(
+        format!("Damage was found on the disk of {}", if name.is_empty() { "the broker" } else { name }),
+        "The node's log says where, and whether a message is lost or other nodes have given it.".to_owned(),
+        "Look at that disk. Replace no other node until warren log verify finds nothing on this one, which also ends this.",
+    )
+}
+
 fn clock_set(name: &str, ahead_seconds: i64) -> Words {
     let name = if name.is_empty() { "the broker" } else { name };
     let side = if ahead_seconds > 0 { "ahead of" } else { "behind" };
@@ -362,6 +372,7 @@ impl NodeTrouble {
             Self::CutFrom(_) => "partial_partition",
             Self::FewVoters { .. } => "few_voters",
             Self::ClockSet { .. } => "clock_set",
+            Self::Damage => "disk_damage",
             Self::OtherData => "node_other_data",
             Self::OtherDisk { .. } => "node_disk",
             Self::DiskForecast { .. } => "disk_forecast",
@@ -393,6 +404,7 @@ impl NodeTrouble {
             ),
             Self::FewVoters { voters, nodes } => few_voters(*voters, *nodes),
             Self::ClockSet { ahead_seconds } => clock_set(name, *ahead_seconds),
+            Self::Damage => damage(name),
             Self::OtherDisks => words(
                 "Disk space is short on other nodes".to_owned(),
                 "Too few of them have room for what is published: publishers are blocked.".to_owned(),

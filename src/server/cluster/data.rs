@@ -152,7 +152,7 @@ pub(super) fn check_name(data_dir: &Path, name: &str) -> Result<(), String> {
     }
     Err(format!(
         "{} has the data of the node {noted}, and node.name is {name}. If this is that node, set node.name to {noted} or leave it \
-         out. If it is a copy, start with an empty node.data_dir. If no other node is left, force_boot goes on with it as {name}",
+         out, and give {noted} this address where cluster.peers names it. If it is a copy, start with an empty node.data_dir. If no other node is left, force_boot goes on with it as {name}",
         data_dir.display()
     ))
 }

@@ -7,10 +7,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::management::ClusterNode;
 use crate::raft::{ALL, Node};
 
 use super::hello::{Greeting, HelloError, Introduction, Purpose};
-use super::{Cluster, data, links, number_of};
+use super::{Cluster, data, links, number_of, short_name};
 
 /// How long the others are looked for, at least.
 const LOOKING: Duration = Duration::from_secs(3);
@@ -50,6 +51,8 @@ impl Cluster {
         let (members, own) = (self.members(), number_of(&self.own.0));
         let voters: Vec<u16> = members.voters().map(|voter| voter.node.0).collect();
         let empty: Vec<u16> = voters.iter().copied().filter(|node| self.detector.lock().has_nothing(*node)).collect();
+        let damaged =
+            self.nodes().iter().filter(|it| it.is_running && it.part.is_voter() && self.is_broken(it)).count();
         // The process that has founded the cluster has lost nothing: it waits for the others.
         let is_there = |node| self.detector.lock().process_of(node).is_some_and(|process| process != members.id());
         if matches!(voters[..], [only] if only == own || is_there(only)) && members.iter().count() > 1 {
@@ -61,11 +64,19 @@ impl Cluster {
                 "; without any data: {}. Unless that comes back no node will lead: force_boot has the one with the latest log go on",
                 names.join(", ")
             )
+        } else if damaged > 0 && voters.len() - damaged <= voters.len() / 2 && voters.len() > 1 {
+            "; with so many damaged no node will lead: force_boot has one go on, if possible one that is not".to_owned()
         } else if self.is_damaged() && members.iter().count() > 1 {
             "; if the others are gone for good, force_boot has it go on with what it has".to_owned()
         } else {
             String::new()
         }
+    }
+
+    /// Whether a node, which may be this one, has lost something and cannot tell what.
+    pub(super) fn is_broken(&self, node: &ClusterNode) -> bool {
+        let is_own = short_name(&node.name) == self.own.0;
+        if is_own { self.log.is_broken(ALL) } else { node.report.as_ref().is_some_and(|report| report.is_broken) }
     }
 
     /// What this node would go on with, for its introduction.

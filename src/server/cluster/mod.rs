@@ -605,7 +605,7 @@ impl Cluster {
                     self.clients.cut_off();
                 }
             }
-            if count.is_multiple_of(REPAIR_BEATS) {
+            if count.is_multiple_of(REPAIR_BEATS) || heard > heard_before {
                 self.log.resume_repair();
             }
             self.journal.tell(Letter::Beat);
@@ -659,6 +659,7 @@ impl Cluster {
         let named = |node: ClusterNode| {
             let own = || self.log.is_short().then_some("low on disk");
             let trouble = node.report.as_ref().map_or_else(own, NodeReport::disk_trouble);
+            let trouble = self.is_broken(&node).then_some("damaged").or(trouble);
             node.name + &trouble.map(|trouble| format!(" ({trouble})")).unwrap_or_default()
         };
         let there: Vec<String> = self.nodes().into_iter().filter(|node| node.is_running).map(named).collect();
@@ -693,9 +694,12 @@ impl Cluster {
         } else {
             membership::who_is_needed(&self.members())
         };
-        let last = self.position();
+        let (term, last) = self.last_entry();
         let way_out = if refusals.is_empty() && !is_forming { self.way_out() } else { String::new() };
-        format!("{why}; there: {}; this node has the log up to entry {last}{refusals}{way_out}", there.join(", "))
+        format!(
+            "{why}; there: {}; this node has the log up to term {term}, entry {last}{refusals}{way_out}",
+            there.join(", ")
+        )
     }
 
     /// Tells the others that this node is there.

@@ -23,6 +23,9 @@ use super::super::tls::Certificates;
 use super::super::{Adjustments, ServerError, advertising, process, reload, settings};
 use super::Cluster;
 
+const UNSCRUBBED: &str =
+    "this node is damaged, and gets everything anew as soon as another one leads: its log says what is lost";
+
 /// See the module's documentation. While the node leads, its broker shares the configuration, the adjustments and the sockets.
 pub(in crate::server) struct Observer {
     clock: Clock,
@@ -116,6 +119,7 @@ impl Observer {
             // Noted above, and read from there with each report.
             Order::SetMemoryLimit(_) | Order::SetDiskLimit(_) => Ok(Value::Null),
             Order::SetService(state) => self.sockets.set(state).await.map(|()| Value::Null),
+            Order::Scrub if !self.scrubber.has_started() => Err(UNSCRUBBED.to_owned()),
             Order::Scrub => Ok(json!(self.scrubber.ask())),
             Order::Stop => {
                 signals::stop(Reason::Order);
