@@ -190,7 +190,14 @@ impl Gathered {
     pub(super) fn sort(&mut self) {
         self.last = None;
         self.entries.sort_by_key(|entry| (entry.head.log, entry.head.index));
-        self.entries.dedup_by_key(|entry| (entry.head.log, entry.head.index));
+        // The later one holds: that an earlier one is void cannot be seen where the first record of its proposal is lost.
+        self.entries.dedup_by(|later, kept| {
+            let is_same = (later.head.log, later.head.index) == (kept.head.log, kept.head.index);
+            if is_same {
+                *kept = *later;
+            }
+            is_same
+        });
     }
 
     /// Writes the entries, and what stays in the WAL file, by log and index.

@@ -131,6 +131,25 @@ pub(crate) struct Proposed {
     pub(crate) changes: usize,
 }
 
+/// What is lost in the WAL, as far as it has been read.
+#[derive(Debug, Default)]
+pub(super) struct Gaps {
+    /// Grows wherever a record may be missing.
+    pub(super) places: u64,
+    /// Proposals that are there, and of no use for that.
+    left_out: u64,
+}
+
+/// A proposal behind a gap.
+#[derive(Debug)]
+struct Beyond {
+    proposed: Proposed,
+    changes: Box<[LogChange]>,
+    place: Place,
+    /// Something may be missing between it and the one before, also where their indexes follow each other: a cut.
+    follows_gap: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) known: GroupState,
@@ -145,8 +164,10 @@ pub(super) struct Group {
     pub(super) inherited: Option<Box<Inherited>>,
     /// Proposals are missing that a cut will make good.
     has_gap: bool,
-    /// Those that were read behind it, until the WAL has been read.
-    beyond: Vec<(Proposed, Box<[LogChange]>, Place)>,
+    /// Those that were read behind it, or behind damage, until the WAL has been read.
+    beyond: Vec<Beyond>,
+    /// [`Gaps::places`] as of the last of them.
+    gaps_seen: u64,
     /// Committed, as is known once the WAL has been read.
     later: u64,
 }
@@ -281,39 +302,43 @@ impl Index {
                 continue;
             }
             if let LogChange::Installed { log, outcome } = change {
+                self.close_gap(*log);
                 self.install_outcome(*log, outcome, place);
                 continue;
             }
             if let LogChange::Appended { log, range, .. } = change
                 && self.has_groups
                 && let group = log.group()
-                && let Some(last) = self.group(group).map(|group| group.known.last)
+                && self.group(group).is_some()
             {
                 // They come when all proposals before are committed, and only then.
+                self.close_gap(group);
+                let last = self.group_mut(group).known.last;
                 self.commit(group, last);
-                let group = self.group_mut(group);
-                group.beyond.clear();
-                group.staged.push((place, *log, *range));
+                self.group_mut(group).staged.push((place, *log, *range));
             }
             self.apply(change);
         }
     }
 
     fn propose(&mut self, proposed: &Proposed, changes: &[LogChange], place: Place) {
+        let gaps = self.gaps.places;
+        let group = self.group_mut(proposed.log);
+        if gaps == 0 && proposed.position.index == group.known.last + 1 {
+            group.beyond.clear();
+            return self.append_proposal(proposed, changes, place);
+        }
+        // Only when the log is opened: something is damaged, or what was written again later was flushed where it was first.
+        group.has_gap = true;
+        let follows_gap = std::mem::replace(&mut group.gaps_seen, gaps) != gaps;
+        group.beyond.push(Beyond { proposed: *proposed, changes: changes.into(), place, follows_gap });
+        self.touch(changes);
+    }
+
+    /// The next one.
+    fn append_proposal(&mut self, proposed: &Proposed, changes: &[LogChange], place: Place) {
         let Proposed { log, position, commit, .. } = *proposed;
         let group = self.group_mut(log);
-        if position.index > group.known.last + 1 && commit >= position.index {
-            // Whoever was alone goes on with what is left.
-            self.skip_to(log, position.index);
-        }
-        let group = self.group_mut(log);
-        if position.index != group.known.last + 1 {
-            // Only when the log is opened: what was written again later was flushed where it was first, or something is damaged.
-            group.has_gap = true;
-            group.beyond.push((*proposed, changes.into(), place));
-            return self.touch(changes);
-        }
-        group.beyond.clear();
         group.note(position);
         group.told = group.told.max(commit);
         let mut entries: Vec<(LogId, Range)> = Vec::new();
@@ -341,51 +366,65 @@ impl Index {
         }
     }
 
-    /// All before a proposal is committed, and some of it lost.
-    fn skip_to(&mut self, log: LogId, index: u64) {
-        let last = self.group_mut(log).known.last;
-        self.commit(log, last);
-        let group = self.group_mut(log);
-        (group.known.last, group.known.commit) = (index - 1, index - 1);
-        (group.complete_from, group.has_gap) = (index, true);
-    }
-
-    /// After the WAL was read: takes in the proposals behind those that are lost, since this node may be the last to have them. Only where
-    /// the lost ones were committed: others may still be cut off. How many are left out.
-    pub(super) fn go_beyond_gaps(&mut self) -> usize {
+    /// After the WAL was read: takes in the proposals behind what is lost, since this node may be the last to have them. How many are left out.
+    pub(super) fn go_beyond_gaps(&mut self) -> u64 {
         let groups: Vec<LogId> = self.logs.keys().copied().filter(|log| self.group(*log).is_some()).collect();
-        groups.into_iter().map(|log| self.go_beyond_gap(log)).sum()
+        for log in groups {
+            if let Some(later) = self.group(log).filter(|group| !group.beyond.is_empty()).map(|group| group.later) {
+                self.go_beyond_gap(log, later);
+            }
+        }
+        std::mem::take(&mut self.gaps).left_out
     }
 
-    fn go_beyond_gap(&mut self, log: LogId) -> usize {
-        let Some(group) = self.logs.get_mut(&log).and_then(|state| state.group.as_deref_mut()) else { return 0 };
-        let beyond = std::mem::take(&mut group.beyond);
-        let Some(committed) = beyond.iter().map(|(proposed, ..)| proposed.commit.max(group.later)).max() else {
-            return 0;
-        };
+    /// The same before the end, where it turns out that all proposals so far are committed.
+    fn close_gap(&mut self, log: LogId) {
+        if self.gaps.places > 0 {
+            self.go_beyond_gap(log, u64::MAX);
+        } else {
+            self.group_mut(log).beyond.clear();
+        }
+    }
+
+    /// Goes on only behind lost proposals that were committed: others may have been cut off. At the end so many are.
+    fn go_beyond_gap(&mut self, log: LogId, committed: u64) {
+        let group = self.group_mut(log);
         group.known.is_broken = true;
-        for (at, (proposed, changes, place)) in beyond.iter().enumerate() {
+        let beyond = std::mem::take(&mut group.beyond);
+        let commits = known_commits(&beyond, committed);
+        for (Beyond { proposed, changes, place, follows_gap }, committed) in beyond.into_iter().zip(commits) {
             let (Position { term, index }, known) = (proposed.position, &self.group_mut(log).known);
-            if index <= known.last {
+            if known.term_of(index) == Some(term) {
                 continue;
             }
-            if index > known.last + 1 {
-                if committed < index - 1 {
-                    return beyond.len() - at;
-                }
-                if known.term_of(known.last) != Some(term) {
-                    // A cut may be lost with them.
-                    let from = known.commit + 1;
-                    self.cut(log, from);
-                    self.group_mut(log).note(Position { term, index: from });
-                }
-                self.skip_to(log, index);
+            let is_next = index == known.last + 1;
+            if index <= known.last || (follows_gap || !is_next) && known.term_of(known.last) != Some(term) {
+                self.distrust(log);
             }
-            self.propose(proposed, changes, *place);
+            let last = self.group_mut(log).known.last;
+            if index <= last || index > last + 1 && committed < index - 1 {
+                self.gaps.left_out += 1;
+                continue;
+            }
+            if index > last + 1 {
+                self.commit(log, last);
+                let group = self.group_mut(log);
+                // What was there in another term is void.
+                group.note(Position { term, index: last + 1 });
+                (group.known.last, group.known.commit, group.complete_from) = (index - 1, index - 1, index);
+            }
+            self.append_proposal(&proposed, &changes, place);
         }
         // Those that wait for their commit follow each other.
         self.group_mut(log).has_gap = false;
-        0
+    }
+
+    /// Another term has begun unseen, and may have cut off what is not known to be committed.
+    fn distrust(&mut self, log: LogId) {
+        self.commit(log, 0);
+        let GroupState { last, commit, .. } = self.group_mut(log).known;
+        self.gaps.left_out += last - commit;
+        self.cut(log, commit + 1);
     }
 
     /// Checkpoints of the logs that proposals change are due when the file is flushed that has the proposals, whichever is
@@ -437,7 +476,12 @@ impl Index {
         let group = self.group_mut(log);
         assert!(from > group.known.commit, "what is committed is not cut: {from} of {log:?}");
         let kept = group.tail.partition_point(|placed| placed.position.index < from);
-        let beyond = group.beyond.extract_if(.., |(proposed, ..)| proposed.position.index >= from).map(|it| it.2);
+        let is_void = |it: &Beyond| it.proposed.position.index >= from;
+        if group.beyond.iter().any(|it| is_void(it) && it.follows_gap) {
+            // The next one does in its place.
+            group.gaps_seen = 0;
+        }
+        let beyond = group.beyond.extract_if(.., |it| is_void(it)).map(|it| it.place);
         let places = group.tail.drain(kept..).map(|placed| placed.place).chain(beyond);
         let files: Vec<u64> = places.map(|place| place.file).collect();
         if from <= group.known.last + 1 {
@@ -495,7 +539,7 @@ impl Index {
         (group.known.last, group.known.commit) = (outcome.base.index, outcome.base.index);
         group.complete_from = outcome.base.index + 1;
         group.told = group.told.max(outcome.settled);
-        (group.has_gap, group.beyond) = (false, Vec::new());
+        group.has_gap = false;
         // None of them is here, but the logs have had them.
         let last = |through| Range { first: through, last: through };
         let entries = outcome.logs.iter().filter(|(_, there)| there.through > 0);
@@ -561,6 +605,17 @@ impl Index {
         }
         later.iter().for_each(|(log, commit)| self.commit(*log, *commit));
     }
+}
+
+/// For each, up to where the log that it was part of is known to be committed; `last` for that of the last one.
+fn known_commits(beyond: &[Beyond], last: u64) -> Vec<u64> {
+    let (mut commits, mut commit, mut next) = (vec![0; beyond.len()], last, None::<&Beyond>);
+    for (at, this) in beyond.iter().enumerate().rev() {
+        let is_parted = |next: &Beyond| next.follows_gap && next.proposed.position.term != this.proposed.position.term;
+        commit = this.proposed.commit.max(if next.replace(this).is_some_and(is_parted) { 0 } else { commit });
+        commits[at] = commit;
+    }
+    commits
 }
 
 /// Ascending indexes as ranges.

@@ -8,7 +8,7 @@ use roaring::{MultiOps as _, RoaringTreemap};
 use super::abridged;
 use super::batch::{LogChange, Range};
 use super::entry::LogId;
-use super::group::Group;
+use super::group::{Gaps, Group};
 use super::segment::{Checkpoint, ChunkPlace, Footer, Part, StreamFile};
 use super::stream::Files;
 use crate::model::hash::IdMap;
@@ -264,6 +264,8 @@ pub(super) struct Index {
     pub(super) flushed: u64,
     /// Some log is that of a group: others pay nothing for them.
     pub(super) has_groups: bool,
+    /// While the log is opened.
+    pub(super) gaps: Gaps,
     /// WAL files with proposals that were cut off.
     pub(super) with_void: BTreeSet<u64>,
     /// Groups of which more is committed than the disk knows.

@@ -152,9 +152,16 @@ fn replay(
     // Records that are of a proposal, and so far of none that is whole.
     let (mut assembly, mut strays) = (Assembly::default(), 0);
     let mut waiting: BTreeMap<(LogId, Position), Proposal> = BTreeMap::new();
-    let replay = wal::replay(disk, flushed, ended, &mut |sequence, header, payload| {
+    let mut before = wal::Origin::default();
+    let replay = wal::replay(disk, flushed, ended, &mut |origin, header, payload| {
+        let (sequence, before) = (origin.sequence, std::mem::replace(&mut before, origin));
+        index.gaps.places += u64::from(before.is_damaged || before.losses != origin.losses);
+        let is_content =
+            matches!(header.kind, RecordKind::Entry | RecordKind::Again | RecordKind::Settled | RecordKind::Delivered);
         let place = Place { file: sequence, batch: BatchPlace { offset: 0, number: 0 } };
         match assembly.take(header, payload) {
+            // The first record of its proposal may be the one that is lost.
+            Assembled::Alone if origin.is_damaged && is_content && index.is_grouped(header.head.log) => strays += 1,
             Assembled::Alone if index.contradicts(header) => index.give_up(header.head.log),
             Assembled::Alone if index.is_of_group(header) => {
                 let mut changes = Vec::new();
@@ -188,7 +195,8 @@ fn replay(
     }
     let left_out = index.go_beyond_gaps();
     if let Some(loss) = reports.iter_mut().rfind(|report| report.severity == Severity::Loss).filter(|_| left_out > 0) {
-        loss.text = format!("{}; so is all that was written after it, {left_out} proposals", loss.text);
+        loss.text =
+            format!("{}; {left_out} more proposals are left out, as it cannot be told whether they hold", loss.text);
     }
     // Those of segments as well: a footer has promises, and what is settled.
     index.check_groups(reports.iter().any(|report| report.severity == Severity::Loss));

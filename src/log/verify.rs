@@ -109,7 +109,7 @@ fn read(disk: &Arc<dyn Storage>, visit: &mut dyn FnMut(&str, &Header)) -> Result
     let dead_of = |log: &Contents| log.expected.min().map_or(log.checkpoint.through, |first| first.saturating_sub(1));
     let mut dead = contents.get(&METADATA).map_or(0, dead_of);
     let records = &mut verified.wal_records;
-    let replay = wal::replay(&**disk, flushed, absent.ended, &mut |sequence, header, payload| {
+    let replay = wal::replay(&**disk, flushed, absent.ended, &mut |wal::Origin { sequence, .. }, header, payload| {
         *records += 1;
         if header.kind == RecordKind::Settled && header.head.log == METADATA {
             dead = ranges(payload).fold(dead, |dead, range| dead.max(range.last));

@@ -386,40 +386,54 @@ fn a_new_owner_keeps_no_holes_that_damage_has_left() {
     assert_eq!(terms(&log), [(1, 1), (2, 1)]);
 }
 
-#[test]
-fn what_follows_a_damaged_proposal_is_kept_and_nothing_that_was_cut_off() {
-    for damaged in 2..=8 {
-        let disk = MemoryDisk::new();
-        let Opened { mut writer, .. } = open(&disk);
-        let mut expected = Vec::new();
-        for index in 1..=10 {
-            // The fifth takes the place of one of the term before.
-            let (term, mut batch) = (if index < 5 { 1 } else { 2 }, Batch::default());
-            if index == 5 {
-                propose(&mut writer, position(1, 5), 4, 5..6);
-                batch.cut(GROUP, 5);
+/// A WAL of one file, with one entry in each proposal: 1 to 7 of term 1, of which 4 are committed; a cut, and 5 to 12 of term 2; 13 and 14
+/// without proposals, as a member is filled; 15.
+fn two_terms() -> MemoryDisk {
+    let (disk, options) = (MemoryDisk::new(), Options { wal_file_bytes: 128 * 1024, ..OPTIONS });
+    let mut writer = Log::open(Arc::new(disk.clone()), options).unwrap().writer;
+    for (term, index) in (1..=7).map(|index| (1, index)).chain((5..=15).map(|index| (2, index))) {
+        let mut batch = Batch::default();
+        if (term, index) == (2, 5) {
+            batch.cut(GROUP, 5);
+        }
+        match index {
+            13 | 14 => batch.append(&head(GROUP.0, index), &[&[2; 8]], &[]),
+            15 => batch.propose(GROUP, &proposal(position(2, 13), 12, 15..16)),
+            _ => {
+                let commit = if term == 1 { (index - 1).min(4) } else { index - 1 };
+                batch.propose(GROUP, &proposal(position(term, index), commit, index..index + 1));
             }
-            let mut records = Batch::default();
-            records.set_term(term);
-            let mark: &[u8] = if index == damaged { b"the damaged one" } else { b"" };
-            records.append(&head(GROUP.0, index), &[&term.to_le_bytes(), mark], &[]);
-            batch.propose(GROUP, &Proposal::new(GROUP, position(term, index), index - 1, &[&records]));
-            commit(&mut writer, &batch);
-            // Where the term changes in the gap, one before it that is not known to be committed may have been cut off.
-            expected.extend((index != damaged && (index, damaged) != (3, 4)).then_some((index, term as u8)));
         }
-        drop(writer);
-        disk.kill();
-        for path in disk.paths().into_iter().filter(|path| path.starts_with("wal/")) {
-            let at = disk.bytes(&path).unwrap().windows(15).position(|bytes| bytes == b"the damaged one");
-            at.into_iter().for_each(|at| assert!(disk.flip_bit(&path, at as u64, 0)));
-        }
+        commit(&mut writer, &batch);
+    }
+    drop(writer);
+    disk.kill();
+    disk
+}
+
+#[test]
+fn damage_takes_few_proposals_with_it_and_brings_back_none_that_was_cut_off() {
+    const BLOCK: u64 = 4096;
+    let whole = two_terms();
+    let path = whole.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
+    // The header, the table and each record of each batch but the last; alone, and with the header of one further on.
+    let places = (1..=17).flat_map(|batch| (0..400).step_by(23).map(move |at| batch * BLOCK + at));
+    let seconds = |at: u64| (at / BLOCK + 1..18).take(3).map(|batch| Some(batch * BLOCK)).chain([None]);
+    let mut losses_found = 0;
+    for (at, second) in places.flat_map(|at| seconds(at).map(move |second| (at, second))) {
+        let disk = whole.copy();
+        [at].into_iter().chain(second).for_each(|at| assert!(disk.flip_bit(&path, at, 0)));
         for _ in 0..2 {
-            let Opened { log, writer: _writer, .. } = open(&disk);
-            assert!(log.is_broken(GROUP) && log.group(GROUP).unwrap().last == 10, "{damaged}");
-            log.commit(&[(GROUP, 10)]);
-            assert_eq!(terms(&log), expected, "{damaged}");
+            let Opened { log, writer: _writer, reports, .. } = open(&disk);
+            log.commit(&[(GROUP, 13)]);
+            let found = terms(&log);
+            assert!(found.iter().all(|(index, term)| *term == if *index < 5 { 1 } else { 2 }), "{at}: {found:?}");
+            // With the last of a term goes the word that the one before is committed.
+            assert!(found.len() >= if second.is_some() { 10 } else { 13 }, "{at}, {second:?}: {found:?} {reports:?}");
+            assert!(log.is_broken(GROUP) || found.len() == 15, "{at}: {found:?}");
+            losses_found += usize::from(found.len() < 15);
             disk.kill();
         }
     }
+    assert!(losses_found > 500, "{losses_found}");
 }

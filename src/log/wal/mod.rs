@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use self::header::{BATCH_HEADER, BLOCK, BatchHeader, FILE_HEADER, FileHeader, round_up};
 pub(super) use self::read::{Batches, Record, Wanted, records, records_between, stretch};
-pub(super) use self::replay::{Replay, replay};
+pub(super) use self::replay::{Origin, Replay, replay};
 use super::batch::{Batch, Run, TABLE_ENTRY};
 use super::storage::{File, Storage, is_shortage};
 use super::{CommitError, LogError};

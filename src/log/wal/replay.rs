@@ -37,8 +37,19 @@ pub(in crate::log) struct Replay {
     pub(in crate::log) reports: Vec<Report>,
 }
 
-/// Who is told a file's sequence number, a record and its payload; that of a record of kind `Again` is the one it refers to.
-pub(in crate::log) type ReplayVisit<'a> = dyn FnMut(u64, &Header, &Bytes) + 'a;
+/// Where a record is.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::log) struct Origin {
+    /// Of its file.
+    pub(in crate::log) sequence: u64,
+    /// How many losses were found up to its batch.
+    pub(in crate::log) losses: usize,
+    /// Other records of that are lost, before it or behind it.
+    pub(in crate::log) is_damaged: bool,
+}
+
+/// Who is told a record and its payload; that of a record of kind `Again` is the one it refers to.
+pub(in crate::log) type ReplayVisit<'a> = dyn FnMut(Origin, &Header, &Bytes) + 'a;
 
 /// Reads all records above the file `flushed`, and makes the files such that `records` gives the same, and that the next
 /// recovery does too. Everything found is on disk afterwards. `ended` is what was there at a stop.
@@ -180,9 +191,12 @@ impl Recovery {
                 continue;
             };
             let report = body.report(&path(file.sequence), found);
-            file.damaged |= report.is_some();
+            let is_damaged = report.is_some();
+            file.damaged |= is_damaged;
             self.reports.extend(report);
-            body.records.iter().for_each(|record| visit(file.sequence, &record.header, &record.payload));
+            let losses = self.reports.iter().filter(|report| report.severity == Severity::Loss).count();
+            let origin = Origin { sequence: file.sequence, losses, is_damaged };
+            body.records.iter().for_each(|record| visit(origin, &record.header, &record.payload));
             file.last = number;
             (self.expected, self.end) = (self.expected.max(Some(number + 1)), found.end());
         }

@@ -30,8 +30,9 @@ impl Expected {
 /// What replay finds, with all records in order, and the files they were in.
 fn replayed(disk: &MemoryDisk, flushed: u64) -> Result<(Replay, Vec<(u64, Expected)>), LogError> {
     let mut found = Vec::new();
-    let replay =
-        replay(disk, flushed, None, &mut |file, header, payload| found.push((file, Expected::of(header, payload))))?;
+    let replay = replay(disk, flushed, None, &mut |at, header, payload| {
+        found.push((at.sequence, Expected::of(header, payload)))
+    })?;
     Ok((replay, found))
 }
 
