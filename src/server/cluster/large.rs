@@ -19,6 +19,8 @@ const LARGE: usize = 1 << 20;
 /// Bytes of a frame that needs a turn, and how many of those come at once at most.
 const MEDIUM: usize = 128 * 1024;
 const TURNS_MAX: u32 = 64;
+/// What a turn counts as, in the unit of room: the buffer grows by doubling, and what it leaves behind is not used again at once.
+const TURN_COST: u32 = 4;
 /// They have so small a part of the watermark: while one comes it takes a multiple of its size.
 const WATERMARK_SHARE: u64 = 8;
 /// How long a client may keep room that others wait for: as long as RabbitMQ waits for one that does not read, and more for each MiB.
@@ -39,7 +41,8 @@ impl Budget {
     /// Of a node with this watermark, in bytes. One message alone may be larger.
     pub(super) fn new(watermark: u64) -> Self {
         let all = u32::try_from(watermark / WATERMARK_SHARE / LARGE as u64).unwrap_or(u32::MAX).clamp(1, 1 << 24);
-        let [left, turns] = [all, all.min(TURNS_MAX)].map(|count| Arc::new(Semaphore::new(count as usize)));
+        let [left, turns] =
+            [all, (all / TURN_COST).clamp(1, TURNS_MAX)].map(|count| Arc::new(Semaphore::new(count as usize)));
         Self { left, all, turns, waiters: watch::Sender::default() }
     }
 
