@@ -64,7 +64,7 @@ impl Cluster {
                 "; without any data: {}. Unless that comes back no node will lead: force_boot has the one with the latest log go on",
                 names.join(", ")
             )
-        } else if damaged > 0 && voters.len() - damaged <= voters.len() / 2 && voters.len() > 1 {
+        } else if voters.len() > 1 && 2 * damaged >= voters.len() {
             "; with so many damaged no node will lead: force_boot has one go on, if possible one that is not".to_owned()
         } else if self.is_damaged() && members.iter().count() > 1 {
             "; if the others are gone for good, force_boot has it go on with what it has".to_owned()
