@@ -319,6 +319,26 @@ def test_a_node_does_not_start_with_the_data_of_another():
         eventually(lambda: (b.data / "name").read_text()[:2], "b ")
 
 
+def test_a_copy_of_another_node_does_not_vote_when_its_force_boot_is_void():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        original, copy = (node for node in cluster.running() if node is not leader)
+        eventually((original.data / "name").exists, True)
+        original.end(signal.SIGTERM)
+        stale = shutil.copytree(original.data, cluster.folder / "stale", ignore=shutil.ignore_patterns("*.sock"))
+        cluster.start(original.name)
+        cluster.wait_for_voters(3)
+        copy.end()
+        copy.data = stale
+        assert ctl(copy, "force_boot").returncode == 0
+        cluster.start(copy.name)
+        assert copy.process.wait(20) == 1
+        said = cluster.says(copy.name).partition("force_boot is cancelled")[2]
+        assert f"has the data of the node {original.name}" in said and "another node leads" not in said
+        assert (stale / "name").read_text()[0] == original.name
+
+
 def test_a_node_at_the_address_of_one_that_is_away_is_not_taken_for_it():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

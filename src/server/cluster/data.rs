@@ -128,27 +128,29 @@ fn is_noted(data_dir: &Path, name: &str) -> Result<bool, LogError> {
     data_dir.join(name).try_exists().map_err(|error| LogError::Io { path: name.to_owned(), action: "look for", error })
 }
 
-/// Sees to it that the data are those of the node with this name, unless an operator has it go on alone with them.
+/// Sees to it that the data are those of the node with this name, unless an operator has it go on alone with them. Whether they are
+/// another node's, and it is not decided yet whether it does: until then it takes no part, as it has not what it has promised to keep.
 ///
 /// # Errors
 ///
 /// Whose they are.
-pub(super) fn check_name(data_dir: &Path, name: &str) -> Result<(), String> {
+pub(super) fn check_name(data_dir: &Path, name: &str) -> Result<bool, String> {
     let path = data_dir.join(NAME_FILE);
     let noted = match noted_name(data_dir) {
         Ok(Some(noted)) if noted != name => noted,
-        Ok(_) => return Ok(()),
+        Ok(_) => return Ok(false),
         Err(error) if error.raw_os_error().is_some() => return Err(format!("{}: {error}", path.display())),
         Err(error) => {
             tracing::warn!(
                 "{}: {error}; it is written anew if this node belongs to its cluster as {name}",
                 path.display()
             );
-            return Ok(());
+            return Ok(false);
         }
     };
-    if is_force_boot_wanted(data_dir) || data_dir.join(FORCED).exists() {
-        return forget_name(data_dir).map_err(|error| format!("{}: {error}", path.display()));
+    let is_decided = data_dir.join(FORCED).exists();
+    if is_decided || is_force_boot_wanted(data_dir) {
+        return Ok(!is_decided);
     }
     Err(format!(
         "{} has the data of the node {noted}, and node.name is {name}. If this is that node, set node.name to {noted} or leave it \
@@ -181,6 +183,10 @@ fn go_on_alone(data_dir: &Path, log: &Log, writer: &mut Writer, founder: &Member
         }
         persist(log, || log.note_peers(false))?;
         commit(log, writer, &batch)?;
+        // Not earlier: after a crash the order may be void, and then the data are whose they were.
+        for (name, _) in founder.labels().filter_map(|(_, _, label)| label.split_once('=')) {
+            note_name(data_dir, name).map_err(not_carried_out(FORCE_BOOT))?;
+        }
         // Mostly there is none; one that stays makes the node get everything anew from those who join it.
         let _ = std::fs::remove_file(data_dir.join(DAMAGED));
         tracing::warn!(

@@ -39,6 +39,9 @@ impl Cluster {
     /// What it is told.
     pub(super) fn check_data(&self, greeting: &Greeting) -> Result<(), String> {
         let (Introduction { name, cluster, .. }, own, members) = (&greeting.from, &self.own.0, self.members());
+        if self.has_foreign_data {
+            return Err(format!("{own} has the data of a node with another name"));
+        }
         let why = if *cluster != 0 && members.id() != 0 && *cluster != members.id() {
             let nodes = membership::names(&members);
             format!(

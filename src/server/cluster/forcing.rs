@@ -37,6 +37,11 @@ impl Cluster {
                 },
             }
             self.is_forced.store(false, Ordering::Relaxed);
+            if self.has_foreign_data {
+                // The next process does not start, and says whose they are.
+                self.begins_anew.send_replace(true);
+                return;
+            }
         }
         loop {
             self.clock.next_multiple(PAUSE).await;

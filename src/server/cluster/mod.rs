@@ -184,6 +184,8 @@ pub(super) struct Cluster {
     refusals: Mutex<BTreeMap<u16, String>>,
     /// This process has found the order to go on alone, and that is not void yet.
     is_forced: AtomicBool,
+    /// Its data are another node's. It only asks whether that order is void, and begins anew either way.
+    has_foreign_data: bool,
     /// Every address of `cluster.dns` has answered lately, if there is such a name.
     are_all_found: AtomicBool,
     /// It is about to join another cluster, and takes nobody into its own.
@@ -227,7 +229,7 @@ impl Cluster {
         let Some(address) = discovery::own_address(&observer.as_read()).await else {
             return if is_reset { data::end_reset(data_dir).map(|()| None).map_err(failed) } else { Ok(None) };
         };
-        data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
+        let has_foreign_data = data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
         let acquaintances = Acquaintances::of(config, &address).map_err(failed)?;
         let diverged = Mutex::new(data::diverged(data_dir).map_err(failed)?);
         let (node, process) = (Node(number_of(name)), getrandom::u64().map_err(ServerError::Random)?);
@@ -282,6 +284,7 @@ impl Cluster {
                 began_damaged: is_damaged,
                 refusals: Mutex::default(),
                 is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
+                has_foreign_data,
                 are_all_found: AtomicBool::new(config.cluster.dns.is_empty()),
                 is_joining: AtomicBool::new(false),
                 is_departing: AtomicBool::new(false),
@@ -364,7 +367,11 @@ impl Cluster {
         }
         self.others.spawn(Arc::clone(self).force_boot());
         self.others.spawn(Arc::clone(self).withdraw_at_stop());
-        self.others.spawn(Arc::clone(self).note_belonging());
+        if self.has_foreign_data {
+            self.journal.tell(Letter::Withdraw);
+        } else {
+            self.others.spawn(Arc::clone(self).note_belonging());
+        }
         self.others.spawn(Arc::clone(self).recall_names());
         self.others.spawn(Arc::clone(self).remove_snapshots());
         self.others.spawn(Arc::clone(self).keep_stand_in());
@@ -404,7 +411,9 @@ impl Cluster {
             self.detector.lock().meet(node);
             // Nobody has heard of it yet.
             self.journal.tell(Letter::Gone(Node(node)));
-            self.runtime.spawn(links::connect(itself, node, frames));
+            if !self.has_foreign_data {
+                self.runtime.spawn(links::connect(itself, node, frames));
+            }
         }
     }
 
