@@ -364,8 +364,9 @@ impl Journal {
     /// After an error nothing of the group has gone out, and the next call tries it again.
     pub(super) fn write(&self, shards: &dyn Shards, intake: Intake) -> Result<bool, CommitError> {
         let mut writing = self.writing.lock();
-        if let Keeper::Replica(..) = writing.keeper {
-            return self.replicate(&mut writing, shards, intake);
+        match &mut writing.keeper {
+            Keeper::Replica(..) => return self.replicate(&mut writing, shards, intake),
+            Keeper::Alone(writer) => writer.leave_damaged()?,
         }
         // What an error left over comes first.
         let mut any = self.write_taken(&mut writing, shards)?;

@@ -602,7 +602,7 @@ schema! {
         /// is there already and not about to be delivered.
         memory_budget: u64 = "16MiB", Size::between(MIB, 1024 * GIB);
 
-        /// How often everything in segments is read and checked, so that damage is found while other
+        /// How often all that the log has is read and checked, so that damage is found while other
         /// nodes have what is lost here. "0s": never.
         scrub_interval: Option<Duration> = "7d", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 

@@ -1,4 +1,4 @@
-//! `warren log verify` of a data directory that a broker uses: that reads its segments itself, and is watched.
+//! `warren log verify` of a data directory that a broker uses: that reads its files itself, and is watched.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use super::error::CtlError;
 use super::verb::{Done, Group, Verb};
 
 pub(crate) const VERB: Verb =
-    Verb::new(Group::Nodes, "warren log verify", "", "Has a running broker read and check its segments", run);
+    Verb::new(Group::Nodes, "warren log verify", "", "Has a running broker read and check its files", run);
 
 const SCRUB: &str = "/api/warren/scrub";
 /// The exit code when not all is known to be well.
@@ -30,7 +30,7 @@ fn run(call: &Call<'_>) -> Done {
         return Err(CtlError::plain(FAILED, "the broker was started again before it had read everything"));
     }
     let bytes = &ended["bytes"];
-    call.line(&format!("the running broker has read {bytes} bytes of segments, not its write-ahead log: ok"));
+    call.line(&format!("the running broker has read {bytes} bytes of its write-ahead log and segments: ok"));
     // What a reader or another node comes across is repaired at once, and no round finds it.
     if let Some(count) = ended["repaired_entries"].as_u64().filter(|count| *count > 0) {
         eprintln!(

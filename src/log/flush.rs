@@ -21,6 +21,10 @@ use crate::model::hash::IdMap;
 /// Logs looked at while the lock is held.
 const LOGS_AT_ONCE: usize = 256;
 
+/// Logs and bytes for which other nodes are asked, about: a message of many queues comes once for each.
+const REPLACED_LOGS_MAX: usize = 1024;
+const REPLACED_BYTES_MAX: usize = 64 << 20;
+
 /// Logs, ascending, each with the highest index appended.
 type Touched = Vec<(LogId, u64)>;
 
@@ -164,9 +168,7 @@ pub(super) fn flush(
     }
     gathered.sort();
     if !reports.is_empty() {
-        if *shared.copies.lock() == Copies::Dependent {
-            replace(shared, &mut gathered, &mut reports)?;
-        }
+        replace(shared, &mut gathered, &mut reports)?;
         // What other nodes have is not given up: the file stays until they are there.
         shared.check(&reports)?;
         lose(shared, &gathered);
@@ -269,17 +271,30 @@ fn survivors(shared: &Shared, touched: &[(LogId, u64)]) -> IdMap<LogId, Survivor
     survivors
 }
 
-/// Gets from other nodes what should have been in the file: the only voter cannot get everything anew, as others do.
+/// Gets from other nodes what should have been in the file. Any node but the only voter can get everything anew instead, and does so where
+/// the others do not give it, where it is much, and where an entry that was found may be one of a void proposal.
 fn replace(shared: &Shared, gathered: &mut Gathered, reports: &mut [Report]) -> Result<(), LogError> {
-    let mut is_whole = true;
-    for (log, lacking) in gathered.lacking() {
+    let (is_only_way, lacking) = (*shared.copies.lock() == Copies::Dependent, gathered.lacking());
+    if !shared.has_replicas() || !is_only_way && (lacking.len() > REPLACED_LOGS_MAX || !gathered.terms.is_empty()) {
+        return Ok(());
+    }
+    let (mut is_whole, mut count, mut bytes) = (true, 0, 0);
+    for (log, lacking) in lacking {
         let mut told = reports.to_vec();
-        shared.replace(log, &lacking, &mut told)?.iter().for_each(|entry| gathered.add(entry));
+        let given = match shared.replace(log, &lacking, &mut told) {
+            Ok(given) if is_only_way || bytes <= REPLACED_BYTES_MAX => given,
+            Err(error) if is_only_way => return Err(error),
+            Ok(_) | Err(_) => return Ok(()),
+        };
+        given.iter().for_each(|entry| gathered.add(entry));
+        count += given.len() as u64;
+        bytes += given.iter().map(|entry| entry.payload.len()).sum::<usize>();
         is_whole &= told.iter().any(|report| report.severity == Severity::Replaced);
     }
     gathered.sort();
     if is_whole {
         note_asked(reports, is_whole);
+        shared.repair.count(count);
     }
     Ok(())
 }

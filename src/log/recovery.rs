@@ -82,6 +82,7 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
         rebuilt: Mutex::default(),
         renaming: Mutex::default(),
         has_again: AtomicBool::new(false),
+        is_to_roll: AtomicBool::new(false),
         step_edges: AtomicU64::new(0),
         commit_edges: AtomicU64::new(0),
         statistics: WalStatistics::default(),

@@ -145,6 +145,16 @@ impl Log {
     /// and then.
     pub fn resume_repair(&self) {
         self.shared().repair.postponed.lock().clear();
+        self.shared().leave_damaged_wal();
+    }
+
+    /// Whether a file that is known to be damaged is still to be written anew.
+    #[must_use]
+    pub fn awaits_repair(&self) -> bool {
+        let shared = self.shared();
+        let has_file = !shared.repair.files.lock().is_empty() && shared.has_replicas();
+        let mut state = shared.state.lock();
+        has_file || state.wal.in_use().any(|file| file.damaged) || state.index.segments.values().any(|it| it.damaged)
     }
 
     /// Entries of other nodes that were written in the place of damaged ones since the log was opened.
@@ -212,6 +222,20 @@ impl Shared {
             first = last.checked_add(1).ok_or(Unreadable)?;
         }
         Err(Unreadable)
+    }
+
+    /// Has the current WAL file flushed soon if it is damaged. Not while a node is away: a flush cannot wait for it, and this one would stop.
+    pub(super) fn leave_damaged_wal(&self) {
+        let is_damaged = self.state.lock().wal.is_current_damaged();
+        if !is_damaged || self.replicas().is_some_and(|replicas| !replicas.are_all(&replicas.there())) {
+            return;
+        }
+        let wal = &mut self.state.lock().wal;
+        // Under the lock: the writer may have left it by now.
+        if wal.is_current_damaged() {
+            wal.is_sealed = true;
+            self.is_to_roll.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Unless this node is the only one that has the log.

@@ -1,4 +1,4 @@
-//! Reading all that lives in segments, a little at a time: damage is found while others still have what is lost here.
+//! Reading the WAL and all that lives in segments, a little at a time: damage is found while others still have what is lost here.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -6,10 +6,11 @@ use std::io::ErrorKind;
 use super::entry::LogId;
 use super::facade::{Log, Read};
 use super::index::Extent;
+use super::repair::unreadable;
 use super::segment::{self, Part};
 use super::storage::is_shortage;
 use super::stream::Cache;
-use super::{LogError, Range, Report, Severity};
+use super::{LogError, Range, Report, Severity, wal};
 
 /// Bytes read at once, or a little more.
 const STEP: u64 = 1 << 20;
@@ -17,6 +18,8 @@ const STEP: u64 = 1 << 20;
 /// One round through the log, as far as it has come.
 #[derive(Debug, Default)]
 pub struct Scrub {
+    /// WAL files that are not read yet. Where little is written messages stay there for months, and a start cannot tell what damage has taken.
+    wal: Vec<u64>,
     /// Segments whose footers are not read yet: nobody else does that before the next start.
     segments: Vec<u64>,
     /// Logs that are not read yet, the next one last.
@@ -46,19 +49,20 @@ impl Log {
     /// Begins to read everything once.
     #[must_use]
     pub fn begin_scrub(&self) -> Scrub {
-        let index = &self.shared().state.lock().index;
+        let mut state = self.shared().state.lock();
+        let (wal, index) = (state.wal.in_use().map(|file| file.sequence).collect(), &state.index);
         let mut logs: Vec<LogId> = index.logs.keys().copied().collect();
         logs.sort_unstable();
-        Scrub { segments: index.segments.keys().copied().collect(), logs, end: 0, current: None }
+        Scrub { wal, segments: index.segments.keys().copied().collect(), logs, end: 0, current: None }
     }
 
-    /// Goes on at the [`Scrub::place`] of an earlier process. The start has read the footers.
+    /// Goes on at the [`Scrub::place`] of an earlier process. The start has read the WAL and the footers.
     #[must_use]
     pub fn resume_scrub(&self, (log, next): (LogId, u64)) -> Scrub {
         let mut logs = self.begin_scrub().logs;
         logs.retain(|other| *other < log);
         let end = self.shared().state.lock().index.logs.get(&log).map_or(0, |state| state.next_index);
-        Scrub { segments: Vec::new(), logs, end, current: Some((log, next)) }
+        Scrub { logs, end, current: Some((log, next)), ..Scrub::default() }
     }
 
     /// Reads what comes next, from the disk and not from the system's cache of it, and checks it. None when all was read.
@@ -67,6 +71,11 @@ impl Log {
     ///
     /// As [`Self::read`]. After a shortage the next call tries the same again, otherwise it goes on behind that.
     pub fn scrub(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {
+        if let Some(sequence) = scrub.wal.last() {
+            let read = self.scrub_wal(*sequence)?;
+            scrub.wal.pop();
+            return Ok(Some(read));
+        }
         let (segment, before) = (scrub.segments.pop(), scrub.current);
         let read = segment.map_or_else(|| self.scrub_entries(scrub), |number| self.scrub_footer(number).map(Some));
         if matches!(&read, Err(LogError::Io { error, .. }) if is_shortage(error)) {
@@ -74,6 +83,40 @@ impl Log {
             scrub.current = before;
         }
         read
+    }
+
+    /// A file that is damaged is flushed soon: memory knows all that it said but for the payloads, and which of those are needed.
+    ///
+    /// # Errors
+    ///
+    /// Shortages alone.
+    fn scrub_wal(&self, sequence: u64) -> Result<Scrubbed, LogError> {
+        let shared = self.shared();
+        let Some(file) = shared.state.lock().wal.in_use().find(|file| file.sequence == sequence).cloned() else {
+            return Ok(Scrubbed::default());
+        };
+        file.file.release_cache();
+        let mut reports = match wal::verify(&file) {
+            Err(LogError::Io { error, path, action }) if is_shortage(&error) => {
+                return Err(LogError::Io { error, path, action });
+            }
+            Err(error) => vec![unreadable(&error)],
+            Ok(reports) => reports,
+        };
+        let mut state = shared.state.lock();
+        match state.wal.in_use().find(|file| file.sequence == sequence) {
+            Some(file) => file.damaged |= !reports.is_empty(),
+            // It was flushed meanwhile, and may be in its next life.
+            None => reports.clear(),
+        }
+        drop(state);
+        shared.leave_damaged_wal();
+        for report in &mut reports {
+            report
+                .text
+                .push_str("; what is in use of that file is written anew, and the log says if any of it is missing");
+        }
+        Ok(Scrubbed { bytes: file.length, reports })
     }
 
     fn scrub_entries(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {

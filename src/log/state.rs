@@ -41,6 +41,8 @@ pub(super) struct Shared {
     pub(super) rebuilt: Mutex<Option<(Name, Arc<Load>)>>,
     /// There is something in `State::again`.
     pub(super) has_again: AtomicBool,
+    /// The current WAL file is damaged, and the writer is not to wait for the next batch to leave it.
+    pub(super) is_to_roll: AtomicBool,
     /// Goes up when a commit begins, and when it ends.
     pub(super) commit_edges: AtomicU64,
     /// The same of steps of maintenance.
@@ -173,11 +175,20 @@ impl WalFiles {
         self.full.push_back(Full { file, touched: Arc::new(touched), appended: appended.map(Arc::new) });
     }
 
-    /// The current file is that long at least.
-    pub(super) fn grow(&mut self, length: u64) {
+    /// The current file has the batch with this number, and is that long at least.
+    pub(super) fn grow(&mut self, batch: u64, length: u64) {
         if let Some(current) = &mut self.current {
-            current.length = current.length.max(length);
+            (current.last, current.length) = (batch, current.length.max(length));
         }
+    }
+
+    /// The files that a start would read, the oldest first.
+    pub(super) fn in_use(&mut self) -> impl Iterator<Item = &mut WalFile> {
+        self.full.iter_mut().map(|full| &mut full.file).chain(&mut self.current)
+    }
+
+    pub(super) fn is_current_damaged(&self) -> bool {
+        self.current.as_ref().is_some_and(|file| file.damaged)
     }
 
     pub(super) fn count(&self) -> usize {

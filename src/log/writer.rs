@@ -115,7 +115,7 @@ impl Writer {
             self.sync()?;
         }
         let mut state = self.shared.state.lock();
-        state.wal.grow(self.wal.offset());
+        state.wal.grow(place.number, self.wal.offset());
         (state.wal.is_starved, state.wal.cannot_grow) = (false, false);
         let place = Place { file: self.wal.sequence(), batch: place };
         let (moved, new) = batches.split_at(again);
@@ -164,12 +164,21 @@ impl Writer {
         if let Some(last) = self.wal.last_batch() {
             self.shared.manifest.note_end(last)?;
         }
-        let mut last = Batch::default();
-        // For a log without a manifest, too. It says nothing; each batch tells which ones before it were on the disk.
-        last.settle(METADATA, &[Range { first: 0, last: 0 }]);
-        match self.commit(&[&last]) {
+        // For a log without a manifest, too: each batch tells which ones before it were on the disk.
+        self.say_nothing()
+    }
+
+    /// Goes on in another file if the present one was found damaged. To be called now and then, also when there is nothing to write.
+    pub fn leave_damaged(&mut self) -> Result<(), LogError> {
+        if self.shared.is_to_roll.load(Ordering::Relaxed) { self.say_nothing() } else { Ok(()) }
+    }
+
+    /// Writes a batch that changes nothing, if there is room: it is for a damaged disk alone.
+    fn say_nothing(&mut self) -> Result<(), LogError> {
+        let mut batch = Batch::default();
+        batch.settle(METADATA, &[Range { first: 0, last: 0 }]);
+        match self.commit(&[&batch]) {
             Ok(_) => self.sync(),
-            // It is for a damaged disk alone.
             Err(CommitError::Full | CommitError::NoSpace { .. }) => Ok(()),
             Err(CommitError::Failed(error)) => Err(error),
         }
@@ -197,8 +206,11 @@ impl Writer {
             return Err(error);
         }
         let mut state = self.shared.state.lock();
+        let is_damaged = state.wal.is_current_damaged();
         let Some(next) = state.wal.take_prepared() else { return Err(CommitError::Full) };
-        let full = self.wal.roll(next);
+        let mut full = self.wal.roll(next);
+        full.damaged |= is_damaged;
+        self.shared.is_to_roll.store(false, Ordering::Relaxed);
         let touched = std::mem::take(&mut state.index.touched);
         state.wal.push_full(full, touched, self.appended.replace(Vec::new()));
         state.wal.keeps_up = self.settled >= self.records as u64 / 2;

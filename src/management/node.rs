@@ -151,7 +151,7 @@ impl ClientFacts {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScrubFacts {
-    /// Everything in segments is being read.
+    /// The whole log is being read.
     pub is_running: bool,
     /// How often that was done to the end.
     pub rounds: u64,
@@ -490,7 +490,7 @@ pub enum Order {
     SetDiskLimit(u64),
     /// Closes the sockets that clients connect to, or opens them again; answers when that is done.
     SetService(ServiceState),
-    /// Begins to read everything in segments, unless that is being done; answers with [`ScrubFacts`].
+    /// Begins to read the whole log, unless that is being done; answers with [`ScrubFacts`].
     Scrub,
     /// Of a node that follows and was taken out: gives up all it has, soon, and is a cluster of its own.
     Reset,

@@ -574,8 +574,8 @@ pub(super) static ROUTES: &[Route] = &[
     route(
         "/api/warren/scrub",
         &[
-            endpoint!("GET", ADMIN, warren::scrub, "What the latest check of the node's segments has found"),
-            endpoint!("POST", ADMIN, warren::begin_scrub, "Begins to read and check all segments of the node"),
+            endpoint!("GET", ADMIN, warren::scrub, "What the latest check of the node's log has found"),
+            endpoint!("POST", ADMIN, warren::begin_scrub, "Begins to read and check the log of the node"),
         ],
     ),
     route(

@@ -244,6 +244,9 @@ impl Replica {
     /// `Full`, `NoSpace`: the next call goes on with the same. `Failed`: the node stops.
     pub fn work(&mut self, run: &mut dyn FnMut(Errand)) -> Result<bool, CommitError> {
         self.check_whole()?;
+        if self.unwritten.is_none() {
+            self.writer.leave_damaged()?;
+        }
         let mut any = false;
         loop {
             self.note_peers()?;

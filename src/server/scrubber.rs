@@ -1,4 +1,4 @@
-//! The thread that reads everything in segments now and then: damage that nobody comes across is found while other nodes have
+//! The thread that reads everything on the disk now and then: damage that nobody comes across is found while other nodes have
 //! what is lost here.
 
 use std::path::{Path, PathBuf};
@@ -24,6 +24,10 @@ const DAMAGE_MAX: usize = 10;
 const PAUSE: Duration = Duration::from_millis(1);
 /// How often it is noted how far a round has come: one through a terabyte takes days, and a process may not last so long.
 const NOTING: Duration = Duration::from_secs(5);
+
+/// How long a round that has found damage waits until that is mended: an operator may stop the node when it is over.
+const MENDING: Duration = Duration::from_secs(10);
+const UNMENDED: &str = "not all of that is written anew yet: it takes disk space, and in a cluster the other nodes";
 
 /// See the module's documentation.
 pub(super) struct Scrubber {
@@ -129,6 +133,9 @@ impl Scrubber {
         let mut noted = Instant::now();
         loop {
             let bytes = self.step(log, &mut scrub, lost);
+            if bytes.is_none() && self.state.lock().facts.damaged > before.damaged {
+                self.await_repair(log);
+            }
             let mut state = self.state.lock();
             if state.is_awaited != is_awaited {
                 return;
@@ -148,6 +155,16 @@ impl Scrubber {
                 self.store();
                 noted = Instant::now();
             }
+        }
+    }
+
+    fn await_repair(&self, log: &Log) {
+        let until = Instant::now() + MENDING;
+        while log.awaits_repair() {
+            if Instant::now() >= until {
+                return self.state.lock().facts.damage.push(UNMENDED.to_owned());
+            }
+            thread::sleep(PAUSE * 50);
         }
     }
 

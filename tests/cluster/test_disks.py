@@ -125,6 +125,75 @@ def test_a_running_node_is_verified_and_mended():
         assert verify(follower).returncode == 0
 
 
+def in_the_wal(nodes: list[Node]) -> list[bytes]:
+    """The messages of `q`, which all these nodes have in their WAL alone."""
+    bodies = [b"the message %03d" % number for number in range(100)]
+    with connect(nodes[0].amqp) as connection:
+        (channel := connection.channel()).confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        for one in bodies:
+            channel.basic_publish("", "q", one, PERSISTENT)
+    eventually(lambda: all(wal_with(node, bodies[-1]) for node in nodes), True)
+    return bodies
+
+
+def wal_with(node: Node, part: bytes) -> Path | None:
+    return next((path for path in node.data.glob("wal/*") if part in path.read_bytes()), None)
+
+
+def all_of(node: Node) -> list[bytes]:
+    with patiently(node) as connection:
+        channel = connection.channel()
+        return list(iter(lambda: channel.basic_get("q", auto_ack=True)[2], None))
+
+
+def test_damage_in_the_wal_of_idle_nodes_is_found_and_mended_before_a_start_needs_it():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        nodes = [cluster.leader(), one_that(cluster, "follows")]
+        bodies = in_the_wal(cluster.running())
+        for node, one in zip(nodes, (bodies[10], bodies[20]), strict=True):
+            spoil(wal_with(node, one), one)
+        for node in nodes:
+            done = verify(node)
+            assert done.returncode == 1 and "damage: wal/" in done.stderr and "not all" not in done.stderr, done
+            eventually(lambda: [metric(node, f"log_{name}_total") for name in ("repaired_entries", "repairs")], ["1", "0"])
+            assert verify(node).returncode == 0 and len(list(node.data.glob("damaged/*.wal"))) == 1
+        for node in cluster.running():
+            node.end()
+        # Without the only one that was never damaged.
+        for node in nodes:
+            cluster.start(node.name)
+        assert all_of(cluster.leader()) == bodies
+
+
+def test_a_damaged_wal_is_left_as_it_is_while_a_node_is_away():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        other, away = (node for node in cluster.running() if node is not leader)
+        bodies = in_the_wal(cluster.running())
+        away.end()
+        for node in (leader, other):
+            spoil(wal_with(node, bodies[10]), bodies[10])
+        assert "not all of that is written anew yet" in verify(other).stderr
+        cluster.start(away.name)
+        eventually(lambda: metric(other, "log_repaired_entries_total"), "1")
+
+
+def test_a_broker_alone_says_what_is_damaged_in_its_wal():
+    with Cluster("a", begins=False) as cluster:
+        (node := cluster.nodes["a"]).start(None)
+        eventually(lambda: scrub(node).get("rounds"), 0)
+        bodies = in_the_wal([node])
+        spoil(wal_with(node, bodies[10]), bodies[10])
+        assert "damage: wal/" in verify(node).stderr
+        assert verify(node).returncode == 0
+        node.end()
+        node.start(None)
+        assert all_of(node) == bodies[:10] + bodies[11:]
+
+
 def scrub(node: Node) -> dict:
     try:
         return get(node, "warren/scrub")
@@ -458,16 +527,10 @@ def test_the_last_node_goes_on_with_what_is_left_when_told_to():
 
 
 def test_nodes_with_a_damaged_wal_are_named_and_one_goes_on_with_all_that_followed():
-    bodies = [b"the message %03d" % number for number in range(100)]
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
-        with connect(cluster.leader().amqp) as connection:
-            (channel := connection.channel()).confirm_delivery()
-            channel.queue_declare("q", durable=True)
-            for one in bodies:
-                channel.basic_publish("", "q", one, PERSISTENT)
         a, b, c = cluster.nodes.values()
-        eventually(lambda: all(any(bodies[-1] in it.read_bytes() for it in node.data.glob("wal/*")) for node in (a, b, c)), True)
+        bodies = in_the_wal([a, b, c])
         for node in (a, b, c):
             node.freeze()
         for node in (a, b, c):
@@ -484,9 +547,7 @@ def test_nodes_with_a_damaged_wal_are_named_and_one_goes_on_with_all_that_follow
             node.end()
         assert ctl(b, "force_boot").returncode == 0
         cluster.start("b")
-        with patiently(cluster.leader()) as connection:
-            channel = connection.channel()
-            assert list(iter(lambda: channel.basic_get("q", auto_ack=True)[2], None)) == bodies[:10] + bodies[11:]
+        assert all_of(cluster.leader()) == bodies[:10] + bodies[11:]
 
 
 def test_a_node_without_its_wal_counts_only_when_it_has_everything_anew():

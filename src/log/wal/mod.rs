@@ -17,7 +17,7 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use self::header::{BATCH_HEADER, BLOCK, BatchHeader, FILE_HEADER, FileHeader, round_up};
-pub(super) use self::read::{Batches, Record, Wanted, records, records_between, stretch};
+pub(super) use self::read::{Batches, Record, Wanted, records, records_between, stretch, verify};
 pub(super) use self::replay::{Origin, Replay, replay};
 use super::batch::{Batch, Run, TABLE_ENTRY};
 use super::storage::{File, Storage, is_shortage};

@@ -5,7 +5,7 @@ use std::ops;
 use bytes::Bytes;
 
 use super::header::{BATCH_HEADER, BLOCK, BatchHeader, Read, VERSION, round_up};
-use super::{BatchPlace, WalFile, path};
+use super::{BatchPlace, WalFile, is_shortened, path};
 use crate::log::batch::TABLE_ENTRY;
 use crate::log::entry::{self, Header, RecordError, RecordKind};
 use crate::log::storage::File;
@@ -61,6 +61,18 @@ pub(in crate::log) fn records(file: &WalFile, visit: &mut Visit<'_>) -> Result<V
     }
     if file.last > 0 && expected <= file.last {
         reports.push(lost_batches(&path(file.sequence), end, expected, file.last));
+    }
+    Ok(reports)
+}
+
+/// The damage of a file up to its last batch, and that of its header. Further batches may be written meanwhile.
+pub(in crate::log) fn verify(file: &WalFile) -> Result<Vec<Report>, LogError> {
+    let path = path(file.sequence);
+    let mut reports = records(file, &mut |_| {})?;
+    let failed = |error| LogError::Io { path: path.clone(), action: "read", error };
+    if is_shortened(&*file.file).map_err(failed)? {
+        reports
+            .push(Report { severity: Severity::Replaced, text: format!("{path}: its header is damaged, or its end") });
     }
     Ok(reports)
 }

@@ -388,7 +388,7 @@ pub(super) fn log(Own { facts, .. }: &Own, text: &mut Text) {
     text.single("log_wal_bytes", Gauge, "Bytes of the log's WAL files", log.wal_bytes);
     text.single("log_segment_bytes", Gauge, "Bytes of the log's segment files", log.segment_bytes);
     text.single("log_live_bytes", Gauge, "Bytes of entries in segment files that are in use", log.live_bytes);
-    text.single("log_scrubs_total", Counter, "Times that all segments were read and checked", facts.scrub.rounds);
+    text.single("log_scrubs_total", Counter, "Times that the whole log was read and checked", facts.scrub.rounds);
     text.single("log_scrub_damage_total", Counter, "Places of damage that were found by that", facts.scrub.damaged);
     let help = "Times that the node has given up its data, to get those of the others";
     text.single("log_repairs_total", Counter, help, facts.scrub.repairs);
