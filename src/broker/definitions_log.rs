@@ -1,10 +1,11 @@
 //! The log of definitions and its snapshots: what a broker reads of them when it begins, and writes while it runs.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use crate::log::storage::is_shortage;
 use crate::log::{
-    self, Batch, CommitError, Head, Log, LogError, METADATA, Range, RecoveredLog, Report, Severity, Storage,
+    self, Batch, CommitError, Head, Log, LogError, LogId, METADATA, Range, RecoveredLog, Report, Severity, Storage,
 };
 use crate::model::narrow::narrow;
 use crate::raft::ALL;
@@ -13,7 +14,8 @@ use super::definitions::{self, Change, FileError, Loaded};
 use super::journal::{Held, Submission};
 use super::metadata::Metadata;
 use super::origins::ORIGINS;
-use super::{Broker, BrokerSettings, OpenError, tell};
+use super::recovery::queues_of;
+use super::{Broker, BrokerSettings, OpenError, memos, tell};
 
 /// Changes in the log after which the next snapshot is due, at least; it is more when there is much to write.
 const SNAPSHOT_CHANGES_MIN: u64 = 1000;
@@ -179,6 +181,24 @@ impl Replayed {
         definitions.is_due = is_complete;
         definitions.mending = if is_complete { Mending::Possible } else { Mending::Impossible };
         Ok(Self { metadata, definitions, is_complete, is_behind_files })
+    }
+
+    /// Of a log that has lost something: messages of no queue may be those of one whose declaration was the last change. No gap tells of
+    /// that, so one is made, for whoever reads the log later.
+    pub(super) fn doubt_the_end(&mut self, logs: &[RecoveredLog]) {
+        let known: BTreeSet<u64> = queues_of(self.metadata.topology()).iter().map(|queue| queue.id.0).collect();
+        let is_of_a_queue = |log: LogId| ![METADATA, ORIGINS].contains(&log) && !memos::is_log(log);
+        let is_orphan =
+            |it: &RecoveredLog| is_of_a_queue(it.log) && !it.chunks.is_empty() && !known.contains(&it.log.0);
+        if !self.is_complete || !logs.iter().any(is_orphan) {
+            return;
+        }
+        let text = "definitions: the last changes are not in the log: they are lost".to_owned();
+        tell(&[Report { severity: Severity::Loss, text }]);
+        let definitions = &mut self.definitions;
+        (self.is_complete, definitions.has_snapshot, definitions.is_due) = (false, true, false);
+        (definitions.next_index, definitions.mending) = (definitions.next_index + 1, Mending::Impossible);
+        self.metadata.reserve_anew();
     }
 }
 

@@ -188,12 +188,17 @@ impl Metadata {
     /// A number for a new queue: no queue ever had it, in this run or an earlier one.
     fn new_queue_id(&mut self) -> QueueId {
         if self.next_queue >= self.reserved_queues {
-            self.reserved_queues = self.next_queue + QUEUE_IDS_RESERVED;
-            self.changes.push(Change::ReserveQueueIds { below: self.reserved_queues });
+            self.reserve_anew();
         }
         let id = QueueId(self.next_queue);
         self.next_queue += 1;
         id
+    }
+
+    /// Notes, as a change, the numbers that the next queues may get.
+    pub(super) fn reserve_anew(&mut self) {
+        self.reserved_queues = self.next_queue + QUEUE_IDS_RESERVED;
+        self.changes.push(Change::ReserveQueueIds { below: self.reserved_queues });
     }
 
     fn add_queue(&mut self, queue: NewQueue, asker: Option<ChannelRef>, bounds: Bounds) -> Outcome {

@@ -115,7 +115,10 @@ impl Broker {
         if opened.log.has_peers() || opened.log.group(ALL).is_some() {
             return Err(OpenError::OfCluster);
         }
-        let replayed = Replayed::alone(stored, &opened.log, &opened.logs, &settings)?;
+        let mut replayed = Replayed::alone(stored, &opened.log, &opened.logs, &settings)?;
+        if opened.log.take_loss() {
+            replayed.doubt_the_end(&opened.logs);
+        }
         let journal = Arc::new(Journal::new(opened.writer));
         let claims = Claims::default();
         let found =
@@ -140,6 +143,9 @@ impl Broker {
         tell(&reports);
         logs.retain(|found| found.log != ALL);
         let mut replayed = Replayed::shared(&*disk, &log, &logs, &settings)?;
+        if log.take_loss() {
+            replayed.doubt_the_end(&logs);
+        }
         let metadata = &mut replayed.metadata;
         let origins = logs.iter().find(|log| log.log == ORIGINS);
         let (known, led) = origins.map_or(Ok((None, None)), |origins| Known::read(&log, origins, now))?;

@@ -201,6 +201,8 @@ impl Log {
     /// `NoSpace`: to be tried again later, nothing half done stays behind. `Failed`: the broker stops.
     pub fn maintain(&self) -> Result<Maintained, CommitError> {
         let mut maintenance = self.shared.maintenance.lock();
+        let durable = self.shared.state.lock().wal.durable;
+        durable.map_or(Ok(()), |last| self.shared.manifest.note_progress(last))?;
         let of_wal = [
             Shared::remove,
             Shared::compact,
@@ -265,6 +267,12 @@ impl Log {
     #[must_use]
     pub fn is_broken(&self, group: LogId) -> bool {
         self.shared.state.lock().index.group(group).is_some_and(|group| group.known.is_broken)
+    }
+
+    /// Whether it was found at the start that something is lost, for the first who asks. The last entries of a log leave no gap then.
+    #[must_use]
+    pub fn take_loss(&self) -> bool {
+        self.shared.has_lost.swap(false, Ordering::Relaxed)
     }
 
     /// A number of the commit that waits for the disk at this moment, if one does; no other has the same.

@@ -1,12 +1,12 @@
 //! Which segments and WAL files there have to be. Nothing else tells that one is missing which has all that is known of some log, or what
-//! was written last. After a stop it also says how far the WAL went: zeros over its end look like what was never written.
+//! was written last. It also says how far the WAL went a moment ago: zeros over its end look like what was never written.
 //!
 //! The log reaches its disk through the manifest, so no file comes or goes past it. A file is listed once its name is durable, and durably not
 //! any more before it goes: no crash leaves one listed that is not there. Without a manifest that can be read nothing is missed.
 //!
 //! ```text
 //! checksum u32 of all that follows, length u32 of the rest, segments and WAL files as sets in Roaring's 64-bit format,
-//! and from a stop to the next start: sequence u64 of the last WAL file, number u64 of its last batch
+//! and from the first write to the next start: sequence u64 of a WAL file, number u64 of a batch of it that is durable
 //! ```
 
 use std::io::{self, IoSlice};
@@ -154,6 +154,16 @@ impl Manifest {
             Err(error) if !is_shortage(&error) => Err(failed("write")(error)),
             _ => Ok(()),
         }
+    }
+
+    /// The same while the log runs. That is worth no sync: what was noted before is true as well.
+    pub(super) fn note_progress(&self, last: LastBatch) -> Result<(), LogError> {
+        let Lists { file: Some(file), listed, .. } = &mut *self.lists.lock() else { return Ok(()) };
+        if listed.ended >= Some(last) {
+            return Ok(());
+        }
+        listed.ended = Some(last);
+        write(&**file, listed).or_else(|error| if is_shortage(&error) { Ok(()) } else { Err(failed("write")(error)) })
     }
 
     /// These segments are about to go: one sync does for all.

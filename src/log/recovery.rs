@@ -18,7 +18,7 @@ use super::index::Index;
 use super::manifest::{Absent, Manifest};
 use super::peers;
 use super::proposal::{Assembled, Assembly, Proposal, add_change, ranges};
-use super::repair::Repair;
+use super::repair::{Repair, has_loss};
 use super::segment;
 use super::state::{Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
@@ -58,13 +58,13 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
     let mut adopted = adopt::segments(&*disk, absent, &mut reports)?;
     reports.extend(absent.reports(adopted.index.flushed));
     let (mut replay, touched, uncommitted) = replay(&*disk, absent.ended, &mut adopted.index, &mut reports)?;
-    for log in adopted.bare.iter().filter(|log| adopted.index.logs.contains_key(log)) {
-        let text = format!("log {}: its newest checkpoint is lost: entries that were settled may come back", log.0);
-        reports.push(Report { severity: Severity::Loss, text });
-    }
+    reports
+        .extend(adopted.bare.iter().filter(|log| adopted.index.logs.contains_key(log)).copied().map(lost_checkpoint));
     // The next start may not find the damage any more.
     let is_broken = |log: &&LogId| adopted.index.group(**log).is_some_and(|group| group.known.is_broken);
-    adopted.changed.extend(adopted.index.logs.keys().filter(is_broken));
+    let broken: Vec<LogId> = adopted.index.logs.keys().filter(is_broken).copied().collect();
+    let has_lost = AtomicBool::new(!broken.is_empty() || has_loss(&reports));
+    adopted.changed.extend(broken);
     let shared = Shared {
         has_peers: Mutex::new(peers::are_noted(&*disk)?),
         disk: disk.clone(),
@@ -82,6 +82,7 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
         rebuilt: Mutex::default(),
         renaming: Mutex::default(),
         has_again: AtomicBool::new(false),
+        has_lost,
         is_to_roll: AtomicBool::new(false),
         step_edges: AtomicU64::new(0),
         commit_edges: AtomicU64::new(0),
@@ -126,6 +127,11 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
         None => begin(&shared, first_file(&shared, options.wal_file_bytes)?),
     };
     Ok(Recovered { shared, writer, logs, reports })
+}
+
+fn lost_checkpoint(log: LogId) -> Report {
+    let text = format!("log {}: its newest checkpoint is lost: entries that were settled may come back", log.0);
+    Report { severity: Severity::Loss, text }
 }
 
 /// Makes durable that the files have the names they are found by: a process that died may have left renames that a power

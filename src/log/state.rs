@@ -15,7 +15,7 @@ use super::manifest::Manifest;
 use super::repair::{Repair, is_loss};
 use super::segment::{self, Damage, Load, Name, Part, Reading, Reference};
 use super::storage::{File, Storage};
-use super::wal::{self, BatchPlace, Fresh, WalFile};
+use super::wal::{self, BatchPlace, Fresh, LastBatch, WalFile};
 use super::weighing::Weighing;
 use super::{CommitError, Copies, LogError, Options, Report, SyncMode};
 use crate::model::hash::IdMap;
@@ -41,6 +41,8 @@ pub(super) struct Shared {
     pub(super) rebuilt: Mutex<Option<(Name, Arc<Load>)>>,
     /// There is something in `State::again`.
     pub(super) has_again: AtomicBool,
+    /// See `Log::take_loss`.
+    pub(super) has_lost: AtomicBool,
     /// The current WAL file is damaged, and the writer is not to wait for the next batch to leave it.
     pub(super) is_to_roll: AtomicBool,
     /// Goes up when a commit begins, and when it ends.
@@ -99,6 +101,8 @@ pub(super) struct Appended {
 pub(super) struct WalFiles {
     /// None until the log is open.
     pub(super) current: Option<WalFile>,
+    /// Of this process.
+    pub(super) durable: Option<LastBatch>,
     pub(super) full: VecDeque<Full>,
     pub(super) prepared: VecDeque<WalFile>,
     pub(super) spare: Vec<WalFile>,

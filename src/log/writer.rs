@@ -153,6 +153,7 @@ impl Writer {
             self.shared.commit_edges.fetch_add(edge, Ordering::Relaxed);
             synced?;
             (self.has_failed, self.is_unsynced) = (false, false);
+            self.shared.state.lock().wal.durable = self.wal.last_batch();
         }
         Ok(())
     }

@@ -550,6 +550,69 @@ def test_nodes_with_a_damaged_wal_are_named_and_one_goes_on_with_all_that_follow
         assert all_of(cluster.leader()) == bodies[:10] + bodies[11:]
 
 
+@pytest.mark.parametrize("names", ["", "a", "abc"])
+def test_messages_are_kept_and_named_whose_queue_was_the_last_definition_and_is_lost(names):
+    with Cluster(names or "a", begins=bool(names)) as cluster:
+        node = cluster.nodes["a"]
+        start = lambda: node.start(names and cluster.peers)
+        if not names:
+            start()
+        with patiently(node) as connection:
+            (channel := connection.channel()).confirm_delivery()
+            for queue in ("first", "precious"):
+                channel.queue_declare(queue, durable=True)
+            for number in range(20):
+                channel.basic_publish("", "precious", b"the message %03d" % number, PERSISTENT)
+        eventually(lambda: bool(wal_with(node, b"message 019")), True)
+        for other in cluster.running():
+            other.end()
+        spoil(wal_with(node, b"precious"), b"precious")
+        if len(names) > 1:
+            assert ctl(node, "force_boot").returncode == 0
+        for starts in (1, 2):
+            start()
+            patiently(node).close()
+            assert cluster.says("a").count("has messages, and no queue is known for it") == starts
+            node.end(signal.SIGTERM)
+        assert len(list(node.data.glob("damaged/log-*"))) == 1
+
+
+def test_a_node_goes_on_alone_that_has_lost_who_the_others_are():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = cluster.leader()
+        bodies = in_the_wal([node])
+        for other in cluster.running():
+            other.end()
+        path = wal_with(node, bodies[0])
+        path.write_bytes(path.read_bytes().replace(b"=127.0.0.1:", b"=127.0.0.2:"))
+        assert ctl(node, "force_boot").returncode == 0
+        cluster.start(node.name)
+        assert all_of(cluster.leader()) == bodies
+
+
+def test_a_node_whose_last_wal_file_is_zeros_after_a_crash_does_not_vote_without_it():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        zeroed = cluster.leader()
+        behind, whole = (node for node in cluster.running() if node is not zeroed)
+        behind.end()
+        bodies = in_the_wal([zeroed, whole])
+        # Until both have noted how far they are.
+        time.sleep(3)
+        for node in (whole, zeroed):
+            node.end()
+        with wal_with(zeroed, bodies[0]).open("r+b") as file:
+            start = file.read().index(bodies[0]) // 4096 * 4096
+            file.write(bytes(file.tell() - file.seek(start)))
+        assert "what followed is lost" in (done := verify(zeroed)).stdout + done.stderr and done.returncode == 1
+        for node in (zeroed, behind):
+            cluster.start(node.name)
+        eventually(lambda: "(damaged)" in (told := ctl(behind, "cluster_status")).stdout + told.stderr, True)
+        cluster.start(whole.name)
+        assert all_of(cluster.leader()) == bodies
+
+
 def test_a_node_without_its_wal_counts_only_when_it_has_everything_anew():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

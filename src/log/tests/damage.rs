@@ -311,14 +311,18 @@ fn what_is_damaged_at_the_end_of_a_log_that_was_ended_is_missed() {
 }
 
 #[test]
-fn zeros_over_the_end_of_a_log_that_was_ended_are_told() {
+fn zeros_over_the_end_of_a_log_are_told_after_a_stop_and_a_moment_after_the_last_write() {
     // With the larger ones the WAL has several files.
-    for size in [100, 5000] {
+    for (size, is_ended) in [(100, true), (5000, true), (100, false), (5000, false)] {
         let disk = MemoryDisk::new();
         let Opened { log, mut writer, .. } = open(&disk);
         maintain(&log);
         (1..3).for_each(|index| append(&mut writer, 7, index..index + 1, size));
-        writer.end().expect("the disk works");
+        if is_ended {
+            writer.end().expect("the disk works");
+        } else {
+            maintain(&log);
+        }
         disk.kill();
         let live = (1..3).map(|index| ((7, index), payload(7, index, size))).collect();
         let mut missing = 0;

@@ -79,7 +79,7 @@ pub(super) struct BatchPlace {
 }
 
 /// The last batch that is durable, and its file. Numbers of batches may begin anew once that is flushed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LastBatch {
     pub(super) sequence: u64,
     pub(super) number: u64,

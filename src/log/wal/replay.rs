@@ -9,7 +9,7 @@
 //!
 //! No crash leaves a file shorter than its header says. Where batches reach the end of such a file, more of them may be lost.
 //!
-//! Nothing in the WAL tells of its last batches when zeros lie over all of them. After a stop the manifest does.
+//! Nothing in the WAL tells of its last batches when zeros lie over all of them. The manifest does, but for the last moment before a crash.
 
 use std::io::IoSlice;
 
@@ -52,7 +52,7 @@ pub(in crate::log) struct Origin {
 pub(in crate::log) type ReplayVisit<'a> = dyn FnMut(Origin, &Header, &Bytes) + 'a;
 
 /// Reads all records above the file `flushed`, and makes the files such that `records` gives the same, and that the next
-/// recovery does too. Everything found is on disk afterwards. `ended` is what was there at a stop.
+/// recovery does too. Everything found is on disk afterwards. `ended` is known to have been durable.
 pub(in crate::log) fn replay(
     disk: &dyn Storage,
     flushed: u64,
@@ -238,7 +238,7 @@ impl Recovery {
         self.expected = Some(begins);
     }
 
-    /// Names the last file if batches are gone that it had at a stop. One that is missing or shortened is named already.
+    /// Names the last file if batches are gone that it is known to have had. One that is missing or shortened is named already.
     fn look_at_end(&mut self, files: &mut [Candidate], ended: LastBatch) {
         if self.expected.is_some_and(|expected| expected > ended.number) {
             return;
@@ -251,7 +251,7 @@ impl Recovery {
         }
         file.damaged = true;
         let (path, end) = (path(file.sequence), if self.previous == Some(at) { self.end } else { BLOCK });
-        self.loss(format!("{path}: damaged at byte {end}: what followed when the broker stopped is lost"));
+        self.loss(format!("{path}: damaged at byte {end}: what followed is lost"));
     }
 
     /// Looks at what is missing before a batch: something lost, or the end of the log.

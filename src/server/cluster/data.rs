@@ -175,8 +175,8 @@ fn forget_name(data_dir: &Path) -> io::Result<()> {
 
 /// Makes this node the only one of a cluster with all that it has, if it has enough.
 fn go_on_alone(data_dir: &Path, log: &Log, writer: &mut Writer, founder: &Members) -> Result<(), LogError> {
-    // What is damaged is more than nothing, if the others are gone for good.
-    let has_had_all = log.group(ALL).is_some_and(|group| member_count(&group) > 0);
+    // What is damaged is more than nothing, if the others are gone for good; who they were may be what is lost.
+    let has_had_all = log.group(ALL).is_some_and(|it| member_count(&it) > 0 || it.is_broken && it.last > 0);
     if let Some(batch) = log.taking_over(ALL, &alone(founder).bytes()).filter(|_| has_had_all) {
         if log.is_broken(ALL) {
             tracing::error!("something was lost here that only other nodes have: force_boot gives that up");
@@ -193,7 +193,10 @@ fn go_on_alone(data_dir: &Path, log: &Log, writer: &mut Writer, founder: &Member
             "this node goes on alone with what it has, as force_boot said: other nodes can join it with an empty node.data_dir"
         );
     } else {
-        tracing::error!("force_boot is refused, this node cannot go on alone: it has not got all that the others had");
+        tracing::error!(
+            "force_boot is refused, this node cannot go on alone: it has not got all that the others had. Say it on another one, or \
+             begin anew with an empty node.data_dir on all"
+        );
     }
     let removed = std::fs::remove_file(data_dir.join(FORCED)).and_then(|()| std::fs::File::open(data_dir)?.sync_all());
     removed.map_err(|error| LogError::Io { path: FORCED.to_owned(), action: "remove", error })
