@@ -39,6 +39,7 @@ test('the page of any node has all of them, each with what is its own', async ()
   await page.getByText('All 3 nodes are there').waitFor();
   await rowOf(page, leader).getByText('Leads').waitFor();
   await rowOf(page, follower).getByText('Follows').waitFor();
+  await page.getByText('Balancing is off').waitFor();
   const addressOf = (name) => page.getByRole('cell', { name: `127.0.0.1:${cluster.nodes[name].amqp}`, exact: true });
   await page.getByText('What takes memory').waitFor();
   await addressOf(leader).waitFor();
@@ -221,7 +222,7 @@ test('nodes that have said little, do not count or are in trouble', async () => 
   const [leads, follows, third] = await cluster.until('a', isWhole);
   const { name, running, cluster_part, cluster_address } = third;
   const nodes = [
-    { ...leads, log_live_bytes: 400 << 20 },
+    { ...leads, log_live_bytes: 400 << 20, balance_after: 300_000 },
     { ...follows, disk_free_alarm: true, entries_behind: 500, log_live_bytes: 100 << 20 },
     { name, running, cluster_part, cluster_address, entries_behind: 0 },
     { ...follows, name: 'rabbit@d', cluster_part: 'learner', entries_behind: 12_345, log_live_bytes: 400 << 20 },
@@ -235,6 +236,7 @@ test('nodes that have said little, do not count or are in trouble', async () => 
   await page.reload();
   await visited.to('node');
   await page.getByText('1 of 5 nodes is away').waitFor();
+  await page.getByText(/Balancing is on: .* for 5 min/).waitFor();
   const short = (node) => node.name.replace('rabbit@', '');
   await rowOf(page, short(follows)).getByText('Short of disk').waitFor();
   await rowOf(page, 'd').getByText('Does not count').waitFor();

@@ -17,6 +17,9 @@ use super::verb::{Done, Group, Tool, Verb};
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The same, of an import of many definitions.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(600);
+/// Verbs that no other node can do for one: they need its files, its process or its ports, or see it leave the cluster.
+const ON_ITS_MACHINE: &[&str] =
+    &["force_boot", "wait", "check_port_connectivity", "reset", "force_reset", "join_cluster"];
 /// The longest text that is read from standard input for an argument.
 pub(crate) const LONGEST_INPUT: u64 = 64 * 1024 * 1024;
 
@@ -59,7 +62,11 @@ impl<'a> Call<'a> {
             Err(_) if verb.group == Group::Help => Target::choose(&Arguments::default(), &Surroundings::default())?,
             target => target?,
         };
-        let client = Client::new(target, timeout, verb.name, surroundings.variable("WARREN_CA_FILE"))?;
+        let connect = |target| Client::new(target, timeout, verb.name, surroundings.variable("WARREN_CA_FILE"));
+        let through = Target::through_cluster(arguments, surroundings).filter(|_| !ON_ITS_MACHINE.contains(&verb.name));
+        // Otherwise it is of another cluster, away, or no node leads.
+        let through = through.map(connect).transpose()?.filter(|client| client.node_name() == client.target.node);
+        let client = through.map_or_else(|| connect(target), Ok)?;
         Ok(Self {
             tool,
             verb,

@@ -374,10 +374,8 @@ impl Client {
         body: Option<Bytes>,
         headers: &[(&str, &str)],
     ) -> Result<Request<Full<Bytes>>, CtlError> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("{}{path}", self.target.prefix))
-            .header(HOST, &self.target.authority);
+        let mut request =
+            Request::builder().method(method).uri(self.target.address(path)).header(HOST, &self.target.authority);
         if let Some(authorization) = &self.target.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }

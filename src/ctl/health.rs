@@ -30,7 +30,12 @@ pub(crate) const VERBS: &[Verb] = &[
         "Fails if there is a resource alarm on this node",
         check_local_alarms,
     ),
-    check("check_running", "[--timeout <timeout>]", "Fails unless the broker accepts connections", check_running),
+    check(
+        "check_running",
+        "[--timeout <timeout>]",
+        "Fails unless the broker accepts connections, or would but for drain or suspend_listeners",
+        check_running,
+    ),
     check(
         "check_port_connectivity",
         "[--address <address>] [--timeout <timeout>]",
@@ -178,7 +183,12 @@ fn check_running(call: &Call<'_>) -> Done {
     call.banner(&format!("Checking if RabbitMQ is running on node {node} ..."));
     let reply = call.client.request(&Method::GET, "/api/health/checks/is-in-service", None)?;
     if !reply.is_success() && reply.status != 404 {
-        return Err(failed(format!("RabbitMQ on node {node} is not accepting client connections: {}", reply.reason())));
+        let (reason, text) = (reply.reason(), format!("RabbitMQ on node {node} is not accepting client connections"));
+        // As with RabbitMQ. A liveness probe would have the node started again, which ends its maintenance.
+        if !["revive", "resume_listeners"].iter().any(|remedy| reason.contains(&format!(": {remedy} "))) {
+            return Err(failed(format!("{text}: {reason}")));
+        }
+        eprintln!("Warning: {text}: {reason}");
     }
     // It must also answer a question about its definitions.
     call.client.get("/api/vhosts?columns=name")?;

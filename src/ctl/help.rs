@@ -19,7 +19,7 @@ General options
 
  --uri <uri>           the broker's management API: http[s]://user:password@host:15672, or unix:PATH (also WARREN_URI)
  --data-dir <dir>      the broker of that data directory, through its socket DIR/warren.sock
- -n, --node <node>     rabbit@host means http://host:15672; a node of this machine is its socket
+ -n, --node <node>     rabbit@host: through the node of this machine if it is of the same cluster, else http://host:15672
  -p, --vhost <vhost>   the virtual host, for commands that are about one [default: /]
  -t, --timeout <n>     seconds; 0 for no limit [default: 60]
  -q, --quiet           no informational messages

@@ -24,6 +24,7 @@ const SHOWING: &[&str] = &[
     "log_location",
     "log_tail",
     "memory_breakdown",
+    "metadata_store_status",
     "report",
     "server_version",
     "status",

@@ -19,6 +19,8 @@ use super::verb::{ALL_TOOLS, BOTH, DIAGNOSTICS, Done, Group, Verb};
 
 /// How long `await_startup` and its kin wait without `--timeout`.
 const STARTUP: Duration = Duration::from_secs(300);
+/// How long `force_reset` waits for others to take the node in.
+const REJOINING: Duration = Duration::from_secs(10);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -70,7 +72,7 @@ pub(crate) const VERBS: &[Verb] = &[
          stop_app first. A node of a cluster leaves it, and the others keep everything",
         reset,
     ),
-    Verb::new(Group::Nodes, "force_reset", "", "The same, even while the broker runs", force_reset),
+    Verb::new(Group::Nodes, "force_reset", "", "The same, even while the broker runs, or no node leads", force_reset),
     Verb::new(
         Group::Operations,
         "suspend_listeners",
@@ -324,7 +326,11 @@ fn stop_and_wait(call: &Call<'_>) -> Done {
     not_rabbitmq(call, reply.status)?;
     reply.success()?;
     let began = Instant::now();
-    let (process, answers) = (call.client.process.get(), || !matches!(alive(call), Err(CtlError::Unreachable { .. })));
+    let process = call.client.process.get().filter(|_| call.client.target.node.is_none());
+    let answers = || match alive(call) {
+        Err(CtlError::Refused { reason, .. }) => !reason.starts_with("nodedown"),
+        answer => !matches!(answer, Err(CtlError::Unreachable { .. })),
+    };
     while process.map_or_else(answers, super::socket::is_running) {
         if !call.client.timeout.is_zero() && began.elapsed() >= call.client.timeout {
             return Err(timed_out(call, call.client.timeout));
@@ -391,10 +397,28 @@ fn force_reset(call: &Call<'_>) -> Done {
 fn remove_all(call: &Call<'_>, path: &str) -> Done {
     let reply = delete_as_follower(call, call.node(), path)?;
     not_rabbitmq(call, reply.status)?;
-    if reply.success()?.status != 202 {
+    let reply = reply.success()?;
+    if reply.status != 202 {
         return Ok(());
     }
+    if reply.json()["joins_again"] == true {
+        return await_empty(call);
+    }
     await_cluster(call, "has not begun anew", |own, count| count == 1 && own["cluster_part"] == "leader")
+}
+
+/// Waits until a node that has given up its data is taken in again. Those who are to do that may not be there.
+fn await_empty(call: &Call<'_>) -> Done {
+    let began = Instant::now();
+    while began.elapsed() < REJOINING {
+        call.client.pause(PAUSE);
+        let own = call.client.get(&path(&["nodes", call.node()]));
+        if own.is_ok_and(|own| own["cluster_part"] != "outside") {
+            return Ok(());
+        }
+    }
+    eprintln!("Warning: the node has taken the order, and no node of cluster.peers or cluster.dns has taken it in yet");
+    Ok(())
 }
 
 /// Waits until the node, which begins anew, and the number of nodes that it knows are as they should be.

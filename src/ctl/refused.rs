@@ -68,11 +68,6 @@ pub(crate) const VERBS: &[Verb] = &[
         "The suites are rustls' defaults for TLS 1.2 and 1.3; there is no list to ask for",
     ),
     refused(DIAGNOSTICS, "tls_versions", "TLS 1.3 and 1.2; there is no list to ask for"),
-    refused(
-        DIAGNOSTICS,
-        "metadata_store_status",
-        "Definitions are in the broker's own log: `warren log verify` checks it",
-    ),
     refused(DIAGNOSTICS, "message_size_stats", "Message sizes are a histogram of the Prometheus listener"),
     refused(
         CTL,
@@ -96,7 +91,11 @@ pub(crate) const VERBS: &[Verb] = &[
     ),
     refused(CTL, "list_ciphers", "Lists ciphers of encode: there is no such encryption here"),
     refused(CTL, "list_hashes", "Lists hashes of encode: there is no such encryption here"),
-    refused(CTL, "force_standalone_khepri_boot", "There is no Khepri here"),
+    refused(
+        CTL,
+        "force_standalone_khepri_boot",
+        "There is no Khepri here: force_boot has a node go on without the others",
+    ),
     refused(CTL, "sync_queue", "There are no mirrored queues, here or in RabbitMQ 4"),
     refused(CTL, "cancel_sync_queue", "There are no mirrored queues, here or in RabbitMQ 4"),
     refused(BOTH, "federation_status", "There is no federation in this version"),

@@ -213,6 +213,7 @@ fn parted<'a>(nodes: &[&'a Value]) -> Vec<&'a Value> {
 
 pub(crate) fn cluster_json(overview: &Value, nodes: &[Value], flags: &Value) -> Value {
     let running = running(nodes);
+    let members: Vec<&Value> = nodes.iter().filter(|node| node["cluster_part"].is_string()).collect();
     let names = |nodes: &[&Value]| nodes.iter().map(|node| node["name"].clone()).collect::<Vec<_>>();
     let listeners = listeners(overview);
     json!({
@@ -233,6 +234,9 @@ pub(crate) fn cluster_json(overview: &Value, nodes: &[Value], flags: &Value) -> 
             listeners.iter().filter(|listener| listener["node"] == node["name"]).cloned().collect()
         }),
         "feature_flags": flags,
+        // RabbitMQ has nothing like these.
+        "cluster_part": by_node(&members, |node| node["cluster_part"].clone()),
+        "entries_behind": by_node(&members, |node| node["entries_behind"].clone()),
     })
 }
 

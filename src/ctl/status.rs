@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::call::Call;
 use super::client::path;
 use super::error::{CtlError, code};
+use super::format::{Formatter, Rows};
 use super::leaderless;
 use super::node::not_rabbitmq;
 use super::quorum::delete_as_follower;
@@ -29,6 +30,14 @@ pub(crate) const VERBS: &[Verb] = &[
         cluster_status,
     )
     .of(BOTH),
+    Verb::new(
+        Group::Cluster,
+        "metadata_store_status",
+        "",
+        "Shows the members of the log that has the definitions: who leads, who votes, who is behind",
+        metadata_store_status,
+    )
+    .of(DIAGNOSTICS),
     Verb::new(
         Group::Cluster,
         "forget_cluster_node",
@@ -226,6 +235,28 @@ fn cluster_status(call: &Call<'_>) -> Done {
     let nodes: Vec<Value> = nodes.as_array().cloned().unwrap_or_default();
     let document = report::cluster_json(&overview, &nodes, &flags);
     call.document(&document, || report::cluster_text(&overview, &nodes, &flags))
+}
+
+fn metadata_store_status(call: &Call<'_>) -> Done {
+    call.node_banner(|node| format!("Status of metadata store on node {node} ..."));
+    let nodes = call.client.get("/api/nodes")?;
+    let mut rows = Rows::new(&["Node Name", "Raft State", "Membership", "Entries Behind"]);
+    for node in nodes.as_array().into_iter().flatten() {
+        // A broker that is alone has no part.
+        let (state, membership) = match node["cluster_part"].as_str().unwrap_or("leader") {
+            "outside" => continue,
+            "leader" => ("leader", "voter"),
+            "learner" => ("follower", "promotable"),
+            part => ("follower", part),
+        };
+        rows.push_fields(&json!({
+            "Node Name": node["name"],
+            "Raft State": if node["running"] == true { state } else { "nodedown" },
+            "Membership": membership,
+            "Entries Behind": node.get("entries_behind").map_or_else(|| 0.into(), Value::clone),
+        }));
+    }
+    call.rows_as(&rows, Formatter::PrettyTable)
 }
 
 fn forget_cluster_node(call: &Call<'_>) -> Done {

@@ -9,6 +9,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName};
 
 use super::arguments::Arguments;
+use super::client::encode;
 use super::error::CtlError;
 
 /// The socket's name in the data directory.
@@ -26,6 +27,8 @@ pub(crate) struct Target {
     pub(crate) prefix: String,
     /// The value of the `Authorization` header.
     pub(crate) authorization: Option<String>,
+    /// Another node of its cluster, which is meant instead.
+    pub(crate) node: Option<String>,
 }
 
 /// Where to connect.
@@ -87,9 +90,29 @@ impl Target {
         if let Some(uri) = surroundings.variable("WARREN_URI") {
             return Self::parse(uri, check).map_err(|text| CtlError::BadArgument(format!("WARREN_URI: {text}")));
         }
+        Ok(Self::at_hand(surroundings))
+    }
+
+    /// The node that `--node` names on another machine, by way of the broker of this one. None if the options say where it is.
+    pub(crate) fn through_cluster(arguments: &Arguments, surroundings: &Surroundings) -> Option<Self> {
+        let node = arguments.option("node").filter(|node| remote_host(node, &surroundings.node).is_some())?;
+        let is_placed = arguments.has("uri") || arguments.has("data-dir");
+        (!is_placed).then(|| Self { node: Some(node.to_owned()), ..Self::at_hand(surroundings) })
+    }
+
+    fn at_hand(surroundings: &Surroundings) -> Self {
         let own = surroundings.data_dir.join(SOCKET);
         let packaged = Path::new(PACKAGED).join(SOCKET);
-        Ok(Self::unix(if !surroundings.is_data_dir_set && !own.exists() && packaged.exists() { packaged } else { own }))
+        Self::unix(if !surroundings.is_data_dir_set && !own.exists() && packaged.exists() { packaged } else { own })
+    }
+
+    /// What is asked for in place of a path: where the answer depends on the node, that is named.
+    pub(crate) fn address(&self, path: &str) -> String {
+        let is_about_a_node = ["/api/warren/", "/api/health/", "/api/overview"].iter().any(|top| path.starts_with(top));
+        let separator = if path.contains('?') { '&' } else { '?' };
+        let node = self.node.as_ref().filter(|_| is_about_a_node);
+        let node = node.map(|node| format!("{separator}node={}", encode(node))).unwrap_or_default();
+        format!("{}{path}{node}", self.prefix)
     }
 
     fn unix(path: PathBuf) -> Self {
@@ -98,6 +121,7 @@ impl Target {
             authority: "localhost".to_owned(),
             prefix: String::new(),
             authorization: None,
+            node: None,
         }
     }
 
@@ -133,7 +157,7 @@ impl Target {
         let (user, password) =
             user.unwrap_or("guest:guest").split_once(':').unwrap_or_else(|| (user.unwrap_or_default(), ""));
         let authorization = Some(basic(&decoded(user)?, &decoded(password)?));
-        Ok(Self { place, authority, prefix: prefix.trim_end_matches('/').to_owned(), authorization })
+        Ok(Self { place, authority, prefix: prefix.trim_end_matches('/').to_owned(), authorization, node: None })
     }
 
     /// The same place for another user.

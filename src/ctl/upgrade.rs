@@ -39,7 +39,7 @@ pub(crate) const VERBS: &[Verb] = &[
     verb(
         "post_upgrade",
         "",
-        "Spreads the leaders of queues over the nodes, after an upgrade of all of them",
+        "Accepted; one node leads all queues, so there are no leaders to spread after an upgrade",
         post_upgrade,
     ),
 ];

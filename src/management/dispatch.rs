@@ -205,7 +205,7 @@ async fn dispatch(
     // Of parameters that are there twice the first counts. Without a leader nobody has any statistics.
     let forced = if management.leaderless.is_some() { "disable_stats=true&" } else { "" };
     let query = Query::parse(&[forced, parts.uri.query().unwrap_or_default()].concat());
-    let target = match query.get("node").filter(|_| is_about_a_node(route)) {
+    let target = match query.get("node").filter(|_| is_about_a_node(route) || route.path == "/api/overview") {
         Some(name) if *name == management.settings.node_name => management.target(),
         Some(name) => management.node.other(name).ok_or_else(|| away_or_unknown(management, name))?,
         None => target,

@@ -37,6 +37,8 @@ pub struct NodeFacts {
     pub uptime_ms: u64,
     /// It was told to end, and waits for its clients to go. Earlier releases do not tell.
     pub is_stopping: bool,
+    /// Milliseconds of traffic elsewhere after which it lets another node lead; none if it does not.
+    pub balance_after_ms: Option<u64>,
     /// How far its time is ahead of the system's clock, which was set since its start; negative when it is behind.
     pub clock_ahead_seconds: i64,
     /// Bytes in use: of those resident, without what the allocator keeps of messages that are gone.
@@ -494,6 +496,8 @@ pub enum Order {
     Scrub,
     /// Of a node that follows and was taken out: gives up all it has, soon, and is a cluster of its own.
     Reset,
+    /// The same while no node leads, whatever the others would say.
+    ForceReset,
     /// Stops the process, soon.
     Stop,
 }

@@ -69,7 +69,7 @@ impl Adjustments {
             Order::SetDiskLimit(bytes) => self.disk_limit = Some(*bytes),
             Order::SetLogLevel(level) if Logging::is_level(level) => self.log_level = Some(level.clone()),
             Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {}
-            Order::Configuration | Order::Reload | Order::Scrub | Order::Reset | Order::Stop => {}
+            Order::Configuration | Order::Reload | Order::Scrub | Order::Reset | Order::ForceReset | Order::Stop => {}
         }
     }
 

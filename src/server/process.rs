@@ -27,7 +27,7 @@ use super::http_client::{self, HttpClient};
 use super::scrubber::Scrubber;
 use super::signals::{self, Reason};
 use super::tls::Certificates;
-use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, imports, reload};
+use super::{Adjustments, LEASE_PAUSE, Shared, alarms, definitions, imports, reload, settings};
 
 const ALONE: &str = "this node is alone: there is no other one";
 const DEAF: &str = "this node does not listen for others: start both with cluster.listen and the same cluster.secret";
@@ -154,7 +154,7 @@ impl TargetNode for Process {
                     signals::stop(Reason::Order);
                     Ok(Value::Null)
                 }
-                Order::Reset => Err("this node leads".to_owned()),
+                Order::Reset | Order::ForceReset => Err("this node leads".to_owned()),
                 Order::Configuration => Ok(describe(&process.loaded.lock())),
                 Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
                     order_log(Arc::clone(&process.logging), order).await
@@ -362,6 +362,7 @@ pub(super) fn seen(
     NodeFacts {
         uptime_ms: clock.now().0.saturating_sub(started_ms),
         is_stopping: signals::is_to_stop(),
+        balance_after_ms: settings::balance_after(config).and_then(|time| u64::try_from(time.as_millis()).ok()),
         clock_ahead_seconds: clock.seconds_ahead(),
         memory_used: resident,
         memory_resident: resident,

@@ -128,6 +128,11 @@ pub(super) fn streams(config: &Config) -> streams::StreamSettings {
     }
 }
 
+/// After how long the lead goes where the traffic is, if it does. No speed is worth messages that are lost.
+pub(super) fn balance_after(config: &Config) -> Option<Duration> {
+    config.cluster.balance_after.filter(|_| config.cluster.replicate_transient == Replicated::All)
+}
+
 /// Bytes of memory from which on there is an alarm, for budgets that are parts of it.
 pub(super) fn watermark(config: &Config) -> u64 {
     match config.memory.high_watermark.bytes(crate::config::machine_memory().unwrap_or_default()) {

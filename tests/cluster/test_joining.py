@@ -1,14 +1,17 @@
 """Nodes that are joined and parted by RabbitMQ's commands, and pods that find each other as those of its operator do."""
 
+import json
 import os
 import signal
 import socket
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from pika.exceptions import ConnectionClosedByBroker
 
-from nodes import Cluster, Node, free_ports, get
+from nodes import BINARY, Cluster, Node, free_ports, get
 from test_forming import can_mount
 from test_operation import UNAVAILABLE, ctl, eventually, one_that
 from traffic import PERSISTENT, Publisher, check, connect
@@ -439,3 +442,87 @@ def test_a_node_is_forgotten_after_its_stop_app_as_rabbitmq_has_it(apart, who):
     does(leaving, "start_app")
     assert (names(leaving), queues(leaving), queues(b)) == ([leaving.name], [], ["orders"])
     eventually(lambda: names(b), sorted(set("abc") - {leaving.name}))
+
+
+@pytest.mark.parametrize(("verb", "undo", "text"), [("drain", "revive", "maintenance"), ("stop_app", "start_app", "shutdown")])
+def test_a_node_without_a_leader_goes_out_of_service(verb, undo, text):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        last = one_that(cluster, "follows")
+        idle = connect(last.amqp)
+        for node in cluster.running():
+            if node is not last:
+                node.end()
+        does(last, verb)
+        with pytest.raises(ConnectionClosedByBroker, match=f"320.*{text}"):
+            idle.sleep(5)
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((last.host, last.amqp))
+        for name, node in cluster.nodes.items():
+            if node is not last:
+                cluster.start(name)
+        eventually(lambda: get(cluster.leader(), f"nodes/rabbit@{last.name}").get("closed_by"), [verb])
+        does(last, undo)
+        keep_a_message(last, "q")
+
+
+def left_behind(a: Node, others: list[Node], start) -> Node:
+    """One of the others, which is back after `a` has gone on without them."""
+    keep_a_message(a, "q")
+    for node in (*others, a):
+        node.end()
+    does(a, "force_boot")
+    start(a)
+    wait_until_it_serves(a)
+    start(others[0])
+    eventually(lambda: "other data" in ctl(others[0], "cluster_status").stdout, True)
+    return others[0]
+
+
+def test_a_node_that_was_left_behind_is_reset_and_joins_by_rabbitmqs_commands(apart):
+    a, *others = apart.nodes.values()
+    for node in others:
+        join(node, a)
+    apart.wait_for_voters(3)
+    node = left_behind(a, others, start_by_itself)
+    does(node, "stop_app")
+    assert "force_reset has this node give up its data" in refuses(node, "reset")
+    does(node, "force_reset")
+    join(node, a)
+    does(node, "start_app")
+    assert (names(node), queues(node)) == (["a", "b"], ["q"])
+
+
+def test_a_node_whose_configuration_names_the_others_joins_them_after_force_reset():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        a = cluster.leader()
+        node = left_behind(a, [it for it in cluster.running() if it is not a], lambda it: cluster.start(it.name))
+        assert (done := ctl(node, "force_reset")).returncode == 0 and not done.stderr, done
+        assert "already a member" in join(node, a)
+        assert queues(node) == ["q"]
+
+
+def test_the_tools_reach_another_node_through_that_of_their_machine():
+    def named(node: Node, *words: str) -> subprocess.CompletedProcess:
+        command, environment = [BINARY, "ctl", "-n", f"rabbit@{node.name}", *words], {"WARREN_NODE__DATA_DIR": here.data}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        here, other = (node for node in cluster.running() if node is not leader)
+        for node in (other, leader):
+            assert f"OS PID: {node.process.pid}\n" in named(node, "status").stdout
+        assert named(other, "drain").returncode == 0
+        status = lambda: json.loads(does(here, "cluster_status", "--json"))
+        drained = lambda: [name for name, state in status()["maintenance_status"].items() if "not" not in state]
+        eventually(drained, [f"rabbit@{other.name}"])
+        assert status()["cluster_part"][f"rabbit@{leader.name}"] == "leader"
+        assert named(other, "force_boot").returncode != 0 and not (here.data / "force_boot").exists()
+        assert named(leader, "shutdown").returncode == 0
+        assert leader.process.wait(5) == 0 and here.process.poll() is None and other.process.poll() is None
+        members = json.loads(does(here, "metadata_store_status", "--json"))
+        assert sorted(member["Raft State"] for member in members) == ["follower", "leader", "nodedown"]
+        assert named(leader, "stop_app").returncode == UNAVAILABLE
+        connect(here.amqp).close()

@@ -125,7 +125,7 @@ def test_it_changes_nothing_but_itself_and_that_only_from_its_machine():
         done(last, "status")
         assert listed(last, "unresponsive_queues", "name") == [("mails",), ("orders",), ("past",)]
         # Some of them would find that there is nothing to do.
-        refused = ["add_user new secret", "purge_queue orders", "force_reset", "drain", "stop_app", "add_vhost /"]
+        refused = ["add_user new secret", "purge_queue orders", "reset", "add_vhost /"]
         refused += ["authenticate_user guest guest", "restart_stream past", "check_alarms"]
         for words in [*refused, "restart_vhost", "force_checkpoint", "await_online_nodes 1 -t 3", "check_running"]:
             told = ctl(last, *words.split())

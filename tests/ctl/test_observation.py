@@ -267,6 +267,10 @@ class Node(CtlTest):
         document = self.works("cluster_status", "--formatter", "json").json()
         self.assertEqual(len(document["running_nodes"]), len(document["disk_nodes"]))
 
+    def test_metadata_store_status(self):
+        (member,) = self.works("metadata_store_status", "--formatter", "json", tool="rabbitmq-diagnostics").json()
+        self.assertEqual((member["Raft State"], member["Membership"]), ("leader", "voter"))
+
     def test_other_pages(self):
         self.works("environment", out="Application environment of node .* ...\n.+")
         self.assertIn("Virtual hosts\n", self.works("report").out)

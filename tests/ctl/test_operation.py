@@ -50,7 +50,7 @@ class Program(CtlTest):
         refused = ["eval", "eval_file", "exec", "remote_shell", "observer", "erlang_version", "erlang_cookie_hash",
                    "erlang_cookie_sources", "maybe_stuck", "runtime_thread_stats", "resolver_info", "resolve_hostname",
                    "list_network_interfaces", "os_env", "command_line_arguments", "log_tail_stream", "certificates",
-                   "cipher_suites", "tls_versions", "metadata_store_status", "message_size_stats", "encode", "decode",
+                   "cipher_suites", "tls_versions", "message_size_stats", "encode", "decode",
                    "encrypt_conf_value", "decrypt_conf_value", "list_ciphers", "list_hashes",
                    "force_standalone_khepri_boot", "list_channel_interceptors",
                    "set_channel_interceptor_priorities", "deactivate_free_disk_space_monitoring",
@@ -281,7 +281,10 @@ class Settings(CtlTest):
             client.close()
             self.assertFalse(self.answers(), f"connected after {suspend}")
             self.assertFalse(self.connects(), f"a TCP probe connects after {suspend}")
-            self.fails(69, "is not accepting client connections", "check_running")
+            if suspend == "stop_app":
+                self.fails(69, "is not accepting client connections", "check_running")
+            else:
+                self.assertIn("is not accepting client connections", self.works("check_running").err)
             self.fails(69, "No listener for protocol amqp", "check_protocol_listener", "amqp")
             port = urllib.parse.urlsplit(self.broker.amqp).port
             self.fails(69, f"No listener for port {port}", "check_port_listener", port)
@@ -293,7 +296,7 @@ class Settings(CtlTest):
         self.works("drain", tool="rabbitmq-upgrade", out="Will put node .* into maintenance mode.*")
         self.assertTrue(self.maintenance())
         self.assertFalse(self.connects(), "a TCP probe connects under maintenance")
-        self.fails(69, "under maintenance", "check_running")
+        self.assertIn("under maintenance", self.works("check_running").err)
         self.fails(69, "revive ends that", "resume_listeners")
         self.works("start_app")
         self.assertTrue(self.maintenance())

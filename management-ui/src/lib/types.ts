@@ -160,6 +160,8 @@ export interface NodeState {
   cluster_address?: string;
   entries_behind?: number | null;
   log_live_bytes?: number;
+  /** Milliseconds of traffic at another node after which this one lets that lead. */
+  balance_after?: number | null;
 }
 
 /** Another node that one reaches and hears. */

@@ -109,6 +109,19 @@ export function ClusterSentence({ nodes }: { nodes: NodeState[] }) {
   );
 }
 
+/** Whether the lead moves by itself to where the clients are; the node that leads decides that. */
+export function Balancing({ nodes }: { nodes: NodeState[] }) {
+  const after = nodes.find((node) => node.cluster_part === 'leader')?.balance_after;
+  if (after === undefined) return null;
+  return (
+    <p class="muted">
+      {after === null
+        ? 'Balancing is off: the lead does not follow the traffic. That takes cluster.balance_after, and cluster.replicate_transient = "all".'
+        : `Balancing is on: the lead goes to a node whose clients have had twice the traffic for ${span(after)}.`}
+    </p>
+  );
+}
+
 export function AwayNode({ node, nodes }: { node: NodeState; nodes: NodeState[] }) {
   if (node.has_other_data) {
     return (

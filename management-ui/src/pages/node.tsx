@@ -15,7 +15,7 @@ import { NotAllowed } from '../ui/actions';
 import { Chart } from '../ui/chart';
 import { Box, Facts, Name, Part, RangeChoice, State } from '../ui/parts';
 import { List } from '../ui/table';
-import { AwayNode, ClusterSentence, Grow, NodeList, NodeStatus, Service } from './cluster';
+import { AwayNode, Balancing, ClusterSentence, Grow, NodeList, NodeStatus, Service } from './cluster';
 import { NodeMeters } from './now';
 
 export function NodePage() {
@@ -68,6 +68,7 @@ function Cluster({ nodes }: { nodes: NodeState[] }) {
       <Box flush>
         <NodeList nodes={nodes} current={node.name} more />
       </Box>
+      <Balancing nodes={nodes} />
       <div>
         <h2>
           <Name text={node.name} />

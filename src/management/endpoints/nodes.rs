@@ -70,7 +70,7 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     let nodes = management.node.cluster();
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
         put_part(&mut map, own, management.node.service(), &nodes);
-        map.insert("log_live_bytes".into(), facts.log.live_bytes.into());
+        put_member_facts(&mut map, &facts);
     }
     let broker = management.leaderless.is_none().then_some(&*management.broker);
     put_figures(&mut map, call, &management.settings.node_name, &node_row(&facts, broker))?;
@@ -94,7 +94,7 @@ fn render_other(call: &Call, node: &ClusterNode, nodes: &[ClusterNode]) -> Resul
     }
     if let Some(NodeReport { facts, listeners, service, .. }) = report {
         put_facts(&mut map, call, facts);
-        map.insert("log_live_bytes".into(), facts.log.live_bytes.into());
+        put_member_facts(&mut map, facts);
         map.insert("contexts".into(), contexts_of(listeners, None));
         map.insert("being_drained".into(), service.drained.into());
     } else {
@@ -120,6 +120,12 @@ fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, service: ServiceSt
     let commands =
         [("stop_app", service.stopped), ("drain", service.drained), ("suspend_listeners", service.suspended)];
     map.insert("closed_by".into(), commands.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect());
+}
+
+/// What a node of a cluster tells besides.
+fn put_member_facts(map: &mut Map<String, Value>, facts: &NodeFacts) {
+    map.insert("log_live_bytes".into(), facts.log.live_bytes.into());
+    map.insert("balance_after".into(), facts.balance_after_ms.into());
 }
 
 /// What any node has.

@@ -112,8 +112,10 @@ pub(crate) async fn start_app(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
     if call.management.leaderless.is_some() {
         // The node knows whether it is outside, and needs nobody's word.
-        call.target.node.order(Order::Reset).await.map_err(Failure::unavailable)?;
-        return Ok(Answer::status(StatusCode::ACCEPTED));
+        let order = if call.query.is_true("force") { Order::ForceReset } else { Order::Reset };
+        let answer = call.target.node.order(order).await.map_err(Failure::unavailable)?;
+        let answer = if answer.is_null() { Answer::done() } else { Answer::json(answer) };
+        return Ok(Answer { status: StatusCode::ACCEPTED, ..answer });
     }
     if !call.target.node.service().stopped && !call.query.is_true("force") {
         return Err(Failure::precondition_failed("the broker runs: stop it with stop_app first"));

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::config::Replicated;
 use crate::management::{ClusterNode, NodeReport, Part};
 
+use super::super::settings;
 use super::Cluster;
 use super::relief::objection;
 
@@ -84,7 +84,8 @@ impl Cluster {
         let (mut balance, mut looked_at) = (Balance::default(), None);
         loop {
             self.clock.next_multiple(PERIOD_MIN / 2).await;
-            let Some(patience) = self.balance_after() else {
+            // A reload may change it.
+            let Some(patience) = settings::balance_after(&self.observer.loaded.lock().config) else {
                 (balance, looked_at) = (Balance::default(), None);
                 continue;
             };
@@ -100,12 +101,6 @@ impl Cluster {
                 tracing::warn!("{WHY}, but {error}");
             }
         }
-    }
-
-    /// A reload may change it. No speed is worth messages that are lost.
-    fn balance_after(&self) -> Option<Duration> {
-        let settings = &self.observer.loaded.lock().config.cluster;
-        settings.balance_after.filter(|_| settings.replicate_transient == Replicated::All)
     }
 }
 

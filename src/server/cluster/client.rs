@@ -398,10 +398,13 @@ impl<P: Relayed> Client<P> {
         self.link_deadline = self.link_deadline.map(|_| now.plus(SILENCE_MS));
         // Also where the client hears nothing of it: the room of publishes that are confirmed is given back then.
         self.note_news();
-        if std::mem::take(&mut self.is_link_new)
-            && !self.protocol.is_ending()
-            && let Some(text) = self.cluster.observer.service().dismissal()
-        {
+        if std::mem::take(&mut self.is_link_new) {
+            self.leave_if_dismissed();
+        }
+    }
+
+    fn leave_if_dismissed(&mut self) {
+        if let Some(text) = self.cluster.observer.service().dismissal().filter(|_| !self.protocol.is_ending()) {
             self.take_leave(text);
         }
     }
@@ -611,7 +614,10 @@ impl<P: Relayed> Client<P> {
     }
 
     fn heed(&mut self, outage: &Outage) {
+        // Whichever it is: a client hears only of the latest.
+        self.leave_if_dismissed();
         match outage {
+            Outage::Service => {}
             Outage::CutOff => self.part_for_good(),
             Outage::StandIn if self.is_with_stand_in => self.leave_if_shunned(),
             Outage::StandIn => _ = self.turn_to_stand_in(),

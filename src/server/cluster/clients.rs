@@ -86,6 +86,8 @@ pub(super) enum Outage {
     Lost(u64, Arc<BTreeSet<ConnectionId>>),
     /// No more than before. But a stand-in has begun for clients that have none, or shuns some.
     StandIn,
+    /// Likewise. This node was taken out of service while none leads.
+    Service,
 }
 
 /// See the module's documentation.

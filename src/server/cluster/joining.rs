@@ -63,8 +63,9 @@ impl Acquaintances {
     }
 
     /// `name` is that of this node.
-    pub(super) fn founding(&self, name: &str) -> data::Founding {
+    pub(super) fn founding(&self, name: &str, is_reset: bool) -> data::Founding {
         match self.seeds.keys().next() {
+            _ if is_reset => data::Founding::Anew,
             _ if self.names_nobody => data::Founding::Always,
             Some(first) if first == name => data::Founding::IfUsed,
             Some(_) | None => data::Founding::Never,
@@ -262,6 +263,18 @@ impl Cluster {
         tracing::warn!("this node was reset: it gives up its data, and is a cluster of its own");
         self.depart(Departure::Reset);
         Ok(Value::Null)
+    }
+
+    /// Gives up all that this node has without a word from any other, as if its disk were lost. One whose configuration names others
+    /// waits to be taken in by them, and the answer says so.
+    pub(super) fn force_reset(&self) -> Result<Value, String> {
+        self.journal.tell(Letter::Withdraw);
+        if self.acquaintances.names_nobody {
+            return self.reset();
+        }
+        tracing::warn!("this node was reset: it gives up its data, and waits for those that its configuration names");
+        self.depart(Departure::Join(Destination { cluster: 0, named: String::new() }, Vec::new()));
+        Ok(serde_json::json!({"joins_again": true}))
     }
 
     /// Whether this node can be reset without a word from one that leads: it was taken out, or has nothing and waits to be taken in.

@@ -19,6 +19,7 @@ use crate::raft::ALL;
 
 use super::super::http::Caller;
 use super::super::{ServerError, management, process, settings};
+use super::clients::Outage;
 use super::{Cluster, data, orders};
 
 /// Milliseconds for which it is kept without being used, when a node leads. That one may not let anybody in yet.
@@ -26,8 +27,7 @@ const KEPT_MS: u64 = 10_000;
 /// Milliseconds after which it is made again if it has no definitions: what was in the way may have passed.
 const RETRY_MS: u64 = 3_000;
 /// What can be done instead of an order that needs a leader.
-const TO_RESET: &str = "To have this node give up its data all the same, stop it and empty its node.data_dir";
-const TO_CLOSE: &str = "The process can be stopped (shutdown); force_boot, too, takes a restart of it";
+const TO_RESET: &str = "force_reset has this node give up its data all the same, which may be the last copy";
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -141,13 +141,14 @@ impl TargetNode for Waiting {
                 order if orders::is_too_late(&cluster, &order) => Err(orders::TOO_LATE.to_owned()),
                 Order::Reset if cluster.is_outside() => cluster.reset(),
                 Order::Reset => Err(format!("{}. {TO_RESET}", cluster.why_nobody_leads())),
-                // Its clients wait for a node to lead, which alone could close them.
-                Order::SetService(state) if state.is_closed() && !cluster.is_outside() => {
-                    Err(format!("{}. {TO_CLOSE}", cluster.why_nobody_leads()))
+                Order::ForceReset => cluster.force_reset(),
+                Order::SetService(state) if state.is_closed() => {
+                    let answer = cluster.observer.obey(order).await;
+                    // No broker is there that would close them.
+                    cluster.clients.outage.send_replace(Outage::Service);
+                    answer
                 }
-                Order::SetService(state) if !state.is_closed() && cluster.is_turned_out() => {
-                    Err(cluster.why_nobody_leads())
-                }
+                Order::SetService(_) if cluster.is_turned_out() => Err(cluster.why_nobody_leads()),
                 order => cluster.observer.obey(order).await,
             }
         })

@@ -87,8 +87,8 @@ use super::admission::Admission;
 use super::clock::Clock;
 use super::{Ended, ServerError, failed_log, settings};
 use clients::Clients;
-use data::{Founding, open_log, was_alone};
 pub(super) use data::{doubt_force_boot, note_damage, note_departure};
+use data::{open_log, was_alone};
 use guests::Guests;
 pub(super) use guests::Stay;
 pub(super) use hello::Guest;
@@ -230,67 +230,65 @@ impl Cluster {
             return if is_reset { data::end_reset(data_dir).map(|()| None).map_err(failed) } else { Ok(None) };
         };
         let has_foreign_data = data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
-        let acquaintances = Acquaintances::of(config, &address).map_err(failed)?;
+        let (acquaintances, clock) = (Acquaintances::of(config, &address).map_err(failed)?, observer.clock());
         let diverged = Mutex::new(data::diverged(data_dir).map_err(failed)?);
         let (node, process) = (Node(number_of(name)), getrandom::u64().map_err(ServerError::Random)?);
         let founder = Members::founding(process, &[(node, &label(name, &address))]);
-        let founding = if is_reset { Founding::Anew } else { acquaintances.founding(name) };
+        let founding = acquaintances.founding(name, is_reset);
         let opened = open_log(data_dir, disk, options, &founder, founding).map_err(failed)?;
         let (log, writer, is_damaged) = opened.ok_or_else(|| was_alone(data_dir))?;
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
-        let cluster = Arc::new_cyclic(|itself: &Weak<Self>| {
-            let links = Links::default();
-            let run = Self::errands(itself.clone(), links.clone(), Handle::current());
-            Self {
-                itself: itself.clone(),
-                clock: observer.clock(),
-                runtime: runtime.clone(),
-                others: Handle::current(),
-                own: (name.clone(), address),
-                process,
-                keys,
-                acquaintances,
-                allegiance: divergence::Allegiance::default(),
-                diverged,
-                detector: Mutex::new(Detector::new(node.0, observer.clock().now().0)),
-                journal: Arc::new(Journal::shared(Replica::open(node, process, log.clone(), writer), run)),
-                log,
-                unasked: excerpts::Unasked::default(),
-                disk: Arc::clone(disk),
-                is_unwritable: AtomicBool::new(false),
-                has_stalled: AtomicBool::new(false),
-                goal: std::sync::OnceLock::new(),
-                links,
-                trunks: trunks::Trunks::default(),
-                clients: Clients::new(ConnectionNumbers::of_node(number_of(name), observer.clock().now()), config),
-                guests: Guests::default(),
-                guest_places: observer.sockets.admission("amqp", settings::amqp_places(config).for_all_nodes()),
-                caller_places: callers::Callers::new(settings::http_places(config)),
-                reading: readers::Reading::new(settings::watermark(config)),
-                samples: samples::Samples::default(),
-                hearing: hearing::Hearing::default(),
-                house: watch::Sender::default(),
-                has_led: AtomicBool::new(false),
-                observer,
-                api: leaderless::Api::default(),
-                stand_in: stand_in::StandIn::default(),
-                is_minority: AtomicBool::new(false),
-                reports: Mutex::default(),
-                names: watch::Sender::default(),
-                reporting: observer::Reporting::default(),
-                heeding: Mutex::default(),
-                data_dir: config.node.data_dir.clone(),
-                lease: Arc::default(),
-                began_damaged: is_damaged,
-                refusals: Mutex::default(),
-                is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
-                has_foreign_data,
-                are_all_found: AtomicBool::new(config.cluster.dns.is_empty()),
-                is_joining: AtomicBool::new(false),
-                is_departing: AtomicBool::new(false),
-                releasing: Semaphore::new(1),
-                begins_anew: watch::Sender::default(),
-            }
+        let links = Links::default();
+        let run = |itself: &Weak<Self>| Self::errands(itself.clone(), links.clone(), Handle::current());
+        let cluster = Arc::new_cyclic(|itself: &Weak<Self>| Self {
+            itself: itself.clone(),
+            clock,
+            runtime: runtime.clone(),
+            others: Handle::current(),
+            own: (name.clone(), address),
+            process,
+            keys,
+            acquaintances,
+            allegiance: divergence::Allegiance::default(),
+            diverged,
+            detector: Mutex::new(Detector::new(node.0, clock.now().0)),
+            journal: Arc::new(Journal::shared(Replica::open(node, process, log.clone(), writer), run(itself))),
+            log,
+            unasked: excerpts::Unasked::default(),
+            disk: Arc::clone(disk),
+            is_unwritable: AtomicBool::new(false),
+            has_stalled: AtomicBool::new(false),
+            goal: std::sync::OnceLock::new(),
+            links: links.clone(),
+            trunks: trunks::Trunks::default(),
+            clients: Clients::new(ConnectionNumbers::of_node(number_of(name), clock.now()), config),
+            guests: Guests::default(),
+            guest_places: observer.sockets.admission("amqp", settings::amqp_places(config).for_all_nodes()),
+            caller_places: callers::Callers::new(settings::http_places(config)),
+            reading: readers::Reading::new(settings::watermark(config)),
+            samples: samples::Samples::default(),
+            hearing: hearing::Hearing::default(),
+            house: watch::Sender::default(),
+            has_led: AtomicBool::new(false),
+            observer,
+            api: leaderless::Api::default(),
+            stand_in: stand_in::StandIn::default(),
+            is_minority: AtomicBool::new(false),
+            reports: Mutex::default(),
+            names: watch::Sender::default(),
+            reporting: observer::Reporting::default(),
+            heeding: Mutex::default(),
+            data_dir: config.node.data_dir.clone(),
+            lease: Arc::default(),
+            began_damaged: is_damaged,
+            refusals: Mutex::default(),
+            is_forced: AtomicBool::new(data::is_force_boot_wanted(data_dir)),
+            has_foreign_data,
+            are_all_found: AtomicBool::new(config.cluster.dns.is_empty()),
+            is_joining: AtomicBool::new(false),
+            is_departing: AtomicBool::new(false),
+            releasing: Semaphore::new(1),
+            begins_anew: watch::Sender::default(),
         });
         cluster.begin(config).map(|()| Some(cluster))
     }

@@ -126,6 +126,7 @@ impl Observer {
                 Ok(Value::Null)
             }
             Order::Reset => unreachable!("that is for the node as a part of its cluster"),
+            Order::ForceReset => Err("that is for a node without a leader".to_owned()),
             Order::Configuration => Ok(process::describe(&self.loaded.lock())),
             Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
                 process::order_log(Arc::clone(&self.logging), order).await
