@@ -53,6 +53,7 @@ mod verb;
 mod verify;
 mod vhosts;
 
+use std::net::IpAddr;
 use std::process::ExitCode;
 
 use crate::printable;
@@ -175,6 +176,7 @@ fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlErr
             )));
         }
     }
+    check_host(call, surroundings, node)?;
     let (place, host) = match (call.arguments.option("uri"), call.arguments.option("data-dir")) {
         (Some(_), _) => {
             let host = node.split_once('@').map(|(_, host)| host).filter(|host| *host != "localhost");
@@ -191,6 +193,20 @@ fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlErr
         return Err(CtlError::BadArgument(format!("{place} of {}, not of {node}", call.node())));
     }
     Ok(())
+}
+
+/// Refuses another node that answers at the usual port of the host which is named, as one does where several share a machine.
+fn check_host(call: &Call<'_>, surroundings: &Surroundings, meant: &str) -> Result<(), CtlError> {
+    let is_placed = call.arguments.has("uri") || call.arguments.has("data-dir");
+    let host = target::remote_host(meant, &surroundings.node).filter(|_| !is_placed);
+    // An address is no name of a node.
+    let Some(host) = host.filter(|host| host.parse::<IpAddr>().is_err() && !host.contains(':')) else { return Ok(()) };
+    let found = call.node();
+    if found.split(['@', '.']).nth(1) == host.split('.').next() {
+        return Ok(());
+    }
+    let place = call.client.target.name();
+    Err(CtlError::BadArgument(format!("{place} is the address of {found}, not of {meant}: use --data-dir or --uri")))
 }
 
 /// `RABBITMQ_NODENAME` tells a server what it is called, and a tool whom to ask: that need not be the node whose data directory is at hand.

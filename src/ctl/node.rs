@@ -409,8 +409,8 @@ fn remove_all(call: &Call<'_>, path: &str) -> Done {
 
 /// Waits until a node that has given up its data is taken in again. Those who are to do that may not be there.
 fn await_empty(call: &Call<'_>) -> Done {
-    let began = Instant::now();
-    while began.elapsed() < REJOINING {
+    let (began, timeout) = (Instant::now(), call.client.timeout);
+    while began.elapsed() < if timeout.is_zero() { REJOINING } else { REJOINING.min(timeout) } {
         call.client.pause(PAUSE);
         let own = call.client.get(&path(&["nodes", call.node()]));
         if own.is_ok_and(|own| own["cluster_part"] != "outside") {

@@ -282,6 +282,8 @@ fn await_lead(call: &Call<'_>, node: &str) -> Result<bool, CtlError> {
         let outcome = match call.client.get(&path(&["nodes", node])) {
             Ok(found) if found["cluster_part"] == "leader" => return Ok(true),
             Ok(found) if is_out(&found) && began.elapsed() > GIVEN_UP => return Ok(false),
+            // It has left the cluster.
+            Err(CtlError::Refused { status: 404, .. }) => return Ok(false),
             Ok(_) => format!("{node} has not taken over: see cluster_status"),
             Err(_) => format!("it is not known whether {node} has taken over: ask that node for cluster_status"),
         };

@@ -526,3 +526,18 @@ def test_the_tools_reach_another_node_through_that_of_their_machine():
         assert sorted(member["Raft State"] for member in members) == ["follower", "leader", "nodedown"]
         assert named(leader, "stop_app").returncode == UNAVAILABLE
         connect(here.amqp).close()
+
+
+@pytest.mark.skipif(not can_mount(), reason="only root can give a process names of its own")
+def test_the_tools_refuse_another_node_at_the_usual_port_of_the_host_that_is_named():
+    with Cluster("a", begins=False) as cluster:
+        node, hosts = cluster.nodes["a"], cluster.folder / "hosts"
+        node.host, node.http, node.options = "127.0.0.77", 15672, ["--set", "management.bind=127.0.0.77"]
+        node.start(None)
+        wait_until_it_serves(node)
+        hosts.write_text(f"{node.host} a a.example c\n")
+        within = ["unshare", "--mount", "sh", "-c", f'mount --bind {hosts} /etc/hosts && exec "$0" "$@"']
+        stop = lambda host: subprocess.run([*within, BINARY, "ctl", "-n", f"rabbit@{host}", "stop_app"], capture_output=True, text=True)
+        assert "is the address of rabbit@a, not of rabbit@c" in stop("c").stderr
+        connect(node.amqp).close()
+        assert [stop(host).returncode for host in ("a", "a.example", node.host)] == [0] * 3
