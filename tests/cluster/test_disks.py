@@ -543,6 +543,8 @@ def test_nodes_with_a_damaged_wal_are_named_and_one_goes_on_with_all_that_follow
         said = lambda: (told := ctl(a, "cluster_status")).stdout + told.stderr
         eventually(lambda: "rabbit@b (damaged), rabbit@c (damaged)" in (text := said()) and "force_boot has one" in text, True)
         assert "this node is damaged" in verify(b).stderr
+        # Each of its requests would wait three seconds for a leader.
+        eventually(lambda: ctl(a, "ping", "--timeout", "2").returncode, 0)
         for node in (a, b, c):
             node.end()
         assert ctl(b, "force_boot").returncode == 0

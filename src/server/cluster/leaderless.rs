@@ -1,7 +1,7 @@
 //! The management API of this node while none leads: made when somebody asks, of what the log has, and kept as long as that stays.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -26,6 +26,8 @@ use super::{Cluster, data, orders};
 const KEPT_MS: u64 = 10_000;
 /// Milliseconds after which it is made again if it has no definitions: what was in the way may have passed.
 const RETRY_MS: u64 = 3_000;
+/// Beats after which no election is expected any more, although most voters are there: their data are damaged or gone.
+const FRUITLESS_BEATS: u64 = 100;
 /// What can be done instead of an order that needs a leader.
 const TO_RESET: &str = "force_reset has this node give up its data all the same, which may be the last copy";
 
@@ -33,8 +35,10 @@ const TO_RESET: &str = "force_reset has this node give up its data all the same,
 #[derive(Default)]
 pub(super) struct Api {
     made: Mutex<Option<Made>>,
-    /// For a while this node has been in a minority, or in no cluster: requests do not wait for a node to lead.
+    /// For a while this node has been in a minority, in no cluster, or among voters that elect nobody: requests do not wait for a node to lead.
     pub(super) answers_at_once: AtomicBool,
+    /// Beats in a row in which most voters were there, and none has led.
+    fruitless: AtomicU64,
 }
 
 struct Made {
@@ -53,6 +57,13 @@ impl Made {
 }
 
 impl Api {
+    /// To be called with each beat: whether waiting is known to be in vain, and whether an election is to be expected.
+    pub(super) fn note_beat(&self, is_hopeless: bool, is_expected: bool) {
+        let fruitless = if is_expected { self.fruitless.load(Ordering::Relaxed) + 1 } else { 0 };
+        self.fruitless.store(fruitless, Ordering::Relaxed);
+        self.answers_at_once.store(is_hopeless || fruitless >= FRUITLESS_BEATS, Ordering::Relaxed);
+    }
+
     /// A node leads: the memory is given back, unless somebody has just asked.
     pub(super) fn forget(&self, now_ms: u64) {
         if let Ok(mut made) = self.made.try_lock() {

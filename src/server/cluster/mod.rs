@@ -654,7 +654,7 @@ impl Cluster {
         };
         self.is_minority.store(is_minority, Ordering::Relaxed);
         let is_apart = self.is_turned_out() || beats >= MINORITY_BEATS && self.lacks_others_to_begin();
-        self.api.answers_at_once.store(is_minority || is_apart, Ordering::Relaxed);
+        self.api.note_beat(is_minority || is_apart, beats > 0 && !is_minority && !is_apart);
     }
 
     fn is_to_lead(&self) -> bool {
