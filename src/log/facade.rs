@@ -215,6 +215,7 @@ impl Log {
             Shared::trim,
             Shared::remove_filed,
             Shared::rewrite,
+            Shared::mend_wal,
             Shared::file,
             Shared::merge,
             Shared::join,
@@ -518,9 +519,9 @@ impl Shared {
         })?;
         let owes_space = loan > 0 && self.reserve().restore() > debt_max;
         let dropped_percent = done.dropped_percent(&full);
-        let is_damaged = full.file.damaged || !done.reports.is_empty();
         let mut state = self.state.lock();
-        state.wal.full.pop_front();
+        let was_noted = state.wal.full.pop_front().is_some_and(|full| full.file.damaged);
+        let is_damaged = was_noted || !done.reports.is_empty();
         state.wal.are_batches_large = done.is_kept;
         state.wal.dropped_percent = dropped_percent;
         match (done.is_kept, is_damaged) {

@@ -11,19 +11,17 @@ use super::entry::{LogId, RecordKind};
 use super::gathered::Gathered;
 use super::group::Position;
 use super::index::Survivors;
-use super::repair::note_asked;
+use super::mending;
+use super::repair::unreadable;
 use super::segment::{self, Entries, Fate, Footer, Identity, Layout, Reading, SegmentWriter, Written};
 use super::state::{Appended, Full, Shared};
+use super::storage::is_shortage;
 use super::wal::{self, Record, WalFile};
-use super::{CommitError, Copies, Keeping, LogError, Report, Severity};
+use super::{CommitError, Keeping, LogError, Report, Severity};
 use crate::model::hash::IdMap;
 
 /// Logs looked at while the lock is held.
 const LOGS_AT_ONCE: usize = 256;
-
-/// Logs and bytes for which other nodes are asked, about: a message of many queues comes once for each.
-const REPLACED_LOGS_MAX: usize = 1024;
-const REPLACED_BYTES_MAX: usize = 64 << 20;
 
 /// Logs, ascending, each with the highest index appended.
 type Touched = Vec<(LogId, u64)>;
@@ -69,6 +67,18 @@ impl<'a> FlushSource<'a> {
     fn file(&self) -> &'a WalFile {
         match self {
             Self::All(file) | Self::Appended(file, _) => file,
+        }
+    }
+
+    /// Takes what lives, and sorts it. What the disk refuses is damage like any other where there are nodes to be asked.
+    pub(super) fn gather(&self, shared: &Shared, gathered: &mut Gathered) -> Result<Vec<Report>, LogError> {
+        let read = self.read(gathered);
+        gathered.sort();
+        match &read {
+            Err(failure @ LogError::Io { error, .. }) if !is_shortage(error) && shared.has_replicas() => {
+                Ok(vec![unreadable(failure)])
+            }
+            _ => read,
         }
     }
 
@@ -164,11 +174,10 @@ pub(super) fn flush(
     }
     let flushed = shared.state.lock().index.flushed;
     if let Some(source) = source.filter(|_| !gathered.survivors.is_empty()) {
-        reports = source.read(&mut gathered)?;
+        reports = source.gather(shared, &mut gathered)?;
     }
-    gathered.sort();
+    let replaced = mending::fill_gaps(shared, sequence, &mut gathered, &mut reports)?;
     if !reports.is_empty() {
-        replace(shared, &mut gathered, &mut reports)?;
         // What other nodes have is not given up: the file stays until they are there.
         shared.check(&reports)?;
         lose(shared, &gathered);
@@ -196,7 +205,15 @@ pub(super) fn flush(
     state.index.groups_flushed(&touched, sequence);
     touched.retain(|(log, last)| *last > 0 && state.index.logs.contains_key(log));
     drop(state);
+    shared.repair.count(replaced);
+    shared.repair.given.lock().take_if(|(of, _)| *of == sequence);
     Ok(Flushed { footer, flushed: touched, reports, is_kept })
+}
+
+/// What a flush of the file with that sequence would look for, as of now.
+pub(super) fn wanted_of(shared: &Shared, touched: &IdMap<LogId, u64>, sequence: u64) -> Gathered {
+    let (touched, terms) = look_at_groups(shared, touched, sequence);
+    Gathered::new(survivors(shared, &touched), terms)
 }
 
 /// What the segment has to say of each log, and the groups whose commits it notes.
@@ -269,34 +286,6 @@ fn survivors(shared: &Shared, touched: &[(LogId, u64)]) -> IdMap<LogId, Survivor
         }
     }
     survivors
-}
-
-/// Gets from other nodes what should have been in the file. Any node but the only voter can get everything anew instead, and does so where
-/// the others do not give it, where it is much, and where an entry that was found may be one of a void proposal.
-fn replace(shared: &Shared, gathered: &mut Gathered, reports: &mut [Report]) -> Result<(), LogError> {
-    let (is_only_way, lacking) = (*shared.copies.lock() == Copies::Dependent, gathered.lacking());
-    if !shared.has_replicas() || !is_only_way && (lacking.len() > REPLACED_LOGS_MAX || !gathered.terms.is_empty()) {
-        return Ok(());
-    }
-    let (mut is_whole, mut count, mut bytes) = (true, 0, 0);
-    for (log, lacking) in lacking {
-        let mut told = reports.to_vec();
-        let given = match shared.replace(log, &lacking, &mut told) {
-            Ok(given) if is_only_way || bytes <= REPLACED_BYTES_MAX => given,
-            Err(error) if is_only_way => return Err(error),
-            Ok(_) | Err(_) => return Ok(()),
-        };
-        given.iter().for_each(|entry| gathered.add(entry));
-        count += given.len() as u64;
-        bytes += given.iter().map(|entry| entry.payload.len()).sum::<usize>();
-        is_whole &= told.iter().any(|report| report.severity == Severity::Replaced);
-    }
-    gathered.sort();
-    if is_whole {
-        note_asked(reports, is_whole);
-        shared.repair.count(count);
-    }
-    Ok(())
 }
 
 /// Takes entries out of the index that should have been in the file.

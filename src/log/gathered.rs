@@ -108,10 +108,15 @@ impl Gathered {
         self.entries.push(GatheredEntry { head, term: header.term, payload, shared });
     }
 
-    /// Takes an entry that another node has given.
-    pub(super) fn add(&mut self, Stored { head, payload }: &Stored) {
-        let payload = self.copy(payload);
-        self.entries.push(GatheredEntry { head: *head, term: 0, payload, shared: 0 });
+    /// Takes the survivors among entries that other nodes have given, and sorts all.
+    pub(super) fn add(&mut self, given: &[Stored]) {
+        for Stored { head, payload } in given {
+            if self.survivors.get(&head.log).is_some_and(|alive| alive.contains(head.index)) {
+                let payload = self.copy(payload);
+                self.entries.push(GatheredEntry { head: *head, term: 0, payload, shared: 0 });
+            }
+        }
+        self.sort();
     }
 
     /// Of each log that lacks some, the survivors that were not found, ascending. For when it is sorted.

@@ -27,6 +27,7 @@ mod index;
 mod inherited;
 mod manifest;
 pub mod memory;
+mod mending;
 mod merge;
 mod outcome;
 mod peers;

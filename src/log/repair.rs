@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::io::ErrorKind;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use super::batch::Range;
 use super::entry::{self, LogId, RecordKind, Stored, put_record};
 use super::facade::{Log, Read, Step};
 use super::segment::{self, StreamFile};
-use super::state::{Maintenance, Shared};
+use super::state::{Maintenance, Shared, State};
 use super::storage::is_shortage;
 use super::{CommitError, Copies, LogError, Maintained, Report, Severity, merge, tail};
 
@@ -61,6 +61,10 @@ pub(super) struct Repair {
     files: Mutex<VecDeque<(LogId, StreamFile)>>,
     /// The numbers of files that could not be written anew: they wait for [`Log::resume_repair`].
     postponed: Mutex<BTreeSet<u64>>,
+    /// Likewise the current WAL file.
+    pub(super) is_wal_postponed: AtomicBool,
+    /// For the flush of a damaged WAL file, with its sequence: the entries that other nodes have given in its place.
+    pub(super) given: Mutex<Option<(u64, Vec<Stored>)>>,
     /// The node that has helped last is asked first: one whose disk hangs is not waited for with each chunk.
     helper: AtomicU16,
     /// Losses that were met on behalf of another node: maintenance tells them.
@@ -145,7 +149,7 @@ impl Log {
     /// and then.
     pub fn resume_repair(&self) {
         self.shared().repair.postponed.lock().clear();
-        self.shared().leave_damaged_wal();
+        self.shared().repair.is_wal_postponed.store(false, Ordering::Relaxed);
     }
 
     /// Whether a file that is known to be damaged is still to be written anew.
@@ -207,8 +211,8 @@ impl Shared {
                 read
             } else if extents.is_empty() {
                 let first = first.max(through.saturating_add(1));
-                let entries = tail::unflushed_of(self, log, Range { first, last }).ok().flatten().ok_or(Unreadable)?;
-                return Ok(Excerpt { entries, is_whole });
+                let found = tail::excerpt_of(self, log, Range { first, last }).ok().flatten().ok_or(Unreadable)?;
+                return Ok(Excerpt { is_whole: is_whole && found.is_whole, ..found });
             } else {
                 self.read(log, (first, last), &extents).or(Err(Unreadable))?
             };
@@ -224,18 +228,11 @@ impl Shared {
         Err(Unreadable)
     }
 
-    /// Has the current WAL file flushed soon if it is damaged. Not while a node is away: a flush cannot wait for it, and this one would stop.
-    pub(super) fn leave_damaged_wal(&self) {
-        let is_damaged = self.state.lock().wal.is_current_damaged();
-        if !is_damaged || self.replicas().is_some_and(|replicas| !replicas.are_all(&replicas.there())) {
-            return;
-        }
-        let wal = &mut self.state.lock().wal;
-        // Under the lock: the writer may have left it by now.
-        if wal.is_current_damaged() {
-            wal.is_sealed = true;
-            self.is_to_roll.store(true, Ordering::Relaxed);
-        }
+    /// Notes that a WAL file is damaged. Whether it is still in use: otherwise what was read may be of its next life.
+    pub(super) fn note_damaged_wal(&self, sequence: u64) -> bool {
+        let State { wal, index, .. } = &mut *self.state.lock();
+        let file = wal.in_use().find(|file| file.sequence == sequence && sequence > index.flushed);
+        file.map(|file| file.damaged = true).is_some()
     }
 
     /// Unless this node is the only one that has the log.

@@ -85,7 +85,7 @@ impl Log {
         read
     }
 
-    /// A file that is damaged is flushed soon: memory knows all that it said but for the payloads, and which of those are needed.
+    /// A file that is damaged is to be flushed soon: memory knows all that it said but for the payloads, and which of those are needed.
     ///
     /// # Errors
     ///
@@ -103,18 +103,14 @@ impl Log {
             Err(error) => vec![unreadable(&error)],
             Ok(reports) => reports,
         };
-        let mut state = shared.state.lock();
-        match state.wal.in_use().find(|file| file.sequence == sequence) {
-            Some(file) => file.damaged |= !reports.is_empty(),
-            // It was flushed meanwhile, and may be in its next life.
-            None => reports.clear(),
+        if reports.is_empty() || !shared.note_damaged_wal(sequence) {
+            return Ok(Scrubbed { bytes: file.length, reports: Vec::new() });
         }
-        drop(state);
-        shared.leave_damaged_wal();
+        self.resume_repair();
         for report in &mut reports {
             report
                 .text
-                .push_str("; what is in use of that file is written anew, and the log says if any of it is missing");
+                .push_str("; what is in use of that file is written anew as soon as that can be done, and the log says if any of it is missing");
         }
         Ok(Scrubbed { bytes: file.length, reports })
     }

@@ -15,6 +15,7 @@ use super::index::{Extent, Index};
 use super::inherited::Inherited;
 use super::outcome::{LogOutcome, NextEntries, Outcome};
 use super::proposal::{Assembled, Assembly, Proposal};
+use super::repair::Excerpt;
 use super::segment::{self, StreamFile};
 use super::sharers::Sharers;
 use super::state::{Full, Shared, State};
@@ -438,13 +439,22 @@ pub(super) fn proposals(
 /// Entries of a log that are in no segment yet, ascending; none when they were flushed meanwhile. Of groups only: what else is
 /// in the WAL alone its owner has in memory.
 pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<Option<Vec<Stored>>, LogError> {
+    Ok(entries_of(shared, (log, Proposals::Committed), range)?.map(|excerpt| excerpt.entries))
+}
+
+/// The same for another node, which also gets the good entries of proposals that are damaged here: it may have the others.
+pub(super) fn excerpt_of(shared: &Shared, log: LogId, range: Range) -> Result<Option<Excerpt>, LogError> {
+    entries_of(shared, (log, Proposals::Salvaged), range)
+}
+
+fn entries_of(shared: &Shared, (log, which): (LogId, Proposals), range: Range) -> Result<Option<Excerpt>, LogError> {
     if let Some(entries) = shared.state.lock().index.inherited(log, range) {
-        return Ok(Some(entries));
+        return Ok(Some(Excerpt { entries, is_whole: true }));
     }
     let (group, first) = (log.group(), range.first);
     let mut entries = BTreeMap::new();
     let overlaps = |other: LogId, entries: Range| other == log && entries.first <= range.last && entries.last >= first;
-    let found = unflushed(shared, (group, Proposals::Committed), &overlaps, &mut |header, payload| {
+    let found = unflushed(shared, (group, which), &overlaps, &mut |header, payload| {
         let head = header.head;
         if head.log == log && (first..=range.last).contains(&head.index) {
             entries.entry(head.index).or_insert_with(|| Stored { head, payload: payload.clone() });
@@ -452,7 +462,7 @@ pub(super) fn unflushed_of(shared: &Shared, log: LogId, range: Range) -> Result<
     })?;
     let is_there =
         found != Found::Flushed && shared.state.lock().index.logs.get(&log).is_none_or(|known| known.through < first);
-    Ok(is_there.then(|| entries.into_values().collect()))
+    Ok(is_there.then(|| Excerpt { entries: entries.into_values().collect(), is_whole: found == Found::All }))
 }
 
 /// Entries of a log whose proposals are not committed, by their indexes; committed ones may be among them.
@@ -470,6 +480,8 @@ pub(super) fn uncommitted_of(shared: &Shared, log: LogId) -> Result<BTreeMap<u64
 enum Proposals {
     /// With the entries that came without any.
     Committed,
+    /// The same, whole or not. What is taken has to be bounded by its indexes: entries of later proposals come with them.
+    Salvaged,
     Uncommitted,
 }
 
@@ -491,10 +503,10 @@ fn unflushed(
     take: &mut dyn FnMut(&Header, &Bytes),
 ) -> Result<Found, LogError> {
     let mut places: Vec<(Place, Option<Position>, WalFile)> = Vec::new();
-    {
+    let salvages = {
         let state = shared.state.lock();
         let Some(group) = state.index.group(group) else { return Ok(Found::All) };
-        let are_committed = which == Proposals::Committed;
+        let are_committed = which != Proposals::Uncommitted;
         let proposed =
             group.tail.iter().filter(|placed| (placed.position.index <= group.known.commit) == are_committed);
         let proposed = proposed.filter(|placed| placed.entries.iter().any(|(log, range)| is_wanted(*log, *range)));
@@ -504,16 +516,21 @@ fn unflushed(
             let Some(file) = state.wal_file(place.file) else { return Ok(Found::Flushed) };
             places.push((place, position, file.clone()));
         }
-    }
-    let (mut is_whole, mut visitor) = (true, Visitor::new(shared));
+        // Only its proposal tells an entry from one with the same index that was cut off.
+        which == Proposals::Salvaged && !places.iter().any(|(place, ..)| state.index.with_void.contains(&place.file))
+    };
+    let (mut is_whole, mut visitor) = (true, Visitor { salvages, ..Visitor::new(shared) });
     for same in places.chunk_by(|a, b| a.0 == b.0) {
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
         is_whole &= visitor.visit(file, *place, &mut |assembled, header, payload| match assembled {
+            _ if salvages && is_entry(header.kind) => take(header, payload),
             Assembled::Alone if is_entry(header.kind) && header.head.log.group() == group => {
                 take(header, payload);
             }
-            Assembled::Whole(parts) if same.iter().any(|(_, wanted, _)| *wanted == Some(parts.position())) => {
+            Assembled::Whole(parts)
+                if !salvages && same.iter().any(|(_, wanted, _)| *wanted == Some(parts.position())) =>
+            {
                 let entries = parts.records().iter().filter(|(header, _)| is_entry(header.kind));
                 entries.for_each(|(header, payload)| take(header, payload));
             }
@@ -530,11 +547,13 @@ struct Visitor<'a> {
     shared: &'a Shared,
     /// Of the file with that sequence.
     batches: Option<(u64, wal::Batches<'a>)>,
+    /// Damage is no error, whoever has copies.
+    salvages: bool,
 }
 
 impl<'a> Visitor<'a> {
     fn new(shared: &'a Shared) -> Self {
-        Self { shared, batches: None }
+        Self { shared, batches: None, salvages: false }
     }
 
     /// Reads a batch. Whether it was whole.
@@ -551,7 +570,7 @@ impl<'a> Visitor<'a> {
             visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
         })?;
         // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.
-        if report.is_some() && place.file > self.shared.state.lock().index.flushed {
+        if report.is_some() && self.shared.note_damaged_wal(place.file) && !self.salvages {
             self.shared.check(report.as_slice())?;
         }
         Ok(report.is_none())

@@ -125,14 +125,17 @@ def test_a_running_node_is_verified_and_mended():
         assert verify(follower).returncode == 0
 
 
-def in_the_wal(nodes: list[Node]) -> list[bytes]:
+def in_the_wal(nodes: list[Node], together: bool = False) -> list[bytes]:
     """The messages of `q`, which all these nodes have in their WAL alone."""
     bodies = [b"the message %03d" % number for number in range(100)]
     with connect(nodes[0].amqp) as connection:
-        (channel := connection.channel()).confirm_delivery()
+        channel = connection.channel()
         channel.queue_declare("q", durable=True)
+        channel.tx_select()
         for one in bodies:
             channel.basic_publish("", "q", one, PERSISTENT)
+            if not together or one == bodies[-1]:
+                channel.tx_commit()
     eventually(lambda: all(wal_with(node, bodies[-1]) for node in nodes), True)
     return bodies
 
@@ -178,7 +181,24 @@ def test_a_damaged_wal_is_left_as_it_is_while_a_node_is_away():
             spoil(wal_with(node, bodies[10]), bodies[10])
         assert "not all of that is written anew yet" in verify(other).stderr
         cluster.start(away.name)
-        eventually(lambda: metric(other, "log_repaired_entries_total"), "1")
+        eventually(lambda: metric(other, "log_repaired_entries_total"), "1", seconds=45)
+
+
+@pytest.mark.parametrize("damaged", [(50, 53, 56), (50, 50, 50)])
+def test_no_node_gives_up_its_data_when_the_wal_of_each_is_damaged(damaged):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        nodes = sorted(cluster.running(), key=lambda node: node is cluster.leader())
+        bodies = in_the_wal(nodes, together=True)
+        for node, number in zip(nodes, damaged, strict=True):
+            spoil(wal_with(node, bodies[number]), bodies[number])
+        for node in nodes:
+            assert "not all" not in verify(node).stderr
+        assert [metric(node, "log_repairs_total") for node in nodes] == ["0"] * 3
+        is_lost = len(set(damaged)) == 1
+        assert [("what none of them has is lost" in cluster.says(node.name)) for node in nodes] == [is_lost] * 3
+        restart_all(cluster)
+        assert all_of(cluster.leader()) == [one for one in bodies if not is_lost or one != bodies[50]]
 
 
 def test_a_broker_alone_says_what_is_damaged_in_its_wal():

@@ -237,6 +237,32 @@ fn a_disk_that_refuses_to_read_is_made_up_for() {
     );
 }
 
+#[test]
+fn a_wal_file_that_cannot_be_read_is_left_only_when_others_have_given_its_entries() {
+    for (has_replicas, is_there) in [(true, true), (true, false), (false, false)] {
+        let (disk, mut other) = (MemoryDisk::new(), open(&MemoryDisk::new()));
+        let Opened { log, mut writer, .. } = open(&disk);
+        maintain(&log);
+        [&mut writer, &mut other.writer].into_iter().for_each(|writer| append(writer, 7, 1..4, 100));
+        flush(&other.log, &mut other.writer);
+        if has_replicas {
+            among(&log, &Vec::from_iter(is_there.then_some(&other.log)));
+        }
+        let refuse = || disk.fail_next(Operation::Read, ErrorKind::Other, 0);
+        refuse();
+        assert!(scrubbed(&log).unwrap()[0].text.starts_with("wal/"));
+        refuse();
+        let told = maintain(&log).reports;
+        assert_eq!(told.iter().any(|report| report.text.contains("has to wait")), !is_there, "{told:?}");
+        writer.leave_damaged().unwrap();
+        refuse();
+        maintain(&log);
+        assert_eq!((log.awaits_repair(), log.repaired_entries()), (!is_there, if is_there { 3 } else { 0 }));
+        disk.kill();
+        assert_eq!(indexes(&open(&disk), 7), [1, 2, 3]);
+    }
+}
+
 /// Nodes 0 and 1, which answer as a function says.
 struct Scripted<F>(F);
 

@@ -1,0 +1,121 @@
+//! A damaged WAL file, while memory still knows which of its entries live: other nodes give those that cannot be read.
+//!
+//! A flush cannot wait for them, and a node whose flush fails gives up all its data. So the file that is being written is left only once
+//! everything is at hand. Until then the node goes on as it did before anybody knew of the damage.
+
+use std::sync::atomic::Ordering;
+
+use super::entry::Stored;
+use super::facade::Step;
+use super::flush::{self, FlushSource};
+use super::gathered::Gathered;
+use super::repair::{has_loss, note_asked, rewritten};
+use super::state::{Maintenance, Shared};
+use super::{Copies, LogError, Maintained, Report, Severity, wal};
+
+/// Logs and bytes for which other nodes are asked, about: a message of many queues comes once for each.
+const LOGS_MAX: usize = 1024;
+const BYTES_MAX: usize = 64 << 20;
+
+impl Shared {
+    /// The step of maintenance that has the writer leave its file, if that is damaged and can be flushed.
+    pub(super) fn mend_wal(&self, _: &mut Maintenance) -> Step {
+        let (sequence, touched) = {
+            let state = self.state.lock();
+            let is_due = state.wal.full.is_empty() && !self.is_to_roll.load(Ordering::Relaxed);
+            let Some(file) = state.wal.current.as_ref().filter(|file| file.damaged && is_due) else { return Ok(None) };
+            if self.repair.is_wal_postponed.swap(true, Ordering::Relaxed) {
+                return Ok(None);
+            }
+            (file.sequence, state.index.touched.clone())
+        };
+        let reports = self.prepare_flush(sequence, flush::wanted_of(self, &touched, sequence)).unwrap_or_else(|why| {
+            let text = format!("the repair of {} has to wait: {why}", wal::path(sequence));
+            vec![Report { severity: Severity::Notice, text }]
+        });
+        Ok(Some(Maintained { reports, ..Maintained::default() }))
+    }
+
+    /// What is to be told; or why it cannot be done now.
+    fn prepare_flush(&self, sequence: u64, mut gathered: Gathered) -> Result<Vec<Report>, String> {
+        // Later than what is wanted of it, so it has all of that.
+        let file = self.state.lock().wal.current.clone().filter(|file| file.sequence == sequence);
+        let Some(file) = file else { return Ok(Vec::new()) };
+        let mut reports = FlushSource::All(&file).gather(self, &mut gathered).map_err(|error| error.to_string())?;
+        if !self.has_replicas() {
+            // The flush tells what is lost.
+            reports.clear();
+        } else if self.lacks_dependents() {
+            return Err("another node is away".to_owned());
+        } else {
+            let given =
+                ask(self, &gathered, &mut reports).map_err(|_| "a node that may have what is missing is away")?;
+            if has_loss(&reports) {
+                return Err("other nodes cannot be asked for what is missing".to_owned());
+            }
+            *self.repair.given.lock() = Some((sequence, given));
+        }
+        let wal = &mut self.state.lock().wal;
+        if wal.current.as_ref().is_some_and(|file| file.sequence == sequence) {
+            wal.is_sealed = true;
+            self.is_to_roll.store(true, Ordering::Relaxed);
+        }
+        self.repair.is_wal_postponed.store(false, Ordering::Relaxed);
+        Ok(reports)
+    }
+}
+
+/// Adds to what a flush has found in the file with that sequence what other nodes have given, or give now. How many entries that are.
+/// The reports say whether something is still missing.
+///
+/// # Errors
+///
+/// For the only voter, as [`Shared::ask`]. Any other node gets everything anew instead.
+pub(super) fn fill_gaps(
+    shared: &Shared,
+    sequence: u64,
+    gathered: &mut Gathered,
+    reports: &mut Vec<Report>,
+) -> Result<u64, LogError> {
+    if reports.is_empty() || !shared.has_replicas() {
+        return Ok(0);
+    }
+    let before = gathered.entries.len();
+    let given = shared.repair.given.lock().clone().filter(|(of, _)| *of == sequence);
+    if let Some((_, given)) = &given {
+        gathered.add(given);
+    }
+    if given.is_some() && gathered.lacking().is_empty() {
+        // Whether something is lost was told when they were asked.
+        *reports = vec![rewritten(&wal::path(sequence), (gathered.entries.len() - before) as u64)];
+    } else {
+        match ask(shared, gathered, reports) {
+            Ok(more) => gathered.add(&more),
+            Err(error) if *shared.copies.lock() == Copies::Dependent => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok((gathered.entries.len() - before) as u64)
+}
+
+/// Asks other nodes for what was not found. Reports stay losses unless each entry was given, or all have said that they lack it. Only the
+/// only voter, which has no other way, asks where that is much, or where an entry that was found may be one of a void proposal.
+fn ask(shared: &Shared, gathered: &Gathered, reports: &mut [Report]) -> Result<Vec<Stored>, LogError> {
+    let (is_only_way, lacking) = (*shared.copies.lock() == Copies::Dependent, gathered.lacking());
+    if !is_only_way && (lacking.len() > LOGS_MAX || !gathered.terms.is_empty()) {
+        return Ok(Vec::new());
+    }
+    let (mut given, mut bytes, mut is_whole) = (Vec::new(), 0, true);
+    for (log, lacking) in lacking {
+        let mut told = reports.to_vec();
+        let entries = shared.replace(log, &lacking, &mut told)?;
+        bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
+        given.extend(entries);
+        if has_loss(&told) || bytes > BYTES_MAX && !is_only_way {
+            return Ok(given);
+        }
+        is_whole &= told.iter().all(|report| report.severity != Severity::LostEverywhere);
+    }
+    note_asked(reports, is_whole);
+    Ok(given)
+}
