@@ -63,9 +63,14 @@ impl<'a> Call<'a> {
             target => target?,
         };
         let connect = |target| Client::new(target, timeout, verb.name, surroundings.variable("WARREN_CA_FILE"));
-        let through = Target::through_cluster(arguments, surroundings).filter(|_| !ON_ITS_MACHINE.contains(&verb.name));
+        let ways = Target::through_cluster(arguments, surroundings).into_iter().flat_map(|through| {
+            // The node at hand may be the one, whatever its host is called.
+            let itself = Target { node: None, ..through.clone() };
+            [Some(itself), (!ON_ITS_MACHINE.contains(&verb.name)).then_some(through)]
+        });
+        let ways = ways.flatten().map(connect).collect::<Result<Vec<_>, _>>()?;
         // Otherwise it is of another cluster, away, or no node leads.
-        let through = through.map(connect).transpose()?.filter(|client| client.node_name() == client.target.node);
+        let through = ways.into_iter().find(|client| client.node_name().as_deref() == arguments.option("node"));
         let client = through.map_or_else(|| connect(target), Ok)?;
         Ok(Self {
             tool,

@@ -237,6 +237,11 @@ impl Client {
         self.glance(&path(&["nodes", name])).is_some_and(|node| node["name"] == name)
     }
 
+    /// Whether it says that this node does not run, also while none leads.
+    pub(crate) fn misses_node(&self, name: &str) -> bool {
+        self.glance(&path(&["nodes", name])).is_some_and(|node| node["running"] == false)
+    }
+
     fn glance(&self, path: &str) -> Option<Value> {
         let asked = async { self.whole(self.exchange(&Method::GET, path, None, &[]).await?).await };
         let (spent, began) = (self.spent.get(), Instant::now());

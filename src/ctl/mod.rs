@@ -211,8 +211,13 @@ fn check_host(call: &Call<'_>, surroundings: &Surroundings, meant: &str) -> Resu
 
 /// `RABBITMQ_NODENAME` tells a server what it is called, and a tool whom to ask: that need not be the node whose data directory is at hand.
 fn check_node_at_hand(call: &Call<'_>, surroundings: &Surroundings, meant: &str) -> Result<(), CtlError> {
-    let Some(host) = target::remote_host(meant, "").filter(|host| *host == surroundings.node) else { return Ok(()) };
-    match call.found_node().filter(|found| !found.ends_with(&format!("@{host}"))) {
+    let Some((_, host)) = meant.split_once('@') else { return Ok(()) };
+    // The name of this host stands for its node, unless a member is called so: hosts are renamed, and disks moved.
+    let is_of_a_node = match target::remote_host(meant, "") {
+        Some(host) => host == surroundings.node,
+        None => call.client.knows_node(&format!("rabbit@{host}")),
+    };
+    match is_of_a_node.then(|| call.found_node()).flatten().filter(|found| !found.ends_with(&format!("@{host}"))) {
         Some(found) => Err(CtlError::BadArgument(format!(
             "the node here is {found}, not {meant}: name the one that is meant with --data-dir or --uri"
         ))),

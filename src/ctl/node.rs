@@ -254,7 +254,8 @@ fn unless_stopped(call: &Call<'_>) -> Done {
 }
 
 fn timed_out(call: &Call<'_>, timeout: Duration) -> CtlError {
-    CtlError::TimedOut { verb: call.verb.name.to_owned(), target: call.client.target.name(), timeout }
+    let target = call.client.target.node.clone().unwrap_or_else(|| call.client.target.name());
+    CtlError::TimedOut { verb: call.verb.name.to_owned(), target, timeout }
 }
 
 fn await_startup(call: &Call<'_>) -> Done {
@@ -315,7 +316,12 @@ fn shutdown(call: &Call<'_>) -> Done {
         return call.client.post("/api/warren/stop", &json!({}))?.success().map(drop);
     }
     stop_and_wait(call)?;
-    call.banner("Warren node is no longer running");
+    call.banner(match call.client.target.node {
+        Some(_) => {
+            "Warren node is no longer heard by the others: whether its process has ended shows on its machine alone"
+        }
+        None => "Warren node is no longer running",
+    });
     Ok(())
 }
 
@@ -327,9 +333,9 @@ fn stop_and_wait(call: &Call<'_>) -> Done {
     reply.success()?;
     let began = Instant::now();
     let process = call.client.process.get().filter(|_| call.client.target.node.is_none());
-    let answers = || match alive(call) {
-        Err(CtlError::Refused { reason, .. }) => !reason.starts_with("nodedown"),
-        answer => !matches!(answer, Err(CtlError::Unreachable { .. })),
+    let answers = || match &call.client.target.node {
+        Some(node) => !call.client.misses_node(node),
+        None => !matches!(alive(call), Err(CtlError::Unreachable { .. })),
     };
     while process.map_or_else(answers, super::socket::is_running) {
         if !call.client.timeout.is_zero() && began.elapsed() >= call.client.timeout {
@@ -576,10 +582,11 @@ fn list_deprecated_features(call: &Call<'_>) -> Done {
     print_list(call, path, &columns, Formatter::PrettyTable)
 }
 
-/// The names of the nodes that run.
+/// The names of the members that run.
 fn online_nodes(call: &Call<'_>) -> Result<Vec<String>, CtlError> {
-    let nodes = call.client.get("/api/nodes?columns=name,running")?;
-    let running = nodes.as_array().into_iter().flatten().filter(|node| node["running"] != false);
+    let nodes = call.client.get("/api/nodes?columns=name,running,cluster_part")?;
+    let is_online = |node: &&Value| node["running"] != false && node["cluster_part"] != "outside";
+    let running = nodes.as_array().into_iter().flatten().filter(is_online);
     Ok(running.filter_map(|node| node["name"].as_str().map(str::to_owned)).collect())
 }
 

@@ -503,15 +503,48 @@ def test_a_node_whose_configuration_names_the_others_joins_them_after_force_rese
         assert queues(node) == ["q"]
 
 
-def test_the_tools_reach_another_node_through_that_of_their_machine():
-    def named(node: Node, *words: str) -> subprocess.CompletedProcess:
-        command, environment = [BINARY, "ctl", "-n", f"rabbit@{node.name}", *words], {"WARREN_NODE__DATA_DIR": here.data}
-        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+def by_name(here: Node, node: Node, *words: str) -> subprocess.CompletedProcess:
+    """Runs the tool on the machine of the first, for the second."""
+    command, environment = [BINARY, "ctl", "-n", f"rabbit@{node.name}", *words], {"WARREN_NODE__DATA_DIR": here.data}
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
 
+
+def test_the_name_of_the_host_does_not_stand_for_its_node_if_a_member_is_called_so():
+    with Cluster([socket.gethostname().split(".")[0], "moved", "third"]) as cluster:
+        cluster.wait_for_voters(3)
+        namesake, here, _ = cluster.nodes.values()
+        for verb in "stop_app", "force_reset":
+            assert "the node here is rabbit@moved" in by_name(here, namesake, verb).stderr
+        connect(here.amqp).close()
+        assert by_name(namesake, namesake, "ping").returncode == 0
+
+
+def test_a_node_that_would_join_a_cluster_without_a_leader_keeps_its_data(apart):
+    a, b, c = apart.nodes.values()
+    join(b, a)
+    a.end()
+    does(c, "add_user", "kept", "secret")
+    eventually(lambda: "no node leads" in ctl(b, "cluster_status").stderr, True)
+    assert "no node leads in the cluster of" in refuses(c, "join_cluster", f"127.0.0.1:{b.port}", "--timeout", "10")
+    assert "kept" in does(c, "list_users")
+
+
+def test_a_node_that_was_forgotten_is_not_online():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), one_that(cluster, "follows")
+        does(node, "stop_app")
+        does(leader, "forget_cluster_node", f"rabbit@{node.name}")
+        assert "Not enough nodes" in refuses(leader, "await_online_nodes", "3", "--timeout", "1")
+
+
+def test_the_tools_reach_another_node_through_that_of_their_machine():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
         leader = cluster.leader()
         here, other = (node for node in cluster.running() if node is not leader)
+        named = lambda node, *words: by_name(here, node, *words)
+        assert named(here, "check_port_connectivity").returncode == 0
         for node in (other, leader):
             assert f"OS PID: {node.process.pid}\n" in named(node, "status").stdout
         assert named(other, "drain").returncode == 0
@@ -526,6 +559,10 @@ def test_the_tools_reach_another_node_through_that_of_their_machine():
         assert sorted(member["Raft State"] for member in members) == ["follower", "leader", "nodedown"]
         assert named(leader, "stop_app").returncode == UNAVAILABLE
         connect(here.amqp).close()
+        # No node leads without it.
+        assert "no longer heard" in named(other, "shutdown", "--timeout", "20").stdout
+        assert other.process.wait(20) == 0
+        assert "no longer running" in named(here, "shutdown").stdout and here.process.poll() == 0
 
 
 @pytest.mark.skipif(not can_mount(), reason="only root can give a process names of its own")

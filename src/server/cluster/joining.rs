@@ -336,12 +336,15 @@ impl Cluster {
         // From then on it is looked for where it says it is.
         let mut other = ask(&ask(&address).await?.from.address).await?;
         let until = tokio::time::Instant::now() + BEGINNING;
-        while other.from.cluster == 0 && tokio::time::Instant::now() < until {
+        while (other.from.cluster == 0 || !other.from.has_leader) && tokio::time::Instant::now() < until {
             tokio::time::sleep(BEAT).await;
             other = ask(&other.from.address).await?;
         }
         if other.from.cluster == 0 {
             return Err(format!("{node} belongs to no cluster yet: it is starting, or waits for others itself"));
+        }
+        if !other.from.has_leader {
+            return Err(format!("no node leads in the cluster of {node}, so none could take this one in"));
         }
         // Without data it would go by its configuration.
         if !self.acquaintances.names_nobody && self.links.name_of(number_of(&other.from.name)).is_none() {
