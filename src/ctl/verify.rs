@@ -37,6 +37,11 @@ fn run(call: &Call<'_>) -> Done {
             "Warning: since its start it has replaced {count} damaged entries with those of other nodes: look at that disk"
         );
     }
+    if let Some(count) = ended["lost_entries"].as_u64().filter(|count| *count > 0) {
+        eprintln!(
+            "Warning: since its start it has lost {count} damaged entries that no other node had either: its log says which"
+        );
+    }
     Ok(())
 }
 

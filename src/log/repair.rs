@@ -71,11 +71,17 @@ pub(super) struct Repair {
     untold: Mutex<Vec<Report>>,
     /// Entries of other nodes that were written here.
     entries: AtomicU64,
+    /// See [`Log::lost_entries`].
+    lost: AtomicU64,
 }
 
 impl Repair {
     pub(super) fn count(&self, entries: u64) {
         self.entries.fetch_add(entries, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_lost(&self, entries: u64) {
+        self.lost.fetch_add(entries, Ordering::Relaxed);
     }
 
     pub(super) fn tell_losses(&self, reports: &[Report]) {
@@ -165,6 +171,13 @@ impl Log {
     #[must_use]
     pub fn repaired_entries(&self) -> u64 {
         self.shared().repair.entries.load(Ordering::Relaxed)
+    }
+
+    /// Damaged entries that no other node had either, since the log was opened. At least so many: of a stream's own files each stretch
+    /// with a loss counts as one.
+    #[must_use]
+    pub fn lost_entries(&self) -> u64 {
+        self.shared().repair.lost.load(Ordering::Relaxed)
     }
 
     /// For another node: the good ones among the committed entries of a log from `first` on, as far as one chunk goes. Nobody else is
@@ -322,6 +335,7 @@ impl Shared {
                 (Answer::None | Answer::Lacking(_), lives) => {
                     if lives {
                         self.state.lock().index.settle(log, Range { first, last: first });
+                        self.repair.count_lost(1);
                     }
                     (rest, are_all) = (behind, are_all && !lives);
                     continue;

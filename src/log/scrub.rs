@@ -20,6 +20,8 @@ const STEP: u64 = 1 << 20;
 pub struct Scrub {
     /// WAL files that are not read yet. Where little is written messages stay there for months, and a start cannot tell what damage has taken.
     wal: Vec<u64>,
+    /// It was looked whether the next start would find all of them, and the prepared ones.
+    has_looked_for_wal: bool,
     /// Segments whose footers are not read yet: nobody else does that before the next start.
     segments: Vec<u64>,
     /// Logs that are not read yet, the next one last.
@@ -53,7 +55,7 @@ impl Log {
         let (wal, index) = (state.wal.in_use().map(|file| file.sequence).collect(), &state.index);
         let mut logs: Vec<LogId> = index.logs.keys().copied().collect();
         logs.sort_unstable();
-        Scrub { wal, segments: index.segments.keys().copied().collect(), logs, end: 0, current: None }
+        Scrub { wal, segments: index.segments.keys().copied().collect(), logs, ..Scrub::default() }
     }
 
     /// Goes on at the [`Scrub::place`] of an earlier process. The start has read the WAL and the footers.
@@ -71,6 +73,11 @@ impl Log {
     ///
     /// As [`Self::read`]. After a shortage the next call tries the same again, otherwise it goes on behind that.
     pub fn scrub(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {
+        if !scrub.has_looked_for_wal {
+            let reports = self.look_for_wal()?;
+            scrub.has_looked_for_wal = true;
+            return Ok(Some(Scrubbed { bytes: 0, reports }));
+        }
         if let Some(sequence) = scrub.wal.last() {
             let read = self.scrub_wal(*sequence)?;
             scrub.wal.pop();
@@ -83,6 +90,38 @@ impl Log {
             scrub.current = before;
         }
         read
+    }
+
+    /// WAL files are open, and can be read when somebody has removed them. A start takes that for a loss, also if one was only prepared.
+    ///
+    /// # Errors
+    ///
+    /// Shortages alone.
+    fn look_for_wal(&self) -> Result<Vec<Report>, LogError> {
+        let shared = self.shared();
+        // None is renamed meanwhile.
+        let _maintenance = shared.maintenance.lock();
+        let sequences: Vec<(u64, bool)> = {
+            let wal = &mut shared.state.lock().wal;
+            let prepared: Vec<_> = wal.prepared.iter().map(|file| (file.sequence, true)).collect();
+            wal.in_use().map(|file| (file.sequence, false)).chain(prepared).collect()
+        };
+        let mut reports = Vec::new();
+        for (sequence, is_prepared) in sequences {
+            let path = wal::path(sequence);
+            // The header of the others is read with the rest of them.
+            let trouble = match shared.disk.open(&path).and_then(|file| Ok(is_prepared && wal::is_shortened(&*file)?)) {
+                Ok(false) => continue,
+                Ok(true) => "its header is damaged, or its end".to_owned(),
+                Err(error) if is_shortage(&error) => return Err(LogError::Io { path, action: "read", error }),
+                Err(error) => error.to_string(),
+            };
+            let text = format!(
+                "{path}: {trouble}; a start may take that for a loss. In a cluster start this node again by itself, while the others run"
+            );
+            reports.push(Report { severity: Severity::Loss, text });
+        }
+        Ok(reports)
     }
 
     /// A file that is damaged is to be flushed soon: memory knows all that it said but for the payloads, and which of those are needed.

@@ -169,6 +169,8 @@ pub struct ScrubFacts {
     pub repairs: u64,
     /// Entries of other nodes that were written in the place of damaged ones, by this process.
     pub repaired_entries: u64,
+    /// Damaged entries that this process has given up, as no other node had them either.
+    pub lost_entries: u64,
 }
 
 /// Where clients of the stream protocol reach a node, as its operator says.

@@ -108,7 +108,7 @@ fn maintain(shared: &Arc<Shared>) -> Result<(), LogError> {
             }
             Err(CommitError::NoSpace { path, error }) => {
                 if !full {
-                    tracing::error!(path, %error, "{}: the log waits for some", wal_writer::shortage(&error));
+                    tracing::error!(path, %error, "{}: the log waits until that is over", wal_writer::shortage(&error));
                 }
                 full = true;
                 shared.broker.headroom().want_look();

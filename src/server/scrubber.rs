@@ -89,7 +89,8 @@ impl Scrubber {
 
     pub(super) fn facts(&self) -> ScrubFacts {
         let repaired_entries = self.log.get().map_or(0, Log::repaired_entries);
-        ScrubFacts { repaired_entries, ..self.state.lock().facts.clone() }
+        let lost_entries = self.log.get().map_or(0, Log::lost_entries);
+        ScrubFacts { repaired_entries, lost_entries, ..self.state.lock().facts.clone() }
     }
 
     /// Has a round begin now, unless one that was asked for is under way. One that was due begins again: what it has read days ago

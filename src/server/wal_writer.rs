@@ -127,7 +127,7 @@ pub(super) async fn run(shared: &Arc<Shared>, mode: SyncMode, delay_max: Duratio
             Err(CommitError::NoSpace { path, error }) => {
                 if !full {
                     let what = shortage(&error);
-                    tracing::error!(path, %error, "{what}: nothing durable is confirmed until there is");
+                    tracing::error!(path, %error, "{what}: nothing durable is confirmed until that is over");
                 }
                 full = true;
                 shared.alarms.set(Cause::WalFull, true, &shared.broker);

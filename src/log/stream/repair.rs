@@ -108,6 +108,7 @@ impl Shared {
         let removed = unless_gone(self.disk.remove(&path)).and_then(|()| self.disk.sync_directory(&directory));
         removed.map_err(|error| io_failed(&path, "remove", error))?;
         self.repair.count(replaced);
+        self.repair.count_lost(reports.len() as u64);
         reports.push(rewritten(&segment::path(name), replaced));
         Ok(reports)
     }

@@ -394,6 +394,8 @@ pub(super) fn log(Own { facts, .. }: &Own, text: &mut Text) {
     text.single("log_repairs_total", Counter, help, facts.scrub.repairs);
     let help = "Entries of other nodes that were written in the place of damaged ones";
     text.single("log_repaired_entries_total", Counter, help, facts.scrub.repaired_entries);
+    let help = "Damaged entries that were given up, as no other node had them either";
+    text.single("log_lost_entries_total", Counter, help, facts.scrub.lost_entries);
 }
 
 /// Of all queues together, those that are gone included.

@@ -1,5 +1,6 @@
 //! The thread that keeps the log in order while this node follows. Whoever writes what the leader sends does not wait for it.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -76,7 +77,14 @@ fn maintain(log: &Log, Flags { is_ending, is_short }: &Flags, look_at_disk: impl
     while !is_ending.load(Ordering::Acquire) {
         ripening.wait(log);
         let maintained = log.maintain();
-        is_short.store(matches!(maintained, Err(CommitError::NoSpace { .. })), Ordering::Relaxed);
+        let was_short = is_short.swap(matches!(maintained, Err(CommitError::NoSpace { .. })), Ordering::Relaxed);
+        // Others hear of a disk alarm, whatever the reason is.
+        if let Err(CommitError::NoSpace { path, error }) = &maintained
+            && error.kind() == ErrorKind::NotConnected
+            && !was_short
+        {
+            tracing::error!("{path}; {error}: until one has, the WAL fills up, and then this node has a disk alarm");
+        }
         look_at_disk();
         match maintained {
             Ok(done) if done.worked => tell_all(&done.reports),
