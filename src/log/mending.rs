@@ -36,6 +36,20 @@ impl Shared {
         Ok(Some(Maintained { reports, ..Maintained::default() }))
     }
 
+    /// Has a member that is behind wait for the flush of a damaged file, after which it gets entries in place of proposals. Otherwise
+    /// this node would give up its data, and so would the next one that leads and has damage there.
+    pub(super) fn await_mending(&self, error: LogError) -> LogError {
+        let hopeless = self.repair.hopeless_wal.load(Ordering::Relaxed);
+        let is_hopeless = self.state.lock().wal.in_use().any(|file| file.sequence == hopeless);
+        match error {
+            LogError::Damaged { text, .. } if !is_hopeless => {
+                self.repair.is_wal_postponed.store(false, Ordering::Relaxed);
+                LogError::Damaged { text, are_there: false }
+            }
+            error => error,
+        }
+    }
+
     /// What is to be told; or why it cannot be done now.
     fn prepare_flush(&self, sequence: u64, mut gathered: Gathered) -> Result<Vec<Report>, String> {
         // Later than what is wanted of it, so it has all of that.
@@ -51,6 +65,9 @@ impl Shared {
             let given =
                 ask(self, &gathered, &mut reports).map_err(|_| "a node that may have what is missing is away")?;
             if has_loss(&reports) {
+                if *self.copies.lock() == Copies::There {
+                    self.repair.hopeless_wal.store(sequence, Ordering::Relaxed);
+                }
                 return Err("other nodes cannot be asked for what is missing".to_owned());
             }
             *self.repair.given.lock() = Some((sequence, given));

@@ -63,6 +63,8 @@ pub(super) struct Repair {
     postponed: Mutex<BTreeSet<u64>>,
     /// Likewise the current WAL file.
     pub(super) is_wal_postponed: AtomicBool,
+    /// The sequence of a WAL file for which others could not be asked although most were there; 0 is none.
+    pub(super) hopeless_wal: AtomicU64,
     /// For the flush of a damaged WAL file, with its sequence: the entries that other nodes have given in its place.
     pub(super) given: Mutex<Option<(u64, Vec<Stored>)>>,
     /// The node that has helped last is asked first: one whose disk hangs is not waited for with each chunk.

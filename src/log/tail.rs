@@ -123,7 +123,8 @@ impl Log {
         next: Option<&NextEntries>,
         bytes_max: usize,
     ) -> Result<Option<Missing>, LogError> {
-        if let Some(proposals) = proposals(self.shared(), group, after + 1, bytes_max)? {
+        let found = proposals(self.shared(), group, after + 1, bytes_max);
+        if let Some(proposals) = found.map_err(|error| self.shared().await_mending(error))? {
             return Ok(Some(Missing::Proposals(proposals)));
         }
         self.seal_outcome(group);

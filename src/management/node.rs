@@ -215,6 +215,8 @@ pub struct NodeReport {
     pub has_stalled: bool,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,
+    /// It knows of damage that it has not made up for yet. Earlier releases do not tell.
+    pub awaits_repair: bool,
     /// It lacks something that the leader had at its start. Earlier releases do not tell.
     pub is_catching_up: bool,
     /// Bytes that have passed between its clients and the nodes that led since its process began. Earlier releases do not tell.

@@ -184,6 +184,59 @@ def test_a_damaged_wal_is_left_as_it_is_while_a_node_is_away():
         eventually(lambda: metric(other, "log_repaired_entries_total"), "1", seconds=45)
 
 
+def test_a_damaged_node_keeps_its_data_while_all_others_wait_for_what_it_has():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        other, away = (node for node in cluster.running() if node is not leader)
+        bodies = in_the_wal(cluster.running())
+        away.end(signal.SIGTERM)
+        for node, one in (leader, bodies[10]), (other, bodies[10]), (away, bodies[20]):
+            spoil(wal_with(node, one), one)
+        assert "not all of that is written anew yet" in verify(leader).stderr
+        cluster.start(away.name)
+        eventually(lambda: metric(away, "log_repairs_total"), "1", seconds=45)
+        eventually(lambda: [verify(node).returncode for node in cluster.running()], [0] * 3, seconds=45)
+        restart_all(cluster)
+        assert all_of(cluster.leader()) == bodies
+
+
+@pytest.mark.parametrize("damaged", [(12, 15), (12, 12)])
+def test_a_node_that_is_behind_waits_until_the_wal_of_the_others_is_mended(damaged):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        other, away = (node for node in cluster.running() if node is not leader)
+        away.end()
+        bodies = in_the_wal(cluster.running())
+        for node, number in zip((leader, other), damaged, strict=True):
+            spoil(wal_with(node, bodies[number]), bodies[number])
+        cluster.start(away.name)
+        eventually(lambda: ctl(leader, "check_if_node_is_quorum_critical").returncode, 0, seconds=45)
+        eventually(lambda: [verify(node).returncode for node in cluster.running()], [0] * 3, seconds=45)
+        assert [metric(node, "log_repairs_total") for node in cluster.running()] == ["0"] * 3
+        restart_all(cluster)
+        assert all_of(cluster.leader()) == [one for one in bodies if damaged != (12, 12) or one != bodies[12]]
+
+
+@pytest.mark.parametrize("harm", ["the one in use is gone", "a prepared one is gone", "a prepared one has no header"])
+def test_verify_names_wal_files_that_a_start_would_miss(harm):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        path = wal_with(node, in_the_wal(cluster.running())[-1])
+        assert verify(node).returncode == 0
+        if "prepared" in harm:
+            path = path.with_name(f"{int(path.stem) + 1:020}.wal")
+        if "gone" in harm:
+            path.unlink()
+        else:
+            with path.open("r+b") as file:
+                file.write(bytes(64))
+        done = verify(node)
+        assert done.returncode == 1 and f"damage: wal/{path.name}" in done.stderr, done
+
+
 @pytest.mark.parametrize("damaged", [(50, 53, 56), (50, 50, 50)])
 def test_no_node_gives_up_its_data_when_the_wal_of_each_is_damaged(damaged):
     with Cluster() as cluster:

@@ -33,10 +33,15 @@ impl Custody {
         }
         let there = voters.iter().filter(|node| cluster.detector.lock().has_data(**node));
         let position = |node| {
-            cluster.reports.lock().get(node).and_then(|(it, _)| (!it.is_broken).then_some((it.term, it.position)))
+            let reports = cluster.reports.lock();
+            let (report, _) = reports.get(node).filter(|(report, _)| !report.is_broken)?;
+            Some(((report.term, report.position), report.awaits_repair))
         };
-        let positions: Vec<Entry> = there.filter_map(position).collect();
-        let has_ended = self.is_reached(&positions, voters.len());
+        let (positions, await_repair): (Vec<Entry>, Vec<bool>) = there.filter_map(position).unzip();
+        // If all of them have damage, what they lack may be here alone. They ask for it.
+        let mut sound = positions.iter().zip(await_repair).filter(|(_, awaits_repair)| !awaits_repair);
+        let has_ended =
+            self.is_reached(&positions, voters.len()) && sound.any(|(position, _)| Some(*position) >= self.goal);
         if !has_ended && !std::mem::replace(&mut self.was_told, true) {
             tracing::info!("this node keeps what it has until it hears that most voters have everything without it");
         }

@@ -70,7 +70,9 @@ impl Cluster {
                 names.join(", ")
             )
         } else if voters.len() > 1 && 2 * damaged >= voters.len() {
-            "; with so many damaged no node will lead: force_boot has one go on, if possible one that is not".to_owned()
+            "; with so many damaged no node will lead: force_boot has one go on. Compare how far their logs go: one that is not \
+             damaged may lack more than one that is"
+                .to_owned()
         } else if self.is_damaged() && members.iter().count() > 1 {
             "; if the others are gone for good, force_boot has it go on with what it has".to_owned()
         } else {

@@ -804,7 +804,7 @@ impl Cluster {
         self.note_names(cluster.as_ref());
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
-        report.is_broken = self.log.is_broken(ALL);
+        (report.is_broken, report.awaits_repair) = (self.log.is_broken(ALL), self.log.awaits_repair());
         report.has_stalled = self.has_stalled.load(Ordering::Relaxed);
         report.facts.disk_alarm |= report.has_stalled;
         if cluster.is_some() {

@@ -163,6 +163,7 @@ impl Observer {
             live_bytes: None,
             filling_bytes: None,
             is_broken: false,
+            awaits_repair: false,
             is_catching_up: false,
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
