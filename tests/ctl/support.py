@@ -161,6 +161,10 @@ class CtlTest(unittest.TestCase):
             self.assertRegex(result.out, f"(?s)\\A{out}\\Z", f"{words}")
         return result
 
+    def warns(self, warning, *words, **how):
+        """The command exits with 0, and has a warning on standard error that holds `warning` (a regular expression)."""
+        return self.fails(0, f"Warning: .*{warning}", *words, **how)
+
     def fails(self, code, err, *words, **how):
         """The command exits with `code`, and its standard error holds `err` (a regular expression)."""
         result = self.ctl(*words, **how)

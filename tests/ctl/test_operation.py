@@ -284,7 +284,7 @@ class Settings(CtlTest):
             if suspend == "stop_app":
                 self.fails(69, "is not accepting client connections", "check_running")
             else:
-                self.assertIn("is not accepting client connections", self.works("check_running").err)
+                self.warns("is not accepting client connections", "check_running")
             self.fails(69, "No listener for protocol amqp", "check_protocol_listener", "amqp")
             port = urllib.parse.urlsplit(self.broker.amqp).port
             self.fails(69, f"No listener for port {port}", "check_port_listener", port)
@@ -296,7 +296,7 @@ class Settings(CtlTest):
         self.works("drain", tool="rabbitmq-upgrade", out="Will put node .* into maintenance mode.*")
         self.assertTrue(self.maintenance())
         self.assertFalse(self.connects(), "a TCP probe connects under maintenance")
-        self.assertIn("under maintenance", self.works("check_running").err)
+        self.warns("under maintenance", "check_running")
         self.fails(69, "revive ends that", "resume_listeners")
         self.works("start_app")
         self.assertTrue(self.maintenance())
