@@ -237,9 +237,10 @@ impl Client {
         self.glance(&path(&["nodes", name])).is_some_and(|node| node["name"] == name)
     }
 
-    /// Whether it says that this node does not run, also while none leads.
+    /// Whether it says that this node does not run, also while none leads; or is not known any more.
     pub(crate) fn misses_node(&self, name: &str) -> bool {
-        self.glance(&path(&["nodes", name])).is_some_and(|node| node["running"] == false)
+        self.glance(&path(&["nodes", name]))
+            .is_some_and(|it| it["running"] == false || it["error"] == "Object Not Found")
     }
 
     fn glance(&self, path: &str) -> Option<Value> {

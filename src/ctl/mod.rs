@@ -182,11 +182,12 @@ fn check_node(call: &Call<'_>, surroundings: &Surroundings) -> Result<(), CtlErr
             let host = node.split_once('@').map(|(_, host)| host).filter(|host| *host != "localhost");
             (format!("{} is the address", call.client.target.name()), host)
         }
-        (None, Some(data_dir)) => (format!("{data_dir} is the data directory"), target::remote_host(node, "")),
-        (None, None) if surroundings.variable("WARREN_URI").is_some() => (
-            "WARREN_URI is the address".to_owned(),
-            target::remote_host(node, "").filter(|host| *host == surroundings.node),
-        ),
+        (None, Some(data_dir)) => {
+            (format!("{data_dir} is the data directory"), target::remote_host(node, "").or_else(|| member(call, node)))
+        }
+        (None, None) if surroundings.variable("WARREN_URI").is_some() => {
+            ("WARREN_URI is the address".to_owned(), named_here(call, surroundings, node))
+        }
         (None, None) => return check_node_at_hand(call, surroundings, node),
     };
     if host.is_some_and(|host| !call.node().ends_with(&format!("@{host}"))) {
@@ -211,18 +212,26 @@ fn check_host(call: &Call<'_>, surroundings: &Surroundings, meant: &str) -> Resu
 
 /// `RABBITMQ_NODENAME` tells a server what it is called, and a tool whom to ask: that need not be the node whose data directory is at hand.
 fn check_node_at_hand(call: &Call<'_>, surroundings: &Surroundings, meant: &str) -> Result<(), CtlError> {
-    let Some((_, host)) = meant.split_once('@') else { return Ok(()) };
-    // The name of this host stands for its node, unless a member is called so: hosts are renamed, and disks moved.
-    let is_of_a_node = match target::remote_host(meant, "") {
-        Some(host) => host == surroundings.node,
-        None => call.client.knows_node(&format!("rabbit@{host}")),
-    };
-    match is_of_a_node.then(|| call.found_node()).flatten().filter(|found| !found.ends_with(&format!("@{host}"))) {
+    let Some(host) = named_here(call, surroundings, meant) else { return Ok(()) };
+    match call.found_node().filter(|found| !found.ends_with(&format!("@{host}"))) {
         Some(found) => Err(CtlError::BadArgument(format!(
             "the node here is {found}, not {meant}: name the one that is meant with --data-dir or --uri"
         ))),
         None => Ok(()),
     }
+}
+
+/// What is behind the @ of a name that has led to the node at hand, if that node has to be called so.
+fn named_here<'a>(call: &Call<'_>, surroundings: &Surroundings, meant: &'a str) -> Option<&'a str> {
+    match target::remote_host(meant, "") {
+        Some(host) => (host == surroundings.node).then_some(host),
+        None => member(call, meant),
+    }
+}
+
+/// The same for the name of this host. It stands for any node here, unless a member is called so: hosts are renamed, and disks moved.
+fn member<'a>(call: &Call<'_>, meant: &'a str) -> Option<&'a str> {
+    meant.split_once('@').map(|(_, host)| host).filter(|host| call.client.knows_node(&format!("rabbit@{host}")))
 }
 
 /// Refuses what RabbitMQ calls a second node of this machine, such as `hare@localhost`: the command would be carried out by the first.

@@ -515,6 +515,7 @@ def test_the_name_of_the_host_does_not_stand_for_its_node_if_a_member_is_called_
         namesake, here, _ = cluster.nodes.values()
         for verb in "stop_app", "force_reset":
             assert "the node here is rabbit@moved" in by_name(here, namesake, verb).stderr
+            assert "of rabbit@moved, not of" in refuses(here, "-n", f"rabbit@{namesake.name}", verb)
         connect(here.amqp).close()
         assert by_name(namesake, namesake, "ping").returncode == 0
 
@@ -536,6 +537,7 @@ def test_a_node_that_was_forgotten_is_not_online():
         does(node, "stop_app")
         does(leader, "forget_cluster_node", f"rabbit@{node.name}")
         assert "Not enough nodes" in refuses(leader, "await_online_nodes", "3", "--timeout", "1")
+        assert by_name(leader, node, "shutdown", "--timeout", "20").returncode != 75
 
 
 def test_the_tools_reach_another_node_through_that_of_their_machine():
