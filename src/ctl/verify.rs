@@ -39,7 +39,8 @@ fn run(call: &Call<'_>) -> Done {
     }
     if let Some(count) = ended["lost_entries"].as_u64().filter(|count| *count > 0) {
         eprintln!(
-            "Warning: since its start it has lost {count} damaged entries that no other node had either: its log says which"
+            "Warning: since its start it has given up {count} damaged entries that no other node had: they are lost, unless they were \
+             consumed while it was away"
         );
     }
     Ok(())

@@ -211,7 +211,9 @@ impl Shared {
             let (file, extents, last, through) = {
                 let index = &self.state.lock().index;
                 let Some(known) = index.logs.get(&log).filter(|known| first < known.next_index) else {
-                    let may_come = index.group(log.group()).is_some_and(|group| group.known.commit < group.known.last);
+                    // One that is broken hears of no commit any more.
+                    let known = index.group(log.group()).map(|group| &group.known);
+                    let may_come = known.is_some_and(|known| known.commit < known.last && !known.is_broken);
                     return (!may_come).then(|| Excerpt { entries: Vec::new(), is_whole: false }).ok_or(Behind);
                 };
                 is_whole &= !index.files(log).is_some_and(|files| files.lack(first));

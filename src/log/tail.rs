@@ -124,8 +124,12 @@ impl Log {
         bytes_max: usize,
     ) -> Result<Option<Missing>, LogError> {
         let found = proposals(self.shared(), group, after + 1, bytes_max);
-        if let Some(proposals) = found.map_err(|error| self.shared().await_mending(error))? {
-            return Ok(Some(Missing::Proposals(proposals)));
+        match found.map_err(|error| self.shared().await_mending(error)) {
+            Ok(Some(proposals)) => return Ok(Some(Missing::Proposals(proposals))),
+            // The question tells it which of its last proposals hold: until then it could not say whether it has what is damaged here.
+            Err(LogError::Damaged { are_there: false, .. }) if next.is_none() => {}
+            Err(error) => return Err(error),
+            Ok(None) => {}
         }
         self.seal_outcome(group);
         let Some(next) = next else { return Ok(Some(Missing::Question)) };

@@ -219,6 +219,58 @@ def test_a_node_that_is_behind_waits_until_the_wal_of_the_others_is_mended(damag
         assert all_of(cluster.leader()) == [one for one in bodies if damaged != (12, 12) or one != bodies[12]]
 
 
+def is_well(cluster: Cluster) -> bool:
+    return all(verify(node).returncode == 0 for node in cluster.running()) and all(
+        node["running"] and node["entries_behind"] == 0 for node in get(cluster.leader(), "nodes")
+    )
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_no_repair_waits_for_a_former_leader_whose_last_proposal_is_in_doubt(is_damaged):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        former = cluster.leader()
+        others = [node for node in cluster.running() if node is not former]
+        channel = connect(former.amqp).channel()
+        channel.queue_declare("q", durable=True)
+        channel.queue_declare("before all else", durable=True)
+        for node in others:
+            node.freeze()
+        channel.basic_publish("", "q", b"never committed", PERSISTENT)
+        eventually(lambda: bool(wal_with(former, b"never committed")), True)
+        for node in cluster.running():
+            node.end()
+        for node in others:
+            cluster.start(node.name)
+        cluster.leader()
+        bodies = in_the_wal(others)
+        # It has the index of the one that was never committed.
+        for node in others:
+            spoil(wal_with(node, bodies[0]), bodies[0])
+        if is_damaged:
+            spoil(wal_with(former, b"before all else"), b"before all else")
+            assert "not all of that is written anew yet" in verify(cluster.leader()).stderr
+        cluster.start(former.name)
+        eventually(lambda: [metric(node, "log_lost_entries_total") for node in others], ["1", "1"], seconds=45)
+        eventually(lambda: is_well(cluster), True, seconds=45)
+        restart_all(cluster)
+        assert all_of(cluster.leader()) == bodies[1:]
+
+
+def test_a_damaged_learner_does_not_wait_for_the_repair_of_the_only_voter():
+    with Cluster("ab") as cluster:
+        voter = cluster.leader()
+        (learner,) = (node for node in cluster.running() if node is not voter)
+        bodies = in_the_wal([voter, learner])
+        assert all_of(voter) == bodies
+        learner.end(signal.SIGTERM)
+        for node in voter, learner:
+            spoil(wal_with(node, bodies[10]), bodies[10])
+        assert verify(voter).returncode == 1
+        cluster.start(learner.name)
+        eventually(lambda: metric(learner, "log_repairs_total"), "1", seconds=30)
+
+
 @pytest.mark.parametrize("harm", ["the one in use is gone", "a prepared one is gone", "a prepared one has no header"])
 def test_verify_names_wal_files_that_a_start_would_miss(harm):
     with Cluster() as cluster:
@@ -251,7 +303,7 @@ def test_no_node_gives_up_its_data_when_the_wal_of_each_is_damaged(damaged):
         is_lost = len(set(damaged)) == 1
         assert [("what none of them has is lost" in cluster.says(node.name)) for node in nodes] == [is_lost] * 3
         assert [metric(node, "log_lost_entries_total") for node in nodes] == [str(int(is_lost))] * 3
-        assert [("has lost 1 damaged entries" in verify(node).stderr) for node in nodes] == [is_lost] * 3
+        assert [("has given up 1 damaged entries" in verify(node).stderr) for node in nodes] == [is_lost] * 3
         restart_all(cluster)
         assert all_of(cluster.leader()) == [one for one in bodies if not is_lost or one != bodies[50]]
 

@@ -38,8 +38,8 @@ impl Custody {
             Some(((report.term, report.position), report.awaits_repair))
         };
         let (positions, await_repair): (Vec<Entry>, Vec<bool>) = there.filter_map(position).unzip();
-        // If all of them have damage, what they lack may be here alone. They ask for it.
-        let mut sound = positions.iter().zip(await_repair).filter(|(_, awaits_repair)| !awaits_repair);
+        // If all of them have damage, what they lack may be here alone. They ask for it, but for an only voter.
+        let mut sound = positions.iter().zip(await_repair).filter(|(_, awaits)| !awaits || voters.len() == 1);
         let has_ended =
             self.is_reached(&positions, voters.len()) && sound.any(|(position, _)| Some(*position) >= self.goal);
         if !has_ended && !std::mem::replace(&mut self.was_told, true) {
