@@ -20,8 +20,6 @@ const STEP: u64 = 1 << 20;
 pub struct Scrub {
     /// WAL files that are not read yet. Where little is written messages stay there for months, and a start cannot tell what damage has taken.
     wal: Vec<u64>,
-    /// It was looked whether the next start would find all of them, and the prepared ones.
-    has_looked_for_wal: bool,
     /// Segments whose footers are not read yet: nobody else does that before the next start.
     segments: Vec<u64>,
     /// Logs that are not read yet, the next one last.
@@ -73,13 +71,11 @@ impl Log {
     ///
     /// As [`Self::read`]. After a shortage the next call tries the same again, otherwise it goes on behind that.
     pub fn scrub(&self, scrub: &mut Scrub) -> Result<Option<Scrubbed>, LogError> {
-        if !scrub.has_looked_for_wal {
-            let reports = self.look_for_wal()?;
-            scrub.has_looked_for_wal = true;
-            return Ok(Some(Scrubbed { bytes: 0, reports }));
-        }
         if let Some(sequence) = scrub.wal.last() {
-            let read = self.scrub_wal(*sequence)?;
+            let mut read = self.scrub_wal(*sequence)?;
+            if scrub.wal.len() == 1 {
+                read.reports.append(&mut self.look_for_wal()?);
+            }
             scrub.wal.pop();
             return Ok(Some(read));
         }
