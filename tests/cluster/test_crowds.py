@@ -28,10 +28,10 @@ def with_files(limit: int):
 
 
 @contextlib.contextmanager
-def silent(port: int, count: int):
-    """So many connections, from addresses that no node has."""
+def silent(port: int, count: int, addresses: tuple[str, ...] = ("127.0.1.1", "127.0.1.2", "127.0.1.3", "127.0.1.4")):
+    """So many connections, by default from addresses that no node has."""
     with contextlib.ExitStack() as all_of_them:
-        sources = ((f"127.0.1.{1 + number % 4}", 0) for number in range(count))
+        sources = ((addresses[number % len(addresses)], 0) for number in range(count))
         yield [all_of_them.enter_context(socket.create_connection(("127.0.0.1", port), 20, source)) for source in sources]
 
 
@@ -58,6 +58,23 @@ def test_strangers_at_the_port_of_nodes_leave_the_log_its_files():
             channel = channel_at(one_that(cluster, "follows"))
             channel.queue_declare("q", durable=True)
             channel.basic_publish("", "q", b"", PERSISTENT)
+
+
+def test_strangers_at_the_address_of_the_nodes_do_not_hold_up_a_failover():
+    with with_files(1024) as cluster:
+        leader = cluster.leader()
+        one, other = (node for node in cluster.running() if node is not leader)
+        holders = {node.name: channel_at(node) for node in (one, other)}
+        for name, channel in holders.items():
+            channel.queue_declare(name, durable=True)
+            channel.basic_publish("", name, b"", PERSISTENT)
+            assert channel.basic_get(name)[0].delivery_tag == 1
+        with silent(one.port, 400, (one.host,)), silent(other.port, 400, (other.host,)):
+            leader.end()
+            for name, channel in holders.items():
+                channel.basic_ack(1)
+                assert channel.basic_get(name)[0] is None
+        assert all("the oldest are closed" in cluster.says(name) for name in holders)
 
 
 def test_clients_of_other_nodes_take_no_files_where_a_node_leads():

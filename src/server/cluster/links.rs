@@ -456,8 +456,9 @@ fn prepare(socket: &TcpStream) {
         .and_then(|()| sockopt::set_socket_keepalive(socket, true));
 }
 
-const SILENT: &str =
-    "a connection to cluster.listen has not said in time which node it is of: many of those keep nodes waiting";
+const SILENT: &str = "a connection to cluster.listen has not said in time which node it is of";
+const CROWDED: &str = "so many connections to cluster.listen have not said which node they are of that the oldest are closed: \
+    let nodes alone reach that port";
 
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
     let mut strangers = Strangers::new(Descriptors::of_process());
@@ -474,7 +475,7 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
             let keys = cluster.keys.load_full();
             let heard = tokio::select! {
                 heard = hello::listen(&keys, socket) => heard,
-                () = place.is_taken() => return,
+                () = place.is_taken() => return told.warn_of(address, CROWDED, cluster.now_ms()),
             };
             match heard {
                 Ok((stream, greeting)) => {
@@ -482,12 +483,7 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
                     serve(&cluster, stream, greeting, &told).await;
                 }
                 Err(HelloError::Io(_)) => {}
-                Err(HelloError::TimedOut) => {
-                    // One text for all addresses: they are not to take the room of refusals.
-                    if told.is_news(SILENT.to_owned(), cluster.now_ms()) {
-                        tracing::warn!(%address, "{SILENT}");
-                    }
-                }
+                Err(HelloError::TimedOut) => told.warn_of(address, SILENT, cluster.now_ms()),
                 Err(error) => {
                     if told.is_news(format!("{} {error}", address.ip()), cluster.now_ms()) {
                         tracing::error!(%address, "a connection from another node was refused: {error}");
@@ -507,6 +503,13 @@ impl Told {
         let mut told = self.0.lock();
         told.retain(|_, since_ms| now_ms < *since_ms + TELL_AGAIN_MS);
         told.len() < TOLD_MAX && !told.contains_key(&text) && told.insert(text, now_ms).is_none()
+    }
+
+    /// One text for all addresses: they are not to take the room of refusals.
+    fn warn_of(&self, address: SocketAddr, text: &str, now_ms: u64) {
+        if self.is_news(text.to_owned(), now_ms) {
+            tracing::warn!(%address, "{text}");
+        }
     }
 }
 
