@@ -436,12 +436,17 @@ impl Client {
 
     /// A request was sent, and its connection has ended.
     fn unanswered(&self, method: &Method, error: &hyper::Error) -> CtlError {
-        if method == Method::GET || !error.is_incomplete_message() {
-            return self.unreachable(error);
-        }
-        let advice = "What was asked for may have been done or not: look before you repeat it. The broker has stopped, or its \
-                      node leads no more.";
-        CtlError::Unreachable { target: self.target.name(), cause: chain(error), advice: advice.to_owned() }
+        // A reset says no more than an orderly end: whoever has passed the request on may have done so in whole.
+        let is_reset = std::error::Error::source(error).is_some_and(<dyn std::error::Error>::is::<std::io::Error>);
+        let outcome = match (method, &self.target.place) {
+            _ if !error.is_incomplete_message() && !is_reset => return self.unreachable(error),
+            (&Method::GET, TargetPlace::Unix(_)) => "There was no answer.",
+            // A proxy does that too, when nobody is behind it.
+            (&Method::GET, _) => return self.unreachable(error),
+            _ => "What was asked for may have been done or not: look before you repeat it.",
+        };
+        let advice = format!("{outcome} The broker has stopped, or its node leads no more.");
+        CtlError::Unreachable { target: self.target.name(), cause: chain(error), advice }
     }
 
     fn broken_off(&self, error: &hyper::Error) -> CtlError {

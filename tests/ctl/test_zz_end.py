@@ -57,6 +57,16 @@ class End(CtlTest):
                 node.kill()
         self.assertEqual(result.code, 0, result)
 
+    def test_a_connection_that_is_reset_is_not_blamed_on_the_socket(self):
+        unread = SLOW_TO_END.replace("            request = client.recv(65536)\n", "            client.recv(1)\n            continue\n")
+        with tempfile.TemporaryDirectory() as folder:
+            with subprocess.Popen([sys.executable, "-c", unread, f"{folder}/warren.sock"], stdout=subprocess.PIPE) as node:
+                node.stdout.readline()
+                asked, ordered = (program("ctl", "--data-dir", folder, *words) for words in (["list_users"], ["rotate_logs"]))
+                node.kill()
+        self.assertEqual((asked.code, "There was no answer" in asked.err), (69, True), asked)
+        self.assertEqual((ordered.code, "may have been done or not" in ordered.err), (69, True), ordered)
+
     def test_b_the_broker_stops(self):
         if not self.is_warren():
             for verb in ("stop", "shutdown"):
