@@ -932,7 +932,7 @@ impl journal::Shards for Broker {
 }
 
 /// Logs what the log reports.
-fn tell(reports: &[Report]) {
+pub fn tell(reports: &[Report]) {
     for report in reports {
         match report.severity {
             Severity::Notice | Severity::Replaced => tracing::warn!("{}", report.text),

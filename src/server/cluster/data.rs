@@ -5,12 +5,11 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::broker;
 use crate::config::{NAME_FILE, name_note, noted_name};
 use crate::disk::Disk;
 use crate::log::storage::is_shortage;
-use crate::log::{
-    self, Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Report, Severity, Writer,
-};
+use crate::log::{self, Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Writer};
 use crate::raft::{ALL, Members, Node, check_peers};
 
 use super::super::adjustments::{Departure, Destination};
@@ -78,7 +77,7 @@ pub(super) fn open_log(
             opened => break opened?,
         }
     };
-    tell_all(&reports);
+    broker::tell(&reports);
     founder.iter().for_each(|(own, _)| check_peers(&log, own.node));
     if founding == Founding::Anew {
         // Before it listens: its former cluster would take in a node that has nothing.
@@ -433,13 +432,4 @@ fn is_shared(group: &GroupState) -> bool {
 
 fn member_count(group: &GroupState) -> usize {
     Members::of_group(group).iter().count()
-}
-
-pub(super) fn tell_all(reports: &[Report]) {
-    for report in reports {
-        match report.severity {
-            Severity::Notice | Severity::Replaced => tracing::warn!("{}", report.text),
-            Severity::Loss | Severity::Refused | Severity::LostEverywhere => tracing::error!("{}", report.text),
-        }
-    }
 }

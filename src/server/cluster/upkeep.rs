@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::broker;
 use crate::log::{CommitError, Log, LogError};
 
 use super::super::ripening::Ripening;
 use super::RETRY;
-use super::data::tell_all;
 
 /// How long the log is left alone when there is nothing to do.
 const REST: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ fn maintain(log: &Log, Flags { is_ending, is_short }: &Flags, look_at_disk: impl
         }
         look_at_disk();
         match maintained {
-            Ok(done) if done.worked => tell_all(&done.reports),
+            Ok(done) if done.worked => broker::tell(&done.reports),
             Ok(_) => {
                 thread::park_timeout(REST);
                 ripening = Ripening::new(Instant::now());
