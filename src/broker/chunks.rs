@@ -110,6 +110,13 @@ fn message_prefix(message: &Message) -> [u8; MESSAGE_PREFIX_LENGTH] {
     prefix
 }
 
+/// The index of the entry before this one, which is the offset of its first message. None for a version that is not known.
+#[must_use]
+pub fn predecessor(stored: &Stored) -> Option<u64> {
+    let [version, _, _, _, _, _, _, _, first @ ..] = *stored.payload.first_chunk::<PREFIX_LENGTH>()?;
+    (version == VERSION).then(|| u64::from_le_bytes(first))
+}
+
 /// The chunk of an entry. `scratch` is a reused buffer.
 pub(super) fn read(stored: &Stored, scratch: &mut Vec<u8>) -> Result<Chunk, ChunkError> {
     let (prefix, rest) = stored.payload.split_first_chunk::<PREFIX_LENGTH>().ok_or(ChunkError::Short)?;

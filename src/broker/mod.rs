@@ -77,7 +77,7 @@ pub use authority::{
     AuthError, Authenticate, Authority, Authorize, Credentials, Eventually, Identity, Occasion, Question,
 };
 pub use budget::room_in_transit;
-pub use chunks::read_from as read_chunks;
+pub use chunks::{predecessor as chunk_before, read_from as read_chunks};
 pub use metadata::{Existed, Kept, Outcome, Refusal, cost, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox, Relay};
 pub use recall::Recalled;

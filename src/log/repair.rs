@@ -51,6 +51,11 @@ pub trait Replicas: fmt::Debug + Send + Sync {
     fn are_all(&self, nodes: &[u16]) -> bool;
     /// What [`Log::excerpt`] says on one of them; none when it does not answer in time.
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes>;
+    /// The index of the entry that was written before this one of a stream, 0 for the first; none if its payload does not say. Only by
+    /// that is it seen that a node has given an entry up: it does not remember.
+    fn predecessor(&self, _entry: &Stored) -> Option<u64> {
+        None
+    }
 }
 
 /// What a log knows for its repair.
@@ -273,6 +278,19 @@ impl Shared {
         self.lacks_dependents() && self.replicas().is_some_and(|replicas| replicas.there().is_empty())
     }
 
+    /// Whether an entry of a stream is missing from the beginning of a range on, before the last of these that is in it, or else before
+    /// the first. They are ascending, and none is before the range. None if that cannot be told.
+    pub(super) fn has_gap(&self, Range { mut first, last }: Range, entries: &[Stored]) -> Option<bool> {
+        let replicas = self.replicas().filter(|_| !entries.is_empty())?;
+        for entry in &entries[..entries.partition_point(|entry| entry.head.index <= last).max(1)] {
+            if replicas.predecessor(entry)? >= first {
+                return Some(true);
+            }
+            first = entry.head.index.saturating_add(1);
+        }
+        Some(false)
+    }
+
     pub(super) fn has_replicas(&self) -> bool {
         self.replicas().is_some()
     }
@@ -355,7 +373,7 @@ impl Shared {
         }
         if are_all && got.is_empty() {
             // None of them lives: perhaps since an earlier read has given them up, so it cannot be said that nothing is lost.
-            reports.iter_mut().filter(|report| is_loss(report)).for_each(|report| report.severity = Severity::Replaced);
+            note_unneeded(reports);
         } else {
             note_asked(reports, are_all);
         }
@@ -466,6 +484,11 @@ pub(super) fn note_asked(reports: &mut [Report], is_whole: bool) {
         report.severity = severity;
         report.text.push_str(words);
     }
+}
+
+/// Nothing is needed now of what these tell of.
+pub(super) fn note_unneeded(reports: &mut [Report]) {
+    reports.iter_mut().filter(|report| is_loss(report)).for_each(|report| report.severity = Severity::Replaced);
 }
 
 /// What the operator is told when a damaged file is gone. Whether nothing was lost is told where the damage was met, which may have

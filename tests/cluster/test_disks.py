@@ -597,16 +597,37 @@ def with_small_files() -> Cluster:
     return cluster
 
 
-def test_a_file_of_a_stream_is_written_anew_from_the_others():
+@contextlib.contextmanager
+def with_a_stream_in_files():
     with with_small_files() as cluster:
         for name in cluster.nodes:
             cluster.start(name)
         cluster.wait_for_voters(3)
-        leader = cluster.leader()
-        write_stream(leader)
+        write_stream(cluster.leader())
         restart_all(cluster)
+        yield cluster
+
+
+def spoil_the_first_of_the_stream(node: Node) -> None:
+    eventually(lambda: any(node.data.glob("streams/*/1-*")), True)
+    spoil(max(node.data.glob("streams/*/1-*"), key=lambda path: path.stat().st_size), b"x" * 100)
+
+
+def test_what_no_node_has_of_a_stream_is_counted_as_lost():
+    with with_a_stream_in_files() as cluster:
         for node in cluster.running():
-            spoil(max(node.data.glob("streams/*/1-*"), key=lambda path: path.stat().st_size), b"x" * 100)
+            spoil_the_first_of_the_stream(node)
+        for node in cluster.running():
+            eventually(lambda: verify(node).returncode, 0, seconds=45)
+        counted = [[metric(node, f"log_{name}_total") for name in ("lost_entries", "repairs")] for node in cluster.running()]
+        assert counted == [["1", "0"]] * 3
+        assert count_stream(cluster.leader()) == 59
+
+
+def test_a_file_of_a_stream_is_written_anew_from_the_others():
+    with with_a_stream_in_files() as cluster:
+        for node in cluster.running():
+            spoil_the_first_of_the_stream(node)
             assert count_stream(node) == 60
             eventually(lambda: verify(node).returncode, 0)
             assert metric(node, "log_repaired_entries_total") != "0" and metric(node, "log_repairs_total") == "0"

@@ -2,8 +2,9 @@
 //! taken from a node on which that is not damaged. Where there is none, all that is good on any node is put together.
 
 use std::collections::BTreeMap;
+use std::slice;
 
-use crate::log::repair::{Answer, Excerpt, has_loss, note_asked, rewritten, unreadable};
+use crate::log::repair::{Answer, Excerpt, has_loss, note_asked, note_unneeded, rewritten, unreadable};
 use crate::log::segment::{self, Identity, Name, Reading, SegmentWriter, StreamFile, stream_directory, unless_gone};
 use crate::log::state::{Maintenance, Shared};
 use crate::log::storage::is_shortage;
@@ -28,21 +29,15 @@ impl Shared {
         while first <= last && (bytes < bytes_max || all.entries.is_empty()) {
             let mut read = self.read_chunk(log, file, Range { first, last })?;
             if has_loss(&read.reports) {
-                let will_do = |excerpt: &Excerpt| excerpt.is_whole && !excerpt.entries.is_empty();
-                let (others, is_whole) = match self.ask((log, first), &read.reports, will_do)? {
-                    Answer::Given(excerpt) => (vec![excerpt], true),
-                    Answer::Lacking(others) => (others, false),
-                    Answer::None => {
-                        all.reports.append(&mut read.reports);
-                        break;
-                    }
+                let Some(count) = self.fill_chunk(log, Range { first, last }, &mut read)? else {
+                    all.reports.append(&mut read.reports);
+                    break;
                 };
-                let own: Vec<u64> = read.entries.iter().map(|entry| entry.head.index).collect();
-                read.entries = union(read.entries, others);
-                read.entries.retain(|entry| entry.head.index <= last);
-                replaced +=
-                    read.entries.iter().filter(|entry| own.binary_search(&entry.head.index).is_err()).count() as u64;
-                note_asked(&mut read.reports, is_whole);
+                if count > 0 {
+                    // This one says that nothing is lost; an earlier one may not.
+                    all.reports.retain(|told| told.severity != Severity::Replaced);
+                }
+                replaced += count;
             }
             // One of each kind: there may be hundreds.
             read.reports.retain(|report| all.reports.iter().all(|told| told.severity != report.severity));
@@ -52,7 +47,36 @@ impl Shared {
             bytes += read.entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
             all.entries.append(&mut read.entries);
         }
+        if all.reports.iter().any(|report| report.severity == Severity::LostEverywhere) {
+            // It says that nothing is.
+            all.reports.retain(|report| report.severity != Severity::Replaced);
+        }
         Ok((all, replaced))
+    }
+
+    /// Adds to what was read at the beginning of a range, and was damaged, what other nodes have; how many entries. None if nobody can be asked.
+    fn fill_chunk(&self, log: LogId, range: Range, read: &mut Read) -> Result<Option<u64>, LogError> {
+        let will_do = |excerpt: &Excerpt| {
+            let has_gap = || self.has_gap(range, &union(&read.entries, slice::from_ref(excerpt))) == Some(true);
+            excerpt.is_whole && !excerpt.entries.is_empty() && !has_gap()
+        };
+        let (mut entries, is_given) = match self.ask((log, range.first), &read.reports, will_do)? {
+            Answer::Given(excerpt) => (union(&read.entries, &[excerpt]), true),
+            Answer::Lacking(others) => (union(&read.entries, &others), false),
+            Answer::None => return Ok(None),
+        };
+        let is_whole = is_given || self.has_gap(range, &entries) == Some(false);
+        entries.retain(|entry| entry.head.index <= range.last);
+        let is_own = |entry: &&Stored| read.entries.binary_search_by_key(&entry.head.index, |it| it.head.index).is_ok();
+        let count = entries.iter().filter(|entry| !is_own(entry)).count() as u64;
+        if is_whole && count == 0 {
+            // The damage is before or behind these.
+            note_unneeded(&mut read.reports);
+        } else {
+            note_asked(&mut read.reports, is_whole);
+        }
+        read.entries = entries;
+        Ok(Some(count))
     }
 
     /// The next chunk of a file that has something good. One that cannot be read is damaged.
@@ -95,8 +119,10 @@ impl Shared {
             read.entries.iter().try_for_each(|entry| writer.push_entry(entry))?;
             replaced += count;
             reports.extend(read.reports.into_iter().filter(|report| report.severity == Severity::LostEverywhere));
+            // Less than was asked for is all there is: a loss at the end is not to be met twice.
+            let is_more = read.entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>() >= STEP;
             match read.entries.last() {
-                Some(end) if end.head.index < file.last => first = end.head.index + 1,
+                Some(end) if is_more && end.head.index < file.last => first = end.head.index + 1,
                 Some(_) | None => break,
             }
         }
@@ -115,9 +141,9 @@ impl Shared {
 }
 
 /// The entries that any node has, as far as each has said all that it has.
-fn union(own: Vec<Stored>, others: Vec<Excerpt>) -> Vec<Stored> {
-    let lists: Vec<Vec<Stored>> = others.into_iter().map(|excerpt| excerpt.entries).chain([own]).collect();
+fn union(own: &[Stored], others: &[Excerpt]) -> Vec<Stored> {
+    let lists: Vec<&[Stored]> = others.iter().map(|excerpt| &excerpt.entries[..]).chain([own]).collect();
     let last = lists.iter().filter_map(|list| Some(list.last()?.head.index)).min().unwrap_or(0);
     let entries = lists.into_iter().flatten().filter(|entry| entry.head.index <= last);
-    entries.map(|entry| (entry.head.index, entry)).collect::<BTreeMap<_, _>>().into_values().collect()
+    entries.map(|entry| (entry.head.index, entry)).collect::<BTreeMap<_, _>>().into_values().cloned().collect()
 }

@@ -10,7 +10,7 @@ use super::damage::{KEEPING, filled};
 use super::streams::{self, damage_found, files};
 use super::*;
 use crate::log::memory::Operation;
-use crate::log::{Copies, LogError, Replicas, Report};
+use crate::log::{Copies, LogError, Replicas, Report, Stored};
 use crate::model::random::Random;
 
 type Harm = fn(&MemoryDisk, &str, u64) -> bool;
@@ -41,6 +41,10 @@ impl Replicas for Others {
 
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
         Some(self.0.lock()[usize::from(node)].excerpt(log, first))
+    }
+
+    fn predecessor(&self, entry: &Stored) -> Option<u64> {
+        entry.head.index.checked_sub(streams::STEP)
     }
 }
 
@@ -199,8 +203,28 @@ fn a_stream_is_put_together_from_nodes_that_are_all_damaged_in_one_chunk() {
         among(&log, &[&second, &third]);
         assert_eq!(streams::read(&log, 1, 1).0.len(), all.len() - lost);
         maintain(&log);
-        assert_eq!(damage_found(&disks[0]), [""; 0]);
+        assert_eq!((damage_found(&disks[0]), log.lost_entries()), (Vec::new(), lost as u64));
         assert_eq!(streams::read(&streams::open(&disks[0]).log, 1, 1).0.len(), all.len() - lost);
+    }
+}
+
+#[test]
+fn a_node_that_has_given_up_an_entry_of_a_stream_does_not_hide_that_from_the_others() {
+    let (whole, all) = streams::written(3, 80);
+    for (place, is_on_third) in (0..30).flat_map(|place| [(place, false), (place, true)]) {
+        let disks = [(); 3].map(|()| whole.copy());
+        disks[..2].iter().for_each(|disk| rot(disk, 1, all[place]));
+        let [first, second, third] = [0, 1, 2].map(|at| streams::open(&disks[at]).log);
+        among(&first, &[&second, &second]);
+        scrubbed(&first).unwrap();
+        maintain(&first);
+        among(&second, &[&first, if is_on_third { &third } else { &first }]);
+        let mut reports = scrubbed(&second).unwrap();
+        reports.extend(maintain(&second).reports);
+        let (lost, says) = (u64::from(!is_on_third), |words| reports.iter().any(|it| it.text.contains(words)));
+        assert_eq!((first.lost_entries(), second.lost_entries()), (1, lost), "{place}: {reports:?}");
+        assert_eq!((says("nothing is lost"), says("none of them has")), (is_on_third, !is_on_third), "{reports:?}");
+        assert_eq!(streams::read(&second, 1, 1).0.len() as u64, all.len() as u64 - lost, "{place}");
     }
 }
 

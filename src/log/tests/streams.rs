@@ -9,7 +9,7 @@ use super::super::{Batch, CommitError, Copies, Head, Log, LogError, LogId, Opene
 use super::{KEEP_ALL, OPTIONS, commit, flush, head, losses, payload, settle};
 use crate::model::random::Random;
 
-const STEP: u64 = 7;
+pub(super) const STEP: u64 = 7;
 /// An entry fills a block of the WAL.
 const SIZE: usize = 3700;
 pub(super) const KEPT: Options =

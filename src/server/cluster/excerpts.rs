@@ -18,7 +18,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream as Tunnel;
 
-use crate::log::{Copies, LogId, Replicas};
+use crate::broker;
+use crate::log::{Copies, LogId, Replicas, Stored};
 use crate::raft::Members;
 
 use super::super::signals;
@@ -92,6 +93,10 @@ impl Replicas for Others {
         let members = cluster.members();
         let counts = |node: &u16| !cluster.detector.lock().has_nothing(*node);
         members.id() != 0 && cluster.other_members(&members).filter(counts).all(|it| nodes.contains(&it))
+    }
+
+    fn predecessor(&self, entry: &Stored) -> Option<u64> {
+        broker::chunk_before(entry)
     }
 
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {

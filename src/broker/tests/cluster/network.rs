@@ -52,6 +52,10 @@ impl Replicas for Neighbours {
     fn excerpt(&self, node: u16, log: LogId, first: u64) -> Option<Bytes> {
         Some(self.0.lock().get(&node)?.as_ref()?.upgrade()?.excerpt(log, first))
     }
+
+    fn predecessor(&self, entry: &crate::log::Stored) -> Option<u64> {
+        crate::broker::chunk_before(entry)
+    }
 }
 
 /// Nothing comes from one node to another.
