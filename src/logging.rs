@@ -5,15 +5,18 @@
 //! (The log of messages on the disk is [`crate::log`].)
 
 mod file;
+mod shortening;
 
 use std::io::{self, Write};
 use std::panic::PanicHookInfo;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use tracing::Subscriber;
-use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
@@ -24,9 +27,12 @@ use crate::config::{Log, LogFormat, LogLevel};
 use crate::printable;
 
 use self::file::LogFile;
+use self::shortening::shortened;
 
 /// The lines that wait to be written to each place, at most.
 const WAITING_LINES: usize = 8192;
+/// A line counts once for each so many bytes.
+const LINE_BYTES: usize = 1024;
 
 /// The log of this process, to be changed while it runs.
 pub struct Logging {
@@ -65,7 +71,7 @@ impl Logging {
             queue(move |lines| file.lock().write(lines))
         });
         let mut threads = Vec::new();
-        let mut writer = |queue: Option<(NonBlocking, WorkerGuard)>| {
+        let mut writer = |queue: Option<(Queue, WorkerGuard)>| {
             let (writer, thread) = queue?;
             threads.push(thread);
             Some(writer)
@@ -192,8 +198,8 @@ fn tell_panics(threads: Arc<Mutex<Vec<WorkerGuard>>>, file: Option<Arc<Mutex<Log
 /// Both places, as one writer.
 #[derive(Clone)]
 struct Writers {
-    console: Option<NonBlocking>,
-    file: Option<NonBlocking>,
+    console: Option<Queue>,
+    file: Option<Queue>,
 }
 
 impl Write for Writers {
@@ -202,13 +208,8 @@ impl Write for Writers {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line.strip_suffix(b"\n").unwrap_or(line));
         let escaped = printable::line(&text);
-        let mut kept = Vec::with_capacity(escaped.len() + 1);
-        kept.extend_from_slice(escaped.as_bytes());
-        kept.push(b'\n');
-        for writer in self.console.iter_mut().chain(&mut self.file) {
-            // It drops what is too much, and that is its only failure.
-            let _ = writer.write(&kept);
-        }
+        let kept = [shortened(&escaped).as_bytes(), b"\n"].concat();
+        self.console.iter_mut().chain(&mut self.file).for_each(|queue| queue.push(&kept));
         Ok(line.len())
     }
 
@@ -217,37 +218,64 @@ impl Write for Writers {
     }
 }
 
+/// Lines on their way to a thread.
+#[derive(Clone)]
+struct Queue {
+    lines: NonBlocking,
+    counts: Arc<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    /// See [`weight`].
+    waiting: AtomicUsize,
+    /// Lines of which the log has not told yet.
+    dropped: AtomicUsize,
+}
+
+/// For how many of [`WAITING_LINES`] one counts.
+fn weight(line: &[u8]) -> usize {
+    line.len().div_ceil(LINE_BYTES)
+}
+
+impl Queue {
+    fn push(&mut self, line: &[u8]) {
+        let with_line = |waiting: usize| Some(waiting + weight(line)).filter(|all| *all <= WAITING_LINES);
+        if self.counts.waiting.fetch_update(Relaxed, Relaxed, with_line).is_ok() {
+            // It has room for that, and fails only when the log has ended.
+            let _ = self.lines.write(line);
+        } else {
+            self.counts.dropped.fetch_add(1, Relaxed);
+        }
+    }
+}
+
 /// Starts the thread that hands lines to `put`.
-fn queue(put: impl FnMut(&[u8]) + Send + 'static) -> (NonBlocking, WorkerGuard) {
-    let lost = Arc::new(OnceLock::new());
-    let output = Output { put, lost: Arc::clone(&lost), told: 0 };
+fn queue(put: impl FnMut(&[u8]) + Send + 'static) -> (Queue, WorkerGuard) {
+    let counts = Arc::new(Counts::default());
     let queue = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(WAITING_LINES).thread_name("logging");
-    let (writer, guard) = queue.finish(output);
-    let _ = lost.set(writer.error_counter());
-    (writer, guard)
+    let (lines, guard) = queue.finish(Output { put, counts: Arc::clone(&counts) });
+    (Queue { lines, counts }, guard)
 }
 
 /// What a thread writes to.
 struct Output<P> {
     put: P,
-    /// How many lines were dropped since the start.
-    lost: Arc<OnceLock<ErrorCounter>>,
-    /// How many of them the log has told of.
-    told: usize,
+    counts: Arc<Counts>,
 }
 
 impl<P: FnMut(&[u8])> Write for Output<P> {
-    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        let lost = self.lost.get().map_or(0, ErrorCounter::dropped_lines);
-        if lost > self.told {
-            let count = lost - self.told;
+    /// Takes one line.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.counts.waiting.fetch_sub(weight(line), Relaxed);
+        let count = self.counts.dropped.swap(0, Relaxed);
+        if count > 0 {
             (self.put)(
                 format!("{count} lines of the log were dropped: they come faster than they are written\n").as_bytes(),
             );
-            self.told = lost;
         }
-        (self.put)(lines);
-        Ok(lines.len())
+        (self.put)(line);
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

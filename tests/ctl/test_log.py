@@ -1,5 +1,6 @@
 """Where the log goes: a file that is turned over, and a standard error that nobody reads."""
 
+import base64
 import json
 import os
 import pathlib
@@ -71,6 +72,23 @@ class LogTest(unittest.TestCase):
         self.assertEqual(broker.process.wait(support.TIMEOUT), 0)
         dropped = re.search(r"\n\d+ lines of the log were dropped: they come faster than they are written\n", text)
         self.assertTrue(dropped, text[-1000:])
+
+    def test_long_names_of_strangers_fill_neither_the_log_nor_the_memory(self):
+        reader, writer = os.pipe()
+        broker = self.broker("--set", "log.format=json", stderr=writer)
+        os.close(writer)
+        host, port = broker.listeners["management"].rsplit(":", 1)
+        for number in range(2000):
+            login = base64.b64encode(b"\x1f" * (1200 if number else 100_000) + b":x")
+            with socket.create_connection((host, int(port)), source_address=(f"127.1.{number // 200}.{1 + number % 200}", 0)) as asker:
+                asker.sendall(b"GET /api/whoami HTTP/1.1\r\nhost: h\r\nauthorization: Basic " + login + b"\r\n\r\n")
+                asker.recv(100)
+        with open(reader, "rb") as pipe:
+            broker.process.terminate()
+            text = pipe.read().decode()
+        self.assertLess(len(text), 9 << 20)
+        first = json.loads(next(line for line in text.splitlines() if "login refused" in line))
+        self.assertEqual((first["user"][-11:], first["peer"]), ("bytes more)", "127.1.0.1"))
 
     def test_nobody_writes_lines_into_the_log_or_moves_the_cursor(self):
         """A user name before the login is all that it took."""
