@@ -462,14 +462,15 @@ const CROWDED: &str = "so many connections to cluster.listen have not said which
 
 pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
     let mut strangers = Strangers::new(Descriptors::of_process());
-    let told = Arc::new(Told::default());
+    // Strangers are not to use up the room for what is told of those who know the secret.
+    let (told, of_nodes) = (Arc::new(Told::default()), Arc::new(Told::default()));
     loop {
         let Ok((socket, address)) = listener.accept().await else {
             tokio::time::sleep(RETRY).await;
             continue;
         };
         let mut place = strangers.admit(address.ip(), socket.as_raw_fd()).await;
-        let (cluster, told) = (Arc::clone(&cluster), Arc::clone(&told));
+        let (cluster, told, of_nodes) = (Arc::clone(&cluster), Arc::clone(&told), Arc::clone(&of_nodes));
         tokio::spawn(async move {
             prepare(&socket);
             let keys = cluster.keys.load_full();
@@ -480,7 +481,7 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
             match heard {
                 Ok((stream, greeting)) => {
                     place.note_node();
-                    serve(&cluster, stream, greeting, &told).await;
+                    serve(&cluster, stream, greeting, &of_nodes).await;
                 }
                 Err(HelloError::Io(_)) => {}
                 Err(HelloError::TimedOut) => told.warn_of(address, SILENT, cluster.now_ms()),
