@@ -38,6 +38,14 @@ impl Budget {
     }
 }
 
+/// What the open transactions of all connections hold.
+#[derive(Debug, Default)]
+pub(super) struct Transactions {
+    pub(super) all: Budget,
+    /// The part of it that is beyond what each connection may hold whatever others do.
+    pub(super) excess: AtomicU64,
+}
+
 /// Bytes that large messages on their way may take, of which there are `counted` in a process that has `used` so many: what takes it an
 /// eighth beyond its watermark, and that eighth in any case. A watermark of 0 is how operators block publishers, and says nothing of memory.
 #[must_use]

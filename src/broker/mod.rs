@@ -254,7 +254,7 @@ pub struct Broker {
     /// What the shards share.
     common: shard::Common,
     /// Bytes of publishes that open transactions hold.
-    transactions: Arc<budget::Budget>,
+    transactions: Arc<budget::Transactions>,
     replies: ReplyRegistry,
     /// The connections that front ends have made known.
     pub registry: Registry,
@@ -408,13 +408,13 @@ impl Broker {
     /// Those in open transactions.
     #[must_use]
     pub fn transaction_bytes(&self) -> u64 {
-        self.transactions.bytes()
+        self.transactions.all.bytes()
     }
 
     /// Large transactions are refused when all together would hold more than this many bytes. They cannot leave memory, and their commits
     /// wait for the end of an alarm: they must not be enough to cause one.
     pub fn limit_transactions(&self, bytes_max: u64) {
-        self.transactions.limit(bytes_max);
+        self.transactions.all.limit(bytes_max);
     }
 
     /// The process uses so many bytes. Near the watermark, consumers without a prefetch limit get little from the disk;

@@ -260,6 +260,26 @@ def test_a_transaction_is_refused_before_it_blocks_everybody():
                 channel.queue_declare("any", passive=True)
 
 
+def test_a_large_transaction_stays_open_although_small_ones_come_back_before_it():
+    def begin(node: str, count: int):
+        channel = connect(cluster.nodes[node].amqp).channel()
+        channel.tx_select()
+        fill(channel, "any", count, 100_000)
+        channel.queue_declare("any", passive=True)
+        return channel
+
+    with led_by_a(WARREN_MEMORY__HIGH_WATERMARK="400MiB") as cluster:
+        large = begin("b", 200)
+        _small = [begin("bc"[number % 2], 9) for number in range(110)]
+        cluster.nodes["a"].end()
+        large.tx_commit()
+        assert large.queue_declare("any", passive=True).method.message_count == 200
+        # The next one is new.
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="506.*all transactions together"):
+            fill(large, "any", 200, 100_000)
+            large.tx_commit()
+
+
 @pytest.mark.parametrize("commits, each", [(1, 10_000), (1000, 1)])
 def test_what_is_held_is_read_once_however_many_priorities_it_has(commits: int, each: int):
     """Transactions, as it depends on the machine how many writes other publishes come to, and each takes a block."""

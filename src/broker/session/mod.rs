@@ -88,6 +88,8 @@ struct SessionChannel {
     failed: bool,
     /// Publishes of an open transaction, once there are some.
     transaction: Option<Transaction>,
+    /// No transaction has ended since the channel has come back: one may have begun where another node led.
+    may_be_within_transaction: bool,
     limit: Option<Arc<ChannelLimit>>,
     /// The token and consumer of its direct reply-to.
     reply: Option<(String, ConsumerId)>,
@@ -97,6 +99,13 @@ struct SessionChannel {
     joining: Option<(usize, Answer)>,
     /// It is ending, and counted no more.
     closing: bool,
+}
+
+impl SessionChannel {
+    fn end_transaction(&mut self) -> Option<Transaction> {
+        self.may_be_within_transaction = false;
+        self.transaction.take()
+    }
 }
 
 /// See the module's documentation.
@@ -487,7 +496,9 @@ impl Session {
     }
 
     fn open_channel(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
-        self.channels.insert(channel.serial, SessionChannel { number: channel.number, ..SessionChannel::default() });
+        let (number, may_be_within_transaction) = (channel.number, self.is_returning);
+        let state = SessionChannel { number, may_be_within_transaction, ..SessionChannel::default() };
+        self.channels.insert(channel.serial, state);
         if let Err(exception) = self.broker.count_channel(&self.record, self.connection.node(), self.user.as_deref())
             && !self.is_returning
         {

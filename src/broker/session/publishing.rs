@@ -24,9 +24,9 @@ use super::super::authority::Authority;
 use super::super::envelope::{Envelope, Recipients, by_shard};
 use super::super::firehose::{self, TracePlace};
 use super::super::replies::token_of;
-use super::Session;
 use super::routes::{Found, Route, Routed};
 use super::transaction::{Commit, Transaction};
+use super::{Session, SessionChannel};
 
 /// Bytes of a held publish besides the message's cost: itself, and its envelope when the transaction commits.
 const HELD_COST: u64 = 256;
@@ -159,7 +159,8 @@ impl Session {
         let Some(state) = self.channels.get_mut(&channel.serial) else { return Ok(()) };
         let held = HeldPublish { route, publish, mandatory };
         let transaction = state.transaction.get_or_insert_with(|| Transaction::new(&self.held_bytes));
-        transaction.add(held, copied as u64).map_err(|text| Exception::new(ReplyCode::ResourceError, text))
+        let added = transaction.add(held, copied as u64, state.may_be_within_transaction);
+        added.map_err(|text| Exception::new(ReplyCode::ResourceError, text))
     }
 
     fn check_exchange(&mut self, message: &Message) -> Result<(), Exception> {
@@ -501,7 +502,7 @@ impl Session {
     /// Begins to send what a transaction held. Requests wait until all of it is sent.
     pub(super) fn begin_commit(&mut self, channel: ChannelRef, settlements: Vec<Settlement>) {
         assert!(self.committing.is_none(), "requests wait for the end of a commit");
-        let mut held = self.channels.get_mut(&channel.serial).and_then(|state| state.transaction.take());
+        let mut held = self.channels.get_mut(&channel.serial).and_then(SessionChannel::end_transaction);
         let publishes = held.as_mut().map(Transaction::take_publishes).unwrap_or_default().into_iter();
         let _earmark = self.broker.headroom().earmark(held.as_ref().map_or(0, Transaction::written_bytes));
         self.committing = Some(Commit { channel, publishes, settlements, held, _earmark });
@@ -525,7 +526,7 @@ impl Session {
         /// The front end may have put back all deliveries of the channel, and a client can ask for that again and again.
         const COMPARISONS: usize = 2048;
         if let Some(state) = self.channels.get_mut(&channel.serial) {
-            state.transaction = None;
+            state.end_transaction();
         }
         self.count_comparisons(COMPARISONS);
         Answer::Done

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::model::ids::ChannelRef;
 use crate::model::request::Settlement;
 
-use super::super::budget::Budget;
+use super::super::budget::Transactions;
 use super::super::headroom::Earmark;
 use super::publishing::HeldPublish;
 
@@ -20,19 +20,36 @@ const HELD_MIN: u64 = 1024 * 1024;
 #[derive(Clone, Debug, Default)]
 pub(super) struct HeldBytes {
     connection: Arc<AtomicU64>,
-    all: Arc<Budget>,
+    of_all: Arc<Transactions>,
 }
 
 impl HeldBytes {
-    /// Of a new connection, among `all`.
-    pub(super) fn new(all: &Arc<Budget>) -> Self {
-        Self { connection: Arc::default(), all: Arc::clone(all) }
+    /// Of a new connection.
+    pub(super) fn new(of_all: &Arc<Transactions>) -> Self {
+        Self { connection: Arc::default(), of_all: Arc::clone(of_all) }
     }
 
     /// Those of the one connection.
     pub(super) fn own(&self) -> u64 {
         self.connection.load(Ordering::Relaxed)
     }
+
+    fn take(&self, bytes: u64) {
+        let before = self.connection.fetch_add(bytes, Ordering::Relaxed);
+        self.of_all.all.take(bytes);
+        self.of_all.excess.fetch_add(excess(before, bytes), Ordering::Relaxed);
+    }
+
+    fn give_back(&self, bytes: u64) {
+        let left = self.connection.fetch_sub(bytes, Ordering::Relaxed) - bytes;
+        self.of_all.all.give_back(bytes);
+        self.of_all.excess.fetch_sub(excess(left, bytes), Ordering::Relaxed);
+    }
+}
+
+/// How many of `more` bytes are beyond [`HELD_MIN`] for a connection that has `own`.
+fn excess(own: u64, more: u64) -> u64 {
+    (own + more).saturating_sub(HELD_MIN).min(more)
 }
 
 /// The publishes of a channel's open transaction, which count until they are taken out or dropped.
@@ -56,24 +73,30 @@ impl Transaction {
         self.bytes + self.copied
     }
 
-    /// Adds a publish, of which so many bytes are written as copies; or says why that would be too much.
-    pub(super) fn add(&mut self, publish: HeldPublish, copied: u64) -> Result<(), String> {
+    /// Adds a publish, of which so many bytes are written as copies; or says why that would be too much. Unless the last node that
+    /// led `may_have_taken` it, all bytes of others count for that.
+    pub(super) fn add(&mut self, publish: HeldPublish, copied: u64, may_have_taken: bool) -> Result<(), String> {
         let (place, memory) = publish.route().place_and_memory();
         let is_first = self.routes.insert(place);
         let bytes = publish.memory() + if is_first { memory } else { 0 };
-        let (own, all_max) = (self.held.connection.load(Ordering::Relaxed), self.held.all.bytes_max());
+        let (own, all_max) = (self.held.own(), self.held.of_all.all.bytes_max());
         if own + bytes > HELD_MAX {
             return Err(format!("the transactions of a connection may hold {HELD_MAX} bytes of publishes"));
         }
-        if own + bytes > HELD_MIN && self.held.all.bytes() + bytes > all_max {
+        let counted = if may_have_taken {
+            // Small ones that came after it may be back before it. Their excess was within the limit in any order.
+            self.held.of_all.excess.load(Ordering::Relaxed) + excess(own, bytes)
+        } else {
+            self.held.of_all.all.bytes() + bytes
+        };
+        if own + bytes > HELD_MIN && counted > all_max {
             return Err(format!(
                 "all transactions together may hold {all_max} bytes of publishes, half of memory.high_watermark (a quarter in a cluster)"
             ));
         }
         self.bytes += bytes;
         self.copied += copied;
-        self.held.connection.fetch_add(bytes, Ordering::Relaxed);
-        self.held.all.take(bytes);
+        self.held.take(bytes);
         self.publishes.push(publish);
         Ok(())
     }
@@ -99,7 +122,6 @@ pub(super) struct Commit {
 
 impl Drop for Transaction {
     fn drop(&mut self) {
-        self.held.connection.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.held.all.give_back(self.bytes);
+        self.held.give_back(self.bytes);
     }
 }
