@@ -5,11 +5,11 @@
 
 use std::sync::atomic::Ordering;
 
-use super::entry::Stored;
+use super::entry::{LogId, Stored};
 use super::facade::Step;
 use super::flush::{self, FlushSource};
 use super::gathered::Gathered;
-use super::repair::{has_loss, note_asked, rewritten};
+use super::repair::{has_loss, note_asked, note_unneeded, rewritten};
 use super::state::{Maintenance, Shared};
 use super::{Copies, LogError, Maintained, Report, Severity, wal};
 
@@ -87,7 +87,8 @@ impl Shared {
 ///
 /// # Errors
 ///
-/// For the only voter, as [`Shared::ask`]. Any other node gets everything anew instead.
+/// As [`Shared::ask`], for the only voter and while a node is away: those that are there lack it as well, and would all give up their data.
+/// Otherwise this one gets everything anew instead, as the others may be waiting for it.
 pub(super) fn fill_gaps(
     shared: &Shared,
     sequence: u64,
@@ -108,7 +109,7 @@ pub(super) fn fill_gaps(
     } else {
         match ask(shared, gathered, reports) {
             Ok(more) => gathered.add(&more),
-            Err(error) if *shared.copies.lock() == Copies::Dependent => return Err(error),
+            Err(error) if *shared.copies.lock() == Copies::Dependent || shared.lacks_replicas() => return Err(error),
             Err(_) => {}
         }
     }
@@ -118,8 +119,20 @@ pub(super) fn fill_gaps(
 /// Asks other nodes for what was not found. Reports stay losses unless each entry was given, or all have said that they lack it. Only the
 /// only voter, which has no other way, asks where that is much, or where an entry that was found may be one of a void proposal.
 fn ask(shared: &Shared, gathered: &Gathered, reports: &mut [Report]) -> Result<Vec<Stored>, LogError> {
-    let (is_only_way, lacking) = (*shared.copies.lock() == Copies::Dependent, gathered.lacking());
-    if !is_only_way && (lacking.len() > LOGS_MAX || !gathered.terms.is_empty()) {
+    if *shared.copies.lock() != Copies::Dependent && !gathered.terms.is_empty() {
+        return Ok(Vec::new());
+    }
+    ask_for(shared, gathered.lacking(), reports)
+}
+
+/// The same for these entries of each log, ascending.
+pub(super) fn ask_for(
+    shared: &Shared,
+    lacking: Vec<(LogId, Vec<u64>)>,
+    reports: &mut [Report],
+) -> Result<Vec<Stored>, LogError> {
+    let is_only_way = *shared.copies.lock() == Copies::Dependent;
+    if !is_only_way && lacking.len() > LOGS_MAX {
         return Ok(Vec::new());
     }
     let (mut given, mut bytes, mut is_whole) = (Vec::new(), 0, true);
@@ -133,6 +146,11 @@ fn ask(shared: &Shared, gathered: &Gathered, reports: &mut [Report]) -> Result<V
         }
         is_whole &= told.iter().all(|report| report.severity != Severity::LostEverywhere);
     }
-    note_asked(reports, is_whole);
+    if is_whole && given.is_empty() {
+        // Perhaps since a reader has given it up.
+        note_unneeded(reports);
+    } else {
+        note_asked(reports, is_whole);
+    }
     Ok(given)
 }

@@ -267,10 +267,15 @@ impl Shared {
         self.repair.replicas.get().is_none() && *self.has_peers.lock()
     }
 
+    /// Whether some other nodes cannot be asked.
+    pub(super) fn lacks_replicas(&self) -> bool {
+        self.replicas().is_some_and(|replicas| !replicas.are_all(&replicas.there()))
+    }
+
     /// Whether this is the only voter, and some of the others cannot be asked.
     pub(super) fn lacks_dependents(&self) -> bool {
         let is_dependent = *self.copies.lock() == Copies::Dependent;
-        is_dependent && self.replicas().is_some_and(|replicas| !replicas.are_all(&replicas.there()))
+        is_dependent && self.lacks_replicas()
     }
 
     /// The same, and none can.

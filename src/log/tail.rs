@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use roaring::RoaringTreemap;
 
 use super::abridged;
 use super::batch::{Batch, Range};
@@ -21,7 +22,7 @@ use super::sharers::Sharers;
 use super::state::{Full, Shared, State};
 use super::stream::Cache;
 use super::wal::{self, WalFile};
-use super::{CommitError, LogError, RecoveredLog, Report, adopt};
+use super::{CommitError, LogError, RecoveredLog, Report, Severity, adopt, mending};
 
 /// Proposals looked at for one read.
 const PROPOSALS_MAX: usize = 4096;
@@ -302,15 +303,12 @@ impl Log {
         shared.check(&reports)?;
         let mut entries: BTreeMap<LogId, BTreeMap<u64, (Head, usize)>> = BTreeMap::new();
         let mut inherited = Inherited::default();
-        let found =
-            unflushed(shared, (group, Proposals::Committed), &|log, _| is_wanted(log), &mut |header, payload| {
-                let Head { log, index, .. } = header.head;
-                let length = HEADER_LENGTH + payload.len();
-                entries.entry(log).or_default().entry(index).or_insert((header.head, length));
-                if is_wanted(log) {
-                    inherited.add(header.head, payload);
-                }
-            })?;
+        let found = committed(shared, group, &|log, _| is_wanted(log), &mut |head, payload| {
+            entries.entry(head.log).or_default().entry(head.index).or_insert((head, HEADER_LENGTH + payload.len()));
+            if is_wanted(head.log) {
+                inherited.add(head, payload);
+            }
+        })?;
         let mut state = shared.state.lock();
         // Whoever reads next is to meet the damage: there may be copies by then.
         if found == Found::All {
@@ -332,6 +330,25 @@ impl Index {
         let known = self.logs.get(&log).filter(|known| known.through < first)?;
         let last = last.min(known.next_index.saturating_sub(1));
         self.group(log.group())?.inherited.as_ref()?.get(log, Range { first, last })
+    }
+
+    /// The committed ones of a group that live and are in no segment yet, as far as they are wanted.
+    fn live_in_wal(&self, group: LogId, is_wanted: &dyn Fn(LogId, Range) -> bool) -> BTreeMap<LogId, RoaringTreemap> {
+        let mut all: BTreeMap<LogId, RoaringTreemap> = BTreeMap::new();
+        let Some(group) = self.group(group) else { return all };
+        let committed = group.tail.iter().filter(|placed| placed.position.index <= group.known.commit);
+        let staged = group.staged.iter().map(|(_, log, range)| (*log, *range));
+        let ranges = committed.flat_map(|placed| placed.entries.iter().copied()).chain(staged);
+        for (log, Range { first, last }) in ranges.filter(|(log, range)| is_wanted(*log, *range)) {
+            let Some(known) = self.logs.get(&log) else { continue };
+            let is_needed = |index: &u64| {
+                *index > known.through
+                    && known.live.contains(*index)
+                    && is_wanted(log, Range { first: *index, last: *index })
+            };
+            all.entry(log).or_default().extend((first..=last).filter(is_needed));
+        }
+        all
     }
 
     /// What somebody is to get next, about so many bytes; none if he has all that is in segments.
@@ -459,12 +476,15 @@ fn entries_of(shared: &Shared, (log, which): (LogId, Proposals), range: Range) -
     let (group, first) = (log.group(), range.first);
     let mut entries = BTreeMap::new();
     let overlaps = |other: LogId, entries: Range| other == log && entries.first <= range.last && entries.last >= first;
-    let found = unflushed(shared, (group, which), &overlaps, &mut |header, payload| {
-        let head = header.head;
+    let mut take = |head: Head, payload: &Bytes| {
         if head.log == log && (first..=range.last).contains(&head.index) {
             entries.entry(head.index).or_insert_with(|| Stored { head, payload: payload.clone() });
         }
-    })?;
+    };
+    let found = match which {
+        Proposals::Committed => committed(shared, group, &overlaps, &mut take),
+        Proposals::Salvaged | Proposals::Uncommitted => unflushed(shared, (group, which), &overlaps, &mut take),
+    }?;
     let is_there =
         found != Found::Flushed && shared.state.lock().index.logs.get(&log).is_none_or(|known| known.through < first);
     Ok(is_there.then(|| Excerpt { entries: entries.into_values().collect(), is_whole: found == Found::All }))
@@ -473,9 +493,9 @@ fn entries_of(shared: &Shared, (log, which): (LogId, Proposals), range: Range) -
 /// Entries of a log whose proposals are not committed, by their indexes; committed ones may be among them.
 pub(super) fn uncommitted_of(shared: &Shared, log: LogId) -> Result<BTreeMap<u64, Stored>, LogError> {
     let mut entries = BTreeMap::new();
-    unflushed(shared, (log.group(), Proposals::Uncommitted), &|other, _| other == log, &mut |header, payload| {
-        if header.head.log == log {
-            entries.insert(header.head.index, Stored { head: header.head, payload: payload.clone() });
+    unflushed(shared, (log.group(), Proposals::Uncommitted), &|other, _| other == log, &mut |head, payload| {
+        if head.log == log {
+            entries.insert(head.index, Stored { head, payload: payload.clone() });
         }
     })?;
     Ok(entries)
@@ -500,12 +520,42 @@ enum Found {
     Flushed,
 }
 
+/// Reads committed entries of a group that are in the WAL, some perhaps twice; others may come with them. Those that are damaged come from other
+/// nodes, until the file is mended: it is no reason for this one to give up all its data.
+fn committed(
+    shared: &Shared,
+    group: LogId,
+    is_wanted: &dyn Fn(LogId, Range) -> bool,
+    take: &mut dyn FnMut(Head, &Bytes),
+) -> Result<Found, LogError> {
+    let text = match unflushed(shared, (group, Proposals::Committed), is_wanted, take) {
+        Err(LogError::Damaged { text, .. }) => text,
+        found => return found,
+    };
+    let mut lacking = shared.state.lock().index.live_in_wal(group, is_wanted);
+    let found = unflushed(shared, (group, Proposals::Salvaged), is_wanted, &mut |head, payload| {
+        if lacking.get_mut(&head.log).is_some_and(|indexes| indexes.remove(head.index)) {
+            take(head, payload);
+        }
+    })?;
+    if found == Found::Flushed {
+        return Ok(found);
+    }
+    let lacking = lacking.into_iter().filter(|(_, it)| !it.is_empty()).map(|(log, it)| (log, it.iter().collect()));
+    let mut reports = [Report { severity: Severity::Loss, text }];
+    let given = mending::ask_for(shared, lacking.collect(), &mut reports)?;
+    shared.repair.tell_losses(&reports);
+    shared.check(&reports)?;
+    given.iter().for_each(|entry| take(entry.head, &entry.payload));
+    Ok(Found::All)
+}
+
 /// Reads entries of a group that are in the WAL; others may come with them.
 fn unflushed(
     shared: &Shared,
     (group, which): (LogId, Proposals),
     is_wanted: &dyn Fn(LogId, Range) -> bool,
-    take: &mut dyn FnMut(&Header, &Bytes),
+    take: &mut dyn FnMut(Head, &Bytes),
 ) -> Result<Found, LogError> {
     let mut places: Vec<(Place, Option<Position>, WalFile)> = Vec::new();
     let salvages = {
@@ -529,15 +579,15 @@ fn unflushed(
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
         is_whole &= visitor.visit(file, *place, &mut |assembled, header, payload| match assembled {
-            _ if salvages && is_entry(header.kind) => take(header, payload),
+            _ if salvages && is_entry(header.kind) => take(header.head, payload),
             Assembled::Alone if is_entry(header.kind) && header.head.log.group() == group => {
-                take(header, payload);
+                take(header.head, payload);
             }
             Assembled::Whole(parts)
                 if !salvages && same.iter().any(|(_, wanted, _)| *wanted == Some(parts.position())) =>
             {
                 let entries = parts.records().iter().filter(|(header, _)| is_entry(header.kind));
-                entries.for_each(|(header, payload)| take(header, payload));
+                entries.for_each(|(header, payload)| take(header.head, payload));
             }
             Assembled::Alone | Assembled::Whole(_) | Assembled::Unfinished => {}
         })?;

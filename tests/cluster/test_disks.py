@@ -590,8 +590,8 @@ def count_stream(node: Node) -> int:
         return next(count for count, (_, said, _) in enumerate(messages, 1) if said.headers["x-stream-offset"] == 59)
 
 
-def with_small_files() -> Cluster:
-    cluster = Cluster(begins=False)
+def with_small_files(names: str = "abc") -> Cluster:
+    cluster = Cluster(names, begins=False)
     for node in cluster.nodes.values():
         node.environment = {"WARREN_STORAGE__WAL_FILE_SIZE": "1MiB", "WARREN_STORAGE__SEGMENT_SIZE": "1MiB"}
     return cluster

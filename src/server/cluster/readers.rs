@@ -163,10 +163,9 @@ impl Readers {
         let (cluster, bytes_max) = (Arc::clone(&self.cluster), wanted.min(share).clamp(READ_MIN, READ_MAX));
         let read = tokio::task::spawn_blocking(move || {
             warren_allocator::reclaim();
-            let read = read_chunks(&cluster.log, stream, from, bytes_max).inspect_err(|error| {
-                tracing::error!(%error, "the replica of a stream cannot be read");
-                cluster.replace_lost(error);
-            });
+            // The node that leads sends it instead: no reader is a reason to give up this one's data.
+            let read = read_chunks(&cluster.log, stream, from, bytes_max)
+                .inspect_err(|error| tracing::error!(%error, "the replica of a stream cannot be read"));
             // A read that nobody waits for any more keeps its turn until it is done.
             (read.ok(), turn)
         });

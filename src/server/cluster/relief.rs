@@ -20,6 +20,8 @@ const RELIEF: Duration = Duration::from_secs(5);
 const AMPLE: u64 = 128 << 20;
 /// Looks for which only the node that leads is short of space before one leads that has little more: ten seconds.
 const ALONE_SHORT: u32 = 40;
+/// Looks after which a node that was asked for what is damaged here has given it, or told that it has the same damage: two seconds.
+const ANSWERING: u32 = 8;
 /// Looks for which a drained node waits for clients that do not answer its close: five seconds.
 const DRAINING: u32 = 20;
 /// Looks for which a node whose certificate ends waits to hear the same of the others: three seconds.
@@ -53,7 +55,7 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one without damage, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
     let can_be_elected = |node: &ClusterNode| {
@@ -67,6 +69,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
             report.service.is_closed(),
             node.losses(nodes).count(),
             node.is_locked_in(nodes),
+            report.awaits_repair,
             !has_ample_space(report),
             node.behind,
         )
@@ -121,6 +124,8 @@ impl Cluster {
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>, house: Arc<House>) {
         let (mut drained, mut ending, mut was_short, mut alone_short) = (0_u32, 0_u32, false, 0);
+        // Looks for which this node is short and another one without damage could lead.
+        let mut asked = 0;
         // Looks since the disks of the others have blocked publishers.
         let mut relieved = ALONE_SHORT;
         loop {
@@ -142,11 +147,16 @@ impl Cluster {
             let is_short = std::mem::replace(&mut was_short, house.shared.alarms.is_own_disk_short()) && was_short;
             alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
             relieved = if alarms(&nodes).disk { 0 } else { ALONE_SHORT.min(relieved + 1) };
-            let Some((heir, report)) = heir(&nodes) else { continue };
+            let heir = heir(&nodes);
+            let is_whole = heir.is_some_and(|(_, report)| !report.awaits_repair);
+            asked = if is_short && is_whole { ANSWERING.min(asked + 1) } else { 0 };
+            let Some((heir, report)) = heir else { continue };
             // Disks that are alike run short together, and have room again within moments of each other: the lead would go round, and
             // each time keep all clients waiting.
             let is_better = has_ample_space(report) && relieved == ALONE_SHORT;
-            let is_short = is_short && (is_better || alone_short >= ALONE_SHORT);
+            // One that has the same damage would wait likewise, and one that has just come back is about to end the wait.
+            let is_in_vain = is_short && asked < ANSWERING && self.log.awaits_repair();
+            let is_short = is_short && !is_in_vain && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or cannot be read"
             } else if report.service.drained || house.shared.broker.is_stopping() {

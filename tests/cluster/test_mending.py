@@ -1,0 +1,89 @@
+"""Whoever meets damage first while a node runs, the node keeps its data: a new leader, a reader, the end of a file, a scrub."""
+
+import signal
+import time
+
+import pytest
+
+from nodes import Cluster
+from test_budgets import lead, led_by_a
+from test_disks import (
+    all_of, body, count_stream, in_the_wal, metric, spoil, spoil_the_first_of_the_stream, verify, wal_with, with_small_files,
+    write_stream)  # fmt: skip
+from test_operation import eventually
+from test_standing_in import channel_at
+from traffic import PERSISTENT, connect
+
+
+def is_mended_in_place(cluster: Cluster) -> None:
+    eventually(lambda: [verify(node).returncode for node in cluster.running()], [0] * len(cluster.running()), seconds=45)
+    assert not [name for name in cluster.nodes if "begins anew" in cluster.says(name) or "anew from" in cluster.says(name)]
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_a_new_leader_gets_what_is_damaged_in_its_wal_from_the_one_node_that_is_left(together):
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        bodies = in_the_wal([a, b, c], together)
+        # So that all know the last of them to be committed.
+        channel_at(a).queue_declare("later", durable=True)
+        for node, one in (b, bodies[10]), (c, bodies[20]):
+            spoil(wal_with(node, one), one)
+        a.end()
+        assert all_of(cluster.leader()) == bodies
+        is_mended_in_place(cluster)
+
+
+def test_a_new_leader_loses_only_what_is_damaged_in_the_wal_of_all():
+    with led_by_a() as cluster:
+        bodies = in_the_wal(cluster.running(), together=True)
+        for node in cluster.running():
+            spoil(wal_with(node, bodies[10]), bodies[10])
+        lead(cluster, "b")
+        assert all_of(cluster.leader()) == bodies[:10] + bodies[11:]
+        assert metric(cluster.leader(), "log_lost_entries_total") == "1"
+        eventually(lambda: "what none of them has is lost" in cluster.says("b"), True)
+        is_mended_in_place(cluster)
+        assert "nothing is lost" not in cluster.says("b")
+
+
+def test_readers_of_a_stream_meet_damage_in_the_wal_of_the_nodes_that_follow():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        bodies = [b"the message %03d" % number for number in range(60)]
+        channel = channel_at(a)
+        channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        for one in bodies:
+            channel.basic_publish("", "s", one)
+        # The next one has none of it in memory.
+        lead(cluster, "b")
+        for node, one in (a, bodies[10]), (c, bodies[20]):
+            eventually(lambda: bool(wal_with(node, bodies[-1])), True)
+            spoil(wal_with(node, one), one)
+        for node in a, c:
+            assert count_stream(node) == 60
+            eventually(lambda: metric(node, "log_repaired_entries_total"), "1")
+        is_mended_in_place(cluster)
+
+
+def test_damaged_wal_files_end_while_the_node_with_the_good_copy_is_away():
+    with with_small_files("abcde") as cluster:
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.wait_for_voters(5)
+        leader = cluster.leader()
+        bodies = in_the_wal(cluster.running())
+        away = next(node for node in cluster.running() if node is not leader)
+        away.end(signal.SIGTERM)
+        for node in cluster.running():
+            spoil(wal_with(node, bodies[10]), bodies[10])
+        channel = connect(leader.amqp).channel()
+        channel.queue_declare("more", durable=True)
+        for number in range(6):
+            channel.basic_publish("", "more", body(number), PERSISTENT)
+        eventually(lambda: "no other node has given that yet" in cluster.says(leader.name), True)
+        # Longer than a leader waits before it lets another one lead.
+        time.sleep(4)
+        cluster.start(away.name)
+        is_mended_in_place(cluster)
+        assert cluster.leader() is leader and all_of(leader) == bodies
