@@ -87,3 +87,20 @@ def test_damaged_wal_files_end_while_the_node_with_the_good_copy_is_away():
         cluster.start(away.name)
         is_mended_in_place(cluster)
         assert cluster.leader() is leader and all_of(leader) == bodies
+
+
+def test_a_scrub_of_the_only_voter_calls_nothing_of_a_stream_lost_while_the_other_node_is_away():
+    with with_small_files("ab") as cluster:
+        for name in cluster.nodes:
+            cluster.start(name)
+        eventually(lambda: sorted(cluster.parts().values()), ["leader", "learner"])
+        voter = cluster.leader()
+        (other,) = (node for node in cluster.running() if node is not voter)
+        write_stream(voter)
+        eventually(lambda: any(other.data.glob("streams/*/1-*")), True)
+        other.end(signal.SIGTERM)
+        spoil_the_first_of_the_stream(voter)
+        done = verify(voter)
+        assert done.returncode == 1 and "cannot be read" in done.stderr and "none of them has" not in done.stderr, done
+        cluster.start(other.name)
+        eventually(lambda: [metric(voter, f"log_{name}_entries_total") for name in ("repaired", "lost")], ["1", "0"], seconds=45)

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::log::segment::{self, Load, Name, StreamFile};
 use crate::log::state::Shared;
+use crate::log::storage::is_shortage;
 use crate::log::{LogError, LogId, Range, Read, Report, Severity, Stored};
 
 /// Whether what the system has of a file in memory will do.
@@ -29,9 +30,16 @@ impl Shared {
         let range = Range { first: range.first.max(file.first), last: range.last.min(file.last) };
         let mut read = self.read_chunks(log, Name::OfStream(log, file), range, bytes_max, cache);
         if !read.as_ref().is_ok_and(|read| read.reports.is_empty()) && self.has_replicas() {
-            read = self.read_replacing(log, file, range, bytes_max).map(|(read, _)| read);
+            // Nothing is called lost for a scrub while nodes that may have it can come back.
+            if cache == Cache::Used || !self.lacks_dependents() {
+                read = self.read_replacing(log, file, range, bytes_max).map(|(read, _)| read);
+            }
             let is_damaged = |read: &Read| !read.reports.is_empty();
-            if read.as_ref().map_or_else(|error| matches!(error, LogError::Damaged { .. }), is_damaged) {
+            let is_to_be_repaired = |error: &LogError| match error {
+                LogError::Io { error, .. } => !is_shortage(error),
+                other => matches!(other, LogError::Damaged { .. }),
+            };
+            if read.as_ref().map_or_else(is_to_be_repaired, is_damaged) {
                 self.repair.note_file(log, file);
             }
         }
