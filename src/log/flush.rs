@@ -72,6 +72,10 @@ impl<'a> FlushSource<'a> {
 
     /// Takes what lives, and sorts it. What the disk refuses is damage like any other where there are nodes to be asked.
     pub(super) fn gather(&self, shared: &Shared, gathered: &mut Gathered) -> Result<Vec<Report>, LogError> {
+        if shared.has_replicas() {
+            let with_void = &shared.state.lock().index.with_void;
+            gathered.doubtful = with_void.get(&self.file().sequence).cloned().unwrap_or_default();
+        }
         let read = self.read(gathered);
         gathered.sort();
         match &read {
@@ -251,7 +255,7 @@ fn look_at_groups(
             let highest = proposed.entry(log).or_default();
             *highest = last.max(*highest);
         }
-        if state.index.with_void.contains(&sequence) {
+        if state.index.with_void.contains_key(&sequence) {
             // What was cut off behind the last one has no term either, as long as nothing took its place.
             let behind = Position { term: u64::MAX, index: group.known.last + 1 };
             terms.insert(log, group.known.terms.iter().copied().chain([behind]).collect::<Vec<_>>());

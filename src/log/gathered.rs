@@ -1,5 +1,7 @@
 //! What a flush takes out of a WAL file before it writes: live entries, which lie there in the order in which they came.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::CommitError;
@@ -24,6 +26,8 @@ pub(super) struct Gathered {
     pub(super) entries: Vec<GatheredEntry>,
     /// Of groups, when proposals in the file are void.
     pub(super) terms: IdMap<LogId, Vec<Position>>,
+    /// The offsets of batches of which nothing is taken if they are damaged: an entry there may be a void one, whose index was used again.
+    pub(super) doubtful: BTreeSet<u64>,
     /// Records of a void proposal that are still to come.
     void: u32,
     /// The payload taken last: a message for many queues is there once, as in the file.
@@ -88,33 +92,38 @@ impl Gathered {
         appended.chunk_by(|run, next| run.place == next.place).filter_map(of_batch).collect()
     }
 
-    pub(super) fn take(&mut self, Record { header, payload, payload_at, .. }: &Record) {
+    pub(super) fn take(&mut self, Record { header, payload, payload_at, damaged_batch, .. }: &Record) {
         let head = header.head;
-        if self.is_void(header, payload) {
+        if damaged_batch.is_some_and(|batch| self.doubtful.contains(&batch)) || self.is_void(header, payload) {
             return;
         }
         let is_entry = matches!(header.kind, RecordKind::Entry | RecordKind::Again);
         if !is_entry || !self.survivors.get(&head.log).is_some_and(|alive| alive.contains(head.index)) {
             return;
         }
+        self.push(head, header.term, payload, Some(*payload_at));
+    }
+
+    /// `payload_at` is where the file has the payload, if it does.
+    fn push(&mut self, head: Head, term: u64, payload: &Bytes, payload_at: Option<u64>) {
         // The bytes of the last one are still there, so the same place is the same payload.
         let is_last = |last: &Last| last.payload.as_ptr() == payload.as_ptr() && last.payload.len() == payload.len();
         if !self.last.as_ref().is_some_and(is_last) {
-            self.begin(payload, *payload_at);
+            self.begin(payload, payload_at);
         } else if payload.len() >= SHARED_MIN {
             self.share_last();
         }
         let (payload, shared) = self.last.as_ref().map_or_else(Default::default, |last| (last.copied, last.shared));
-        self.entries.push(GatheredEntry { head, term: header.term, payload, shared });
+        self.entries.push(GatheredEntry { head, term, payload, shared });
     }
 
-    /// Takes the survivors among entries that other nodes have given, and sorts all.
+    /// Takes the survivors among entries that other nodes have given, and sorts all. Those share a payload that have it at one place in memory.
     pub(super) fn add(&mut self, given: &[Stored]) {
+        let lives = |it: &&Stored| self.survivors.get(&it.head.log).is_some_and(|alive| alive.contains(it.head.index));
+        let mut given: Vec<&Stored> = given.iter().filter(lives).collect();
+        given.sort_by_key(|entry| entry.payload.as_ptr());
         for Stored { head, payload } in given {
-            if self.survivors.get(&head.log).is_some_and(|alive| alive.contains(head.index)) {
-                let payload = self.copy(payload);
-                self.entries.push(GatheredEntry { head: *head, term: 0, payload, shared: 0 });
-            }
+            self.push(*head, 0, payload, None);
         }
         self.sort();
     }
@@ -130,11 +139,10 @@ impl Gathered {
     }
 
     /// Takes a payload that the entry before has not.
-    fn begin(&mut self, payload: &Bytes, at: u64) {
-        let staying =
-            self.staying.binary_search_by_key(&at, |staying| staying.at).ok().map(|place| self.staying[place]);
-        let (copied, shared) = match staying {
-            Some(SharedPayload { sharers, .. }) => {
+    fn begin(&mut self, payload: &Bytes, at: Option<u64>) {
+        let place = at.and_then(|at| self.staying.binary_search_by_key(&at, |staying| staying.at).ok());
+        let (copied, shared) = match place.map(|place| self.staying[place]) {
+            Some(SharedPayload { at, sharers, .. }) => {
                 let reference = Some(Reference::new(Part::Wal, at, payload, sharers));
                 self.shared.push(Shared { sharers, reference });
                 (Copied::default(), self.last_shared())

@@ -173,6 +173,14 @@ pub(super) struct Group {
 }
 
 impl Group {
+    /// Where the WAL has its committed entries, with those that came without a proposal.
+    pub(super) fn committed(&self) -> impl Iterator<Item = (Place, LogId, Range)> {
+        let committed = self.tail.iter().filter(|placed| placed.position.index <= self.known.commit);
+        let proposed =
+            committed.flat_map(|placed| placed.entries.iter().map(|(log, range)| (placed.place, *log, *range)));
+        proposed.chain(self.staged.iter().copied())
+    }
+
     /// As a checkpoint has it. What was committed then is in the WAL as well; it is not told from what is void before all of
     /// that is read.
     pub(super) fn recovered(known: GroupState) -> Self {
@@ -482,15 +490,16 @@ impl Index {
             group.gaps_seen = 0;
         }
         let beyond = group.beyond.extract_if(.., |it| is_void(it)).map(|it| it.place);
-        let places = group.tail.drain(kept..).map(|placed| placed.place).chain(beyond);
-        let files: Vec<u64> = places.map(|place| place.file).collect();
+        let places: Vec<Place> = group.tail.drain(kept..).map(|placed| placed.place).chain(beyond).collect();
         if from <= group.known.last + 1 {
             group.has_gap = false;
             group.known.last = from - 1;
         }
         group.known.terms.retain(|start| start.index < from);
         group.known.members.retain(|(index, _)| *index < from);
-        self.with_void.extend(files);
+        for Place { file, batch } in places {
+            self.with_void.entry(file).or_default().insert(batch.offset);
+        }
     }
 
     /// Something is lost that the group relies on.

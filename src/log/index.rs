@@ -266,8 +266,8 @@ pub(super) struct Index {
     pub(super) has_groups: bool,
     /// While the log is opened.
     pub(super) gaps: Gaps,
-    /// WAL files with proposals that were cut off.
-    pub(super) with_void: BTreeSet<u64>,
+    /// WAL files with proposals that were cut off, and the offsets of the batches that have those.
+    pub(super) with_void: BTreeMap<u64, BTreeSet<u64>>,
     /// Groups of which more is committed than the disk knows.
     pub(super) unnoted: IdMap<LogId, ()>,
     /// The logs that have `files`.

@@ -3,7 +3,10 @@
 //! A flush cannot wait for them, and a node whose flush fails gives up all its data. So the file that is being written is left only once
 //! everything is at hand. Until then the node goes on as it did before anybody knew of the damage.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
 
 use super::entry::{LogId, Stored};
 use super::facade::Step;
@@ -12,10 +15,6 @@ use super::gathered::Gathered;
 use super::repair::{has_loss, note_asked, note_unneeded, rewritten};
 use super::state::{Maintenance, Shared};
 use super::{Copies, LogError, Maintained, Report, Severity, wal};
-
-/// Logs and bytes for which other nodes are asked, about: a message of many queues comes once for each.
-const LOGS_MAX: usize = 1024;
-const BYTES_MAX: usize = 64 << 20;
 
 impl Shared {
     /// The step of maintenance that has the writer leave its file, if that is damaged and can be flushed.
@@ -62,8 +61,8 @@ impl Shared {
         } else if self.lacks_dependents() {
             return Err("another node is away".to_owned());
         } else {
-            let given =
-                ask(self, &gathered, &mut reports).map_err(|_| "a node that may have what is missing is away")?;
+            let given = ask(self, gathered.lacking(), &mut reports)
+                .map_err(|_| "a node that may have what is missing is away")?;
             if has_loss(&reports) {
                 if *self.copies.lock() == Copies::There {
                     self.repair.hopeless_wal.store(sequence, Ordering::Relaxed);
@@ -107,7 +106,7 @@ pub(super) fn fill_gaps(
         // Whether something is lost was told when they were asked.
         *reports = vec![rewritten(&wal::path(sequence), (gathered.entries.len() - before) as u64)];
     } else {
-        match ask(shared, gathered, reports) {
+        match ask(shared, gathered.lacking(), reports) {
             Ok(more) => gathered.add(&more),
             Err(error) if *shared.copies.lock() == Copies::Dependent || shared.lacks_replicas() => return Err(error),
             Err(_) => {}
@@ -116,32 +115,22 @@ pub(super) fn fill_gaps(
     Ok((gathered.entries.len() - before) as u64)
 }
 
-/// Asks other nodes for what was not found. Reports stay losses unless each entry was given, or all have said that they lack it. Only the
-/// only voter, which has no other way, asks where that is much, or where an entry that was found may be one of a void proposal.
-fn ask(shared: &Shared, gathered: &Gathered, reports: &mut [Report]) -> Result<Vec<Stored>, LogError> {
-    if *shared.copies.lock() != Copies::Dependent && !gathered.terms.is_empty() {
-        return Ok(Vec::new());
-    }
-    ask_for(shared, gathered.lacking(), reports)
-}
-
-/// The same for these entries of each log, ascending.
-pub(super) fn ask_for(
+/// Asks other nodes for these entries of each log, ascending. Reports stay losses unless each entry was given, or all have said that they
+/// lack it. A message of many queues comes once for each and is kept once: so this takes no more memory than it had of the WAL.
+pub(super) fn ask(
     shared: &Shared,
     lacking: Vec<(LogId, Vec<u64>)>,
     reports: &mut [Report],
 ) -> Result<Vec<Stored>, LogError> {
-    let is_only_way = *shared.copies.lock() == Copies::Dependent;
-    if !is_only_way && lacking.len() > LOGS_MAX {
-        return Ok(Vec::new());
-    }
-    let (mut given, mut bytes, mut is_whole) = (Vec::new(), 0, true);
+    let (mut given, mut payloads, mut is_whole) = (Vec::new(), BTreeSet::<Bytes>::new(), true);
     for (log, lacking) in lacking {
         let mut told = reports.to_vec();
-        let entries = shared.replace(log, &lacking, &mut told)?;
-        bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
-        given.extend(entries);
-        if has_loss(&told) || bytes > BYTES_MAX && !is_only_way {
+        for Stored { head, payload } in shared.replace(log, &lacking, &mut told)? {
+            let payload = payloads.get(&payload).cloned().unwrap_or(payload);
+            payloads.insert(payload.clone());
+            given.push(Stored { head, payload });
+        }
+        if has_loss(&told) {
             return Ok(given);
         }
         is_whole &= told.iter().all(|report| report.severity != Severity::LostEverywhere);

@@ -336,10 +336,7 @@ impl Index {
     fn live_in_wal(&self, group: LogId, is_wanted: &dyn Fn(LogId, Range) -> bool) -> BTreeMap<LogId, RoaringTreemap> {
         let mut all: BTreeMap<LogId, RoaringTreemap> = BTreeMap::new();
         let Some(group) = self.group(group) else { return all };
-        let committed = group.tail.iter().filter(|placed| placed.position.index <= group.known.commit);
-        let staged = group.staged.iter().map(|(_, log, range)| (*log, *range));
-        let ranges = committed.flat_map(|placed| placed.entries.iter().copied()).chain(staged);
-        for (log, Range { first, last }) in ranges.filter(|(log, range)| is_wanted(*log, *range)) {
+        for (_, log, Range { first, last }) in group.committed().filter(|(_, log, range)| is_wanted(*log, *range)) {
             let Some(known) = self.logs.get(&log) else { continue };
             let is_needed = |index: &u64| {
                 *index > known.through
@@ -347,6 +344,18 @@ impl Index {
                     && is_wanted(log, Range { first: *index, last: *index })
             };
             all.entry(log).or_default().extend((first..=last).filter(is_needed));
+        }
+        all
+    }
+
+    /// The committed entries of a group in a batch that need no proposal to be known by. None where it also has one that was cut off,
+    /// whose indexes may have been used again.
+    fn certain_at(&self, group: LogId, place: Place) -> BTreeMap<LogId, RoaringTreemap> {
+        let mut all: BTreeMap<LogId, RoaringTreemap> = BTreeMap::new();
+        let has_void = self.with_void.get(&place.file).is_some_and(|batches| batches.contains(&place.batch.offset));
+        let Some(group) = self.group(group).filter(|_| !has_void) else { return all };
+        for (_, log, Range { first, last }) in group.committed().filter(|(at, ..)| *at == place) {
+            all.entry(log).or_default().insert_range(first..=last);
         }
         all
     }
@@ -438,7 +447,7 @@ pub(super) fn proposals(
     for same in wanted.chunk_by(|a, b| a.1 == b.1) {
         let [(_, place, file), ..] = same else { continue };
         let mut rest = same.iter().map(|(position, ..)| *position).peekable();
-        visitor.visit(file, *place, &mut |assembled, _, _| {
+        visitor.visit(file, *place, &mut |assembled, _| {
             if let Assembled::Whole(parts) = assembled
                 && parts.log() == log
                 && rest.next_if_eq(&parts.position()).is_some()
@@ -505,7 +514,7 @@ pub(super) fn uncommitted_of(shared: &Shared, log: LogId) -> Result<BTreeMap<u64
 enum Proposals {
     /// With the entries that came without any.
     Committed,
-    /// The same, whole or not. What is taken has to be bounded by its indexes: entries of later proposals come with them.
+    /// The same, whole or not.
     Salvaged,
     Uncommitted,
 }
@@ -543,7 +552,7 @@ fn committed(
     }
     let lacking = lacking.into_iter().filter(|(_, it)| !it.is_empty()).map(|(log, it)| (log, it.iter().collect()));
     let mut reports = [Report { severity: Severity::Loss, text }];
-    let given = mending::ask_for(shared, lacking.collect(), &mut reports)?;
+    let given = mending::ask(shared, lacking.collect(), &mut reports)?;
     shared.repair.tell_losses(&reports);
     shared.check(&reports)?;
     given.iter().for_each(|entry| take(entry.head, &entry.payload));
@@ -558,7 +567,7 @@ fn unflushed(
     take: &mut dyn FnMut(Head, &Bytes),
 ) -> Result<Found, LogError> {
     let mut places: Vec<(Place, Option<Position>, WalFile)> = Vec::new();
-    let salvages = {
+    {
         let state = shared.state.lock();
         let Some(group) = state.index.group(group) else { return Ok(Found::All) };
         let are_committed = which != Proposals::Uncommitted;
@@ -571,25 +580,29 @@ fn unflushed(
             let Some(file) = state.wal_file(place.file) else { return Ok(Found::Flushed) };
             places.push((place, position, file.clone()));
         }
-        // Only its proposal tells an entry from one with the same index that was cut off.
-        which == Proposals::Salvaged && !places.iter().any(|(place, ..)| state.index.with_void.contains(&place.file))
-    };
+    }
+    let salvages = which == Proposals::Salvaged;
     let (mut is_whole, mut visitor) = (true, Visitor { salvages, ..Visitor::new(shared) });
     for same in places.chunk_by(|a, b| a.0 == b.0) {
         let [(place, _, file), ..] = same else { continue };
         let is_entry = |kind| matches!(kind, RecordKind::Entry | RecordKind::Again);
-        is_whole &= visitor.visit(file, *place, &mut |assembled, header, payload| match assembled {
-            _ if salvages && is_entry(header.kind) => take(header.head, payload),
-            Assembled::Alone if is_entry(header.kind) && header.head.log.group() == group => {
-                take(header.head, payload);
+        let mut certain = None;
+        is_whole &= visitor.visit(file, *place, &mut |assembled, record| {
+            let (Header { kind, head, .. }, payload) = (record.header, &record.payload);
+            match assembled {
+                _ if salvages && record.damaged_batch.is_some() => {
+                    let certain = certain.get_or_insert_with(|| shared.state.lock().index.certain_at(group, *place));
+                    if is_entry(kind) && certain.get(&head.log).is_some_and(|indexes| indexes.contains(head.index)) {
+                        take(head, payload);
+                    }
+                }
+                Assembled::Alone if is_entry(kind) && head.log.group() == group => take(head, payload),
+                Assembled::Whole(parts) if same.iter().any(|(_, wanted, _)| *wanted == Some(parts.position())) => {
+                    let entries = parts.records().iter().filter(|(header, _)| is_entry(header.kind));
+                    entries.for_each(|(header, payload)| take(header.head, payload));
+                }
+                Assembled::Alone | Assembled::Whole(_) | Assembled::Unfinished => {}
             }
-            Assembled::Whole(parts)
-                if !salvages && same.iter().any(|(_, wanted, _)| *wanted == Some(parts.position())) =>
-            {
-                let entries = parts.records().iter().filter(|(header, _)| is_entry(header.kind));
-                entries.for_each(|(header, payload)| take(header.head, payload));
-            }
-            Assembled::Alone | Assembled::Whole(_) | Assembled::Unfinished => {}
         })?;
     }
     let flushed = shared.state.lock().index.flushed;
@@ -616,13 +629,13 @@ impl<'a> Visitor<'a> {
         &mut self,
         file: &'a WalFile,
         place: Place,
-        visit: &mut dyn FnMut(&Assembled, &Header, &Bytes),
+        visit: &mut dyn FnMut(&Assembled, &wal::Record),
     ) -> Result<bool, LogError> {
         self.batches.take_if(|(sequence, _)| *sequence != file.sequence);
         let (_, batches) = self.batches.get_or_insert_with(|| (file.sequence, wal::Batches::of(file)));
         let mut assembly = Assembly::default();
         let report = batches.read(wal::Wanted { place: place.batch, length_max: u64::MAX }, &mut |record| {
-            visit(&assembly.take(&record.header, &record.payload), &record.header, &record.payload);
+            visit(&assembly.take(&record.header, &record.payload), record);
         })?;
         // A file that was flushed meanwhile may be in use again. Where nobody has a copy, damage is told when the file is flushed.
         if report.is_some() && self.shared.note_damaged_wal(place.file) && !self.salvages {

@@ -5,12 +5,12 @@ import time
 
 import pytest
 
-from nodes import Cluster
+from nodes import Cluster, send
 from test_budgets import lead, led_by_a
 from test_disks import (
-    all_of, body, count_stream, in_the_wal, metric, spoil, spoil_the_first_of_the_stream, verify, wal_with, with_small_files,
+    all_of, body, count_stream, in_the_wal, is_well, metric, spoil, spoil_the_first_of_the_stream, verify, wal_with, with_small_files,
     write_stream)  # fmt: skip
-from test_operation import eventually
+from test_operation import ctl, eventually
 from test_standing_in import channel_at
 from traffic import PERSISTENT, connect
 
@@ -104,3 +104,72 @@ def test_a_scrub_of_the_only_voter_calls_nothing_of_a_stream_lost_while_the_othe
         assert done.returncode == 1 and "cannot be read" in done.stderr and "none of them has" not in done.stderr, done
         cluster.start(other.name)
         eventually(lambda: [metric(voter, f"log_{name}_entries_total") for name in ("repaired", "lost")], ["1", "0"], seconds=45)
+
+
+def test_a_former_leader_is_repaired_although_a_write_of_its_own_was_taken_back():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        bodies = in_the_wal([a, b, c])
+        channel = connect(a.amqp).channel()
+        for node in b, c:
+            node.freeze()
+        channel.basic_publish("", "q", b"taken back", PERSISTENT)
+        eventually(lambda: bool(wal_with(a, b"taken back")), True)
+        # Its process stays: a start would flush the file.
+        a.freeze()
+        frozen, a.process = a.process, None
+        try:
+            for node in b, c:
+                node.end()
+            for name in "bc":
+                cluster.start(name)
+            cluster.leader()
+        finally:
+            a.process = frozen
+        a.signal(signal.SIGCONT)
+        eventually(lambda: is_well(cluster), True)
+        spoil(wal_with(a, bodies[10]), bodies[10])
+        done = verify(a)
+        assert done.returncode == 1 and "not all" not in done.stderr, done
+        is_mended_in_place(cluster)
+        lead(cluster, "a")
+        # Its client's node may have sent that one again.
+        assert all_of(a) in (bodies, [*bodies, b"taken back"])
+
+
+@pytest.mark.parametrize(("queues", "size"), [(70, 1_000_000), (1100, 100)])
+def test_the_nodes_that_are_left_give_each_other_messages_of_many_queues(queues, size):
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        channel = connect(a.amqp).channel()
+        for name in ["q", *map(str, range(queues - 1))]:
+            channel.queue_declare(name, durable=True)
+            channel.queue_bind(name, "amq.fanout")
+        channel.confirm_delivery()
+        bodies = [(b"the message %d" % number).ljust(size) for number in range(2)]
+        for one in bodies:
+            channel.basic_publish("amq.fanout", "", one, PERSISTENT)
+        channel.queue_declare("later", durable=True)
+        for node, one in zip((b, c), bodies, strict=True):
+            eventually(lambda: bool(wal_with(node, bodies[-1])), True)
+            spoil(wal_with(node, one), one)
+        a.end()
+        assert all_of(cluster.leader()) == bodies
+        is_mended_in_place(cluster)
+
+
+def test_the_lead_is_not_given_to_a_node_that_waits_for_a_repair():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        bodies = in_the_wal([a, b, c])
+        c.end()
+        for node in a, b:
+            spoil(wal_with(node, bodies[10]), bodies[10])
+        assert "not all of that is written anew yet" in verify(b).stderr
+        status, text = send(a, "POST", "nodes/rabbit@b/lead")
+        assert status >= 400 and "waits for the repair of a damaged file" in text, (status, text)
+        assert "under maintenance, but no other one" in ctl(a, "drain").stderr
+        assert cluster.leader() is a
+        cluster.start("c")
+        eventually(lambda: cluster.leader() is a, False, seconds=45)
+        assert all_of(cluster.leader()) == bodies

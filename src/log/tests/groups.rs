@@ -1,5 +1,6 @@
 //! Logs that several nodes keep: what is proposed, committed, cut off, flushed, and told to others.
 
+use super::repair::among;
 use super::*;
 use crate::log::{Missing, NextEntries, Position, Promise, Proposal, Range};
 
@@ -388,7 +389,7 @@ fn a_new_owner_keeps_no_holes_that_damage_has_left() {
 
 /// A WAL of one file, with one entry in each proposal: 1 to 7 of term 1, of which 4 are committed; a cut, and 5 to 12 of term 2; 13 and 14
 /// without proposals, as a member is filled; 15.
-fn two_terms() -> MemoryDisk {
+fn two_terms() -> (MemoryDisk, Writer) {
     let (disk, options) = (MemoryDisk::new(), Options { wal_file_bytes: 128 * 1024, ..OPTIONS });
     let mut writer = Log::open(Arc::new(disk.clone()), options).unwrap().writer;
     for (term, index) in (1..=7).map(|index| (1, index)).chain((5..=15).map(|index| (2, index))) {
@@ -406,15 +407,44 @@ fn two_terms() -> MemoryDisk {
         }
         commit(&mut writer, &batch);
     }
-    drop(writer);
-    disk.kill();
-    disk
+    (disk, writer)
+}
+
+#[test]
+fn others_make_up_for_damage_in_a_file_with_void_proposals_and_none_of_those_is_given_or_flushed() {
+    const BLOCK: u64 = 4096;
+    let expected: Vec<(u64, u8)> = (1..=15).map(|index| (index, if index < 5 { 1 } else { 2 })).collect();
+    let committed = || {
+        let (disk, writer) = two_terms();
+        let log = Log::of(&writer);
+        log.commit(&[(GROUP, 13)]);
+        (disk, log, writer)
+    };
+    let (_, whole, _writer) = committed();
+    // The batch of the first void proposal, and that which has its index again.
+    let places = |batch: u64| (0..400).step_by(23).map(move |at| batch * BLOCK + at);
+    let mut repaired = 0;
+    for both in places(5).flat_map(|first| places(8).map(move |second| [first, second])) {
+        let (disk, log, mut writer) = committed();
+        among(&log, &[&whole]);
+        let path = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
+        both.iter().for_each(|at| assert!(disk.flip_bit(&path, *at, 0)));
+        let given = log.excerpt(GROUP, 5);
+        let void = [&1_u64.to_le_bytes()[..], &[1; 100]].concat();
+        assert!(!given.windows(void.len()).any(|part| part == void), "{both:?}");
+        assert_eq!(terms(&log), expected, "{both:?}");
+        flush(&log, &mut writer);
+        assert_eq!((terms(&log), log.awaits_repair()), (expected.clone(), false), "{both:?}");
+        repaired += log.repaired_entries();
+    }
+    assert!(repaired > 100, "{repaired}");
 }
 
 #[test]
 fn damage_takes_few_proposals_with_it_and_brings_back_none_that_was_cut_off() {
     const BLOCK: u64 = 4096;
-    let whole = two_terms();
+    let (whole, _) = two_terms();
+    whole.kill();
     let path = whole.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
     // The header, the table and each record of each batch but the last; alone, and with the header of one further on.
     let places = (1..=17).flat_map(|batch| (0..400).step_by(23).map(move |at| batch * BLOCK + at));

@@ -287,6 +287,31 @@ fn a_wal_file_that_cannot_be_read_is_left_only_when_others_have_given_its_entrie
     }
 }
 
+#[test]
+fn a_damaged_message_of_very_many_logs_is_repaired_and_stays_one() {
+    const LOGS: std::ops::Range<u64> = 1000..2100;
+    let body = payload(1, 1, 100_000);
+    let fanned = || {
+        let (disk, mut batch) = (MemoryDisk::new(), Batch::default());
+        let options = Options { wal_file_bytes: 1 << 20, ..OPTIONS };
+        let mut opened = Log::open(Arc::new(disk.clone()), options).unwrap();
+        batch.append(&head(LOGS.start, 1), &[&body], &[]);
+        LOGS.skip(1).for_each(|id| assert!(batch.append_again(&head(id, 1))));
+        commit(&mut opened.writer, &batch);
+        (disk, opened)
+    };
+    let ((disk, mut own), (_, mut other)) = (fanned(), fanned());
+    flush(&other.log, &mut other.writer);
+    among(&own.log, &[&other.log]);
+    let path = disk.paths().into_iter().find(|path| path.starts_with("wal/")).unwrap();
+    assert!(disk.flip_bit(&path, 60_000, 0));
+    flush(&own.log, &mut own.writer);
+    assert_eq!(own.log.repaired_entries(), LOGS.end - LOGS.start);
+    assert!(LOGS.clone().all(|id| own.log.read(LogId(id), 1, 1).unwrap().entries[0].payload == body));
+    let bytes: usize = segments(&disk).iter().map(|path| disk.bytes(path).unwrap().len()).sum();
+    assert!(bytes < 1 << 20, "{bytes}");
+}
+
 /// Nodes 0 and 1, which answer as a function says.
 struct Scripted<F>(F);
 

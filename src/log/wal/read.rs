@@ -37,6 +37,8 @@ pub(in crate::log) struct Record {
     pub(in crate::log) payload: Bytes,
     /// Where in the file the payload begins.
     pub(in crate::log) payload_at: u64,
+    /// The offset of its batch, if other records of that are lost: then counting does not tell which proposal it is part of.
+    pub(in crate::log) damaged_batch: Option<u64>,
 }
 
 /// Who is told a record.
@@ -149,7 +151,13 @@ fn read_short_records(
             let is_good = |header: &Header| bytes.starts_with(known) && header.kind != RecordKind::Again;
             let Some(header) = entry::read(&bytes).ok().filter(is_good) else { return Ok(None) };
             let payload = bytes.split_to(header.length).slice(header.payload_start..);
-            records.push(Record { at, header, payload, payload_at: at + header.payload_start as u64 });
+            records.push(Record {
+                at,
+                header,
+                payload,
+                payload_at: at + header.payload_start as u64,
+                damaged_batch: None,
+            });
         }
     }
     Ok(Some(records))
@@ -310,7 +318,8 @@ impl Body {
             self.payloads.push((at, payload.clone()));
         }
         let payload_at = batch + payload.start as u64;
-        self.records.push(Record { at: batch + at as u64, header, payload: bytes.slice(payload), payload_at });
+        let payload = bytes.slice(payload);
+        self.records.push(Record { at: batch + at as u64, header, payload, payload_at, damaged_batch: None });
         Ok(header)
     }
 }
@@ -368,6 +377,9 @@ pub(super) fn read_batch(reader: &mut Reader<'_>, found: &Found) -> Result<Body,
     }
     body.lost = u64::from(header.records) - taken;
     body.lost_bytes = header.length.saturating_sub(good);
+    if !body.is_complete {
+        body.records.iter_mut().for_each(|record| record.damaged_batch = Some(found.offset));
+    }
     Ok(body)
 }
 
