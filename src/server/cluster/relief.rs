@@ -159,7 +159,7 @@ impl Cluster {
             let is_short = is_short && !is_in_vain && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or cannot be read"
-            } else if report.service.drained || house.shared.broker.is_stopping() {
+            } else if report.service.drained || report.awaits_repair || house.shared.broker.is_stopping() {
                 continue;
             } else if is_drained {
                 "this node is under maintenance"
@@ -313,6 +313,8 @@ pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
         Some("takes no clients: it is drained, stopped or suspended")
     } else if report.facts.disk_alarm || report.facts.memory_alarm {
         Some("is short of disk space or memory")
+    } else if report.awaits_repair {
+        Some("waits for the repair of a damaged file")
     } else if report.certificate_ends {
         Some("has a cluster.certificate_file that ends within a minute, or has ended")
     } else {
