@@ -717,9 +717,13 @@ impl<P: FrontEnd> Driver<P> {
         };
         let wants_input = self.protocol.wants_input() && self.session.can_defer_more() && !self.intake.waits();
         let (stream, is_blocked) = (&self.stream, self.protocol.is_alarmed() && !wants_input);
+        // Its place is with its own node, which gives that to the next one as soon as it is gone.
+        let is_stranger = self.protocol.is_resumable() && self.session.awaits_first_login();
         let socket = async {
             match interest {
                 Some(interest) => stream.ready(interest).await,
+                // Not as a link that has failed, whose client is waited for.
+                None if is_stranger => Err(io::Error::other(stream.reset().await)),
                 // What the client holds may be what has to be consumed for the alarm to end.
                 None if is_blocked => Err(stream.reset().await),
                 None => std::future::pending().await,

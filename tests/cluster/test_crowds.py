@@ -4,6 +4,7 @@ import contextlib
 import os
 import shutil
 import socket
+import struct
 
 import pika
 import pytest
@@ -12,6 +13,7 @@ from nodes import BINARY, Cluster, Node, get, send
 from test_joining import does, wait_until_it_serves
 from test_operation import eventually, one_that
 from test_standing_in import channel_at
+from test_streams import resident_mib
 from traffic import PERSISTENT, connect
 
 SILENT = "has not said in time which node it is of"
@@ -115,3 +117,23 @@ def test_clients_that_wait_for_the_definitions_do_not_take_all_threads():
         node.end()
         start(threads=9)
         assert node.process.wait(30) == 1 and "may have 9 threads and needs 33" in cluster.says("a")
+
+
+@pytest.mark.parametrize("part", ["leads", "follows"])
+def test_those_who_do_not_wait_for_the_refusal_of_their_login_leave_nothing_behind(part):
+    start_ok = pika.spec.Connection.StartOk({"connection_name": "n" * 7000}, "PLAIN", "\0guest\0wrong", "en_US")
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), one_that(cluster, part)
+        before = {it: resident_mib(it) for it in (leader, node)}
+        for _ in range(600):
+            with silent(node.amqp, 10, ("127.0.1.1",)) as crowd:
+                for one in crowd:
+                    one.sendall(b"AMQP\0\0\x09\x01" + pika.frame.Method(0, start_ok).marshal())
+                    one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                for one in crowd:
+                    with contextlib.suppress(ConnectionResetError):
+                        one.recv(1000)
+        assert all(resident_mib(it) < had + 40 for it, had in before.items()), [resident_mib(it) for it in before]
+        assert sum(row["auth_attempts_failed"] for row in get(leader, f"auth/attempts/rabbit@{leader.name}")) > 1000
+        connect(node.amqp).close()

@@ -90,6 +90,12 @@ impl Session {
         self.waiting.is_waiting || self.is_sending()
     }
 
+    /// Whether that is for the answer to a login, of a client that no other broker has had.
+    #[must_use]
+    pub fn awaits_first_login(&self) -> bool {
+        self.waiting.is_waiting && self.user.is_none() && !self.resumes
+    }
+
     /// Whether that is for [`Pending::Turn`].
     #[must_use]
     pub fn awaits_turn(&self) -> bool {

@@ -234,6 +234,9 @@ impl<P: Relayed> Client<P> {
         // Before it is waited for: writing may find that the link has ended, which is counted once.
         let link = self.link.take();
         self.cluster.clients.leave(id, link.is_some());
+        // It has nothing at the broker, and no place that would bound how many wait for their end there.
+        let is_stranger = self.place.is_waiting() && !self.session.is_logged_in();
+        let link = link.filter(|_| !is_stranger);
         self.record.close_all_channels();
         self.cluster.clients.churn.add_shared(ChurnNumber::ConnectionsClosed, 1);
         let (peer, name) = (self.guest.peer, self.protocol.connection_name().unwrap_or_default());
@@ -266,7 +269,7 @@ impl<P: Relayed> Client<P> {
                 Some(link) => {
                     !matches!(tokio::time::timeout(CLOSING, end_link(link, session.output())).await, Ok(Ok(())))
                 }
-                None => is_broken_off,
+                None => is_broken_off && !is_stranger,
             };
             if is_untold && let Era::Of(leader) = era {
                 let reported = report(Arc::clone(&cluster), leader, guest);
