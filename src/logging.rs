@@ -6,6 +6,7 @@
 
 mod file;
 mod shortening;
+mod strangers;
 
 use std::io::{self, Write};
 use std::panic::PanicHookInfo;
@@ -15,9 +16,12 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use serde_json::json;
 use tracing::Subscriber;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
-use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::filter::{FilterExt, LevelFilter, Targets};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::reload;
@@ -28,6 +32,7 @@ use crate::printable;
 
 use self::file::LogFile;
 use self::shortening::shortened;
+use self::strangers::Strangers;
 
 /// The lines that wait to be written to each place, at most.
 const WAITING_LINES: usize = 8192;
@@ -78,8 +83,10 @@ impl Logging {
         };
         let writers = Writers { console: writer(console), file: writer(filed) };
         let (levels, handle) = reload::Layer::new(levels(log));
+        let (own, format) = (writers.clone(), log.format);
+        let strangers = Strangers::new(move |text| own.clone().tell(format, text));
         let lines = tracing_subscriber::fmt::layer().with_writer(move || writers.clone()).with_ansi(false);
-        tracing_subscriber::registry().with(formatted(lines, log.format).with_filter(levels)).init();
+        tracing_subscriber::registry().with(formatted(lines, format).with_filter(levels.and(strangers))).init();
         let threads = Arc::new(Mutex::new(threads));
         tell_panics(Arc::clone(&threads), file.as_ref().map(|(_, file)| Arc::clone(file)));
         let set_level = Box::new(move |level| {
@@ -202,6 +209,22 @@ struct Writers {
     file: Option<Queue>,
 }
 
+impl Writers {
+    /// A warning of the log about itself.
+    fn tell(&mut self, format: LogFormat, text: &str) {
+        let mut time = String::new();
+        // Neither a string nor these writers refuse anything.
+        let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+        let line = match format {
+            LogFormat::Text => format!("{time}  WARN {}: {text}", module_path!()),
+            LogFormat::Json => {
+                json!({"timestamp": time, "level": "WARN", "message": text, "target": module_path!()}).to_string()
+            }
+        };
+        let _ = self.write(line.as_bytes());
+    }
+}
+
 impl Write for Writers {
     /// Takes one line with its end, in any format. Whatever is in it, it stays one line: what peers chose has nothing that
     /// ends it or that a terminal would obey.
@@ -280,5 +303,20 @@ impl<P: FnMut(&[u8])> Write for Output<P> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_waits_for_a_place_that_takes_nothing_is_bounded_in_bytes() {
+        let place = Arc::new(Mutex::new(()));
+        let (stuck, same) = (place.lock(), Arc::clone(&place));
+        let (mut queue, thread) = queue(move |_| drop(same.lock()));
+        (0..WAITING_LINES).for_each(|_| queue.push(&[b'x'; 8 * LINE_BYTES]));
+        assert!((WAITING_LINES - 8..=WAITING_LINES).contains(&queue.counts.waiting.load(Relaxed)));
+        drop((stuck, thread));
     }
 }

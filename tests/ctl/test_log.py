@@ -59,7 +59,7 @@ class LogTest(unittest.TestCase):
 
     def test_a_standard_error_that_nobody_reads_stops_nothing(self):
         reader, writer = os.pipe()
-        broker = self.broker("--set", "log.format=text", stderr=writer)
+        broker = self.broker("--set", "log.format=text", "--set", "log.level=debug", stderr=writer)
         os.close(writer)
         # A line each, of about 100 bytes: more than the pipe (64 KiB) and those that wait (8,192 lines) can be.
         for _ in range(12_000):
@@ -89,6 +89,23 @@ class LogTest(unittest.TestCase):
         self.assertLess(len(text), 9 << 20)
         first = json.loads(next(line for line in text.splitlines() if "login refused" in line))
         self.assertEqual((first["user"][-11:], first["peer"]), ("bytes more)", "127.1.0.1"))
+
+    def test_strangers_push_nothing_else_out_of_the_log(self):
+        folder = pathlib.Path(tempfile.mkdtemp(prefix="warren-log-"))
+        self.addCleanup(shutil.rmtree, folder)
+        file = folder / "broker.log"
+        broker = self.broker("--set", f"log.file={file}", "--set", "log.format=json", "--set", "log.console=false")
+        for _ in range(300):
+            self.speak_http(broker)
+        host, port = broker.listeners["management"].rsplit(":", 1)
+        for source in "127.0.0.1", "127.1.0.1":
+            with socket.create_connection((host, int(port)), source_address=(source, 0)) as asker:
+                asker.sendall(b"GET /api/whoami HTTP/1.1\r\nhost: h\r\nauthorization: Basic YTpi\r\n\r\n")
+                asker.recv(100)
+        self.wait_for(lambda: "127.1.0.1" in file.read_text(), "a refusal from elsewhere is told")
+        lines = [json.loads(line) for line in file.read_text().splitlines()]
+        self.assertEqual(sum(line.get("peer", "").startswith("127.0.0.1") for line in lines), 100)
+        self.assertEqual(sum("from 127.0.0.1 that have not logged in are left out" in line["message"] for line in lines), 1)
 
     def test_nobody_writes_lines_into_the_log_or_moves_the_cursor(self):
         """A user name before the login is all that it took."""
