@@ -132,6 +132,24 @@ def test_four_nodes_survive_two_losses_one_after_the_other():
         check(publisher, first.amqp)
 
 
+def test_so_do_four_that_are_left_of_five():
+    with Cluster("abcde", begins=False) as cluster:
+        for node in cluster.nodes.values():
+            node.environment["WARREN_CLUSTER__REPLACE_VOTER_AFTER"] = "2s"
+            cluster.start(node.name)
+        cluster.wait_for_voters(5)
+        gone, first = having(cluster, "voter")[:2]
+        gone.end()
+        eventually(lambda: ctl(first, "forget_cluster_node", name(gone)).returncode, 0)
+        (publisher := Publisher(cluster)).start()
+        first.end()
+        eventually(lambda: part(cluster, first), "learner")
+        cluster.leader().end()
+        publisher.wait_for_confirm(time.monotonic() + 0.5)
+        publisher.stop()
+        check(publisher, cluster.leader().amqp)
+
+
 @pytest.mark.parametrize("patience", ["0s", "1s"], ids=["switched off", "a non-voter is no spare"])
 def test_a_voter_is_not_replaced(patience):
     with with_spare(patience) as cluster:

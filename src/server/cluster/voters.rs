@@ -185,7 +185,7 @@ impl Cluster {
         }
     }
 
-    /// While this node leads: a voter that stays away becomes a learner, if there is one that can vote in its place. In that order, so
+    /// While this node leads: a voter that stays away becomes a learner, if there is one that can vote in its place, or it is one of four or six. In that order, so
     /// that no majority ever needs the spare before it has written something.
     pub(super) async fn reconcile(self: Arc<Self>) {
         let (mut absences, mut told) = (Absences::default(), None);
@@ -196,7 +196,7 @@ impl Cluster {
             positions = [positions[1], positions[2], self.position()];
             let (nodes, patience) = (self.nodes(), self.observer.loaded.lock().config.cluster.replace_voter_after);
             let lost = absences.look(&nodes, self.now_ms()).filter(|(_, away)| patience.is_some_and(|it| *away >= it));
-            let Some((name, _)) = lost.filter(|_| has_spare(&nodes, positions[0])) else {
+            let Some((name, _)) = lost.filter(|_| self.can_do_without_voter(&nodes, positions[0])) else {
                 continue;
             };
             let failure = self.replace(name, positions[0]).await.err();
@@ -207,7 +207,14 @@ impl Cluster {
         }
     }
 
-    /// Unless it is back meanwhile, or there is no spare with the log up to `position` any more.
+    /// Whether that leaves the cluster stronger: with a spare that has the log up to `position`, or as three of four voters survive
+    /// one more loss. With an even number a spare is about to vote for somebody else.
+    fn can_do_without_voter(&self, nodes: &[ClusterNode], position: u64) -> bool {
+        let (voters, has_spare) = (self.members().voters().count(), has_spare(nodes, position));
+        if voters.is_multiple_of(2) { voters > 2 && !has_spare } else { has_spare }
+    }
+
+    /// Unless it is back meanwhile, or the others cannot do without it any more.
     async fn replace(&self, name: &str, position: u64) -> Result<(), String> {
         let _turn = self.releasing.acquire().await;
         let member = self.member(short_name(name))?;
@@ -215,13 +222,11 @@ impl Cluster {
         self.hear_others(short_name(name)).await?;
         let nodes = self.nodes();
         let is_away = nodes.iter().any(|node| node.name == name && is_missed(node, &nodes));
-        // With an even number the spare is about to vote for somebody else.
-        let is_odd = !self.members().voters().count().is_multiple_of(2);
-        if is_away && is_odd && has_spare(&nodes, position) {
+        if is_away && self.can_do_without_voter(&nodes, position) {
             self.reassign(name, member, Role::Learner).await?;
             tracing::warn!(
                 node = name,
-                "a voter has been away or low on disk for cluster.replace_voter_after: it is a learner now, and a spare is to vote"
+                "a voter has been away or low on disk for cluster.replace_voter_after: it is a learner now, and a spare is to vote if there is one"
             );
         }
         Ok(())
