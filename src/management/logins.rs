@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -249,23 +250,33 @@ fn nonce_of(id_token: &str) -> Option<String> {
 }
 
 impl Management {
-    /// Asks the provider what it is.
-    pub(crate) async fn provider(&self, login: &TokenLogin) -> Result<Provider, Failure> {
-        let (status, text) = self.ask_provider(&login.metadata_url, None).await?;
+    /// Asks the provider what it is, for somebody who has not logged in.
+    pub(crate) async fn provider(&self, login: &TokenLogin, peer: Option<IpAddr>) -> Result<Provider, Failure> {
+        let (status, text) = self.ask_provider(&login.metadata_url, None, peer).await?;
         let described = match status {
             200 => Provider::parse(&login.metadata_url, &text),
             status => Err(format!("{} answers with status {status}", login.metadata_url)),
         };
         described.map_err(|error| {
-            tracing::warn!(%error, "a provider of logins cannot be used");
+            tracing::warn!(peer = peer.map(tracing::field::display), %error, "a provider of logins cannot be used");
             Failure::unavailable(format!("the provider cannot be used: {error}"))
         })
     }
 
     /// A status and an answer.
-    pub(crate) async fn ask_provider(&self, address: &str, form: Option<Form>) -> Result<(u16, Vec<u8>), Failure> {
+    pub(crate) async fn ask_provider(
+        &self,
+        address: &str,
+        form: Option<Form>,
+        peer: Option<IpAddr>,
+    ) -> Result<(u16, Vec<u8>), Failure> {
         self.node.fetch(address, form).await.map_err(|error| {
-            tracing::warn!(address, error, "a provider of logins gives no answer");
+            tracing::warn!(
+                peer = peer.map(tracing::field::display),
+                address,
+                error,
+                "a provider of logins gives no answer"
+            );
             Failure::unavailable(format!("the provider gives no answer: {error}"))
         })
     }

@@ -1,6 +1,7 @@
 """Where the log goes: a file that is turned over, and a standard error that nobody reads."""
 
 import base64
+import http.client
 import json
 import os
 import pathlib
@@ -106,6 +107,23 @@ class LogTest(unittest.TestCase):
         lines = [json.loads(line) for line in file.read_text().splitlines()]
         self.assertEqual(sum(line.get("peer", "").startswith("127.0.0.1") for line in lines), 100)
         self.assertEqual(sum("from 127.0.0.1 that have not logged in are left out" in line["message"] for line in lines), 1)
+
+    def test_nor_do_those_who_ask_for_tokens(self):
+        folder = pathlib.Path(tempfile.mkdtemp(prefix="warren-log-"))
+        self.addCleanup(shutil.rmtree, folder)
+        file, config = folder / "broker.log", folder / "broker.toml"
+        config.write_text(
+            '[auth]\nbackends = ["internal", "oauth2"]\n[oauth2]\nresource_server_id = "r"\nissuers = ["http://127.0.0.1:1"]\n'
+            '[management]\noauth_enabled = true\noauth_client_id = "page"\n'
+        )
+        broker = self.broker("--config", str(config), "--set", f"log.file={file}", "--set", "log.console=false")
+        asker = http.client.HTTPConnection(broker.listeners["management"])
+        self.addCleanup(asker.close)
+        for _ in range(120):
+            asker.request("POST", "/api/auth/token", '{"resource_server": "r", "refresh_token": "x"}', {"content-type": "application/json"})
+            asker.getresponse().read()
+        self.wait_for(lambda: "are left out" in file.read_text(), "the budget is used up")
+        self.assertEqual(file.read_text().count("a provider of logins gives no answer"), 100)
 
     def test_nobody_writes_lines_into_the_log_or_moves_the_cursor(self):
         """A user name before the login is all that it took."""

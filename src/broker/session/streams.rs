@@ -230,7 +230,8 @@ impl Session {
 
     /// The answers of the stream protocol have a number and no room for words: these go to the log.
     fn explain(&self, stream: &str, reason: &str) {
-        tracing::warn!(stream, peer = %self.peer, reason, "a stream was not made");
+        let user = self.user().map_or("", |user| user.as_str());
+        tracing::warn!(stream, peer = %self.peer, user, reason, "a stream was not made");
     }
 
     /// Deletes streams, and answers when they are gone for good.

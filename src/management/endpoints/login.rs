@@ -21,7 +21,7 @@ pub(crate) async fn settings(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn begin(call: Call) -> Result<Answer, Failure> {
     let asked = call.object_with(&["resource_server", "redirect_uri", "state", "nonce", "code_verifier"])?;
     let login = login_of(&call, &asked)?;
-    let provider = call.management.provider(login).await?;
+    let provider = call.management.provider(login, call.peer).await?;
     Ok(Answer::json(json!({"address": provider.authorization_endpoint, "parameters": login.authorization(&asked)})))
 }
 
@@ -30,12 +30,13 @@ pub(crate) async fn token(call: Call) -> Result<Answer, Failure> {
     let asked = call.object_with(&["resource_server"])?;
     let login = login_of(&call, &asked)?;
     let form = login.token_form(&asked)?;
-    let provider = call.management.provider(login).await?;
+    let provider = call.management.provider(login, call.peer).await?;
     provider.check_issuer(text(&asked, "iss"))?;
-    let (status, answer) = call.management.ask_provider(&provider.token_endpoint, Some(form)).await?;
+    let (status, answer) = call.management.ask_provider(&provider.token_endpoint, Some(form), call.peer).await?;
     let told = tokens(status, &answer, text(&asked, "nonce"));
     if let Err(failure) = &told {
         tracing::warn!(
+            peer = call.peer.map(tracing::field::display),
             resource_server = login.resource_server,
             error = failure.reason(),
             "the provider gives no token"
@@ -48,10 +49,10 @@ pub(crate) async fn token(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn end(call: Call) -> Result<Answer, Failure> {
     let asked = call.object_with(&["resource_server", "redirect_uri"])?;
     let login = login_of(&call, &asked)?;
-    let provider = call.management.provider(login).await?;
+    let provider = call.management.provider(login, call.peer).await?;
     if let (Some(address), Some(refresh_token)) = (&provider.revocation_endpoint, text(&asked, "refresh_token")) {
         // If that fails, the token ends by itself.
-        let _ = call.management.ask_provider(address, Some(login.revocation_form(refresh_token))).await;
+        let _ = call.management.ask_provider(address, Some(login.revocation_form(refresh_token)), call.peer).await;
     }
     let mut parameters = Map::from_iter([("client_id".to_owned(), login.client_id.as_str().into())]);
     for (name, value) in [("post_logout_redirect_uri", "redirect_uri"), ("id_token_hint", "id_token")] {

@@ -382,7 +382,8 @@ impl<P: Relayed> Client<P> {
         let is_late = now >= farewell.ending.by;
         if is_late && has_more && !is_hopeless {
             let (connection, peer) = (self.guest.connection, self.guest.peer);
-            tracing::warn!(target: TARGET, connection, %peer, "not all that a client has sent could be taken in time");
+            let user = self.session.user().map_or("", |user| user.as_str());
+            tracing::warn!(target: TARGET, connection, %peer, user, "not all that a client has sent could be taken in time");
         }
         if is_through || is_hopeless || is_late {
             let text = farewell.ending.text;
