@@ -79,14 +79,12 @@ impl Visit for About {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        match field.name() {
-            "peer" => {
-                let peer = format!("{value:?}");
-                let address = peer.parse().or_else(|_| peer.parse().map(|it: SocketAddr| it.ip()));
-                self.source = address.ok().map(|it: IpAddr| it.to_canonical());
-            }
-            "message" => self.is_refusal = format!("{value:?}").ends_with("login refused"),
-            _ => {}
+        if field.name() == "peer" {
+            let peer = format!("{value:?}");
+            let address = peer.parse().or_else(|_| peer.parse().map(|it: SocketAddr| it.ip()));
+            self.source = address.ok().map(|it: IpAddr| it.to_canonical());
+        } else if field.name() == "message" {
+            self.is_refusal = format!("{value:?}").ends_with("login refused");
         }
     }
 }
