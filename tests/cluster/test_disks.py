@@ -722,7 +722,7 @@ def test_messages_are_kept_and_named_whose_queue_was_the_last_definition_and_is_
         for starts in (1, 2):
             start()
             patiently(node).close()
-            assert cluster.says("a").count("has messages, and no queue is known for it") == starts
+            eventually(lambda: cluster.says("a").count("has messages, and no queue is known for it"), starts)
             node.end(signal.SIGTERM)
         assert len(list(node.data.glob("damaged/log-*"))) == 1
 
