@@ -16,6 +16,9 @@ use super::repair::{has_loss, note_asked, note_unneeded, rewritten};
 use super::state::{Maintenance, Shared};
 use super::{Copies, LogError, Maintained, Report, Severity, wal};
 
+/// Flushes in a row that ask in vain although all nodes are there: one that has just started cannot answer at once.
+const ATTEMPTS: u16 = 10;
+
 impl Shared {
     /// The step of maintenance that has the writer leave its file, if that is damaged and can be flushed.
     pub(super) fn mend_wal(&self, _: &mut Maintenance) -> Step {
@@ -87,7 +90,7 @@ impl Shared {
 /// # Errors
 ///
 /// As [`Shared::ask`], for the only voter and while a node is away: those that are there lack it as well, and would all give up their data.
-/// Otherwise this one gets everything anew instead, as the others may be waiting for it.
+/// Otherwise only [a few times](ATTEMPTS): then this one gets everything anew instead, as the others may be waiting for it.
 pub(super) fn fill_gaps(
     shared: &Shared,
     sequence: u64,
@@ -106,9 +109,15 @@ pub(super) fn fill_gaps(
         // Whether something is lost was told when they were asked.
         *reports = vec![rewritten(&wal::path(sequence), (gathered.entries.len() - before) as u64)];
     } else {
-        match ask(shared, gathered.lacking(), reports) {
+        let asked = ask(shared, gathered.lacking(), reports);
+        let before = shared.repair.unanswered.swap(0, Ordering::Relaxed);
+        match asked {
             Ok(more) => gathered.add(&more),
             Err(error) if *shared.copies.lock() == Copies::Dependent || shared.lacks_replicas() => return Err(error),
+            Err(error) if before + 1 < ATTEMPTS => {
+                shared.repair.unanswered.store(before + 1, Ordering::Relaxed);
+                return Err(error);
+            }
             Err(_) => {}
         }
     }

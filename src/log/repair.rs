@@ -72,6 +72,8 @@ pub(super) struct Repair {
     pub(super) hopeless_wal: AtomicU64,
     /// For the flush of a damaged WAL file, with its sequence: the entries that other nodes have given in its place.
     pub(super) given: Mutex<Option<(u64, Vec<Stored>)>>,
+    /// Flushes in a row that have asked in vain although all nodes were there.
+    pub(super) unanswered: AtomicU16,
     /// The node that has helped last is asked first: one whose disk hangs is not waited for with each chunk.
     helper: AtomicU16,
     /// Losses that were met on behalf of another node: maintenance tells them.

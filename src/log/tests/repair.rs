@@ -312,6 +312,41 @@ fn a_damaged_message_of_very_many_logs_is_repaired_and_stays_one() {
     assert!(bytes < 1 << 20, "{bytes}");
 }
 
+#[test]
+fn a_flush_asks_nodes_that_are_all_there_several_times_before_it_gives_up() {
+    #[derive(Debug)]
+    struct Mute;
+
+    impl Replicas for Mute {
+        fn there(&self) -> Vec<u16> {
+            vec![0, 1]
+        }
+
+        fn are_all(&self, _: &[u16]) -> bool {
+            true
+        }
+
+        fn excerpt(&self, _: u16, _: LogId, _: u64) -> Option<Bytes> {
+            None
+        }
+    }
+
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    maintain(&log);
+    append(&mut writer, 7, 1..2, 3000);
+    log.seal();
+    append(&mut writer, 8, 1..2, 8);
+    log.set_replicas(Box::new(Mute));
+    log.set_copies(Copies::There);
+    let path = disk.paths().into_iter().filter(|path| path.starts_with("wal/")).min().unwrap();
+    assert!(disk.flip_bit(&path, 4096 + 2000, 0));
+    let failures = std::iter::repeat_with(|| log.maintain()).take(100).filter_map(Result::err);
+    let waits = |error: &CommitError| !format!("{error:?}").contains("are_there: true");
+    let waited = failures.take_while(waits).count();
+    assert!((5..10).contains(&waited), "{waited}");
+}
+
 /// Nodes 0 and 1, which answer as a function says.
 struct Scripted<F>(F);
 
