@@ -110,12 +110,12 @@ pub(super) fn fill_gaps(
         *reports = vec![rewritten(&wal::path(sequence), (gathered.entries.len() - before) as u64)];
     } else {
         let asked = ask(shared, gathered.lacking(), reports);
-        let before = shared.repair.unanswered.swap(0, Ordering::Relaxed);
+        let attempts = 1 + shared.repair.unanswered.swap(0, Ordering::Relaxed);
         match asked {
             Ok(more) => gathered.add(&more),
             Err(error) if *shared.copies.lock() == Copies::Dependent || shared.lacks_replicas() => return Err(error),
-            Err(error) if before + 1 < ATTEMPTS => {
-                shared.repair.unanswered.store(before + 1, Ordering::Relaxed);
+            Err(error) if attempts < ATTEMPTS => {
+                shared.repair.unanswered.store(attempts, Ordering::Relaxed);
                 return Err(error);
             }
             Err(_) => {}
