@@ -59,7 +59,7 @@ impl Severity {
 #[derive(Clone, Debug)]
 pub(super) enum Place {
     Node,
-    /// Its name.
+    /// A node that is named, as it need not be the one that is asked.
     OtherNode(String),
     Queue(Arc<Queue>),
     Exchange(VhostName, ExchangeName),

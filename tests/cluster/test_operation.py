@@ -354,6 +354,14 @@ def test_the_others_are_in_service_while_one_is_drained(follower, drained):
     assert [check(follower, name) for name in ("is-in-service", "ready-to-serve-clients")] == [200, 200]
 
 
+def test_attention_is_drawn_to_a_node_that_is_drained(follower, drained):
+    def found():
+        items = get(follower, "attention")["items"]
+        return [(it["severity"], it["target"]["name"]) for it in items if it["kind"] == "node_closed"]
+
+    eventually(found, [("notice", f"rabbit@{drained.name}")])
+
+
 def test_clients_of_others_stay_while_one_is_drained(client, drained):
     try:
         client.channel().close()

@@ -7,7 +7,7 @@ use crate::model::names::UserName;
 
 use super::super::Management;
 use super::super::node::Listener;
-use super::super::node::{ClusterNode, NodeFacts, Part};
+use super::super::node::{ClusterNode, NodeFacts, Part, ServiceState};
 use super::watch::{Growth, Held};
 use super::{Finding, NodeTrouble, Place};
 
@@ -45,13 +45,17 @@ pub(super) struct NodeWatch {
     certificates: BTreeMap<String, Held>,
     /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, and have found damage.
     others: BTreeMap<String, [Held; 6]>,
+    /// Of the nodes that run, this one included: whether they take no clients.
+    closed: BTreeMap<String, Held>,
 }
 
 impl NodeWatch {
     pub(super) fn look(&mut self, management: &Management, now_ms: u64, found: &mut Vec<Finding>) {
         let facts = management.node.facts();
         self.look_at_facts(&facts, now_ms, found);
-        self.look_at_others(&management.node.cluster(), now_ms, found);
+        let nodes = management.node.cluster();
+        self.look_at_others(&nodes, now_ms, found);
+        self.look_at_service((&management.settings.node_name, management.node.service()), &nodes, now_ms, found);
         self.look_at_logins(management, now_ms, found);
         self.look_at_definitions(management, now_ms, found);
         let certificates = management.node.certificates();
@@ -117,6 +121,27 @@ impl NodeWatch {
             ] {
                 let place = Place::OtherNode(node.name.clone());
                 found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place, since_ms }));
+            }
+        }
+    }
+
+    fn look_at_service(
+        &mut self,
+        own: (&str, ServiceState),
+        nodes: &[ClusterNode],
+        now_ms: u64,
+        found: &mut Vec<Finding>,
+    ) {
+        let others = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside && node.name != own.0);
+        let service_of = |node: &ClusterNode| node.report.as_ref().map(|report| report.service).unwrap_or_default();
+        let all: Vec<_> = others.map(|node| (node.name.as_str(), service_of(node))).chain([own]).collect();
+        let is_any_open = all.iter().any(|(_, service)| !service.is_closed());
+        self.closed.retain(|name, _| all.iter().any(|(it, _)| it == name));
+        for (name, service) in all {
+            let since = self.closed.entry(name.to_owned()).or_default().see(service.is_closed(), now_ms, 0);
+            if let Some((since_ms, reason)) = since.zip(service.reason()) {
+                let trouble = NodeTrouble::Closed { reason, is_any_open }.into();
+                found.push(Finding { trouble, place: Place::OtherNode(name.to_owned()), since_ms });
             }
         }
     }
@@ -261,6 +286,26 @@ mod tests {
         let five = [node("a", true), node("b", true), node("c", false), node("d", true), node("e", true)];
         watch.look_at_others(&five, 7, &mut found);
         assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { is_last: false })), "{found:?}");
+    }
+
+    #[test]
+    fn nodes_that_take_no_clients_are_critical_when_no_other_does() {
+        use super::super::Severity::{Critical, Notice};
+        let (open, drained) = (ServiceState::default(), ServiceState { drained: true, ..ServiceState::default() });
+        for (own, other, is_running, expected) in [
+            (open, open, true, &[][..]),
+            (drained, open, true, &[Notice]),
+            (open, drained, true, &[Notice]),
+            (open, drained, false, &[]),
+            (drained, open, false, &[Critical]),
+            (drained, drained, true, &[Critical, Critical]),
+        ] {
+            let (mut nodes, mut found) = ([node("a", true), node("b", is_running)], Vec::new());
+            nodes[1].report.as_mut().unwrap().service = other;
+            NodeWatch::default().look_at_service(("a", own), &nodes, 7, &mut found);
+            let severities: Vec<_> = found.iter().map(|finding| finding.trouble.severity()).collect();
+            assert_eq!(severities, expected, "{own:?} {other:?} {is_running}");
+        }
     }
 
     #[test]

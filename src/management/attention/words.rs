@@ -83,6 +83,12 @@ pub(in crate::management) enum NodeTrouble {
         /// Whether most of the others would not be enough any more if one more went.
         is_last: bool,
     },
+    /// A node runs and takes no clients, as an operator has said.
+    Closed {
+        reason: &'static str,
+        /// Whether another one does.
+        is_any_open: bool,
+    },
     /// A node that the leader hears does not reach these others, or not steadily.
     CutFrom(Vec<String>),
     /// A node runs with data that do not go with those of this one.
@@ -170,8 +176,10 @@ impl Trouble {
             | Self::Node(NodeTrouble::MemoryAlarm { .. } | NodeTrouble::DiskAlarm { .. }) => Severity::Critical,
             Self::Node(NodeTrouble::OtherMemory { .. } | NodeTrouble::OtherDisks) => Severity::Critical,
             Self::Node(NodeTrouble::Away { is_last: true } | NodeTrouble::OtherData) => Severity::Critical,
+            Self::Node(NodeTrouble::Closed { is_any_open: false, .. }) => Severity::Critical,
             Self::Node(NodeTrouble::CertificateExpiring { days }) if *days < URGENT_DAYS => Severity::Critical,
             Self::Queue(QueueTrouble::DeadLetters { .. })
+            | Self::Node(NodeTrouble::Closed { .. })
             | Self::Client(
                 ClientTrouble::ManyChannels { .. }
                 | ClientTrouble::ConnectionChurn { .. }
@@ -336,6 +344,15 @@ fn away(name: &str, consequence: &str) -> Words {
     words(format!("{name} is away"), consequence.to_owned(), advice)
 }
 
+fn closed(name: &str, reason: &str, is_any_open: bool) -> Words {
+    let consequence = if is_any_open { "Other nodes do" } else { "Nobody can connect to the broker" };
+    words(
+        format!("{name} takes no clients"),
+        format!("{consequence}. There, {reason}."),
+        "Open it again when its maintenance is over; so does a restart.",
+    )
+}
+
 fn few_voters(voters: usize, nodes: usize) -> Words {
     words(
         "The loss of one node can stop the cluster".to_owned(),
@@ -369,6 +386,7 @@ impl NodeTrouble {
             Self::MemoryAlarm { .. } | Self::OtherMemory { .. } => "memory_alarm",
             Self::DiskAlarm { .. } | Self::OtherDisks => "disk_alarm",
             Self::Away { .. } => "node_away",
+            Self::Closed { .. } => "node_closed",
             Self::CutFrom(_) => "partial_partition",
             Self::FewVoters { .. } => "few_voters",
             Self::ClockSet { .. } => "clock_set",
@@ -411,6 +429,7 @@ impl NodeTrouble {
                 "Make room on their disks, or drain the largest queues.",
             ),
             Self::Away { is_last } => away(name, if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }),
+            Self::Closed { reason, is_any_open } => closed(name, reason, *is_any_open),
             Self::CutFrom(others) => cut(name, &others.join(", ")),
             Self::OtherData => words(
                 format!("{name} runs with other data"),
