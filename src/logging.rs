@@ -70,10 +70,10 @@ impl Logging {
             }
         };
         // Nobody can be told that nobody reads standard error.
-        let console = log.console.then(|| queue(|lines| drop(io::stderr().write_all(lines))));
+        let console = log.console.then(|| queue(log.format, |lines| drop(io::stderr().write_all(lines))));
         let filed = file.as_ref().map(|(_, file)| {
             let file = Arc::clone(file);
-            queue(move |lines| file.lock().write(lines))
+            queue(log.format, move |lines| file.lock().write(lines))
         });
         let mut threads = Vec::new();
         let mut writer = |queue: Option<(Queue, WorkerGuard)>| {
@@ -84,7 +84,7 @@ impl Logging {
         let writers = Writers { console: writer(console), file: writer(filed) };
         let (levels, handle) = reload::Layer::new(levels(log));
         let (own, format) = (writers.clone(), log.format);
-        let strangers = Strangers::new(move |text| own.clone().tell(format, text));
+        let strangers = Strangers::new(move |text| drop(own.clone().write(own_line(format, text).as_bytes())));
         let lines = tracing_subscriber::fmt::layer().with_writer(move || writers.clone()).with_ansi(false);
         tracing_subscriber::registry().with(formatted(lines, format).with_filter(levels.and(strangers))).init();
         let threads = Arc::new(Mutex::new(threads));
@@ -202,27 +202,24 @@ fn tell_panics(threads: Arc<Mutex<Vec<WorkerGuard>>>, file: Option<Arc<Mutex<Log
     }));
 }
 
+/// A warning of the log about itself, with its end.
+fn own_line(format: LogFormat, text: &str) -> String {
+    let mut time = String::new();
+    // A string refuses nothing.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    match format {
+        LogFormat::Text => format!("{time}  WARN {}: {text}\n", module_path!()),
+        LogFormat::Json => {
+            format!("{}\n", json!({"timestamp": time, "level": "WARN", "message": text, "target": module_path!()}))
+        }
+    }
+}
+
 /// Both places, as one writer.
 #[derive(Clone)]
 struct Writers {
     console: Option<Queue>,
     file: Option<Queue>,
-}
-
-impl Writers {
-    /// A warning of the log about itself.
-    fn tell(&mut self, format: LogFormat, text: &str) {
-        let mut time = String::new();
-        // Neither a string nor these writers refuse anything.
-        let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-        let line = match format {
-            LogFormat::Text => format!("{time}  WARN {}: {text}", module_path!()),
-            LogFormat::Json => {
-                json!({"timestamp": time, "level": "WARN", "message": text, "target": module_path!()}).to_string()
-            }
-        };
-        let _ = self.write(line.as_bytes());
-    }
 }
 
 impl Write for Writers {
@@ -274,16 +271,17 @@ impl Queue {
 }
 
 /// Starts the thread that hands lines to `put`.
-fn queue(put: impl FnMut(&[u8]) + Send + 'static) -> (Queue, WorkerGuard) {
+fn queue(format: LogFormat, put: impl FnMut(&[u8]) + Send + 'static) -> (Queue, WorkerGuard) {
     let counts = Arc::new(Counts::default());
     let queue = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(WAITING_LINES).thread_name("logging");
-    let (lines, guard) = queue.finish(Output { put, counts: Arc::clone(&counts) });
+    let (lines, guard) = queue.finish(Output { put, format, counts: Arc::clone(&counts) });
     (Queue { lines, counts }, guard)
 }
 
 /// What a thread writes to.
 struct Output<P> {
     put: P,
+    format: LogFormat,
     counts: Arc<Counts>,
 }
 
@@ -293,9 +291,8 @@ impl<P: FnMut(&[u8])> Write for Output<P> {
         self.counts.waiting.fetch_sub(weight(line), Relaxed);
         let count = self.counts.dropped.swap(0, Relaxed);
         if count > 0 {
-            (self.put)(
-                format!("{count} lines of the log were dropped: they come faster than they are written\n").as_bytes(),
-            );
+            let text = format!("{count} lines of the log were dropped: they come faster than they are written");
+            (self.put)(own_line(self.format, &text).as_bytes());
         }
         (self.put)(line);
         Ok(line.len())
@@ -314,9 +311,17 @@ mod tests {
     fn what_waits_for_a_place_that_takes_nothing_is_bounded_in_bytes() {
         let place = Arc::new(Mutex::new(()));
         let (stuck, same) = (place.lock(), Arc::clone(&place));
-        let (mut queue, thread) = queue(move |_| drop(same.lock()));
+        let (mut queue, thread) = queue(LogFormat::Text, move |_| drop(same.lock()));
         (0..WAITING_LINES).for_each(|_| queue.push(&[b'x'; 8 * LINE_BYTES]));
         assert!((WAITING_LINES - 8..=WAITING_LINES).contains(&queue.counts.waiting.load(Relaxed)));
         drop((stuck, thread));
+    }
+
+    #[test]
+    fn that_lines_were_dropped_is_said_in_the_format_of_the_others() {
+        let (mut lines, counts) = (Vec::new(), Counts { waiting: 1.into(), dropped: 3.into() }.into());
+        let put = |line: &[u8]| lines.push(serde_json::from_slice::<serde_json::Value>(line).unwrap());
+        Output { put, format: LogFormat::Json, counts }.write_all(b"{}\n").unwrap();
+        assert!(lines[0]["message"].as_str().unwrap().starts_with("3 lines"), "{lines:?}");
     }
 }

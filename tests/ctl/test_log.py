@@ -71,7 +71,7 @@ class LogTest(unittest.TestCase):
             broker.process.terminate()
             text = pipe.read().decode()
         self.assertEqual(broker.process.wait(support.TIMEOUT), 0)
-        dropped = re.search(r"\n\d+ lines of the log were dropped: they come faster than they are written\n", text)
+        dropped = re.search(r"\n\S+  WARN warren::logging: \d+ lines of the log were dropped: they come faster than they are written\n", text)
         self.assertTrue(dropped, text[-1000:])
 
     def test_long_names_of_strangers_fill_neither_the_log_nor_the_memory(self):
