@@ -16,8 +16,9 @@ use super::repair::{has_loss, note_asked, note_unneeded, rewritten};
 use super::state::{Maintenance, Shared};
 use super::{Copies, LogError, Maintained, Report, Severity, wal};
 
-/// Flushes in a row that ask in vain although all nodes are there: one that has just started cannot answer at once.
-const ATTEMPTS: u16 = 10;
+/// Flushes in a row that ask in vain although all nodes are there. One that has just started cannot answer until a leader has told it what is
+/// committed: with a tenth of a second between them these outlast several elections.
+const ATTEMPTS: u16 = 60;
 
 impl Shared {
     /// The step of maintenance that has the writer leave its file, if that is damaged and can be flushed.

@@ -344,7 +344,7 @@ fn a_flush_asks_nodes_that_are_all_there_several_times_before_it_gives_up() {
     let failures = std::iter::repeat_with(|| log.maintain()).take(100).filter_map(Result::err);
     let waits = |error: &CommitError| !format!("{error:?}").contains("are_there: true");
     let waited = failures.take_while(waits).count();
-    assert!((5..10).contains(&waited), "{waited}");
+    assert!((50..60).contains(&waited), "{waited}");
 }
 
 /// Nodes 0 and 1, which answer as a function says.
