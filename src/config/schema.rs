@@ -222,7 +222,7 @@ schema! {
         read_in_minority: bool = "true", Boolean;
 
         /// When a voter has been away or under a disk alarm for so long, a learner that has everything votes in its place, if there is one: a fourth node or
-        /// a sixth. The voter is a learner when it comes back. The node that leads goes by its own value. "0s": never.
+        /// a sixth. Of an even number of voters it gives its vote up without one. It is a learner when it comes back. The node that leads goes by its own value. "0s": never.
         replace_voter_after: Option<Duration> = "1m", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
         /// What all nodes know and nobody else, long and random: who does not know it is refused. From it follows the key that
