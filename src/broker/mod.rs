@@ -440,6 +440,13 @@ impl Broker {
         }
     }
 
+    /// The process uses so many bytes. Above the watermark, and while other nodes are, dead letters for very many queues wait.
+    pub fn limit_letters(&self, used: u64, watermark: u64, are_others_short: bool) {
+        if self.common.wide_letters.limit(used, watermark, are_others_short) {
+            self.shards.iter().for_each(|cell| cell.wake.notify_one());
+        }
+    }
+
     /// Waits until the shard's own task is needed: somebody left work, or an earlier alarm was set.
     pub async fn shard_needed(&self, shard: u16) {
         if let Some(cell) = self.shards.get(usize::from(shard)) {

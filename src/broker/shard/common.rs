@@ -14,6 +14,7 @@ use super::super::stirred::StirredFlags;
 use super::super::uncommitted::Uncommitted;
 use super::rationing::UnackedPool;
 use super::tracking::TrackingBudget;
+use super::wide_letters::WideLetters;
 
 /// See the module's documentation.
 #[derive(Clone, Debug)]
@@ -25,6 +26,7 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) credit_pool: Arc<CreditPool>,
     pub(in crate::broker) unacked: Arc<UnackedPool>,
     pub(in crate::broker) tracking: Arc<TrackingBudget>,
+    pub(in crate::broker) wide_letters: Arc<WideLetters>,
     /// Several nodes are one broker.
     pub(in crate::broker) is_shared: bool,
     pub(in crate::broker) replicate_transient: Replicated,
@@ -48,6 +50,11 @@ impl Common {
 
     pub(in crate::broker) fn winds_down(&self) -> bool {
         self.winds_down_since.load(Ordering::Acquire) != u64::MAX
+    }
+
+    /// A broker that winds down waits for its letters, and so does not keep them waiting.
+    pub(super) fn blocks_wide_letters(&self) -> bool {
+        self.wide_letters.are_blocked() && !self.winds_down()
     }
 
     /// Has a message kept like a confirmed one that the broker passes on by itself, and answers for.
@@ -77,6 +84,7 @@ impl Default for Common {
             credit_pool: Arc::default(),
             unacked: Arc::default(),
             tracking: Arc::default(),
+            wide_letters: Arc::default(),
             is_shared: false,
             replicate_transient: Replicated::None,
             is_resuming: Arc::default(),

@@ -23,6 +23,7 @@ use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
 use super::super::origins;
 use super::super::topology::{Topology, VhostTopology};
 use super::tickets::{Open, Owed, Waits};
+use super::wide_letters::WIDE;
 use super::{Leaving, OwnedQueue, Shard};
 
 /// Comparisons for where a letter goes that take as long as an envelope.
@@ -117,6 +118,10 @@ impl Shard {
     ) -> usize {
         let mut work = 1;
         let letters = self.letters_of(dead, &mut work, now, topology);
+        if letters.is_some() {
+            let owned = self.queues.get_mut(&dead.queue.id).expect("a message dies in a queue that is there");
+            owned.has_wide_letters = self.targets.queues().len() >= WIDE;
+        }
         self.send_letters(dead.queue.id, dead.record, waits, letters, now);
         work
     }

@@ -31,6 +31,7 @@ mod tracking;
 mod turn;
 mod unrouted;
 mod watch;
+mod wide_letters;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -100,6 +101,8 @@ struct OwnedQueue {
     dying: u64,
     /// It has made dead letters since it last wanted something from the log.
     has_new_letters: bool,
+    /// Its last dead letter went to [very many queues](wide_letters).
+    has_wide_letters: bool,
     /// It is deleted or gone, and removed once nothing is dying any more.
     leaving: Option<Box<Leaving>>,
 }
@@ -263,7 +266,7 @@ impl Shard {
     pub(super) fn has_work(&self) -> bool {
         !self.unfinished.is_empty()
             || !self.own.is_empty()
-            || self.unrouted.has_work()
+            || self.can_route()
             || !self.inbox.is_empty()
             || !self.touched_streams.is_empty()
             || !self.resumed.is_empty()

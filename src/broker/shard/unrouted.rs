@@ -23,6 +23,7 @@ use super::Shard;
 use super::joins::Rejection;
 use super::letters::Dead;
 use super::tickets::Waits;
+use super::wide_letters::BlockedLines;
 
 /// Work, as a turn counts it, for letters that are routed as their messages die; and as much again for those that have waited.
 const ROUTING_MAX: usize = 16 * 1024;
@@ -51,6 +52,14 @@ enum Waiting {
 }
 
 impl Waiting {
+    /// Bytes of its message.
+    fn memory(&self) -> u64 {
+        match self {
+            Self::Dead(dead, _) => dead.memory(),
+            Self::Behind(_) | Self::Rejection(_) => 0,
+        }
+    }
+
     /// Index and cost, if it is a stub.
     fn stub(&self) -> Option<(u64, usize)> {
         match self {
@@ -63,8 +72,9 @@ impl Waiting {
 /// See the module's documentation.
 pub(super) struct Unrouted {
     lines: IdMap<QueueId, VecDeque<Waiting>>,
-    /// Those of these queues that do not wait for their last letters to arrive, or for the log; the first is next.
+    /// Those of these queues that do not wait for their last letters to arrive, for the log, or for memory; the first is next.
     order: VecDeque<QueueId>,
+    blocked: BlockedLines,
     /// The stubs for which lines wait: their indexes, ascending; none once they are read.
     reading: IdMap<QueueId, Vec<u64>>,
     /// Lines that wait to be among those.
@@ -88,6 +98,7 @@ impl Unrouted {
         Self {
             lines: IdMap::default(),
             order: VecDeque::new(),
+            blocked: BlockedLines::default(),
             reading: IdMap::default(),
             to_read: VecDeque::new(),
             memory: 0,
@@ -107,11 +118,6 @@ impl Unrouted {
     #[inline]
     pub(super) fn has_line(&self, queue: QueueId) -> bool {
         !self.is_empty() && self.lines.contains_key(&queue)
-    }
-
-    /// Whether some line can go on.
-    pub(super) fn has_work(&self) -> bool {
-        !self.order.is_empty()
     }
 
     /// Bytes of the messages that wait.
@@ -192,9 +198,10 @@ impl Shard {
         }
         // No credit pays for what consumers let die, and a letter takes ten times the memory of a small message.
         let is_ahead = matches!(dead.reason, Reason::Rejected | Reason::DeliveryLimit) && self.has_made_too_many();
+        let is_routable = !is_ahead && !dead.message.is_stub() && !self.is_blocked(dead.queue.id);
         let (queue, unrouted) = (dead.queue.id, &mut self.unrouted);
         let is_first = !unrouted.has_line(queue);
-        if unrouted.spent < unrouted.routing_max && is_first && !is_ahead && !dead.message.is_stub() {
+        if unrouted.spent < unrouted.routing_max && is_first && is_routable {
             self.unrouted.spent += self.route_letters(&dead, waits, now, topology);
             return;
         }
@@ -208,6 +215,7 @@ impl Shard {
             dead.vhost = topology.vhost(&dead.queue.vhost).cloned();
         }
         unrouted.note_coming(&dead);
+        unrouted.blocked.note_more(&self.common.wide_letters, queue, dead.memory());
         unrouted.lines.entry(queue).or_default().push_back(Waiting::Dead(dead, number));
         if is_first {
             self.queues.get_mut(&queue).expect("a message dies in a queue that is there").dying += 1;
@@ -217,6 +225,16 @@ impl Shard {
                 self.unrouted.order.push_back(queue);
             }
         }
+    }
+
+    /// Whether the letters of a queue have to wait for memory.
+    fn is_blocked(&self, queue: QueueId) -> bool {
+        self.common.blocks_wide_letters() && self.queues[&queue].has_wide_letters
+    }
+
+    /// Whether some line can go on.
+    pub(super) fn can_route(&self) -> bool {
+        !self.unrouted.order.is_empty() || !self.unrouted.blocked.is_empty() && !self.common.blocks_wide_letters()
     }
 
     /// A storm that has been cut once is kept down to its end: it would bring the alarm back at once.
@@ -317,9 +335,18 @@ impl Shard {
     /// Goes on with the lines as a turn begins; how much work their routes were. The rest of the turn has no less for that.
     pub(super) fn route_waiting(&mut self, now: Timestamp, topology: &Topology) -> usize {
         self.unrouted.spent = 0;
+        if !self.unrouted.blocked.is_empty() && !self.common.blocks_wide_letters() {
+            self.unrouted.order.extend(self.unrouted.blocked.release(&self.common.wide_letters));
+        }
         let mut work = 0;
         while let Some(queue) = self.unrouted.order.front().copied() {
             self.unrouted.reading.remove(&queue);
+            if self.is_blocked(queue) && matches!(self.unrouted.line(queue).front(), Some(Waiting::Dead(..))) {
+                let bytes = self.unrouted.line(queue).iter().map(Waiting::memory).sum();
+                self.unrouted.blocked.block(&self.common.wide_letters, &self.queues[&queue].definition, bytes);
+                self.unrouted.order.pop_front();
+                continue;
+            }
             if self.unrouted.line(queue).front().and_then(Waiting::stub).is_some() {
                 self.unrouted.to_read.extend(self.unrouted.order.pop_front());
                 continue;
@@ -364,6 +391,7 @@ impl Shard {
     fn end_line(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) {
         self.unrouted.order.pop_front();
         self.unrouted.lines.remove(&queue);
+        self.unrouted.blocked.forget(queue);
         self.unrouted.fed.iter_mut().for_each(|fed| _ = fed.remove(&queue));
         self.end_dying(queue, now, topology);
     }

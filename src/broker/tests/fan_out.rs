@@ -378,6 +378,36 @@ fn letters_that_die_again_in_many_queues_do_not_pile_up() {
 }
 
 #[test]
+fn letters_for_a_thousand_queues_wait_for_memory_and_no_others_do() {
+    let mut bench = Bench::new(2);
+    bench.queues(1000);
+    bench.declare("one", false, &[]);
+    let dying =
+        |exchange| [("x-max-length", FieldValue::I32(0)), ("x-dead-letter-exchange", FieldValue::string(exchange))];
+    bench.declare("wide", false, &dying("amq.fanout"));
+    let to_one = ("x-dead-letter-routing-key", FieldValue::string("one"));
+    bench.declare("narrow", false, &[&dying("")[..], &[to_one]].concat());
+    let broker = Arc::clone(&bench.broker);
+    let mut arrived_after = |deaths| {
+        for queue in ["wide", "narrow"].repeat(deaths) {
+            bench.publish("", queue, NO_PROPERTIES);
+        }
+        while broker.finish_turns(NOW) {}
+        (bench.ready("q999"), bench.ready("one"))
+    };
+    broker.limit_letters(2 << 20, 1 << 20, false);
+    assert_eq!(arrived_after(10), (1, 10), "the first shows where they go");
+    broker.limit_letters(0, 1 << 20, true);
+    assert_eq!(arrived_after(0), (1, 10), "another node is short");
+    broker.limit_letters((1 << 20) + 1, 1 << 20, false);
+    assert_eq!(arrived_after(0), (10, 10), "they are not their own reason");
+    broker.limit_letters((1 << 20) + 1, 1 << 20, false);
+    assert_eq!(arrived_after(5), (10, 15), "nor are those that are gone");
+    broker.wind_down(NOW);
+    assert_eq!(arrived_after(0), (15, 15));
+}
+
+#[test]
 fn letters_that_wait_for_their_routes_hold_the_credit_of_their_publishers_alone() {
     let mut bench = Bench::new(1);
     bench.queues(1);

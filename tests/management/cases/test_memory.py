@@ -316,6 +316,30 @@ class Memory(Case):
         self.within(600 * MIB, lambda: channel.basic_publish("", "0", b"x", pika.BasicProperties(delivery_mode=2)))
         self.wait_until("the log says so", lambda: "the storm of dead letters is over" in self.broker.log())
 
+    def test_dead_letters_for_thousands_of_queues_wait_for_memory(self):
+        channel, names = self.confirming(), [str(number) for number in range(8000)]
+        for name in names:
+            channel.queue_declare(name, durable=True)
+            channel.queue_bind(name, "amq.fanout")
+        channel.queue_declare("source", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
+        self.wait_until("there is no alarm", lambda: not self.has_alarm())
+        for number in range(2000):
+            channel.basic_publish("", "source", b"%d" % number, pika.BasicProperties(delivery_mode=2))
+        self.put(f"policies/{self.vhost}/short", {"pattern": "^source$", "definition": {"max-length": 0}})
+
+        def wait_for_rest() -> None:
+            depths = [0]
+            while depths[-1] == 0 or len(set(depths[-5:])) > 1:
+                time.sleep(0.5)
+                depths.append(channel.queue_declare("0", passive=True).method.message_count)
+
+        self.within(250 * MIB, wait_for_rest)
+        self.assertIn("dead letters of this queue wait while memory is short", self.broker.log())
+        for name in names[1:]:
+            channel.queue_delete(name)
+        self.wait_until("all have come", lambda: self.depth("0") == 2000, 120)
+        self.assertEqual(self.take("0", 2000), [str(number) for number in range(2000)])
+
     def test_letters_that_multiply_within_the_memory_all_arrive(self):
         channel = self.circle(8)
         channel.queue_declare("all", durable=True)
