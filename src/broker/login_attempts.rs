@@ -1,11 +1,12 @@
 //! Logins that succeeded and failed, by where they came from, and how long somebody who keeps failing has to wait.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use parking_lot::Mutex;
 
 use crate::model::ids::Timestamp;
+use crate::model::source::network_of;
 
 /// Sources, and pairs of source and user, that are remembered. The one that was quiet for longest makes room.
 const ENTRIES_MAX: usize = 1024;
@@ -147,17 +148,10 @@ fn entry<K: std::hash::Hash + Eq + Clone>(table: &mut HashMap<K, Counts>, key: K
     counts
 }
 
-/// What counts as one source: an address, or a network of IPv6, since whoever has an address there usually has 2^64 of them.
-#[must_use]
-pub fn network_of(source: IpAddr) -> IpAddr {
-    match source {
-        IpAddr::V4(_) => source,
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv6Addr;
+
     use super::*;
 
     const PEER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);

@@ -114,7 +114,6 @@ use journal::Submission;
 pub use journal::{Intake, Journal, Letter, Progress};
 use loads::Loads;
 use login_attempts::LoginAttempts;
-pub use login_attempts::network_of;
 use mailbox::Mailbox;
 use metadata::{Bounds, Metadata, Operation};
 use origins::Origins;

@@ -18,6 +18,7 @@ pub mod plugin;
 pub mod policy;
 pub mod random;
 pub mod request;
+pub mod source;
 pub mod statistics;
 pub mod stream;
 pub mod table;

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::broker::network_of;
+use crate::model::source::network_of;
 
 /// The most descriptors that are kept back.
 const RESERVE_MAX: u64 = 256;
