@@ -14,8 +14,10 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata};
 use tracing_subscriber::layer::{Context, Filter};
 
+use crate::model::source::network_of;
+
 const WINDOW: Duration = Duration::from_secs(60);
-/// Lines in that time about one address, so that it does not hide the others; and about all.
+/// Lines in that time about one source, so that it does not hide the others; and about all.
 const OF_SOURCE: u32 = 100;
 const OF_ALL: u32 = 1000;
 
@@ -107,6 +109,7 @@ impl Budget {
             let is_first = std::mem::replace(&mut self.all, OF_ALL + 1) == OF_ALL;
             return Err(is_first.then(|| "from anywhere".to_owned()));
         }
+        let source = network_of(source);
         let own = self.by_source.entry(source).or_default();
         if *own >= OF_SOURCE {
             let is_first = std::mem::replace(own, OF_SOURCE + 1) == OF_SOURCE;
@@ -134,5 +137,8 @@ mod tests {
         assert_eq!(budget.spend(source(5001), now), Err(None));
         assert_eq!(budget.by_source.len() as u32, OF_ALL - OF_SOURCE + 1);
         assert_eq!(budget.spend(source(0), now + WINDOW), Ok(()));
+        let neighbour = |host: u32| IpAddr::from((u128::from(host) | 0x2001_0db8 << 96).to_be_bytes());
+        assert!((0..OF_SOURCE).all(|host| budget.spend(neighbour(host), now + WINDOW).is_ok()));
+        assert_eq!(budget.spend(neighbour(OF_SOURCE), now + WINDOW), Err(Some("from 2001:db8::".to_owned())));
     }
 }

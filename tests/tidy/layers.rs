@@ -31,7 +31,7 @@ const LAYERS: [Layer; 19] = [
     // A front end cannot see the broker.
     narrow("protocol", 3, &["model"]),
     narrow("config", 3, &["model"]),
-    narrow("logging", 4, &["config", "printable"]),
+    narrow("logging", 4, &["config", "model", "printable"]),
     narrow("management", 4, &["broker", "model"]),
     // The command line checks and prints configurations.
     narrow("cli", 4, &["broker", "config", "ctl", "disk", "log", "model", "perf"]),
