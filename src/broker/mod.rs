@@ -446,6 +446,12 @@ impl Broker {
         }
     }
 
+    /// Whether a message that is moved to so many queues has to wait for that, too.
+    #[must_use]
+    pub fn blocks_copies(&self, queues: usize) -> bool {
+        queues >= shard::WIDE && self.common.wide_letters.are_blocked()
+    }
+
     /// Waits until the shard's own task is needed: somebody left work, or an earlier alarm was set.
     pub async fn shard_needed(&self, shard: u16) {
         if let Some(cell) = self.shards.get(usize::from(shard)) {

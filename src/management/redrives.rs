@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::broker::VhostTopology;
 use crate::broker::moving::{Chosen, Moved};
+use crate::model::browse::Seen;
 
 use super::Management;
 use super::walk::{Cursor, Walk};
@@ -23,6 +25,8 @@ const OPEN_MAX: usize = 16;
 /// Messages that one step moves, and bytes of memory that they take.
 const STEP_MESSAGES: u64 = 256;
 const STEP_BYTES: usize = 4 << 20;
+/// Copies after which a step takes no further message: a shard makes them in one turn.
+const STEP_COPIES: usize = 16 * 1024;
 /// How often jobs are looked after, in milliseconds: while some run, and else.
 const BUSY_MS: u64 = 5;
 const IDLE_MS: u64 = 500;
@@ -134,8 +138,8 @@ impl Management {
         }
     }
 
-    /// Notes what a step has brought about.
-    fn note_step(&self, before: &Job, after: Job, cursor: Cursor) {
+    /// Notes what a step has brought about. Without a cursor it is tried again after a while.
+    fn note_step(&self, before: &Job, after: Job, cursor: Option<Cursor>) {
         let now_ms = self.now().0;
         let mut jobs = self.redrives.jobs.lock();
         let Some(running) = jobs.get_mut(&before.id) else { return };
@@ -149,8 +153,8 @@ impl Management {
             let said = now.log.get(before.log.len()..).unwrap_or_default();
             said.iter().for_each(|(at, text)| running.job.say(*at, text));
         }
-        running.cursor = cursor;
-        running.due_ms = now_ms + moved * 1_000 / rate.max(1);
+        running.cursor = cursor.unwrap_or(running.cursor);
+        running.due_ms = now_ms + if cursor.is_some() { moved * 1_000 / rate.max(1) } else { IDLE_MS };
         let was_announced = now.in_doubt > running.job.in_doubt;
         if running.job.state.is_end() || was_announced || now_ms.saturating_sub(running.stored_ms) >= STORE_MS {
             running.stored_ms = now_ms;
@@ -172,8 +176,8 @@ pub async fn drive(management: Arc<Management>) {
     }
 }
 
-/// Moves some messages.
-async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Job, Cursor) {
+/// Moves some messages. Where the job goes on, unless it has to wait.
+async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Job, Option<Cursor>) {
     let now_ms = management.now().0;
     let topology = management.broker.topology();
     let vhost = topology.vhost(&job.vhost);
@@ -181,43 +185,30 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
         vhost.and_then(|vhost| Some((vhost, vhost.queues.get(&job.queue).filter(|queue| queue.id == job.queue_id)?)))
     else {
         job.end(State::Failed, now_ms, "the queue is gone");
-        return (job, cursor);
+        return (job, None);
     };
     if let Some(why) = job.forbidden(&topology) {
         job.end(State::Failed, now_ms, &why);
-        return (job, cursor);
+        return (job, None);
     }
     let mut walk = Walk { queue: queue.id, cursor, skip: 0 };
     let part = match walk.go_on(management).await {
         Ok(Some(part)) => part,
         Ok(None) => {
             job.end(State::Done, now_ms, "the end of the queue is reached");
-            return (job, walk.cursor);
+            return (job, None);
         }
         Err(failure) => {
             // The disk may answer again.
             job.say(now_ms, &failure.explanation());
-            management.node.pause(IDLE_MS).await;
-            return (job, cursor);
+            return (job, None);
         }
     };
-    let most = (job.rate / 4).clamp(1, STEP_MESSAGES).min(job.left());
-    let mut chosen: Vec<Chosen> = Vec::new();
-    let mut bytes = 0;
-    for seen in &part {
-        if chosen.len() as u64 >= most || bytes >= STEP_BYTES {
-            break;
-        }
-        walk.pass_by(seen);
-        if seen.index > job.through {
-            // It came after the job began, as did all behind it in its lane.
-            walk.pass_lane();
-            break;
-        }
-        if let Some(message) = job.choose(seen, vhost, queue.id, now_ms) {
-            bytes += seen.message.cost();
-            chosen.push(message);
-        }
+    let mut before = job.clone();
+    let chosen = choose(&mut job, &mut walk, &part, vhost, now_ms);
+    if chosen.iter().any(|it| management.broker.blocks_copies(it.queues.len())) {
+        before.say(now_ms, "it waits while memory is short, as a message goes to very many queues");
+        return (before, None);
     }
     if !chosen.is_empty() {
         let copies = chosen.iter().map(|it| it.queues.len()).sum();
@@ -233,7 +224,30 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
         };
         job.end(State::Done, now_ms, why);
     }
-    (job, walk.cursor)
+    (job, Some(walk.cursor))
+}
+
+/// The messages of one step, from the beginning of what a walk has come to. It passes those that were looked at.
+fn choose(job: &mut Job, walk: &mut Walk, part: &[Seen], vhost: &VhostTopology, now_ms: u64) -> Vec<Chosen> {
+    let most = (job.rate / 4).clamp(1, STEP_MESSAGES).min(job.left());
+    let (mut chosen, mut bytes, mut copies) = (Vec::new(), 0, 0);
+    for seen in part {
+        if chosen.len() as u64 >= most || bytes >= STEP_BYTES || copies >= STEP_COPIES {
+            break;
+        }
+        walk.pass_by(seen);
+        if seen.index > job.through {
+            // It came after the job began, as did all behind it in its lane.
+            walk.pass_lane();
+            break;
+        }
+        if let Some(message) = job.choose(seen, vhost, walk.queue, now_ms) {
+            bytes += seen.message.cost();
+            copies += message.queues.len();
+            chosen.push(message);
+        }
+    }
+    chosen
 }
 
 /// Has a job tell what came of a move that was to make so many copies. It ends where further messages would fare no better.

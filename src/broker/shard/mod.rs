@@ -64,6 +64,7 @@ use rationing::UnackedShare;
 use streams::OwnedStream;
 use tickets::Letters;
 use unrouted::Unrouted;
+pub(super) use wide_letters::WIDE;
 
 struct OwnedQueue {
     definition: Arc<Queue>,

@@ -9,7 +9,7 @@ use crate::model::entity::Queue;
 use crate::model::ids::QueueId;
 
 /// Queues that get a letter which is wide. With fewer, each has enough entries in a file of the log for their places to cost next to nothing.
-pub(super) const WIDE: usize = 1000;
+pub(in crate::broker) const WIDE: usize = 1000;
 
 /// What all shards share of that.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl WideLetters {
         !blocks && waiting > 0
     }
 
-    pub(super) fn are_blocked(&self) -> bool {
+    pub(in crate::broker) fn are_blocked(&self) -> bool {
         self.are_blocked.load(Ordering::Relaxed)
     }
 }

@@ -316,7 +316,8 @@ class Memory(Case):
         self.within(600 * MIB, lambda: channel.basic_publish("", "0", b"x", pika.BasicProperties(delivery_mode=2)))
         self.wait_until("the log says so", lambda: "the storm of dead letters is over" in self.broker.log())
 
-    def test_dead_letters_for_thousands_of_queues_wait_for_memory(self):
+    def copy_to_thousands(self, begin) -> None:
+        """What begins to send the messages of `source` to `amq.fanout` comes to rest, and goes on when their queues are gone."""
         channel, names = self.confirming(), [str(number) for number in range(8000)]
         for name in names:
             channel.queue_declare(name, durable=True)
@@ -325,7 +326,7 @@ class Memory(Case):
         self.wait_until("there is no alarm", lambda: not self.has_alarm())
         for number in range(2000):
             channel.basic_publish("", "source", b"%d" % number, pika.BasicProperties(delivery_mode=2))
-        self.put(f"policies/{self.vhost}/short", {"pattern": "^source$", "definition": {"max-length": 0}})
+        begin()
 
         def wait_for_rest() -> None:
             depths = [0]
@@ -334,11 +335,19 @@ class Memory(Case):
                 depths.append(channel.queue_declare("0", passive=True).method.message_count)
 
         self.within(250 * MIB, wait_for_rest)
-        self.assertIn("dead letters of this queue wait while memory is short", self.broker.log())
         for name in names[1:]:
             channel.queue_delete(name)
         self.wait_until("all have come", lambda: self.depth("0") == 2000, 120)
         self.assertEqual(self.take("0", 2000), [str(number) for number in range(2000)])
+
+    def test_dead_letters_for_thousands_of_queues_wait_for_memory(self):
+        policy = {"pattern": "^source$", "definition": {"max-length": 0}}
+        self.copy_to_thousands(lambda: self.put(f"policies/{self.vhost}/short", policy))
+        self.assertIn("dead letters of this queue wait while memory is short", self.broker.log())
+
+    def test_messages_that_are_moved_to_thousands_of_queues_wait_for_memory(self):
+        self.copy_to_thousands(lambda: self.post(f"queues/{self.vhost}/source/redrive", {"to": {"exchange": "amq.fanout"}}))
+        self.assertIn("waits while memory is short", str(self.get("redrives")))
 
     def test_letters_that_multiply_within_the_memory_all_arrive(self):
         channel = self.circle(8)
