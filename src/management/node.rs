@@ -562,6 +562,9 @@ pub trait Node: TargetNode {
     /// Gives up all that this node has and joins that one, a moment after the answer; from then on it is in this `service`.
     fn join(&self, node: &str, service: ServiceState) -> Eventually<Result<(), String>>;
 
+    /// Whether that is under way.
+    fn is_joining(&self) -> bool;
+
     /// Has another node lead, a moment after the answer. Why that one cannot, else.
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>>;
 

@@ -220,6 +220,10 @@ impl Node for Process {
         Box::pin(async { joined.await.unwrap_or_else(|error| Err(error.to_string())) })
     }
 
+    fn is_joining(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.is_joining())
+    }
+
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>> {
         let (cluster, node) = (self.cluster.clone(), node.to_owned());
         Box::pin(async move { cluster.ok_or(ALONE)?.transfer(&node, "an operator wants another node to lead").await })

@@ -1,5 +1,6 @@
 """Nodes that are joined and parted by RabbitMQ's commands, and pods that find each other as those of its operator do."""
 
+import contextlib
 import json
 import os
 import signal
@@ -11,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
-from nodes import BINARY, Cluster, Node, free_ports, get
+from nodes import BINARY, Cluster, Node, free_ports, get, send
 from test_forming import can_mount
 from test_operation import UNAVAILABLE, ctl, eventually, one_that
 from traffic import PERSISTENT, Publisher, check, connect
@@ -248,6 +249,19 @@ def test_one_of_two_voters_is_not_forgotten_while_a_third_node_is_to_count():
         eventually(lambda: len(cluster.parts()), 2)
         does(leader, "forget_cluster_node", f"rabbit@{gone.name}")
         assert "is one of two nodes that count" in refuses(leader, "forget_cluster_node", f"rabbit@{stays.name}")
+
+
+def test_a_node_that_joins_takes_no_message_over_http(apart):
+    a, _, c = apart.nodes.values()
+    assert send(c, "PUT", "queues/%2F/orders", {"durable": True})[0] == 201
+    message = {"properties": {"delivery_mode": 2}, "routing_key": "orders", "payload": "", "payload_encoding": "string"}
+    with ThreadPoolExecutor(1) as pool:
+        joined = pool.submit(join, c, a)
+        while "gives up its data" not in apart.says("c") and not joined.done():
+            time.sleep(0.005)
+        with contextlib.suppress(OSError):
+            assert "true" not in str(send(c, "POST", "exchanges/%2F/amq.default/publish", message)).lower()
+        joined.result()
 
 
 def test_a_node_that_cannot_join_keeps_what_it_has(apart):

@@ -182,7 +182,13 @@ pub(crate) async fn publish(call: Call) -> Result<Answer, Failure> {
     let envelope = Envelope { exchange: exchange.as_str().as_bytes(), routing_key: routing_key.as_bytes() };
     let message = Message::new(&mut Vec::new(), envelope, &properties, &body);
     let mut operation = begin(&call, &vhost)?;
-    match operation.publish(message).await {
+    super::service::why_no_messages(&call).map_or(Ok(()), |why| Err(Failure::unavailable(why)))?;
+    let published = operation.publish(message).await;
+    // Whoever has stopped it meanwhile may not have seen this message.
+    if let Some(why) = super::service::why_no_messages(&call) {
+        return Err(Failure::unavailable(format!("the message may or may not be kept: {why}")));
+    }
+    match published {
         Ok(Published::Routed) => Ok(Answer::json(json!({"routed": true}))),
         Ok(Published::Unroutable) => Ok(Answer::json(json!({"routed": false}))),
         Ok(Published::Rejected) => Err(Failure::bad_request("rejected")),

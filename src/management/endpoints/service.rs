@@ -187,6 +187,15 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
     Ok(Answer::status(StatusCode::ACCEPTED))
 }
 
+/// Why nothing is to be published now: the only node is stopped, as it is from before it looks for messages until it has joined others.
+pub(super) fn why_no_messages(call: &Call) -> Option<&'static str> {
+    let node = &call.management.node;
+    let is_alone = || node.cluster().iter().filter(|node| node.part != Part::Outside).count() < 2;
+    // In this order: one that joins is given the state that it is to have afterwards.
+    (node.service().stopped && is_alone() || node.is_joining())
+        .then_some("the broker is stopped (stop_app), or about to give up its data and join a cluster")
+}
+
 /// Definitions go with the node's data, as in RabbitMQ. Messages do only when somebody says so.
 async fn needs_no_messages(call: &Call) -> Result<(), Failure> {
     call.management.broker.wait_until_durable().await;

@@ -211,6 +211,10 @@ impl Node for Waiting {
         self.refuse()
     }
 
+    fn is_joining(&self) -> bool {
+        self.cluster.is_joining()
+    }
+
     fn transfer(&self, _: &str) -> Eventually<Result<(), String>> {
         self.refuse()
     }
