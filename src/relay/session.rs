@@ -498,9 +498,13 @@ impl RemoteSession {
         self.resumes = true;
         for channel in self.channels.values_mut() {
             // What it gives back is among the returns: that may have been done, and somebody else may have the message.
-            if let Some(Ask::Commit { settlements } | Ask::Recover { settlements }) = &mut channel.asked {
+            if let Some(Ask::Commit { settlements }) = &mut channel.asked {
                 settlements
                     .retain(|settlement| matches!(settlement.outcome, SettleOutcome::Ack | SettleOutcome::Reject));
+            }
+            // So nothing is left of this. The next node would answer behind its deliveries, which would be given back for that.
+            if channel.asked.take_if(|ask| matches!(ask, Ask::Recover { .. })).is_some() && !self.is_closing {
+                events.push(Event::Answer { channel: channel.reference, answer: Answer::Done });
             }
         }
         // A client takes close-ok for the word that all before it has arrived: where that is in doubt, it comes from the next node.

@@ -87,6 +87,19 @@ def test_a_failure_in_the_last_moment_of_a_leader_counts_once(is_heard: bool):
         assert counts == {"first": (1, 1), "third": (3, 3), "transaction": (1, 1), "delayed": None, "limited": None}
 
 
+def test_a_recover_in_the_last_moment_of_a_leader_delivers_once():
+    with led_by_a() as cluster:
+        channel_at(cluster.nodes["c"]).queue_declare("q", durable=True, arguments=QUORUM)
+        channel, got = consumer(cluster.nodes["c"])
+        fill(channel, "q", 1)
+        receives(channel, got, 1)
+        cluster.nodes["a"].freeze()
+        channel.basic_recover(requeue=True)
+        receives(channel, got, 2)
+        channel.basic_ack(got[1][1].delivery_tag)
+        assert count(channel, "q") == 0
+
+
 def test_a_rejection_that_came_too_late_counts_for_no_later_leader():
     with led_by_a() as cluster:
         channel = channel_at(cluster.nodes["c"])
