@@ -370,25 +370,17 @@ fn check_for_leaders(call: &Call<'_>) -> Done {
 fn check_initial_sync(call: &Call<'_>) -> Done {
     let node = call.node();
     call.banner(&format!("Checking if node {node} runs promotable replicas of any queues ..."));
-    if is_spare(&call.client.get("/api/nodes?columns=name,cluster_part,entries_behind")?, node) {
+    let nodes = call.client.get("/api/nodes?columns=name,cluster_part,entries_behind")?;
+    if is_spare(&nodes, node) {
         call.line(&format!("Node {node} has everything, and is a spare: it votes when a voter stays away"));
         return Ok(());
     }
-    let queues = call.client.get("/api/queues?columns=vhost,name,type")?;
-    let quorum = queues.as_array().into_iter().flatten().filter(|queue| queue["type"] == "quorum");
-    for queue in quorum {
-        let (vhost, name) = (queue["vhost"].as_str().unwrap_or_default(), queue["name"].as_str().unwrap_or_default());
-        let members = call.client.find(&path(&["queues", "quorum", vhost, name, "status"]))?.unwrap_or_default();
-        let promotable = members
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|member| member["Membership"] == "promotable" && member["Node Name"] == node);
-        if promotable {
-            return Err(failed(format!(
-                "Node {node} has a promotable replica of queue '{name}' in virtual host '{vhost}'"
-            )));
-        }
+    // All queues have the same members, classic ones and definitions too.
+    let own = nodes.as_array().into_iter().flatten().find(|it| it["name"] == node);
+    match own.and_then(|own| own["cluster_part"].as_str()) {
+        Some("learner") => return Err(failed(format!("Node {node} has promotable replicas: it does not vote yet"))),
+        Some("outside") => return Err(failed(format!("Node {node} does not belong to the cluster, or not yet"))),
+        Some(_) | None => {}
     }
     call.line(&format!("Node {node} reported no queues with promotable replicas"));
     Ok(())

@@ -129,17 +129,15 @@ def test_each_node_tells_who_is_there_and_waits_for_who_is_not():
 
 
 def test_a_node_has_not_finished_its_first_sync_until_it_counts():
-    """The second node is a learner until there is a third."""
+    """The second node is a learner until there is a third, whether there are quorum queues or not."""
     with Cluster(begins=False) as cluster:
         first, second, third = cluster.nodes.values()
         first.start(cluster.peers.split(",")[0])
         cluster.leader()
-        with connect(first.amqp) as connection:
-            connection.channel().queue_declare("q", durable=True, arguments=QUORUM)
         second.start(cluster.peers.rpartition(",")[0])
         eventually(lambda: status(second), (["rabbit@a", "rabbit@b"], ["rabbit@a: leader", "rabbit@b: learner"]))
         told = ctl(second, SYNCED)
-        assert told.returncode == UNAVAILABLE and "rabbit@b has a promotable replica of queue 'q'" in told.stderr, told
+        assert told.returncode == UNAVAILABLE and "rabbit@b has promotable replicas" in told.stderr, told
         assert ctl(first, SYNCED).returncode == 0
         cluster.start(third.name)
         cluster.wait_for_voters(3)
