@@ -187,6 +187,19 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// A check that has failed, for those who have asked for JSON. It goes to standard error, as with RabbitMQ.
+    pub(crate) fn for_programs(&self, error: CtlError) -> CtlError {
+        let is_json = matches!(self.formatter, Some(Formatter::Json | Formatter::JsonStream));
+        match error {
+            CtlError::Failed { code, text } | CtlError::Plain { code, text }
+                if is_json && self.verb.group == Group::HealthChecks =>
+            {
+                CtlError::plain(code, json!({"message": text, "result": "error"}).to_string())
+            }
+            other => other,
+        }
+    }
+
     /// Whether tables have headers.
     pub(crate) fn header(&self) -> Header {
         let hidden = self.arguments.has("silent") || self.arguments.has("no-table-headers");

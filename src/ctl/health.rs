@@ -341,12 +341,12 @@ fn check_if_node_is_quorum_critical(call: &Call<'_>) -> Done {
     if reply.status == 503 {
         return Err(failed(format!("Node {node} is critical for the quorum of queues: {}", explanation(&reply))));
     }
-    if reply.json()["reason"] == "single node cluster" {
-        call.line(&format!("Node {node} seems to be the only one in a single node cluster, the check does not apply"));
+    let text = if reply.json()["reason"] == "single node cluster" {
+        format!("Node {node} seems to be the only one in a single node cluster, the check does not apply")
     } else {
-        call.line(&format!("Node {node} reported no queues/streams that are quorum critical"));
-    }
-    Ok(())
+        format!("Node {node} reported no queues/streams that are quorum critical")
+    };
+    call.document(&json!({"message": text, "result": "ok"}), || format!("{text}\n"))
 }
 
 fn check_for_leaders(call: &Call<'_>) -> Done {

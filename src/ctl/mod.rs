@@ -150,7 +150,7 @@ fn attempt(
     if arguments.has("dry-run") && !shape.options.iter().any(|(option, _)| *option == "dry-run") {
         call.banner("Dry run: nothing was done");
     } else {
-        (verb.run)(&call)?;
+        (verb.run)(&call).map_err(|error| call.for_programs(error))?;
     }
     call.end();
     client::check_printed()
