@@ -74,6 +74,12 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
                 "the node was revived meanwhile"
             }
             Some(node) if node["being_drained"] == true && !(has_heir && node["cluster_part"] == "leader") => {
+                if node["cluster_part"] == "leader" && running().count() > 1 {
+                    eprintln!(
+                        "Warning: the node goes on leading, as no other voter is in service and has disk space: ask \
+                         check_if_node_is_quorum_critical before you stop it"
+                    );
+                }
                 return Ok(());
             }
             _ if is_silent && began.elapsed() > HAND_OVER => {

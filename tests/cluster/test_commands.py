@@ -168,6 +168,15 @@ def test_what_is_said_of_one_node_is_true_of_that_one():
         assert [send(asked, "POST", f"warren/maintenance?node=rabbit@{name}")[0] for name in (away.name, "typo")] == [503, 404]
 
 
+def test_the_last_node_that_is_drained_says_that_it_goes_on_leading():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        told = [ctl(node, "drain") for node in sorted(cluster.running(), key=lambda node: node is leader)]
+        assert [(it.returncode, "goes on leading" in it.stderr) for it in told] == [(0, False), (0, False), (0, True)]
+        eventually(lambda: [it["severity"] for it in get(leader, "attention")["items"] if it["kind"] == "node_closed"], ["critical"] * 3)
+
+
 def test_a_client_that_does_not_answer_keeps_no_drained_node_in_the_lead():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
