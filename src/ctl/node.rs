@@ -582,10 +582,10 @@ fn list_deprecated_features(call: &Call<'_>) -> Done {
     print_list(call, path, &columns, Formatter::PrettyTable)
 }
 
-/// The names of the members that run.
+/// The names of the members that run; after `stop_app` one does not, for scripts.
 fn online_nodes(call: &Call<'_>) -> Result<Vec<String>, CtlError> {
-    let nodes = call.client.get("/api/nodes?columns=name,running,cluster_part")?;
-    let is_online = |node: &&Value| node["running"] != false && node["cluster_part"] != "outside";
+    let nodes = call.client.get("/api/nodes?columns=name,running,cluster_part,closed_by")?;
+    let is_online = |node: &&Value| super::report::runs_app(node) && node["cluster_part"] != "outside";
     let running = nodes.as_array().into_iter().flatten().filter(is_online);
     Ok(running.filter_map(|node| node["name"].as_str().map(str::to_owned)).collect())
 }

@@ -197,6 +197,11 @@ fn running(nodes: &[Value]) -> Vec<&Value> {
     nodes.iter().filter(|node| node["running"] != false).collect()
 }
 
+/// Whether a node runs in RabbitMQ's sense: not after `stop_app`.
+pub(crate) fn runs_app(node: &Value) -> bool {
+    node["running"] != false && !node["closed_by"].as_array().is_some_and(|all| all.contains(&json!("stop_app")))
+}
+
 fn by_node(nodes: &[&Value], value: impl Fn(&Value) -> Value) -> Value {
     let fields = nodes.iter().map(|node| (plain(&node["name"]), value(node)));
     Value::Object(fields.collect::<Map<_, _>>())
@@ -220,7 +225,7 @@ pub(crate) fn cluster_json(overview: &Value, nodes: &[Value], flags: &Value) -> 
         "cluster_name": overview["cluster_name"],
         "cluster_tags": overview["cluster_tags"],
         "disk_nodes": names(&nodes.iter().collect::<Vec<_>>()),
-        "running_nodes": names(&running),
+        "running_nodes": names(&nodes.iter().filter(|node| runs_app(node)).collect::<Vec<_>>()),
         "versions": by_node(&running, |node| json!({
             "rabbitmq_name": overview["product_name"],
             "rabbitmq_version": node["rabbitmq_version"],
@@ -236,6 +241,7 @@ pub(crate) fn cluster_json(overview: &Value, nodes: &[Value], flags: &Value) -> 
         "feature_flags": flags,
         // RabbitMQ has nothing like these.
         "cluster_part": by_node(&members, |node| node["cluster_part"].clone()),
+        "closed_by": by_node(&members, |node| node["closed_by"].clone()),
         "entries_behind": by_node(&members, |node| node["entries_behind"].clone()),
     })
 }

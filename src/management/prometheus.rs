@@ -36,7 +36,7 @@ use axum::http::{Method, Response, StatusCode};
 use super::answer::{Answer, Content, Failure};
 use super::call::{Call, Query};
 use super::dispatch::coding_of;
-use super::node::{ClusterNode, NodeFacts};
+use super::node::{ClusterNode, NodeFacts, ServiceState};
 use super::pieces::Pieces;
 
 use plan::Writer;
@@ -76,6 +76,7 @@ pub struct Own {
     /// RabbitMQ's version that clients take it for.
     pub version: String,
     pub facts: NodeFacts,
+    pub service: ServiceState,
     /// None if it is alone.
     pub nodes: Vec<ClusterNode>,
     /// Milliseconds since the epoch.
@@ -89,6 +90,7 @@ impl Own {
             cluster_names: management.cluster_names(),
             version: management.settings.version.clone(),
             facts: target.node.facts(),
+            service: target.node.service(),
             nodes: management.node.cluster(),
             now_ms: management.now().0,
         }

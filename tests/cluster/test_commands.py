@@ -9,6 +9,7 @@ import pytest
 from pika.exceptions import AMQPError, ConnectionClosedByBroker
 
 from nodes import BINARY, Cluster, Node, get, send
+from test_figures import scrape
 from test_operation import UNAVAILABLE, check, cluster, ctl, eventually, one_that  # noqa: F401
 from traffic import PERSISTENT, connect
 
@@ -86,6 +87,11 @@ def test_the_app_of_one_node_is_stopped_and_started(cluster, part):
         with pytest.raises(AMQPError):
             connect(node.amqp)
         eventually(lambda: [ctl(node, command).returncode for command in ("ping", "check_running")], [0, UNAVAILABLE])
+        told = lambda: json.loads(ctl(others[0], "cluster_status", "--formatter", "json").stdout)  # noqa: E731
+        eventually(lambda: told()["running_nodes"], [f"rabbit@{other.name}" for other in others])
+        assert told()["closed_by"][f"rabbit@{node.name}"] == ["stop_app"]
+        assert ctl(others[0], "await_online_nodes", "3", "--timeout", "1").returncode != 0
+        assert [scrape(each)["rabbitmq_node_in_service"] for each in (node, *others)] == [0, 1, 1]
         for other, channel in zip(others, channels, strict=True):
             channel.basic_publish("", part, other.name.encode(), PERSISTENT, mandatory=True)
             eventually(lambda: check(other, "ready-to-serve-clients"), 200)

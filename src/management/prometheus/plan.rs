@@ -172,7 +172,7 @@ fn everything(endpoint: Endpoint) -> Vec<Part> {
         [node::global_publishing, node::global_consuming, node::dead_letters, node::message_sizes, node::flow]
             .map(Part::Node),
     );
-    parts.extend([node::turned_away, node::alarms, node::cluster, node::log].map(Part::Own));
+    parts.extend([node::turned_away, node::alarms, node::service, node::cluster, node::log].map(Part::Own));
     parts.push(Part::Node(node::message_memory));
     parts.extend([Part::Prefix(""), Part::Own(node::process), Part::Node(super::telemetry)]);
     parts

@@ -70,6 +70,7 @@ impl Cluster {
                 cluster_names: names.unwrap_or_else(|| (config.cluster_name(), config.node_name())),
                 version: config.compatibility.version,
                 facts: self.own_report().facts,
+                service: self.observer.service(),
                 nodes: self.nodes(),
                 now_ms: self.now_ms(),
             };
