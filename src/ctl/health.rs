@@ -370,7 +370,7 @@ fn check_for_leaders(call: &Call<'_>) -> Done {
 fn check_initial_sync(call: &Call<'_>) -> Done {
     let node = call.node();
     call.banner(&format!("Checking if node {node} runs promotable replicas of any queues ..."));
-    let nodes = call.client.get("/api/nodes?columns=name,cluster_part,entries_behind")?;
+    let nodes = call.client.get("/api/nodes?columns=name,running,cluster_part,entries_behind")?;
     if is_spare(&nodes, node) {
         call.line(&format!("Node {node} has everything, and is a spare: it votes when a voter stays away"));
         return Ok(());
@@ -380,6 +380,10 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
     match own.and_then(|own| own["cluster_part"].as_str()) {
         Some("learner") => return Err(failed(format!("Node {node} has promotable replicas: it does not vote yet"))),
         Some("outside") => return Err(failed(format!("Node {node} does not belong to the cluster, or not yet"))),
+        // It is a voter by its former disk.
+        Some(_) if own.is_some_and(|own| own["running"] == false) => {
+            return Err(failed(format!("Node {node} does not take part yet")));
+        }
         Some(_) | None => {}
     }
     call.line(&format!("Node {node} reported no queues with promotable replicas"));
