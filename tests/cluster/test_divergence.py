@@ -7,7 +7,7 @@ import pytest
 
 from nodes import Cluster, Node, get
 from test_figures import scrape
-from test_joining import does, keep_a_message, queues, start_by_itself, wait_until_it_serves
+from test_joining import does, join, keep_a_message, queues, start_by_itself, wait_until_it_serves
 from test_operation import ctl, eventually
 
 
@@ -66,6 +66,33 @@ def test_a_node_does_not_follow_others_that_have_gone_on_from_backups(later):
         cluster.start("c")
         cluster.wait_for_voters(3)
         assert not apart(a)
+
+
+def test_a_node_that_has_lost_its_disk_and_begun_a_second_cluster_says_so():
+    with Cluster(begins=False) as cluster:
+        a, b, c = cluster.nodes.values()
+        for node in (a, b, c):
+            start_by_itself(node)
+            wait_until_it_serves(node)
+        for node in (b, c):
+            join(node, a)
+        cluster.wait_for_voters(3)
+        end_all(cluster)
+        shutil.rmtree(c.data)
+        start_by_itself(c)
+        wait_until_it_serves(c)
+        for node in (a, b):
+            start_by_itself(node)
+        eventually(lambda: apart(c), ["rabbit@a", "rabbit@b"])
+        eventually(lambda: "node_other_data" in str(get(c, "attention")), True)
+        eventually(lambda: [scrape(it)["rabbitmq_cluster_peers_with_other_data_count"] for it in (a, b, c)], [1, 1, 2])
+
+        # The way out is open.
+        for words in (["stop_app"], ["reset"], ["start_app"]):
+            does(c, *words)
+        join(c, a)
+        cluster.wait_for_voters(3)
+        assert not apart(c)
 
 
 def test_an_empty_node_that_knows_two_clusters_joins_one():

@@ -338,6 +338,10 @@ pub(super) fn cluster(Own { nodes, .. }: &Own, text: &mut Text) {
     if nodes.is_empty() {
         return;
     }
+    let help =
+        "Nodes that run with data which do not go with those of this one: they may serve clients as a second broker";
+    let apart = nodes.iter().filter(|node| node.has_other_data).count();
+    text.single("cluster_peers_with_other_data_count", Gauge, help, apart as u64);
     // One that was forgotten is still known by cluster.peers, and would be reported as away for ever.
     let has_members = nodes.iter().any(|node| node.part != Part::Outside);
     let is_led = ClusterNode::is_any_leading(nodes);

@@ -1,14 +1,15 @@
 //! Nodes whose data do not go together: those of two clusters, or of one that has gone on in two ways. Only an operator knows which are
 //! wanted, so neither side gives way, and they tell each other nothing.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
 use crate::raft::{ALL, History};
 
-use super::hello::{Greeting, Introduction};
-use super::{Cluster, data, membership};
+use super::hello::{Greeting, Introduction, Purpose};
+use super::{Cluster, NODES_MAX, data, membership};
 
 /// In what such a node is told, by earlier releases too.
 pub(super) const WHOSE_DATA: &str = "Find out whose data is wanted before any is removed";
@@ -24,6 +25,38 @@ impl Allegiance {
         let first = chosen.upgrade().unwrap_or_else(|| Arc::new(cluster));
         *chosen = Arc::downgrade(&first);
         (*first == cluster).then_some(first)
+    }
+}
+
+/// How long a node with other data has to keep calling before it is shown: one that has just left is called for a moment. And how long it
+/// may pause; it tries five times a second.
+const INSISTING_MS: u64 = 3000;
+
+/// Nodes with other data that take this one for theirs, by name. It may not know them: then it has lost its disk, and begun a second cluster.
+#[derive(Default)]
+pub(super) struct Claimants(Mutex<BTreeMap<String, Calls>>);
+
+struct Calls {
+    address: String,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+impl Claimants {
+    fn note(&self, name: &str, address: &str, now_ms: u64) {
+        let mut all = self.0.lock();
+        all.retain(|_, calls| now_ms < calls.last_ms + INSISTING_MS);
+        let first_ms = all.remove(name).map_or(now_ms, |calls| calls.first_ms);
+        if all.len() < NODES_MAX {
+            all.insert(name.to_owned(), Calls { address: address.to_owned(), first_ms, last_ms: now_ms });
+        }
+    }
+
+    /// Names and addresses of those that insist.
+    pub(super) fn places(&self, now_ms: u64) -> BTreeMap<String, String> {
+        let insists = |it: &Calls| it.last_ms >= it.first_ms + INSISTING_MS && now_ms < it.last_ms + INSISTING_MS;
+        let all = self.0.lock();
+        all.iter().filter(|(_, calls)| insists(calls)).map(|(name, it)| (name.clone(), it.address.clone())).collect()
     }
 }
 
@@ -55,6 +88,9 @@ impl Cluster {
         } else {
             return Ok(());
         };
+        if greeting.purpose == Purpose::Frames {
+            self.claimants.note(name, &greeting.from.address, self.now_ms());
+        }
         Err(format!("{why}. {WHOSE_DATA}: only a node with an empty node.data_dir can join"))
     }
 
@@ -97,6 +133,19 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn claimants_are_shown_while_they_insist_and_are_so_many_at_most() {
+        let claimants = Claimants::default();
+        for now_ms in (0..=INSISTING_MS).step_by(200) {
+            assert!(claimants.places(now_ms).is_empty());
+            (0..2 * NODES_MAX).for_each(|number| claimants.note(&number.to_string(), "there", now_ms));
+        }
+        assert_eq!(claimants.places(INSISTING_MS).len(), NODES_MAX);
+        assert!(claimants.places(2 * INSISTING_MS).is_empty());
+        claimants.note("0", "there", 2 * INSISTING_MS);
+        assert!(claimants.places(2 * INSISTING_MS).is_empty());
+    }
 
     #[test]
     fn one_cluster_at_a_time_fills_a_node() {

@@ -138,6 +138,7 @@ pub(super) struct Cluster {
     allegiance: divergence::Allegiance,
     /// Nodes whose logs have diverged from this one, with their addresses.
     diverged: Mutex<BTreeMap<String, String>>,
+    claimants: divergence::Claimants,
     detector: Mutex<Detector>,
     pub(super) journal: Arc<Journal>,
     pub(super) log: Log,
@@ -251,6 +252,7 @@ impl Cluster {
             acquaintances,
             allegiance: divergence::Allegiance::default(),
             diverged,
+            claimants: divergence::Claimants::default(),
             detector: Mutex::new(Detector::new(node.0, clock.now().0)),
             journal: Arc::new(Journal::shared(Replica::open(node, process, log.clone(), writer), run(itself))),
             log,
@@ -878,9 +880,10 @@ impl Cluster {
         let (refusals, position) = (self.refusals.lock().clone(), self.position());
         let reports = self.reports.lock();
         let of_leader = leader.and_then(|leader| reports.get(&leader.0)).map_or(0, |(report, _)| report.position);
-        let mut places = self.links.places();
-        places.push(self.own.clone());
-        places.sort();
+        let mut places = self.claimants.places(self.now_ms());
+        let unknown: Vec<String> =
+            places.keys().filter(|it| self.links.name_of(number_of(it)).is_none()).cloned().collect();
+        places.extend(self.links.places().into_iter().chain([self.own.clone()]));
         let describe = |(name, address): (String, String)| {
             let (node, is_own) = (number_of(&name), name == self.own.0);
             let (report, behind) =
@@ -905,7 +908,8 @@ impl Cluster {
             } else {
                 position.saturating_sub(report.as_ref().map_or(0, |it| it.position))
             };
-            let has_other_data = refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
+            let has_other_data =
+                unknown.contains(&name) || refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
             let told = report.as_ref().map(|report| report.unsteady.clone());
             let unsteady = if is_own { own_ways.clone() } else { told.unwrap_or_default() };
             ClusterNode {
