@@ -71,7 +71,8 @@ impl Process {
     }
 
     async fn set_service(&self, state: ServiceState) -> Result<(), String> {
-        if (state.stopped || state.drained) && self.cluster().len() <= 1 {
+        let is_alone = || self.cluster().iter().filter(|node| !node.has_other_data).count() <= 1;
+        if (state.stopped || state.drained) && is_alone() {
             self.shared.broker.suspend_leases();
         } else {
             self.shared.broker.renew_leases(self.now());
