@@ -277,6 +277,16 @@ mod replays {
     }
 
     #[test]
+    fn a_recover_is_answered_before_the_next_node_delivers_and_is_not_asked_of_it() {
+        let (mut session, mut events) = (session(), Vec::new());
+        let ask = Ask::Recover { settlements: Vec::new() };
+        session.submit(&mut vec![Request::Ask { channel: CHANNEL, ask }], Timestamp(0));
+        session.part(&mut events);
+        assert!(matches!(events[..], [Event::Answer { channel: CHANNEL, answer: Answer::Done }]), "{events:?}");
+        assert_eq!(told_again(&mut session, 0), Some((true, false)));
+    }
+
+    #[test]
     fn the_age_of_a_transaction_counts_from_its_commit() {
         let mut session = session();
         assert_eq!(told_again(&mut session, 100_000), Some((true, false)));

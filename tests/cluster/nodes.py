@@ -165,6 +165,12 @@ def get(node: Node, path: str) -> dict:
         return json.load(answer)
 
 
+def scrape(node: Node, path: str = "", port: int | None = None) -> dict[str, float]:
+    with urllib.request.urlopen(f"http://{node.host}:{port or node.metrics}/metrics{path}", timeout=10) as answer:
+        lines = [line.rpartition(" ") for line in answer.read().decode().splitlines() if line and line[0] != "#"]
+    return {series: float(value) for series, _, value in lines}
+
+
 def send(node: Node, method: str, path: str, body: object = None) -> tuple[int, str]:
     """The status and the text of the answer, whatever they are."""
     with contextlib.closing(http.client.HTTPConnection(node.host, node.http, timeout=60)) as asker:

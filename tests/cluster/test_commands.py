@@ -8,8 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pika.exceptions import AMQPError, ConnectionClosedByBroker
 
-from nodes import BINARY, Cluster, Node, get, send
-from test_figures import scrape
+from nodes import BINARY, Cluster, Node, get, scrape, send
 from test_operation import UNAVAILABLE, check, cluster, ctl, eventually, one_that  # noqa: F401
 from traffic import PERSISTENT, connect
 

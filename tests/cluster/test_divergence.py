@@ -5,8 +5,7 @@ import shutil
 
 import pytest
 
-from nodes import Cluster, Node, get
-from test_figures import scrape
+from nodes import Cluster, Node, get, scrape
 from test_joining import does, join, keep_a_message, queues, start_by_itself, wait_until_it_serves
 from test_operation import ctl, eventually
 
@@ -83,7 +82,7 @@ def test_a_node_that_has_lost_its_disk_and_begun_a_second_cluster_says_so():
         wait_until_it_serves(c)
         for node in (a, b):
             start_by_itself(node)
-        eventually(lambda: apart(c), ["rabbit@a", "rabbit@b"])
+        eventually(lambda: get(c, "nodes/rabbit@c")["partitions"], ["rabbit@a", "rabbit@b"])
         eventually(lambda: "node_other_data" in str(get(c, "attention")), True)
         eventually(lambda: [scrape(it)["rabbitmq_cluster_peers_with_other_data_count"] for it in (a, b, c)], [1, 1, 2])
 
@@ -92,7 +91,7 @@ def test_a_node_that_has_lost_its_disk_and_begun_a_second_cluster_says_so():
             does(c, *words)
         join(c, a)
         cluster.wait_for_voters(3)
-        assert not apart(c)
+        assert get(c, "nodes/rabbit@c")["partitions"] == []
 
 
 def test_an_empty_node_that_knows_two_clusters_joins_one():

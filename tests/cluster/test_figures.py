@@ -10,17 +10,11 @@ import urllib.request
 import pika
 import pytest
 
-from nodes import BINARY, Node, get
+from nodes import BINARY, Node, get, scrape
 from test_charts import cluster  # noqa: F401
 from test_minority import done, leave_alone
 from test_operation import check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
-
-
-def scrape(node: Node, path: str = "", port: int | None = None) -> dict[str, float]:
-    with urllib.request.urlopen(f"http://{node.host}:{port or node.metrics}/metrics{path}", timeout=10) as answer:
-        lines = [line.rpartition(" ") for line in answer.read().decode().splitlines() if line and line[0] != "#"]
-    return {series: float(value) for series, _, value in lines}
 
 
 def identity(node: Node, path: str = "") -> dict[str, str]:

@@ -1,6 +1,9 @@
 """Messages that come back by no fault of theirs are not dropped for it; those that fail are counted once, whoever leads."""
 
+import itertools
 import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
@@ -88,16 +91,26 @@ def test_a_failure_in_the_last_moment_of_a_leader_counts_once(is_heard: bool):
 
 
 def test_a_recover_in_the_last_moment_of_a_leader_delivers_once():
-    with led_by_a() as cluster:
-        channel_at(cluster.nodes["c"]).queue_declare("q", durable=True, arguments=QUORUM)
-        channel, got = consumer(cluster.nodes["c"])
-        fill(channel, "q", 1)
-        receives(channel, got, 1)
-        cluster.nodes["a"].freeze()
-        channel.basic_recover(requeue=True)
-        receives(channel, got, 2)
-        channel.basic_ack(got[1][1].delivery_tag)
-        assert count(channel, "q") == 0
+    def recover(node, queue: str) -> None:
+        channel_at(node).queue_declare(queue, durable=True, arguments=QUORUM)
+        channel, got = consumer(node, queue)
+        fill(channel, queue, 1)
+        for deliveries in itertools.count(1):
+            until = time.monotonic() + 20
+            while len(got) < deliveries and time.monotonic() < until:
+                channel.connection.process_data_events(0.1)
+            channel.connection.sleep(0.01)
+            assert len(got) == deliveries
+            if moves.done():
+                break
+            channel.basic_recover(requeue=True)
+        channel.basic_ack(got[-1][1].delivery_tag)
+        assert count(channel, queue) == 0
+
+    with led_by_a() as cluster, ThreadPoolExecutor(7) as pool:
+        moves = pool.submit(lambda: [time.sleep(0.3) or lead(cluster, name) for name in "bca" * 3])
+        list(pool.map(recover, [*cluster.running()] * 2, "123456"))
+        moves.result()
 
 
 def test_a_rejection_that_came_too_late_counts_for_no_later_leader():

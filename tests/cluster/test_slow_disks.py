@@ -7,10 +7,9 @@ import time
 
 import pytest
 
-from nodes import BINARY, Cluster, Node, fetch
+from nodes import BINARY, Cluster, Node, fetch, scrape
 from test_cluster import patiently
 from test_disks import body, with_small_files
-from test_figures import scrape
 from test_operation import check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 

@@ -11,9 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nodes import Cluster, Node
+from nodes import Cluster, Node, scrape
 from test_clients_stay import followers
-from test_figures import scrape
 from test_joining import does
 from test_operation import ctl, eventually
 from traffic import PERSISTENT, connect

@@ -688,6 +688,13 @@ async fn is_refused(address: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn so_many_refusals_are_told_once_a_minute() {
+        let told = Told::default();
+        let news = |now_ms| (0..2 * TOLD_MAX).filter(|number| told.is_news(number.to_string(), now_ms)).count();
+        assert_eq!([0, TELL_AGAIN_MS - 1, TELL_AGAIN_MS].map(news), [TOLD_MAX, 0, TOLD_MAX]);
+    }
     use crate::raft::Node;
 
     #[test]
