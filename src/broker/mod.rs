@@ -439,17 +439,21 @@ impl Broker {
         }
     }
 
-    /// The process uses so many bytes. Above the watermark, and while other nodes are, dead letters for very many queues wait.
+    /// The process uses so many bytes. Above the watermark, and while other nodes are, dead letters for very many backlogs wait.
     pub fn limit_letters(&self, used: u64, watermark: u64, are_others_short: bool) {
-        if self.common.wide_letters.limit(used, watermark, are_others_short) {
+        if self.common.wide_letters.note_excess(if are_others_short {
+            u64::MAX
+        } else {
+            used.saturating_sub(watermark)
+        }) {
             self.shards.iter().for_each(|cell| cell.wake.notify_one());
         }
     }
 
-    /// Whether a message that is moved to so many queues has to wait for that, too.
+    /// Whether a message that is moved to these queues has to wait for that, too.
     #[must_use]
-    pub fn blocks_copies(&self, queues: usize) -> bool {
-        queues >= shard::WIDE && self.common.wide_letters.are_blocked()
+    pub fn blocks_copies(&self, queues: &[QueueId], vhost: &VhostTopology) -> bool {
+        self.common.wide_letters.blocks(queues.iter().copied(), vhost, 0)
     }
 
     /// Waits until the shard's own task is needed: somebody left work, or an earlier alarm was set.

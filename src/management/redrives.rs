@@ -206,8 +206,8 @@ async fn step(management: &Arc<Management>, mut job: Job, cursor: Cursor) -> (Jo
     };
     let mut before = job.clone();
     let chosen = choose(&mut job, &mut walk, &part, vhost, now_ms);
-    if chosen.iter().any(|it| management.broker.blocks_copies(it.queues.len())) {
-        before.say(now_ms, "it waits while memory is short, as a message goes to very many queues");
+    if chosen.iter().any(|it| management.broker.blocks_copies(&it.queues, vhost)) {
+        before.say(now_ms, "it waits while memory is short, as a message goes to very many queues that have a backlog");
         return (before, None);
     }
     if !chosen.is_empty() {

@@ -52,11 +52,6 @@ impl Common {
         self.winds_down_since.load(Ordering::Acquire) != u64::MAX
     }
 
-    /// A broker that winds down waits for its letters, and so does not keep them waiting.
-    pub(super) fn blocks_wide_letters(&self) -> bool {
-        self.wide_letters.are_blocked() && !self.winds_down()
-    }
-
     /// Has a message kept like a confirmed one that the broker passes on by itself, and answers for.
     pub(in crate::broker) fn vouch_for(&self, message: &mut Message) {
         if self.replicate_transient != Replicated::None {

@@ -23,7 +23,6 @@ use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
 use super::super::origins;
 use super::super::topology::{Topology, VhostTopology};
 use super::tickets::{Open, Owed, Waits};
-use super::wide_letters::WIDE;
 use super::{Leaving, OwnedQueue, Shard};
 
 /// Comparisons for where a letter goes that take as long as an envelope.
@@ -73,6 +72,9 @@ struct Addressed {
     held_back: Vec<QueueId>,
 }
 
+/// A letter [has to wait for memory](super::wide_letters). Nothing was done but to find that out.
+pub(super) struct Blocked;
+
 impl OwnedQueue {
     /// The letters of a message were not taken: by queues that are `full`, or there are none. Whether it stays for another try.
     fn letters_refused(&mut self, now: Timestamp, index: MessageIndex, full: &[QueueId]) -> bool {
@@ -108,22 +110,27 @@ impl OwnedQueue {
 }
 
 impl Shard {
-    /// Makes the letters of a message and sends them on their way; how much work that was.
+    /// Makes the letters of a message and sends them on their way; how much work that was, and whether it is done.
     pub(super) fn route_letters(
         &mut self,
         dead: &Dead,
         waits: Option<&mut Waits>,
         now: Timestamp,
         topology: &Topology,
-    ) -> usize {
+    ) -> (usize, Result<(), Blocked>) {
         let mut work = 1;
         let letters = self.letters_of(dead, &mut work, now, topology);
-        if letters.is_some() {
-            let owned = self.queues.get_mut(&dead.queue.id).expect("a message dies in a queue that is there");
-            owned.has_wide_letters = self.targets.queues().len() >= WIDE;
-        }
-        self.send_letters(dead.queue.id, dead.record, waits, letters, now);
-        work
+        let sent = letters.map(|letters| self.send_letters(dead.queue.id, dead.record, waits, letters, now));
+        (work, sent)
+    }
+
+    /// Whether a letter for these queues has to wait for memory. A broker that winds down waits for its letters instead.
+    fn is_blocked(&self, dead: &Dead, targets: &Targets, topology: &Topology) -> bool {
+        let queues = targets.queues().iter().map(|target| target.id);
+        let blocks = |vhost| self.common.wide_letters.blocks(queues, vhost, self.unrouted.memory());
+        targets.queues().len() > 1
+            && topology.vhost(&dead.queue.vhost).is_some_and(|vhost| blocks(vhost))
+            && !self.common.winds_down()
     }
 
     /// Has a message fare as one for whose letter no queue is bound.
@@ -132,15 +139,21 @@ impl Shard {
     }
 
     /// The letter that becomes of a message, and the queues that get it; none when there is no place for it.
-    fn letters_of(&mut self, dead: &Dead, work: &mut usize, now: Timestamp, topology: &Topology) -> Option<Addressed> {
+    fn letters_of(
+        &mut self,
+        dead: &Dead,
+        work: &mut usize,
+        now: Timestamp,
+        topology: &Topology,
+    ) -> Result<Option<Addressed>, Blocked> {
         let &Dead { queue: ref definition, ref message, reason, record, .. } = dead;
         let (queue, deaths) = (definition.id, dead.deaths.as_deref());
         let refused_by = match record {
             Recorded::As(index) => self.letters.refused.remove(&(queue, index)).unwrap_or_default(),
             Recorded::No | Recorded::NotYet => Arc::default(),
         };
-        let target = definition.options.dead_letter.as_ref()?;
-        let vhost = dead.vhost.as_ref().or_else(|| topology.vhost(&definition.vhost))?;
+        let vhost = dead.vhost.as_ref().or_else(|| topology.vhost(&definition.vhost));
+        let Some((target, vhost)) = definition.options.dead_letter.as_ref().zip(vhost) else { return Ok(None) };
         let mut letter =
             dead_letter::rewrite(&mut self.scratch, message, deaths, reason, &definition.name, target, now);
         let keys: Vec<&[u8]> = letter.routing_keys.iter().map(|key| key.as_bytes()).collect();
@@ -167,18 +180,17 @@ impl Shard {
             if !refused_by.is_empty() && refusers.count() == refused_by.len() {
                 targets.retain(|target| refused_by.binary_search(&target.id).is_ok());
             }
-            if let Recorded::As(index) = record
-                && let machine = &self.queues[&queue].machine
-                && machine.has_parked()
-            {
-                let all = targets.queues().iter().map(|target| target.id);
-                held_back.extend(all.filter(|target| machine.letter_would_overtake(index, *target)));
-                held_back.sort_unstable();
-                targets.retain(|target| held_back.binary_search(&target.id).is_err());
-            }
+            held_back = self.hold_back(dead, &mut targets);
             by_shard(targets.queues())
         });
         *work += targets.queues().len().saturating_sub(1);
+        if is_routed && self.is_blocked(dead, &targets, topology) {
+            if let (Recorded::As(index), false) = (record, refused_by.is_empty()) {
+                self.letters.refused.insert((queue, index), refused_by);
+            }
+            self.targets = targets;
+            return Err(Blocked);
+        }
         let history = Arc::make_mut(&mut letter.deaths);
         history.note_recipients(targets.queues().len());
         history.must_arrive = match record {
@@ -193,7 +205,18 @@ impl Shard {
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };
-        recipients.map(|recipients| Addressed { publish, recipients, held_back })
+        Ok(recipients.map(|recipients| Addressed { publish, recipients, held_back }))
+    }
+
+    /// Takes those out of the queues for a letter that are to get earlier ones first.
+    fn hold_back(&self, dead: &Dead, targets: &mut Targets) -> Vec<QueueId> {
+        let machine = &self.queues[&dead.queue.id].machine;
+        let (Recorded::As(index), true) = (dead.record, machine.has_parked()) else { return Vec::new() };
+        let all = targets.queues().iter().map(|target| target.id);
+        let mut held_back: Vec<_> = all.filter(|target| machine.letter_would_overtake(index, *target)).collect();
+        held_back.sort_unstable();
+        targets.retain(|target| held_back.binary_search(&target.id).is_err());
+        held_back
     }
 
     /// Sends letters on their way, and notes what waits for them.

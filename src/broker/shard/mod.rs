@@ -64,7 +64,6 @@ use rationing::UnackedShare;
 use streams::OwnedStream;
 use tickets::Letters;
 use unrouted::Unrouted;
-pub(super) use wide_letters::WIDE;
 
 struct OwnedQueue {
     definition: Arc<Queue>,
@@ -102,8 +101,6 @@ struct OwnedQueue {
     dying: u64,
     /// It has made dead letters since it last wanted something from the log.
     has_new_letters: bool,
-    /// Its last dead letter went to [very many queues](wide_letters).
-    has_wide_letters: bool,
     /// It is deleted or gone, and removed once nothing is dying any more.
     leaving: Option<Box<Leaving>>,
 }

@@ -77,7 +77,6 @@ impl Shard {
             delivered_contents: 0,
             dying: 0,
             has_new_letters: false,
-            has_wide_letters: false,
             leaving: None,
             definition: queue,
             machine,

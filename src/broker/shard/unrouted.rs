@@ -21,7 +21,7 @@ use super::super::outbox::Spent;
 use super::super::topology::Topology;
 use super::Shard;
 use super::joins::Rejection;
-use super::letters::Dead;
+use super::letters::{Blocked, Dead};
 use super::tickets::Waits;
 use super::wide_letters::BlockedLines;
 
@@ -52,14 +52,6 @@ enum Waiting {
 }
 
 impl Waiting {
-    /// Bytes of its message.
-    fn memory(&self) -> u64 {
-        match self {
-            Self::Dead(dead, _) => dead.memory(),
-            Self::Behind(_) | Self::Rejection(_) => 0,
-        }
-    }
-
     /// Index and cost, if it is a stub.
     fn stub(&self) -> Option<(u64, usize)> {
         match self {
@@ -191,20 +183,22 @@ impl Unrouted {
 
 impl Shard {
     /// Sends the letters of a message on their way, now or in a later turn. Of one that died as it came, `waits` says who waits for them.
-    pub(super) fn died(&mut self, mut dead: Dead, waits: Option<&mut Waits>, now: Timestamp, topology: &Topology) {
+    pub(super) fn died(&mut self, mut dead: Dead, mut waits: Option<&mut Waits>, now: Timestamp, topology: &Topology) {
         self.work += 1;
         if self.is_of_storm(&dead) && (waits.is_some() || dead.reason == Reason::MaxLength) {
             return self.cut(&dead, waits, now);
         }
         // No credit pays for what consumers let die, and a letter takes ten times the memory of a small message.
         let is_ahead = matches!(dead.reason, Reason::Rejected | Reason::DeliveryLimit) && self.has_made_too_many();
-        let is_routable = !is_ahead && !dead.message.is_stub() && !self.is_blocked(dead.queue.id);
-        let (queue, unrouted) = (dead.queue.id, &mut self.unrouted);
-        let is_first = !unrouted.has_line(queue);
-        if unrouted.spent < unrouted.routing_max && is_first && is_routable {
-            self.unrouted.spent += self.route_letters(&dead, waits, now, topology);
-            return;
+        let (queue, is_first) = (dead.queue.id, !self.unrouted.has_line(dead.queue.id));
+        if self.unrouted.spent < self.unrouted.routing_max && is_first && !is_ahead && !dead.message.is_stub() {
+            let (work, sent) = self.route_letters(&dead, waits.as_deref_mut(), now, topology);
+            self.unrouted.spent += work;
+            if sent.is_ok() {
+                return;
+            }
         }
+        let unrouted = &mut self.unrouted;
         let number = waits.filter(|waits| waits.is_awaited && matches!(dead.record, Recorded::NotYet)).map(|waits| {
             let number = waits.arrival.number(&mut self.letters);
             self.letters.add(number, 1);
@@ -215,7 +209,6 @@ impl Shard {
             dead.vhost = topology.vhost(&dead.queue.vhost).cloned();
         }
         unrouted.note_coming(&dead);
-        unrouted.blocked.note_more(&self.common.wide_letters, queue, dead.memory());
         unrouted.lines.entry(queue).or_default().push_back(Waiting::Dead(dead, number));
         if is_first {
             self.queues.get_mut(&queue).expect("a message dies in a queue that is there").dying += 1;
@@ -227,14 +220,13 @@ impl Shard {
         }
     }
 
-    /// Whether the letters of a queue have to wait for memory.
-    fn is_blocked(&self, queue: QueueId) -> bool {
-        self.common.blocks_wide_letters() && self.queues[&queue].has_wide_letters
-    }
-
     /// Whether some line can go on.
     pub(super) fn can_route(&self) -> bool {
-        !self.unrouted.order.is_empty() || !self.unrouted.blocked.is_empty() && !self.common.blocks_wide_letters()
+        !self.unrouted.order.is_empty() || self.are_blocked_lines_due()
+    }
+
+    fn are_blocked_lines_due(&self) -> bool {
+        self.unrouted.blocked.are_due(&self.common.wide_letters, self.common.winds_down())
     }
 
     /// A storm that has been cut once is kept down to its end: it would bring the alarm back at once.
@@ -335,18 +327,14 @@ impl Shard {
     /// Goes on with the lines as a turn begins; how much work their routes were. The rest of the turn has no less for that.
     pub(super) fn route_waiting(&mut self, now: Timestamp, topology: &Topology) -> usize {
         self.unrouted.spent = 0;
-        if !self.unrouted.blocked.is_empty() && !self.common.blocks_wide_letters() {
-            self.unrouted.order.extend(self.unrouted.blocked.release(&self.common.wide_letters));
+        if self.are_blocked_lines_due() {
+            let Unrouted { order, blocked, .. } = &mut self.unrouted;
+            order.extend(blocked.release(&self.common.wide_letters, self.common.winds_down()));
         }
         let mut work = 0;
-        while let Some(queue) = self.unrouted.order.front().copied() {
+        while let Some(queue) = self.unrouted.order.front().copied().filter(|_| work < self.unrouted.routing_max.max(1))
+        {
             self.unrouted.reading.remove(&queue);
-            if self.is_blocked(queue) && matches!(self.unrouted.line(queue).front(), Some(Waiting::Dead(..))) {
-                let bytes = self.unrouted.line(queue).iter().map(Waiting::memory).sum();
-                self.unrouted.blocked.block(&self.common.wide_letters, &self.queues[&queue].definition, bytes);
-                self.unrouted.order.pop_front();
-                continue;
-            }
             if self.unrouted.line(queue).front().and_then(Waiting::stub).is_some() {
                 self.unrouted.to_read.extend(self.unrouted.order.pop_front());
                 continue;
@@ -355,37 +343,50 @@ impl Shard {
                 self.end_line(queue, now, topology);
                 continue;
             };
-            work += self.go_on_with(queue, waiting, now, topology);
-            if work >= self.unrouted.routing_max {
+            let (more, done) = self.go_on_with(queue, waiting, now, topology);
+            work += more;
+            if let Err(Blocked) = done {
+                self.unrouted.order.pop_front();
+                self.unrouted.blocked.block(&self.common.wide_letters, &self.queues[&queue].definition);
+            } else if work >= self.unrouted.routing_max {
                 // Each of these letters may die again in many queues: no more are sent until that has happened.
                 self.unrouted.order.pop_front();
                 self.forward(self.index, Envelope::RouteOn { queue, passed: 0 });
-                break;
             }
         }
         self.output.loads.extend(iter::from_fn(|| self.unrouted.request_stubs()));
         work
     }
 
-    /// How much work it was.
-    fn go_on_with(&mut self, queue: QueueId, waiting: Waiting, now: Timestamp, topology: &Topology) -> usize {
+    /// How much work it was. What is blocked is the first of its line again.
+    fn go_on_with(
+        &mut self,
+        queue: QueueId,
+        waiting: Waiting,
+        now: Timestamp,
+        topology: &Topology,
+    ) -> (usize, Result<(), Blocked>) {
         match waiting {
             Waiting::Dead(dead, number) => {
-                self.unrouted.note_leaving(&dead);
                 let arrival = number.map_or(Arrival::None, Arrival::Waits);
                 let mut waits = Waits { arrival, ticket: None, is_awaited: number.is_some() };
-                let work = self.route_letters(&dead, Some(&mut waits), now, topology);
+                let (work, sent) = self.route_letters(&dead, Some(&mut waits), now, topology);
+                if sent.is_err() {
+                    self.unrouted.line(queue).push_front(Waiting::Dead(dead, number));
+                    return (work, sent);
+                }
+                self.unrouted.note_leaving(&dead);
                 // One that has no place to go is settled, or is to be tried again.
                 self.dirty_unless_last(queue);
                 if let Some(number) = number {
                     self.letter_kept(number, now, topology);
                 }
-                return work;
+                return (work, sent);
             }
             Waiting::Rejection(rejection) => self.rejection_routed(rejection),
             Waiting::Behind(envelope) => self.forward(self.index, *envelope),
         }
-        1
+        (1, Ok(()))
     }
 
     fn end_line(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) {

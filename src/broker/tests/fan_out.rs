@@ -378,7 +378,7 @@ fn letters_that_die_again_in_many_queues_do_not_pile_up() {
 }
 
 #[test]
-fn letters_for_a_thousand_queues_wait_for_memory_and_no_others_do() {
+fn letters_for_a_thousand_backlogs_wait_for_memory_and_no_others_do() {
     let mut bench = Bench::new(2);
     bench.queues(1000);
     bench.declare("one", false, &[]);
@@ -388,23 +388,29 @@ fn letters_for_a_thousand_queues_wait_for_memory_and_no_others_do() {
     let to_one = ("x-dead-letter-routing-key", FieldValue::string("one"));
     bench.declare("narrow", false, &[&dying("")[..], &[to_one]].concat());
     let broker = Arc::clone(&bench.broker);
-    let mut arrived_after = |deaths| {
+    let arrived_after = |bench: &mut Bench, deaths| {
         for queue in ["wide", "narrow"].repeat(deaths) {
             bench.publish("", queue, NO_PROPERTIES);
+            while broker.finish_turns(NOW) {}
         }
         while broker.finish_turns(NOW) {}
         (bench.ready("q999"), bench.ready("one"))
     };
-    broker.limit_letters(2 << 20, 1 << 20, false);
-    assert_eq!(arrived_after(10), (1, 10), "the first shows where they go");
-    broker.limit_letters(0, 1 << 20, true);
-    assert_eq!(arrived_after(0), (1, 10), "another node is short");
-    broker.limit_letters((1 << 20) + 1, 1 << 20, false);
-    assert_eq!(arrived_after(0), (10, 10), "they are not their own reason");
-    broker.limit_letters((1 << 20) + 1, 1 << 20, false);
-    assert_eq!(arrived_after(5), (10, 15), "nor are those that are gone");
+    let look = |used, are_others_short| broker.limit_letters(used, 1 << 20, are_others_short);
+    look(2 << 20, false);
+    assert_eq!(arrived_after(&mut bench, 20), (16, 20), "until there are backlogs");
+    look(0, true);
+    assert_eq!(arrived_after(&mut bench, 0), (16, 20), "another node is short");
+    look((1 << 20) + 1, false);
+    assert_eq!(arrived_after(&mut bench, 0), (20, 20), "they are not their own reason");
+    look(2 << 20, false);
+    assert_eq!(arrived_after(&mut bench, 5), (20, 25));
+    bench.ask(Ask::PurgeQueue { queue: "q0".into() });
+    look(2 << 20, false);
+    assert_eq!(arrived_after(&mut bench, 0), (25, 25), "one backlog fewer, whatever the memory says");
+    assert_eq!(arrived_after(&mut bench, 20), (36, 45));
     broker.wind_down(NOW);
-    assert_eq!(arrived_after(0), (15, 15));
+    assert_eq!(arrived_after(&mut bench, 0), (45, 45));
 }
 
 #[test]

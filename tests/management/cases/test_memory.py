@@ -289,6 +289,24 @@ class Memory(Case):
         hoarder.leave()
         self.wait_until("there is no alarm", lambda: not self.has_alarm(), 30)
 
+    def test_dead_letters_that_wait_for_memory_go_on_during_the_alarm_when_their_queues_are_gone(self):
+        name = self.broker.fill(self.vhost, "small", 2_000, 16)
+        channel, names = self.confirming(), [str(number) for number in range(1001)]
+        for target in names:
+            channel.queue_declare(target, durable=True)
+            channel.queue_bind(target, "amq.fanout")
+        self.put(f"policies/{self.vhost}/letters", {"pattern": name, "definition": {"dead-letter-exchange": "amq.fanout"}})
+        hoarder = Hoarder(self.connect(), name)
+        self.addCleanup(hoarder.leave)
+        count = self.held(name)
+        # No count of bytes comes below that.
+        self.put("warren/memory_watermark", {"absolute": MIB})
+        hoarder.reject_all()
+        self.wait_until("they wait", lambda: "wait while memory is short" in self.broker.log(), 60)
+        for target in names[1:]:
+            channel.queue_delete(target)
+        self.wait_until("all have arrived", lambda: self.depth("0") == count, 60)
+
     def test_bodies_that_many_queues_share_slow_no_consumer(self):
         deep = self.broker.fill(self.vhost, "deep", 100, MIB // 16)
         self.broker.stop()
