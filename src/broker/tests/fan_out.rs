@@ -26,7 +26,10 @@ pub(super) struct Bench {
 
 impl Bench {
     pub(super) fn new(shards: u16) -> Self {
-        let broker = broker(shards, Limits::default());
+        Self::of(broker(shards, Limits::default()))
+    }
+
+    fn of(broker: Arc<Broker>) -> Self {
         let mut client = Client::new(&broker);
         client.open(1, Mode::Plain);
         let channel = client.channels[&1].reference;
@@ -405,7 +408,7 @@ fn letters_for_a_thousand_backlogs_wait_for_memory_and_no_others_do() {
     assert_eq!(arrived_after(&mut bench, 0), (20, 20), "they are not their own reason");
     look(2 << 20, false);
     assert_eq!(arrived_after(&mut bench, 5), (20, 25));
-    bench.ask(Ask::PurgeQueue { queue: "q0".into() });
+    Bench::of(Arc::clone(&broker)).ask(Ask::PurgeQueue { queue: "q0".into() });
     look(2 << 20, false);
     assert_eq!(arrived_after(&mut bench, 0), (25, 25), "one backlog fewer, whatever the memory says");
     assert_eq!(arrived_after(&mut bench, 20), (36, 45));
