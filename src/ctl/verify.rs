@@ -32,12 +32,17 @@ fn run(call: &Call<'_>) -> Done {
     let bytes = &ended["bytes"];
     call.line(&format!("the running broker has read {bytes} bytes of its write-ahead log and segments: ok"));
     // What a reader or another node comes across is repaired at once, and no round finds it.
-    if let Some(count) = ended["repaired_entries"].as_u64().filter(|count| *count > 0) {
+    let counted = |name: &str| ended[name].as_u64().filter(|count| *count > 0);
+    if let Some(count) = counted("repaired_entries") {
         eprintln!(
             "Warning: since its start it has replaced {count} damaged entries with those of other nodes: look at that disk"
         );
+    } else if let Some(count) = counted("damaged_files") {
+        eprintln!(
+            "Warning: since its start it has met damage in {count} files, of which its log tells: look at that disk"
+        );
     }
-    if let Some(count) = ended["lost_entries"].as_u64().filter(|count| *count > 0) {
+    if let Some(count) = counted("lost_entries") {
         eprintln!(
             "Warning: since its start it has given up {count} damaged entries that no other node had: they are lost, unless they were \
              consumed while it was away"

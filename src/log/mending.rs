@@ -12,7 +12,7 @@ use super::entry::{LogId, Stored};
 use super::facade::Step;
 use super::flush::{self, FlushSource};
 use super::gathered::Gathered;
-use super::repair::{has_loss, note_asked, note_unneeded, rewritten};
+use super::repair::{DamagedFile, has_loss, note_asked, note_unneeded, rewritten};
 use super::state::{Maintenance, Shared};
 use super::{Copies, LogError, Maintained, Report, Severity, wal};
 
@@ -98,6 +98,9 @@ pub(super) fn fill_gaps(
     gathered: &mut Gathered,
     reports: &mut Vec<Report>,
 ) -> Result<u64, LogError> {
+    if has_loss(reports) {
+        shared.repair.count_damaged(DamagedFile::Wal(sequence));
+    }
     if reports.is_empty() || !shared.has_replicas() {
         return Ok(0);
     }

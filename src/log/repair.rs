@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use super::batch::Range;
 use super::entry::{self, LogId, RecordKind, Stored, put_record};
 use super::facade::{Log, Read, Step};
+use super::index::SegmentState;
 use super::segment::{self, StreamFile};
 use super::state::{Maintenance, Shared, State};
 use super::storage::is_shortage;
@@ -58,6 +59,15 @@ pub trait Replicas: fmt::Debug + Send + Sync {
     }
 }
 
+/// A file in which damage was met.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DamagedFile {
+    /// By its sequence.
+    Wal(u64),
+    /// By its number, be it shared or a stream's own.
+    Segment(u64),
+}
+
 /// What a log knows for its repair.
 #[derive(Debug, Default)]
 pub(super) struct Repair {
@@ -82,9 +92,20 @@ pub(super) struct Repair {
     entries: AtomicU64,
     /// See [`Log::lost_entries`].
     lost: AtomicU64,
+    /// See [`Log::damaged_files`]; and the latest of them, which are not counted again.
+    met: Mutex<(u64, VecDeque<DamagedFile>)>,
 }
 
 impl Repair {
+    pub(super) fn count_damaged(&self, file: DamagedFile) {
+        let (count, latest) = &mut *self.met.lock();
+        if !latest.contains(&file) {
+            *count += 1;
+            latest.truncate(FILES_MAX - 1);
+            latest.push_front(file);
+        }
+    }
+
     pub(super) fn count(&self, entries: u64) {
         self.entries.fetch_add(entries, Ordering::Relaxed);
     }
@@ -100,6 +121,7 @@ impl Repair {
     }
 
     pub(super) fn note_file(&self, log: LogId, file: StreamFile) {
+        self.count_damaged(DamagedFile::Segment(file.number));
         let mut files = self.files.lock();
         if files.len() < FILES_MAX && !files.contains(&(log, file)) {
             files.push_back((log, file));
@@ -174,6 +196,12 @@ impl Log {
         let has_file = !shared.repair.files.lock().is_empty() && shared.has_replicas();
         let mut state = shared.state.lock();
         has_file || state.wal.in_use().any(|file| file.damaged) || state.index.segments.values().any(|it| it.damaged)
+    }
+
+    /// Files in which a reader, a scrub or maintenance has met damage since the log was opened, whatever came of it.
+    #[must_use]
+    pub fn damaged_files(&self) -> u64 {
+        self.shared().repair.met.lock().0
     }
 
     /// Entries of other nodes that were written in the place of damaged ones since the log was opened.
@@ -256,7 +284,16 @@ impl Shared {
     pub(super) fn note_damaged_wal(&self, sequence: u64) -> bool {
         let State { wal, index, .. } = &mut *self.state.lock();
         let file = wal.in_use().find(|file| file.sequence == sequence && sequence > index.flushed);
-        file.map(|file| file.damaged = true).is_some()
+        let Some(file) = file else { return false };
+        file.damaged = true;
+        self.repair.count_damaged(DamagedFile::Wal(sequence));
+        true
+    }
+
+    /// Has a segment written anew. Whether it was known to be damaged.
+    pub(super) fn note_damaged_segment(&self, number: u64, segment: &mut SegmentState) -> bool {
+        self.repair.count_damaged(DamagedFile::Segment(number));
+        std::mem::replace(&mut segment.damaged, true)
     }
 
     /// Unless this node is the only one that has the log.
@@ -420,7 +457,7 @@ impl Shared {
                 error: ErrorKind::NotFound.into(),
             });
         };
-        segment.damaged = true;
+        self.note_damaged_segment(number, segment);
         Ok(unreadable(&error))
     }
 

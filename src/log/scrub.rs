@@ -232,7 +232,7 @@ impl Log {
         let mut state = shared.state.lock();
         let segment = state.index.segments.get_mut(&number).filter(|_| is_damaged);
         let reports = segment.map(|segment| {
-            segment.damaged = true;
+            shared.note_damaged_segment(number, segment);
             let text =
                 format!("{}: its header or footer is damaged, or its end: it is written anew", segment::path(number));
             Report { severity: Severity::Replaced, text }

@@ -255,8 +255,8 @@ impl Shared {
 
     /// Notes that the payload of an entry is damaged, and says it.
     pub(super) fn note_lost_payload(&self, log: LogId, index: u64, segment: u64, reference: &Reference) -> Report {
-        if let Some(segment) = self.state.lock().index.segments.get_mut(&segment) {
-            segment.damaged = true;
+        if let Some(state) = self.state.lock().index.segments.get_mut(&segment) {
+            self.note_damaged_segment(segment, state);
         }
         segment::lost_payload(log, index, segment, reference)
     }
@@ -266,7 +266,7 @@ impl Shared {
     pub(super) fn note_damage(&self, log: LogId, extent: &Extent, damage: Damage) -> Option<Report> {
         let mut state = self.state.lock();
         let segment = state.index.segments.get_mut(&extent.segment);
-        let is_known = segment.is_some_and(|segment| std::mem::replace(&mut segment.damaged, true));
+        let is_known = segment.is_some_and(|segment| self.note_damaged_segment(extent.segment, segment));
         drop(state);
         if is_known && damage.lost == 0 {
             return None;

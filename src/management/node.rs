@@ -171,6 +171,10 @@ pub struct ScrubFacts {
     pub repaired_entries: u64,
     /// Damaged entries that this process has given up, as no other node had them either.
     pub lost_entries: u64,
+    /// Files in which this process has met damage, by a round or otherwise.
+    pub damaged_files: u64,
+    /// Some of them since the latest round began.
+    pub has_new_damage: bool,
 }
 
 /// Where clients of the stream protocol reach a node, as its operator says.

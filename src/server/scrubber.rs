@@ -47,6 +47,9 @@ struct State {
     /// Somebody waits for the round: it takes what the disk gives.
     #[serde(skip)]
     is_awaited: bool,
+    /// [`ScrubFacts::damaged_files`] when the latest round began.
+    #[serde(skip)]
+    damaged_before: u64,
 }
 
 impl Scrubber {
@@ -88,9 +91,11 @@ impl Scrubber {
     }
 
     pub(super) fn facts(&self) -> ScrubFacts {
-        let repaired_entries = self.log.get().map_or(0, Log::repaired_entries);
-        let lost_entries = self.log.get().map_or(0, Log::lost_entries);
-        ScrubFacts { repaired_entries, lost_entries, ..self.state.lock().facts.clone() }
+        let [repaired_entries, lost_entries, damaged_files] =
+            [Log::repaired_entries, Log::lost_entries, Log::damaged_files].map(|count| self.log.get().map_or(0, count));
+        let state = self.state.lock();
+        let has_new_damage = damaged_files > state.damaged_before;
+        ScrubFacts { repaired_entries, lost_entries, damaged_files, has_new_damage, ..state.facts.clone() }
     }
 
     /// Has a round begin now, unless one that was asked for is under way. One that was due begins again: what it has read days ago
@@ -129,7 +134,8 @@ impl Scrubber {
 
     /// Reads everything once, or the rest of it; so many bytes a second while nobody waits.
     fn round(&self, log: &Log, rate: u64, lost: &impl Fn(&LogError)) {
-        let State { facts: before, place, is_awaited } = self.state.lock().clone();
+        let State { facts: before, place, is_awaited, .. } = self.state.lock().clone();
+        self.state.lock().damaged_before = log.damaged_files();
         let mut scrub = place.map_or_else(|| log.begin_scrub(), |(id, next)| log.resume_scrub((LogId(id), next)));
         let mut noted = Instant::now();
         loop {

@@ -125,6 +125,23 @@ def test_a_running_node_is_verified_and_mended():
         assert verify(follower).returncode == 0
 
 
+def test_damage_that_a_consumer_meets_is_counted_although_nothing_is_left_to_repair():
+    with with_small_files() as cluster:
+        filled(cluster)
+        restart_all(cluster)
+        leader = cluster.leader()
+        assert metric(leader, "log_damaged_files_total") == "0"
+        rot(leader, 150)
+        take_all(leader)
+        assert metric(leader, "log_damaged_files_total") == "1"
+        kinds = lambda: "disk_damage" in [it["kind"] for it in get(leader, "attention")["items"]]
+        eventually(kinds, True, 30)
+        eventually(lambda: ": written anew, with" in cluster.says(leader.name), True)
+        done = verify(leader)
+        assert done.returncode == 0 and "look at that disk" in done.stderr, done
+        eventually(kinds, False, 30)
+
+
 def in_the_wal(nodes: list[Node], together: bool = False) -> list[bytes]:
     """The messages of `q`, which all these nodes have in their WAL alone."""
     bodies = [b"the message %03d" % number for number in range(100)]

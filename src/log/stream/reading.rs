@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::log::repair::{DamagedFile, has_loss};
 use crate::log::segment::{self, Load, Name, StreamFile};
 use crate::log::state::Shared;
 use crate::log::storage::is_shortage;
@@ -53,6 +54,9 @@ impl Shared {
             }
             read => read?,
         };
+        if has_loss(&read.reports) {
+            self.repair.count_damaged(DamagedFile::Segment(file.number));
+        }
         self.check(&read.reports)?;
         Ok(read)
     }

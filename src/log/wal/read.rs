@@ -296,7 +296,7 @@ impl Body {
         }
         let (offset, lost, bytes) = (found.offset, self.lost, self.lost_bytes);
         let text = format!(
-            "{path}: batch {number} at byte {offset} is damaged: {lost} of its {records} records are lost, {bytes} bytes"
+            "{path}: batch {number} at byte {offset} is damaged: {lost} of its {records} records are lost here, {bytes} bytes"
         );
         Some(Report { severity: Severity::Loss, text })
     }

@@ -205,7 +205,7 @@ impl NodeWatch {
 }
 
 fn has_found_damage(facts: &NodeFacts) -> bool {
-    !facts.scrub.damage.is_empty()
+    !facts.scrub.damage.is_empty() || facts.scrub.has_new_damage
 }
 
 /// Whether anybody who reaches a listener can log in with the name and the password that everybody knows.

@@ -399,6 +399,8 @@ pub(super) fn log(Own { facts, .. }: &Own, text: &mut Text) {
     text.single("log_live_bytes", Gauge, "Bytes of entries in segment files that are in use", log.live_bytes);
     text.single("log_scrubs_total", Counter, "Times that the whole log was read and checked", facts.scrub.rounds);
     text.single("log_scrub_damage_total", Counter, "Places of damage that were found by that", facts.scrub.damaged);
+    let help = "Files in which a reader, a scrub or maintenance has met damage, whatever came of it";
+    text.single("log_damaged_files_total", Counter, help, facts.scrub.damaged_files);
     let help = "Times that the node has given up its data, to get those of the others";
     text.single("log_repairs_total", Counter, help, facts.scrub.repairs);
     let help = "Entries of other nodes that were written in the place of damaged ones";
