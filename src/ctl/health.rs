@@ -378,7 +378,10 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
     // All queues have the same members, classic ones and definitions too.
     let own = nodes.as_array().into_iter().flatten().find(|it| it["name"] == node);
     match own.and_then(|own| own["cluster_part"].as_str()) {
-        Some("learner") => return Err(failed(format!("Node {node} has promotable replicas: it does not vote yet"))),
+        Some("learner") => {
+            let when = "it votes once it has everything and that makes the voters an odd number: a second node waits for a third";
+            return Err(failed(format!("Node {node} has promotable replicas: {when}")));
+        }
         Some("outside") => return Err(failed(format!("Node {node} does not belong to the cluster, or not yet"))),
         // It is a voter by its former disk.
         Some(_) if own.is_some_and(|own| own["running"] == false) => {

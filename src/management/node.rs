@@ -314,8 +314,10 @@ pub struct ClusterNode {
     /// Where other nodes reach it.
     pub address: String,
     pub part: Part,
-    /// Whether anything is heard of it.
+    /// Whether it is heard, has told of itself, and has what its part takes.
     pub is_running: bool,
+    /// Whether anything is heard of it.
+    pub is_heard: bool,
     /// It answers, with data that do not go with those of this node: it may serve clients as another broker.
     pub has_other_data: bool,
     /// Entries of the common log that it lacks, as of its last report.
@@ -331,6 +333,12 @@ impl ClusterNode {
     #[must_use]
     pub fn is_any_leading(nodes: &[Self]) -> bool {
         nodes.iter().any(|node| node.part == Part::Leads)
+    }
+
+    /// Whether the node that is asked has nobody who could serve clients in its place. One without `cluster.listen` knows no nodes.
+    #[must_use]
+    pub fn is_alone(nodes: &[Self]) -> bool {
+        nodes.iter().filter(|node| node.part != Part::Outside).count() < 2
     }
 
     /// Whether it has said that it reaches and hears the node with that name, and not only now and then. Earlier releases do not tell.
@@ -409,6 +417,7 @@ impl ClusterNode {
             address: String::new(),
             part: Part::Votes,
             is_running: true,
+            is_heard: true,
             has_other_data: false,
             behind: 0,
             report: Some(report),

@@ -71,8 +71,7 @@ impl Process {
     }
 
     async fn set_service(&self, state: ServiceState) -> Result<(), String> {
-        let is_alone = || self.cluster().iter().filter(|node| !node.has_other_data).count() <= 1;
-        if (state.stopped || state.drained) && is_alone() {
+        if (state.stopped || state.drained) && ClusterNode::is_alone(&self.cluster()) {
             self.shared.broker.suspend_leases();
         } else {
             self.shared.broker.renew_leases(self.now());

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
-from nodes import BINARY, Cluster, Node, free_ports, get, send
+from nodes import BINARY, Cluster, Node, free_ports, get, scrape, send
 from test_forming import can_mount
 from test_operation import UNAVAILABLE, ctl, eventually, one_that
 from traffic import PERSISTENT, Publisher, check, connect
@@ -551,6 +551,8 @@ def test_a_node_that_was_forgotten_is_not_online():
         does(node, "stop_app")
         does(leader, "forget_cluster_node", f"rabbit@{node.name}")
         assert "Not enough nodes" in refuses(leader, "await_online_nodes", "3", "--timeout", "1")
+        does(node, "start_app")
+        eventually(lambda: scrape(node)["rabbitmq_node_in_service"], 0)
         assert by_name(leader, node, "shutdown", "--timeout", "20").returncode != 75
 
 

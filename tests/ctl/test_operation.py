@@ -316,7 +316,9 @@ class Settings(CtlTest):
         self.works("is_running", out=".*is not running or has not fully booted yet.*")
         self.works("ping")
         self.fails(75, "stop_app", "await_startup", "-t", "1")
+        self.fails(70, "Not enough nodes", "await_online_nodes", "1", "-t", "1")
         self.works("start_app")
+        self.works("await_online_nodes", "1")
         self.works("check_local_alarms")
 
     def maintenance(self):

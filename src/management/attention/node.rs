@@ -25,6 +25,8 @@ const FAILURES_MANY: u64 = 10;
 const FAILURES_MS: u64 = 10 * MINUTE_MS;
 /// Nodes that come back find each other within this time.
 const CUT_MS: u64 = 5_000;
+/// A node that has just come has told of itself within this time.
+const ARRIVING_MS: u64 = 2_000;
 const CERTIFICATE_DAYS: i64 = 30;
 
 #[derive(Default)]
@@ -111,9 +113,10 @@ impl NodeWatch {
             let missed: Vec<String> =
                 node.cuts(nodes).filter(|other| *node.name < **other).map(str::to_owned).collect();
             let cut_since = cut.see(!missed.is_empty(), now_ms, CUT_MS);
+            let away_since = away.see(!node.is_running, now_ms, if node.is_heard { ARRIVING_MS } else { 0 });
             for (trouble, since) in [
                 (NodeTrouble::CutFrom(missed), cut_since),
-                (absence, away.see(!node.is_running, now_ms, 0)),
+                (absence, away_since),
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
                 (NodeTrouble::OtherMemory { used, limit }, memory.see(crowded.is_some(), now_ms, 0)),
                 (NodeTrouble::ClockSet { ahead_seconds }, clock.see(ahead_seconds != 0, now_ms, 0)),
@@ -250,7 +253,7 @@ mod tests {
 
     fn node(name: &str, is_running: bool) -> ClusterNode {
         let part = if name == "a" { Part::Leads } else { Part::Votes };
-        ClusterNode { part, is_running, ..ClusterNode::reaching(name, "") }
+        ClusterNode { part, is_running, is_heard: is_running, ..ClusterNode::reaching(name, "") }
     }
 
     #[test]
@@ -269,6 +272,16 @@ mod tests {
             }
             assert_eq!(found.len(), usize::from(is_told), "{parts:?}");
         }
+    }
+
+    #[test]
+    fn a_node_that_has_just_come_is_not_away() {
+        let (mut watch, mut found) = (NodeWatch::default(), Vec::new());
+        let nodes = [node("a", true), node("b", true), ClusterNode { is_heard: true, ..node("c", false) }];
+        watch.look_at_others(&nodes, 1, &mut found);
+        assert!(found.is_empty(), "{found:?}");
+        watch.look_at_others(&nodes, 1 + ARRIVING_MS, &mut found);
+        assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { .. })), "{found:?}");
     }
 
     #[test]

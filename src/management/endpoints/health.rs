@@ -233,7 +233,7 @@ fn is_catching_up(call: &Call) -> bool {
 pub(crate) async fn below_connection_limit(call: Call) -> Result<Answer, Failure> {
     needs_service(&call)?;
     let (mut open, limit) = call.management.broker.connection_count();
-    if limit > 0 && call.management.node.cluster().len() > 1 {
+    if limit > 0 && !ClusterNode::is_alone(&call.management.node.cluster()) {
         let own = call.target.node.facts().clients;
         open = usize::try_from(own.connections_opened.saturating_sub(own.connections_closed)).unwrap_or(open);
     }

@@ -66,10 +66,10 @@ fn render(call: &Call) -> Result<Map<String, Value>, Failure> {
     put("contexts", contexts(call, None));
     put("name", management.settings.node_name.as_str().into());
     put("running", true.into());
-    put("being_drained", call.management.node.service().drained.into());
+    put_service(&mut map, management.node.service());
     let nodes = management.node.cluster();
     if let Some(own) = nodes.iter().find(|node| node.name == management.settings.node_name) {
-        put_part(&mut map, own, management.node.service(), &nodes);
+        put_part(&mut map, own, &nodes);
         put_member_facts(&mut map, &facts);
     }
     let broker = management.leaderless.is_none().then_some(&*management.broker);
@@ -96,20 +96,21 @@ fn render_other(call: &Call, node: &ClusterNode, nodes: &[ClusterNode]) -> Resul
         put_facts(&mut map, call, facts);
         put_member_facts(&mut map, facts);
         map.insert("contexts".into(), contexts_of(listeners, None));
-        map.insert("being_drained".into(), service.drained.into());
+        put_service(&mut map, *service);
     } else {
         // How it is now, nobody knows.
+        map.insert("closed_by".into(), json!([]));
         NODE.iter().for_each(|(name, _)| _ = map.shift_remove(*name));
     }
     map.insert("name".into(), node.name.as_str().into());
     map.insert("running".into(), node.is_running.into());
     map.insert("type".into(), "disc".into());
-    put_part(&mut map, node, report.map(|report| report.service).unwrap_or_default(), nodes);
+    put_part(&mut map, node, nodes);
     Ok(map)
 }
 
 /// What a node is among these, which are all.
-fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, service: ServiceState, nodes: &[ClusterNode]) {
+fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, nodes: &[ClusterNode]) {
     let apart = nodes.iter().filter(|other| node.is_running && other.has_other_data);
     map.insert("partitions".into(), apart.map(|other| other.name.as_str()).collect());
     // RabbitMQ has nothing like the rest.
@@ -117,6 +118,11 @@ fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, service: ServiceSt
     map.insert("cluster_address".into(), node.address.as_str().into());
     map.insert("has_other_data".into(), node.has_other_data.into());
     map.insert("entries_behind".into(), ClusterNode::is_any_leading(nodes).then_some(node.behind).into());
+}
+
+fn put_service(map: &mut Map<String, Value>, service: ServiceState) {
+    map.insert("being_drained".into(), service.drained.into());
+    // RabbitMQ has nothing like it.
     let commands =
         [("stop_app", service.stopped), ("drain", service.drained), ("suspend_listeners", service.suspended)];
     map.insert("closed_by".into(), commands.into_iter().filter_map(|(name, holds)| holds.then_some(name)).collect());

@@ -13,7 +13,7 @@ use crate::model::statistics::QueueNumber;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
-use super::super::node::{MAINTENANCE, Order, Part, SHUTDOWN, ServiceState};
+use super::super::node::{ClusterNode, MAINTENANCE, Order, SHUTDOWN, ServiceState};
 
 /// How long closed connections have to be gone, and how often that is looked at, in milliseconds.
 const GONE_WITHIN_MS: u64 = 5_000;
@@ -120,8 +120,7 @@ pub(crate) async fn reset(call: Call) -> Result<Answer, Failure> {
     if !call.target.node.service().stopped && !call.query.is_true("force") {
         return Err(Failure::precondition_failed("the broker runs: stop it with stop_app first"));
     }
-    let members = call.management.node.cluster().iter().filter(|node| node.part != Part::Outside).count();
-    if members > 1 || is_passed_on(&call) {
+    if !ClusterNode::is_alone(&call.management.node.cluster()) || is_passed_on(&call) {
         return leave(&call).await;
     }
     call.management.broker.remove_definitions();
@@ -190,9 +189,8 @@ pub(crate) async fn join(call: Call) -> Result<Answer, Failure> {
 /// Why nothing is to be published now: the only node is stopped, as it is from before it looks for messages until it has joined others.
 pub(super) fn why_no_messages(call: &Call) -> Option<&'static str> {
     let node = &call.management.node;
-    let is_alone = || node.cluster().iter().filter(|node| node.part != Part::Outside).count() < 2;
     // In this order: one that joins is given the state that it is to have afterwards.
-    (node.service().stopped && is_alone() || node.is_joining())
+    (node.service().stopped && ClusterNode::is_alone(&node.cluster()) || node.is_joining())
         .then_some("the broker is stopped (stop_app), or about to give up its data and join a cluster")
 }
 

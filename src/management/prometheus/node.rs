@@ -328,9 +328,11 @@ pub(super) fn alarms(Own { facts, nodes, .. }: &Own, text: &mut Text) {
     text.single("unreachable_cluster_peers_count", Gauge, help, away as u64);
 }
 
-pub(super) fn service(Own { service, .. }: &Own, text: &mut Text) {
-    let help = "0 while this node takes no clients: after drain, stop_app or suspend_listeners";
-    text.single("node_in_service", Gauge, help, !service.is_closed());
+pub(super) fn service(Own { service, nodes, node_name, .. }: &Own, text: &mut Text) {
+    let help =
+        "0 while this node takes no clients: after drain, stop_app or suspend_listeners, and outside its cluster";
+    let is_outside = nodes.iter().any(|node| node.name == *node_name && node.part == Part::Outside);
+    text.single("node_in_service", Gauge, help, !service.is_closed() && !is_outside);
 }
 
 /// The nodes of the cluster as this one sees them; nothing of a node that is alone.

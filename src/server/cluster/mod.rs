@@ -899,7 +899,8 @@ impl Cluster {
             };
             // Whoever has not said yet what it has may have lost all it had; then it is no voter for much longer.
             let has_lost_all = part == Part::Votes && empty.contains(&node);
-            let is_running = is_own || alive.contains(&node) && report.is_some() && !has_lost_all;
+            let is_heard = is_own || alive.contains(&node);
+            let is_running = is_own || is_heard && report.is_some() && !has_lost_all;
             // One that is away falls behind without a word. Of one that has said nothing, nothing is known to be there.
             let behind = if is_own {
                 of_leader.saturating_sub(position)
@@ -912,16 +913,8 @@ impl Cluster {
                 unknown.contains(&name) || refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
             let told = report.as_ref().map(|report| report.unsteady.clone());
             let unsteady = if is_own { own_ways.clone() } else { told.unwrap_or_default() };
-            ClusterNode {
-                name: format!("rabbit@{name}"),
-                address,
-                part,
-                is_running,
-                has_other_data,
-                behind,
-                report,
-                unsteady,
-            }
+            let name = format!("rabbit@{name}");
+            ClusterNode { name, address, part, is_running, is_heard, has_other_data, behind, report, unsteady }
         };
         places.into_iter().map(describe).collect()
     }
