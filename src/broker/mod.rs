@@ -441,11 +441,8 @@ impl Broker {
 
     /// The process uses so many bytes. Above the watermark, and while other nodes are, dead letters for very many backlogs wait.
     pub fn limit_letters(&self, used: u64, watermark: u64, are_others_short: bool) {
-        if self.common.wide_letters.note_excess(if are_others_short {
-            u64::MAX
-        } else {
-            used.saturating_sub(watermark)
-        }) {
+        let excess = if are_others_short { u64::MAX } else { used.saturating_sub(watermark) };
+        if self.common.wide_letters.note_excess(excess) {
             self.shards.iter().for_each(|cell| cell.wake.notify_one());
         }
     }
@@ -538,6 +535,12 @@ impl Broker {
     #[must_use]
     pub fn has_letters_under_way(&self) -> bool {
         self.shards.iter().any(|cell| cell.state.lock().has_letters_under_way())
+    }
+
+    /// Whether some of those were sent whose message still has its record: if the broker ended now, that would be in two places.
+    #[must_use]
+    pub fn has_records_with_letters(&self) -> bool {
+        self.shards.iter().any(|cell| cell.state.lock().has_records_with_letters())
     }
 
     /// Runs a turn of every shard that has mail. Whether any had: it may have written to others.
@@ -879,6 +882,12 @@ impl Broker {
         self.common.winds_down()
     }
 
+    /// Has a broker that winds down send no further dead letters of records, which stay. Letters that are on their way arrive, and the
+    /// messages of those leave their queues: so none is in both places afterwards.
+    pub fn halt_letters(&self) {
+        self.common.halts_letters.store(true, Ordering::Release);
+    }
+
     /// Has the shards of a broker that winds down do nothing more. All that they have done is submitted to the log when this returns.
     pub fn pause(&self) {
         self.is_paused.store(true, Ordering::Release);
@@ -888,6 +897,7 @@ impl Broker {
     /// Goes on as before it wound down.
     pub fn resume(&self) {
         self.common.winds_down_since.store(u64::MAX, Ordering::Release);
+        self.common.halts_letters.store(false, Ordering::Release);
         self.end_pause();
         self.registry.all().iter().for_each(Registered::wake);
     }

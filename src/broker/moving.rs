@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A message for queues of several shards lands in one shard after the other, and its old record dies with the last: if the
-//! broker ends in between it is moved again, and the first queues have it twice. So it is where a message dies as it lands, if
-//! it does before its letters are durable. None is lost.
+//! broker ends in between it is moved again, and the first queues have it twice. A message that dies as it lands loses its old
+//! record when its letters are durable, as any other that dies: a crash in between doubles them. None is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

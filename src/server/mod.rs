@@ -793,9 +793,9 @@ async fn close_connections(shared: &Shared, shard_tasks: &[AbortHandle], timeout
         shards::finish(&shared.broker, shared.clock).await;
     };
     if tokio::time::timeout(timeout, gone).await.is_err() {
-        match shared.broker.registry.len() {
-            0 => tracing::warn!("not all dead letters were routed in time: their messages are back at the next start"),
-            left => tracing::warn!(left, "connections did not close in time"),
+        if let left @ 1.. = shared.broker.registry.len() {
+            tracing::warn!(left, "connections did not close in time");
         }
+        shards::halt_letters(&shared.broker, shared.clock).await;
     }
 }

@@ -13,6 +13,8 @@ use super::{Clock, Shared};
 const LAST_INPUT: Duration = Duration::from_millis(5);
 /// How long relayed clients wait for what is under way, at most: a deep queue may be expiring.
 const WINDING_DOWN: Duration = Duration::from_millis(500);
+/// How long the dead letters that are on their way then may take to arrive: each line has sent no more than one turn routes.
+const LAST_LETTERS: Duration = Duration::from_secs(2);
 
 /// Starts them; a turn is never cut short when one is aborted.
 pub(super) fn start(shared: &Arc<Shared>) -> Vec<AbortHandle> {
@@ -50,5 +52,26 @@ pub(super) async fn wind_down(broker: &Broker, clock: Clock) {
 pub(super) async fn finish(broker: &Broker, clock: Clock) {
     while broker.finish_turns(clock.now()) || broker.has_letters_under_way() {
         tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// For a broker that has no more time for its dead letters: those arrive that are on their way, and the messages of all others stay in their queues.
+pub(super) async fn halt_letters(broker: &Broker, clock: Clock) {
+    if !broker.has_letters_under_way() {
+        return;
+    }
+    broker.halt_letters();
+    let arrived = async {
+        while broker.has_records_with_letters() {
+            broker.finish_turns(clock.now());
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    if tokio::time::timeout(LAST_LETTERS, arrived).await.is_ok() {
+        tracing::warn!("not all dead letters were routed in time: the messages of the others stay in their queues");
+    } else {
+        tracing::warn!(
+            "not all dead letters were routed in time: their messages stay in their queues, some although they have a letter"
+        );
     }
 }

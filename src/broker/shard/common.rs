@@ -36,6 +36,8 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) open_since: Arc<AtomicU64>,
     /// Since when the broker lets what is under way come to its end, in milliseconds; `u64::MAX` while it does not.
     pub(in crate::broker) winds_down_since: Arc<AtomicU64>,
+    /// The broker has no time left for that: messages that have died and have a record get no letters any more.
+    pub(in crate::broker) halts_letters: Arc<AtomicBool>,
     /// What relayed clients may publish again.
     pub(in crate::broker) known: Option<Arc<Known>>,
     pub(in crate::broker) stirred: Arc<StirredFlags>,
@@ -50,6 +52,10 @@ impl Common {
 
     pub(in crate::broker) fn winds_down(&self) -> bool {
         self.winds_down_since.load(Ordering::Acquire) != u64::MAX
+    }
+
+    pub(super) fn halts_letters(&self) -> bool {
+        self.halts_letters.load(Ordering::Acquire)
     }
 
     /// Has a message kept like a confirmed one that the broker passes on by itself, and answers for.
@@ -85,6 +91,7 @@ impl Default for Common {
             is_resuming: Arc::default(),
             open_since: Arc::default(),
             winds_down_since: Arc::new(AtomicU64::new(u64::MAX)),
+            halts_letters: Arc::default(),
             known: None,
             stirred: Arc::default(),
             uncommitted: Arc::default(),

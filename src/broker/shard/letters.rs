@@ -16,7 +16,7 @@ use std::sync::Arc;
 use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
-use crate::queue::{DeathHistory, Publish, PublishOrigin, Reason, Recorded, Verdict, dead_letter};
+use crate::queue::{DeathHistory, Fifo, Publish, PublishOrigin, Reason, Recorded, Verdict, dead_letter};
 use crate::routing::{Facts, Targets};
 
 use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
@@ -29,6 +29,8 @@ use super::{Leaving, OwnedQueue, Shard};
 const COMPARISONS_OF_WORK: usize = 16;
 /// Likewise bytes of properties, which are decoded and written anew.
 const BYTES_OF_WORK: usize = 256;
+/// Bytes of a message from which on it is worth reading a second time, rather than keeping it while memory is short.
+const SHED_MIN: usize = 1024;
 
 /// A message that has died.
 pub(super) struct Dead {
@@ -49,6 +51,15 @@ impl Dead {
             Recorded::As(index) => index.0,
             Recorded::No | Recorded::NotYet => unreachable!("a stub has a record"),
         })
+    }
+
+    /// Makes a stub of it, if it is large and its queue says that the log can read it.
+    pub(super) fn shed(&mut self, machine: &Fifo) {
+        let is_readable = matches!(self.record, Recorded::As(index) if machine.can_read_back(index));
+        if is_readable && self.message.cost() >= SHED_MIN {
+            self.message.shed();
+            self.deaths = None;
+        }
     }
 
     /// Bytes.
@@ -72,7 +83,7 @@ struct Addressed {
     held_back: Vec<QueueId>,
 }
 
-/// A letter [has to wait for memory](super::wide_letters). Nothing was done but to find that out.
+/// A letter [has to wait for memory](super::wide_letters), or for the next broker. Nothing was done but to find that out.
 pub(super) struct Blocked;
 
 impl OwnedQueue {
@@ -119,6 +130,9 @@ impl Shard {
         topology: &Topology,
     ) -> (usize, Result<(), Blocked>) {
         let mut work = 1;
+        if self.common.halts_letters() && matches!(dead.record, Recorded::As(_)) {
+            return (work, Err(Blocked));
+        }
         let letters = self.letters_of(dead, &mut work, now, topology);
         let sent = letters.map(|letters| self.send_letters(dead.queue.id, dead.record, waits, letters, now));
         (work, sent)
@@ -355,7 +369,10 @@ impl Shard {
                 self.keep_letter(Some(ticket), now, topology);
             }
             Owed::Join(join, rejection) => self.followed(join, rejection),
-            Owed::Move(outbox) => self.tell_mover(&outbox),
+            Owed::Move(outbox, record) => {
+                record.into_iter().for_each(|record| self.end_moved(record));
+                self.tell_mover(&outbox);
+            }
         }
     }
 

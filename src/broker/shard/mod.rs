@@ -62,7 +62,7 @@ use publishers::{Publishers, Publishing};
 use queues::Leaving;
 use rationing::UnackedShare;
 use streams::OwnedStream;
-use tickets::Letters;
+use tickets::{Letters, Owed};
 use unrouted::Unrouted;
 
 struct OwnedQueue {
@@ -303,6 +303,11 @@ impl Shard {
     /// Whether dead letters are on their way that somebody in this shard waits for.
     pub(super) fn has_letters_under_way(&self) -> bool {
         !self.letters.is_empty() || !self.unrouted.is_empty()
+    }
+
+    /// Whether some were sent for a record that is not settled yet.
+    pub(super) fn has_records_with_letters(&self) -> bool {
+        self.letters.open.values().any(|open| matches!(open.owed, Some(Owed::Record(..) | Owed::Move(..))))
     }
 
     /// Ready, unacked and consumers of a queue.

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use crate::log::{LogId, Range};
 use crate::model::browse::Home;
 use crate::model::entity::Overflow;
-use crate::model::ids::{ConsumerId, QueueId, Timestamp};
+use crate::model::ids::{ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::request::{Event, Internal};
 use crate::queue::{Command, Lifted, Publish, PublishOrigin};
 
@@ -102,9 +102,13 @@ impl Shard {
     pub(super) fn land(&mut self, landings: Vec<Landing>, moved: &Arc<Move>, now: Timestamp, topology: &Topology) {
         for landing in landings {
             let mut fate = moved.fates.lock().remove(&landing.index).unwrap_or_default();
-            let is_there = self.land_one((&landing, &mut fate), moved, now, topology);
-            if fate.has_arrived() && landing.is_last && is_there {
-                self.batch.settle(LogId(moved.source.0), &[Range { first: landing.index, last: landing.index }]);
+            let arrival = self.land_one((&landing, &mut fate), now, topology);
+            let record = (fate.has_arrived() && landing.is_last).then_some((moved.source, MessageIndex(landing.index)));
+            if let Arrival::Waits(number) = arrival {
+                moved.awaited.fetch_add(1, Ordering::Relaxed);
+                self.owe(number, Some(Owed::Move(Arc::clone(&moved.outbox), record)), now, topology);
+            } else if let Some(record) = record {
+                self.end_moved(record);
             }
             moved.fates.lock().insert(landing.index, fate);
         }
@@ -112,16 +116,14 @@ impl Shard {
         self.tell_mover(&moved.outbox);
     }
 
-    /// Gives a message to its queues. Whether all that comes of it is in this turn's batch: not if it dies at once, and its
-    /// letters are on their way.
-    fn land_one(
-        &mut self,
-        (landing, fate): (&Landing, &mut Fate),
-        moved: &Move,
-        now: Timestamp,
-        topology: &Topology,
-    ) -> bool {
-        let mut is_there = true;
+    /// Settles the old record of a message. That is not left to whoever moves it, who may be gone by then with the broker.
+    pub(super) fn end_moved(&mut self, (source, MessageIndex(index)): (QueueId, MessageIndex)) {
+        self.batch.settle(LogId(source.0), &[Range { first: index, last: index }]);
+    }
+
+    /// Gives a message to its queues. All that comes of it is in this turn's batch, unless it dies at once: then its letters are waited for.
+    fn land_one(&mut self, (landing, fate): (&Landing, &mut Fate), now: Timestamp, topology: &Topology) -> Arrival {
+        let mut waits = Waits { arrival: Arrival::None, ticket: None, is_awaited: true };
         for &queue in &landing.queues {
             self.work += 1;
             // What is moved pushes nothing out.
@@ -139,13 +141,7 @@ impl Shard {
                 Put::Durably | Put::Otherwise => fate.takers.push(queue),
                 Put::Died => {
                     fate.takers.push(queue);
-                    let mut waits = Waits { arrival: Arrival::None, ticket: None, is_awaited: true };
                     self.after_arrival(queue, Some(&mut waits), now, topology);
-                    if let Arrival::Waits(number) = waits.arrival {
-                        is_there = false;
-                        moved.awaited.fetch_add(1, Ordering::Relaxed);
-                        self.owe(number, Some(Owed::Move(Arc::clone(&moved.outbox))), now, topology);
-                    }
                     continue;
                 }
                 Put::Refused | Put::Overflowed { .. } => {}
@@ -154,7 +150,7 @@ impl Shard {
             }
             self.after(queue, now, topology);
         }
-        is_there
+        waits.arrival
     }
 
     /// Tells whoever moves messages, once everything so far is durable.

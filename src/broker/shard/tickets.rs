@@ -20,8 +20,8 @@ pub(super) enum Owed {
     Confirm(ChannelRef, u64, Verdict),
     /// It was a letter itself, and somebody waits for it.
     Letter(Ticket),
-    /// It was moved here by somebody who waits.
-    Move(Arc<Outbox>),
+    /// It was moved here by somebody who waits; its old record is settled, unless it has other shards to go to, or was refused.
+    Move(Arc<Outbox>, Option<(QueueId, MessageIndex)>),
     /// An answer that has followed the letters of rejections up to this number.
     Join(Join, u64),
 }

@@ -14,7 +14,7 @@ use std::{iter, mem};
 
 use crate::model::hash::IdMap;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
-use crate::queue::{Loaded, Reason, Recorded};
+use crate::queue::{Fifo, Loaded, Reason, Recorded};
 
 use super::super::envelope::{Arrival, Envelope, LoadRequest};
 use super::super::outbox::Spent;
@@ -162,6 +162,19 @@ impl Unrouted {
         Some(LoadRequest::Messages { queue, indexes, size: 0 })
     }
 
+    /// Makes stubs again of what was read for a line that has to wait: there may be thousands of those.
+    fn shed(&mut self, queue: QueueId, machine: &Fifo) {
+        let mut line = mem::take(self.line(queue));
+        for waiting in line.iter_mut().take(READ_PLACES) {
+            if let Waiting::Dead(dead, _) = waiting {
+                self.note_leaving(dead);
+                dead.shed(machine);
+                self.note_coming(dead);
+            }
+        }
+        *self.line(queue) = line;
+    }
+
     fn note_coming(&mut self, dead: &Dead) {
         self.memory += dead.memory();
         self.storm_memory += dead.storm_memory();
@@ -208,6 +221,9 @@ impl Shard {
         if !self.queues[&queue].machine.keeps_letters() {
             dead.vhost = topology.vhost(&dead.queue.vhost).cloned();
         }
+        if self.common.memory_ceiling.load(Ordering::Relaxed) < u64::MAX {
+            dead.shed(&self.queues[&queue].machine);
+        }
         unrouted.note_coming(&dead);
         unrouted.lines.entry(queue).or_default().push_back(Waiting::Dead(dead, number));
         if is_first {
@@ -227,6 +243,7 @@ impl Shard {
 
     fn are_blocked_lines_due(&self) -> bool {
         self.unrouted.blocked.are_due(&self.common.wide_letters, self.common.winds_down())
+            && !self.common.halts_letters()
     }
 
     /// A storm that has been cut once is kept down to its end: it would bring the alarm back at once.
@@ -346,8 +363,7 @@ impl Shard {
             let (more, done) = self.go_on_with(queue, waiting, now, topology);
             work += more;
             if let Err(Blocked) = done {
-                self.unrouted.order.pop_front();
-                self.unrouted.blocked.block(&self.common.wide_letters, &self.queues[&queue].definition);
+                self.block_first_line(queue);
             } else if work >= self.unrouted.routing_max {
                 // Each of these letters may die again in many queues: no more are sent until that has happened.
                 self.unrouted.order.pop_front();
@@ -356,6 +372,15 @@ impl Shard {
         }
         self.output.loads.extend(iter::from_fn(|| self.unrouted.request_stubs()));
         work
+    }
+
+    fn block_first_line(&mut self, queue: QueueId) {
+        self.unrouted.order.pop_front();
+        self.unrouted.shed(queue, &self.queues[&queue].machine);
+        self.unrouted.blocked.block(&self.common.wide_letters, queue);
+        if !self.common.halts_letters() {
+            self.unrouted.blocked.tell(&self.queues[&queue].definition);
+        }
     }
 
     /// How much work it was. What is blocked is the first of its line again.

@@ -30,6 +30,9 @@ pub(in crate::broker) struct WideLetters {
     looks: AtomicU64,
     /// Lines that are blocked.
     lines: AtomicUsize,
+    /// Unless it is 0: from so many queues on a letter is wide, whatever they have.
+    #[cfg(test)]
+    few: AtomicUsize,
 }
 
 impl WideLetters {
@@ -40,6 +43,21 @@ impl WideLetters {
         self.lines.load(Relaxed) > 0
     }
 
+    /// Has letters for so few queues wait.
+    #[cfg(test)]
+    pub(in crate::broker) fn begin_at(&self, queues: usize) {
+        self.few.store(queues, Relaxed);
+    }
+
+    /// [`WIDE`] and [`BACKLOG`].
+    fn limits(&self) -> (usize, u64) {
+        #[cfg(test)]
+        if let few @ 1.. = self.few.load(Relaxed) {
+            return (few, 0);
+        }
+        (WIDE, BACKLOG)
+    }
+
     /// Whether a message for these queues has to wait, if those that do so are counted with so many bytes. Allocators take about twice that.
     pub(in crate::broker) fn blocks(
         &self,
@@ -47,15 +65,16 @@ impl WideLetters {
         vhost: &VhostTopology,
         waiting: u64,
     ) -> bool {
-        if queues.len() < WIDE || self.excess.load(Relaxed) <= 2 * waiting {
+        let (wide, backlog) = self.limits();
+        if queues.len() < wide || self.excess.load(Relaxed) <= 2 * waiting {
             return false;
         }
         // Reading takes nothing from a stream.
         let has_backlog = |queue: &Queue| {
-            queue.options.stream.is_none() && queue.statistics.numbers.get(QueueNumber::Ready) >= BACKLOG
+            queue.options.stream.is_none() && queue.statistics.numbers.get(QueueNumber::Ready) >= backlog
         };
         let there = queues.filter_map(|id| vhost.queues.get(vhost.names.get(&id)?));
-        there.filter(|queue| has_backlog(queue)).nth(WIDE - 1).is_some()
+        there.filter(|queue| has_backlog(queue)).nth(wide - 1).is_some()
     }
 }
 
@@ -71,12 +90,16 @@ pub(super) struct BlockedLines {
 }
 
 impl BlockedLines {
-    pub(super) fn block(&mut self, all: &WideLetters, queue: &Queue) {
+    pub(super) fn block(&mut self, all: &WideLetters, queue: QueueId) {
         if self.queues.is_empty() {
             self.look = all.looks.load(Relaxed);
         }
-        self.queues.push_back(queue.id);
+        self.queues.push_back(queue);
         all.lines.fetch_add(1, Relaxed);
+    }
+
+    /// Logs that a line waits for memory, unless that is known.
+    pub(super) fn tell(&mut self, queue: &Queue) {
         if self.told.insert(queue.id) {
             tracing::warn!(
                 vhost = queue.vhost.as_str(),

@@ -139,6 +139,12 @@ impl Fifo {
         }
     }
 
+    /// Whether that holds of this one.
+    #[must_use]
+    pub fn can_read_back(&self, index: MessageIndex) -> bool {
+        index.0 <= self.flushed
+    }
+
     /// Whether somebody may want the first messages soon: a consumer, or whoever got one since the last `page_out`.
     #[must_use]
     pub fn is_read(&self) -> bool {

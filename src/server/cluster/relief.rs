@@ -196,6 +196,7 @@ impl Cluster {
         let Some(house) = self.house() else { return false };
         let Shared { broker, clock, .. } = &*house.shared;
         shards::wind_down(broker, *clock).await;
+        shards::halt_letters(broker, *clock).await;
         broker.pause();
         let (written, ()) = tokio::join!(
             tokio::time::timeout(LAST_WRITE, broker.wait_until_durable()),

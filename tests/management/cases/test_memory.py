@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
+from test_stopping import bind_backlogs
 from warren import Case, Warren
 
 MIB = 1 << 20
@@ -362,6 +363,17 @@ class Memory(Case):
         policy = {"pattern": "^source$", "definition": {"max-length": 0}}
         self.copy_to_thousands(lambda: self.put(f"policies/{self.vhost}/short", policy))
         self.assertIn("dead letters of this queue wait while memory is short", self.broker.log())
+
+    def test_large_letters_of_many_queues_wait_on_the_disk(self):
+        channel = self.confirming()
+        bind_backlogs(channel, 1000)
+        for name in (f"source {number}" for number in range(700)):
+            channel.queue_declare(name, durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
+            for _ in range(3):
+                channel.basic_publish("", name, bytes(300_000), pika.BasicProperties(delivery_mode=2))
+        self.put(f"policies/{self.vhost}/short", {"pattern": "^source", "definition": {"max-length": 0}})
+        waits = lambda: self.broker.log().count("dead letters of this queue wait") >= 100 or self.depth("0") >= 3 * 700
+        self.within(250 * MIB, lambda: self.wait_until("they wait, or are through", waits, 100))
 
     def test_messages_that_are_moved_to_thousands_of_queues_wait_for_memory(self):
         self.copy_to_thousands(lambda: self.post(f"queues/{self.vhost}/source/redrive", {"to": {"exchange": "amq.fanout"}}))
