@@ -8,6 +8,7 @@ use super::tally::Seen;
 use super::{World, node};
 use crate::broker::Broker;
 use crate::model::ids::QueueId;
+use crate::model::message::Message;
 use crate::raft::{ALL, History, Members};
 
 /// Bytes that a message takes besides its body, at most.
@@ -51,29 +52,13 @@ impl World {
         let broker = std::sync::Arc::clone(&self.house(at).unwrap().broker);
         let mut stock = Vec::new();
         for kind in Kind::ALL {
-            let Some((queue, live)) = live_of(&broker, kind.name()) else {
-                assert!(!self.oracle.declared[kind as usize], "{kind:?} was declared and is lost");
-                continue;
-            };
-            let Some(last) = live.last() else { continue };
-            if kind != Kind::Stream {
-                let read = broker.read_back(queue, &live).unwrap();
-                stock.extend(read.iter().map(|loaded| self.oracle.see(kind, loaded.index.0, &loaded.message)));
-                continue;
-            }
-            let mut next = 0;
-            while next < *last {
-                let chunks = broker.read_chunks(queue, next).unwrap();
-                assert!(!chunks.is_empty(), "the stream has a gap at {next}");
-                for (offset, message) in chunks.iter().flat_map(|chunk| chunk.messages_from(kind.name(), 0)) {
-                    assert!(offset == next, "the stream has a gap at {next}");
-                    next += 1;
-                    stock.push(self.oracle.see(kind, next, &message));
-                }
-            }
+            let messages = messages_in(&broker, kind.name());
+            assert!(messages.is_some() || !self.oracle.declared[kind as usize], "{kind:?} was declared and is lost");
+            stock.extend(messages.iter().flatten().map(|(index, message)| self.oracle.see(kind, *index, message)));
         }
         stock.sort_unstable();
         self.oracle.check_stock(&stock);
+        self.oracle.check_routes(&broker, &stock);
     }
 
     /// No fault here makes logs diverge: nodes that thought so would wait for an operator.
@@ -93,7 +78,13 @@ impl World {
         self.compare_histories(at);
         let log = &self.process(at).log;
         let (wal, index) = (log.usage().wal, log.memory());
-        assert!(wal <= WAL_FILES * self.options.wal_file_bytes, "the WAL grows: {wal} bytes on {at}");
+        // With ten records for each message, one proposal may be longer than these small files are.
+        let files = if self.oracle.routes.is_some() { 4 * WAL_FILES } else { WAL_FILES };
+        assert!(wal <= files * self.options.wal_file_bytes, "the WAL grows: {wal} bytes on {at}");
+        if self.oracle.routes.is_some() {
+            // Nobody empties most of those queues.
+            return;
+        }
         assert!(index <= MEMORY_BASE, "the log's memory grows: {index} bytes on {at}");
         if let Some(house) = self.house(at).filter(|_| self.leader() == Some(at)) {
             // In its queue, and on its way to the log.
@@ -170,6 +161,27 @@ impl World {
             );
         }
     }
+}
+
+/// The committed messages of a queue with their indexes, if it is there.
+pub(super) fn messages_in(broker: &Broker, name: &str) -> Option<Vec<(u64, Message)>> {
+    let (queue, live) = live_of(broker, name)?;
+    let Some(last) = live.last() else { return Some(Vec::new()) };
+    if broker.topology().vhost(&"/".into())?.queues.get(name)?.options.stream.is_none() {
+        let read = broker.read_back(queue, &live).unwrap();
+        return Some(read.iter().map(|loaded| (loaded.index.0, loaded.message.clone())).collect());
+    }
+    let (mut messages, mut next) = (Vec::new(), 0);
+    while next < *last {
+        let chunks = broker.read_chunks(queue, next).unwrap();
+        assert!(!chunks.is_empty(), "the stream has a gap at {next}");
+        for (offset, message) in chunks.iter().flat_map(|chunk| chunk.messages_from(name, 0)) {
+            assert!(offset == next, "the stream has a gap at {next}");
+            next += 1;
+            messages.push((next, message.into_owned()));
+        }
+    }
+    Some(messages)
 }
 
 /// A queue, and the indexes of its committed entries.

@@ -38,6 +38,9 @@ pub(super) enum Action {
     Acknowledge,
     Requeue,
     Reject,
+    /// These two follow the others, in transactions.
+    Commit,
+    Rollback,
 }
 
 impl Action {
@@ -94,6 +97,16 @@ struct Holding {
     kind: Kind,
     number: Number,
     delivery: (QueueId, ConsumerId, MessageIndex),
+    /// What the open transaction does with it.
+    outcome: Option<SettleOutcome>,
+}
+
+/// A transaction whose commit was asked for. It is over with the answer and the confirms of its publishes.
+#[derive(Debug)]
+struct Commit {
+    term: u64,
+    /// What it acknowledges or rejects.
+    ended: Vec<Number>,
 }
 
 #[derive(Debug)]
@@ -111,26 +124,25 @@ pub(super) struct Client {
     pub(super) has_lapsed: bool,
     sequence: u64,
     serial: u32,
-    owed: BTreeMap<u64, Number>,
+    /// By sequence: the message, and how many verdicts are to come.
+    owed: BTreeMap<u64, (Number, u32)>,
     asked: Option<(Action, Kind)>,
     consumers: [Option<Consumer>; 3],
     /// By kind, the term and the index of the latest message that came for the first time.
     newest: [(u64, u64); 3],
     held: Vec<Holding>,
-    /// Acknowledged or rejected, and not known to be committed.
-    ended: Vec<(Kind, Number)>,
+    /// Acknowledged or rejected, and not known to be committed; whether that takes dead letters.
+    ended: Vec<(Kind, Number, bool)>,
+    commit: Option<Commit>,
 }
 
 impl Client {
     pub(super) fn new(id: ConnectionId, seat: Seat, term: u64) -> Self {
-        let mechanism =
-            Mechanism::Password { user: "guest".into(), password: b"guest".to_vec(), mechanism: "PLAIN".into() };
-        let opening = Request::OpenChannel(channel(id));
         Self {
             id,
             seat,
             term,
-            requests: vec![Request::Login { mechanism }, Request::OpenVhost("/".into()), opening],
+            requests: opening(id),
             receipts: Vec::new(),
             is_closed: false,
             has_lapsed: false,
@@ -142,6 +154,7 @@ impl Client {
             newest: [(0, 0); 3],
             held: Vec::new(),
             ended: Vec::new(),
+            commit: None,
         }
     }
 
@@ -158,20 +171,29 @@ impl Client {
                 for _ in 0..dice.up_to(8) {
                     self.perform(Action::draw(dice), dice.pick(&Kind::ALL), dice, oracle);
                 }
+                if self.is_transactional(oracle) && !dice.one_in(3) {
+                    let action = if dice.one_in(6) { Action::Rollback } else { Action::Commit };
+                    self.perform(action, Kind::Classic, dice, oracle);
+                }
             }
-            Mood::Draining => Kind::ALL.into_iter().for_each(|kind| self.drain(kind, dice, oracle)),
+            Mood::Draining => {
+                Kind::ALL.into_iter().for_each(|kind| self.drain(kind, dice, oracle));
+                if self.is_transactional(oracle) && !(self.owed.is_empty() && self.held.is_empty()) {
+                    self.perform(Action::Commit, Kind::Classic, dice, oracle);
+                }
+            }
         }
     }
 
     /// Does it if it can be done; a channel waits for its answers.
     pub(super) fn perform(&mut self, action: Action, kind: Kind, dice: &mut Dice, oracle: &mut Oracle) {
-        if self.asked.is_some() || !action.suits(self.seat, kind) {
+        if self.is_asking() || !action.suits(self.seat, kind) {
             return;
         }
         let action = if oracle.declared[kind as usize] { action } else { Action::Declare };
         let (consumer, before) = (self.consumers[kind as usize].as_ref().map(|it| it.id), self.requests.len());
         match (action, consumer) {
-            (Action::Declare, _) => self.declare(kind),
+            (Action::Declare, _) => self.declare(kind, oracle),
             (Action::Publish, _) => self.publish(kind, dice.below(600), oracle),
             (Action::Get | Action::Grab, _) => {
                 let holder = self.consumer(channel(self.id).serial);
@@ -194,6 +216,12 @@ impl Client {
                 self.settle(kind, dice.pick(&[SettleOutcome::Requeue, SettleOutcome::Fail]), dice, oracle)
             }
             (Action::Reject, _) => self.settle(kind, SettleOutcome::Reject, dice, oracle),
+            (Action::Commit, _) => self.commit(oracle),
+            (Action::Rollback, _) => {
+                self.owed.clear();
+                self.held.iter_mut().for_each(|holding| holding.outcome = None);
+                self.ask(action, kind, Ask::Rollback);
+            }
         }
         if self.requests.len() > before {
             oracle.tally.note(Seen::Action(self.seat, kind, action));
@@ -230,8 +258,16 @@ impl Client {
         match event {
             Event::Confirm { first, last, confirmed: true, .. } => {
                 for sequence in first..=last {
-                    oracle.confirm(self.owed.remove(&sequence).expect("a publish is confirmed once"));
+                    let (number, verdicts) = self.owed.get_mut(&sequence).expect("a publish is confirmed once");
+                    *verdicts -= 1;
+                    if *verdicts == 0 {
+                        oracle.confirm(*number);
+                        self.owed.remove(&sequence);
+                    }
                 }
+            }
+            Event::Routed { sequence, verdicts, .. } => {
+                self.owed.get_mut(&sequence).expect("a publish is routed before it is confirmed").1 = verdicts;
             }
             Event::Deliver { queue, delivery } => self.delivered(queue, &delivery, oracle),
             Event::Answer { answer, .. } => self.answered(answer, oracle),
@@ -239,13 +275,30 @@ impl Client {
             Event::Unblocked | Event::LoggedIn | Event::VhostOpened => {}
             other => panic!("nobody expects {other:?}"),
         }
+        if let Some(Commit { term, ended }) = self.commit.take_if(|_| self.asked.is_none() && self.owed.is_empty()) {
+            oracle.tally.note(Seen::Committed { is_across: term != self.term });
+            self.know_gone(|(_, number, _)| ended.contains(number), oracle);
+        }
     }
 
-    /// All is committed that it has settled in these queues.
-    pub(super) fn know_settled(&mut self, kinds: &[Kind], oracle: &mut Oracle) {
-        for (_, number) in self.ended.extract_if(.., |(kind, _)| kinds.contains(kind)) {
+    /// All is committed that it has settled.
+    pub(super) fn know_settled(&mut self, oracle: &mut Oracle) {
+        self.know_gone(|_| true, oracle);
+    }
+
+    fn know_gone(&mut self, is_such: impl Fn(&(Kind, Number, bool)) -> bool, oracle: &mut Oracle) {
+        for (_, number, _) in self.ended.extract_if(.., |ended| is_such(ended)) {
             oracle.know_gone(number, self.term);
         }
+    }
+
+    fn is_transactional(&self, oracle: &Oracle) -> bool {
+        oracle.routes.is_some() && (self.id.0 + u64::from(self.id.node())).is_multiple_of(2)
+    }
+
+    /// Whether its channel waits for an answer.
+    fn is_asking(&self) -> bool {
+        self.asked.is_some() || self.commit.is_some()
     }
 
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
@@ -268,13 +321,13 @@ impl Client {
     }
 
     fn drain(&mut self, kind: Kind, dice: &mut Dice, oracle: &mut Oracle) {
-        if self.asked.is_some() {
+        if self.is_asking() {
             return;
         }
         (0..self.held.len()).for_each(|_| self.settle(kind, SettleOutcome::Ack, dice, oracle));
         match &self.consumers[kind as usize] {
             _ if self.seat == Seat::Relay => {}
-            _ if !oracle.declared[kind as usize] => self.declare(kind),
+            _ if !oracle.declared[kind as usize] => self.declare(kind, oracle),
             None => self.consume(kind, DRAINING, Start::At(0)),
             Some(consumer) if consumer.prefetch < DRAINING => self.perform(Action::Cancel, kind, dice, oracle),
             Some(_) => {}
@@ -290,15 +343,8 @@ impl Client {
         self.requests.push(Request::Ask { channel: channel(self.id), ask });
     }
 
-    fn declare(&mut self, kind: Kind) {
-        let mut arguments = FieldTable::default();
-        arguments.push("x-queue-type", FieldValue::string(kind.name()));
-        if kind == Kind::Quorum {
-            arguments.push("x-delivery-limit", FieldValue::I64(1000));
-        }
-        let (queue, passive, exclusive, auto_delete) = (kind.name().into(), false, false, false);
-        let declare = DeclareQueue { queue, passive, durable: true, exclusive, auto_delete, arguments };
-        self.ask(Action::Declare, kind, Ask::DeclareQueue(declare));
+    fn declare(&mut self, kind: Kind, oracle: &Oracle) {
+        self.ask(Action::Declare, kind, declaration_of(kind, oracle));
     }
 
     fn publish(&mut self, kind: Kind, size: usize, oracle: &mut Oracle) {
@@ -307,31 +353,64 @@ impl Client {
         }
         let (number, message) = oracle.publish(self.id, kind, size);
         self.sequence += 1;
-        self.owed.insert(self.sequence, number);
-        let (channel, sequence) = (channel(self.id), Some(self.sequence));
-        let request = PublishRequest { channel, message, mandatory: true, sequence, transactional: false };
+        self.owed.insert(self.sequence, (number, 1));
+        let (channel, sequence, transactional) = (channel(self.id), Some(self.sequence), self.is_transactional(oracle));
+        oracle.withhold(number, transactional);
+        let request = PublishRequest { channel, message, mandatory: true, sequence, transactional };
         self.requests.push(Request::Publish(request));
     }
 
     /// Settles one of the messages that it holds of a queue, if there is any.
     fn settle(&mut self, kind: Kind, outcome: SettleOutcome, dice: &mut Dice, oracle: &mut Oracle) {
         let from = dice.below(self.held.len() + 1);
-        let Some(at) = (from..self.held.len()).chain(0..from).find(|at| self.held[*at].kind == kind) else { return };
-        let Holding { number, delivery: (queue, consumer, index), .. } = self.held.swap_remove(at);
+        let is_open = |holding: &Holding| holding.kind == kind && holding.outcome.is_none();
+        let Some(at) = (from..self.held.len()).chain(0..from).find(|at| is_open(&self.held[*at])) else { return };
+        if self.is_transactional(oracle) {
+            self.held[at].outcome = Some(outcome);
+            return;
+        }
+        let holding = self.held.swap_remove(at);
+        let new = self.let_go(&holding, outcome, &[], oracle);
+        match self.requests.last_mut() {
+            Some(Request::Settle(last))
+                if (last.queue, last.consumer, last.outcome) == (new.queue, new.consumer, outcome) =>
+            {
+                last.indexes.extend(new.indexes);
+            }
+            _ => self.requests.push(Request::Settle(new)),
+        }
+    }
+
+    fn commit(&mut self, oracle: &mut Oracle) {
+        let publishes: Vec<Number> = self.owed.values().map(|(number, _)| *number).collect();
+        publishes.iter().for_each(|number| oracle.withhold(*number, false));
+        let settled: Vec<Holding> = self.held.extract_if(.., |holding| holding.outcome.is_some()).collect();
+        let before = self.ended.len();
+        let settlements = settled.iter().map(|it| self.let_go(it, it.outcome.unwrap(), &publishes, oracle)).collect();
+        let ended = self.ended[before..].iter().map(|(_, number, _)| *number).collect();
+        self.commit = Some(Commit { term: self.term, ended });
+        self.ask(Action::Commit, Kind::Classic, Ask::Commit { settlements });
+    }
+
+    /// What tells the broker that a message is not held any more, behind these publishes of the same transaction.
+    fn let_go(
+        &mut self,
+        holding: &Holding,
+        outcome: SettleOutcome,
+        behind: &[Number],
+        oracle: &mut Oracle,
+    ) -> Settlement {
+        let Holding { kind, number, delivery: (queue, consumer, index), .. } = *holding;
+        let is_rejection = outcome == SettleOutcome::Reject;
         match outcome {
             _ if kind == Kind::Stream => {}
             SettleOutcome::Requeue | SettleOutcome::Fail => oracle.requeue(number, self.id),
             SettleOutcome::Ack | SettleOutcome::Reject => {
-                oracle.end(number, self.id);
-                self.ended.push((kind, number));
+                oracle.end(number, self.id, is_rejection, behind);
+                self.ended.push((kind, number, is_rejection && oracle.routes.is_some()));
             }
         }
-        match self.requests.last_mut() {
-            Some(Request::Settle(last)) if (last.queue, last.consumer, last.outcome) == (queue, consumer, outcome) => {
-                last.indexes.push(index);
-            }
-            _ => self.requests.push(Request::Settle(Settlement { queue, consumer, indexes: vec![index], outcome })),
-        }
+        Settlement { queue, consumer, indexes: vec![index], outcome }
     }
 
     fn answered(&mut self, answer: Answer, oracle: &mut Oracle) {
@@ -339,8 +418,8 @@ impl Client {
         match (action, answer) {
             (Action::Declare, Answer::QueueDeclared { .. }) => {
                 oracle.declared[kind as usize] = true;
-                // The answer has waited for all that the queue did before.
-                self.know_settled(&[kind], oracle);
+                // The answer has waited for all that the queue did before, but not for other queues.
+                self.know_gone(|(of, _, has_letters)| *of == kind && !has_letters, oracle);
             }
             (Action::Get | Action::Grab, Answer::Got { queue, index, redelivered, message, .. }) => {
                 let receipt = Receipt { client: self.id, term: self.term, redelivered };
@@ -357,7 +436,8 @@ impl Client {
                 }
             }
             (Action::Cancel, Answer::Done) => self.consumers[kind as usize] = None,
-            (Action::Get | Action::Grab, Answer::Empty) | (Action::Consume, Answer::Done) => {}
+            (Action::Rollback, Answer::Done) => oracle.tally.note(Seen::RolledBack),
+            (Action::Get | Action::Grab, Answer::Empty) | (Action::Consume | Action::Commit, Answer::Done) => {}
             (action, answer) => panic!("{answer:?} is no answer to {action:?}"),
         }
     }
@@ -399,7 +479,7 @@ impl Client {
     /// The message that it has just got needs no acknowledgement.
     fn end_last(&mut self, needs_receipt: bool, oracle: &mut Oracle) {
         let Holding { number, delivery: (queue, consumer, index), .. } = self.held.pop().unwrap();
-        oracle.end(number, self.id);
+        oracle.end(number, self.id, false, &[]);
         if needs_receipt {
             self.receipts.push(Settlement { queue, consumer, indexes: vec![index], outcome: SettleOutcome::Ack });
         }
@@ -423,10 +503,34 @@ impl Client {
                 assert!(newest < (self.term, index), "{number} is overtaken in {kind:?}: {index} after {newest:?}");
             }
         }
-        self.held.push(Holding { kind, number, delivery });
+        self.held.push(Holding { kind, number, delivery, outcome: None });
     }
 }
 
-fn channel(connection: ConnectionId) -> ChannelRef {
+/// What a connection begins with.
+pub(super) fn opening(id: ConnectionId) -> Vec<Request> {
+    let mechanism =
+        Mechanism::Password { user: "guest".into(), password: b"guest".to_vec(), mechanism: "PLAIN".into() };
+    vec![Request::Login { mechanism }, Request::OpenVhost("/".into()), Request::OpenChannel(channel(id))]
+}
+
+/// Of a durable queue.
+pub(super) fn declaration(queue: &str, kind: Kind, mut arguments: FieldTable) -> Ask {
+    arguments.push("x-queue-type", FieldValue::string(kind.name()));
+    if kind == Kind::Quorum {
+        arguments.push("x-delivery-limit", FieldValue::I64(1000));
+    }
+    let (queue, passive, exclusive, auto_delete) = (queue.into(), false, false, false);
+    Ask::DeclareQueue(DeclareQueue { queue, passive, durable: true, exclusive, auto_delete, arguments })
+}
+
+/// Of the queue of a kind that clients consume from.
+pub(super) fn declaration_of(kind: Kind, oracle: &Oracle) -> Ask {
+    let mut arguments = FieldTable::default();
+    oracle.routes.iter().for_each(|routes| routes.add_arguments(kind, &mut arguments));
+    declaration(kind.name(), kind, arguments)
+}
+
+pub(super) fn channel(connection: ConnectionId) -> ChannelRef {
     ChannelRef { connection, serial: 1, number: 1 }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::client::{Client, Seat};
 use super::house::Hosted;
-use super::oracle::{Kind, Oracle};
+use super::oracle::Oracle;
 use super::streamer::Streamer;
 use super::tally::Seen;
 use super::{Mood, World, place, watch};
@@ -122,7 +122,7 @@ impl Guest {
         self.session.send_receipts(std::mem::take(&mut self.client.receipts), now);
         self.send(now);
         if !self.session.has_settled() {
-            self.client.know_settled(&Kind::ALL, oracle);
+            self.client.know_settled(oracle);
         }
     }
 

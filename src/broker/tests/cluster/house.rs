@@ -51,18 +51,18 @@ pub(super) struct Hosted {
     connection: Connection,
 }
 
-struct Connection {
-    session: Session,
+pub(super) struct Connection {
+    pub(super) session: Session,
     outbox: Arc<Outbox>,
 }
 
 impl Connection {
-    fn new(broker: &Arc<Broker>, id: ConnectionId, relay: Relay) -> Self {
+    pub(super) fn new(broker: &Arc<Broker>, id: ConnectionId, relay: Relay) -> Self {
         let outbox = Arc::new(Outbox::new(1_000_000, 16_000).with_relay(relay));
         Self { session: Session::new(broker, &outbox, id, PEER, id.0), outbox }
     }
 
-    fn exchange(&mut self, requests: &mut Vec<Request>, now: Timestamp) -> Vec<Event> {
+    pub(super) fn exchange(&mut self, requests: &mut Vec<Request>, now: Timestamp) -> Vec<Event> {
         let (mut events, mut told) = (Vec::new(), Vec::new());
         self.session.submit(requests, &mut events, now);
         self.outbox.take(&mut told);
@@ -187,6 +187,7 @@ impl World {
             Err(error) => panic!("a broker cannot begin: {error}"),
         };
         self.mutation.change_broker(&broker);
+        self.prepare_routes(&broker);
         if broker.is_new() {
             define_guest(&broker);
         }

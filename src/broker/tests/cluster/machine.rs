@@ -186,6 +186,7 @@ impl World {
         self.arrange_members(at);
         process.journal.tell(Letter::Beat);
         self.check_bounds(at);
+        self.look_at_memory(at);
         self.forget_absent(at);
         self.keep_stand_in(at);
     }

@@ -4,10 +4,10 @@ use std::panic;
 
 use super::guest::Door;
 use super::tally::Tally;
-use super::{AMQP, BOTH, SEEDS, links, run_with, stand_in};
+use super::{AMQP, BOTH, SEEDS, links, routes, run_with, stand_in};
 use crate::broker::{Broker, Journal, Relay, Replicated};
 use crate::model::claim::Claims;
-use crate::model::request::{Ask, Event, Request};
+use crate::model::request::{Ask, Event, Request, SettleOutcome};
 use crate::model::stream::{OffsetSpec, ReaderState, StreamAsk, StreamEvent, StreamOrder, Turn};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +15,8 @@ pub(super) enum Mutation {
     None,
     /// A node that begins to lead does not look which publishes it has.
     ForgetsOrigins,
+    /// Its second shard alone does not.
+    ShardForgetsOrigins,
     /// It does not hear what clients hold.
     DropsClaims,
     /// It forgets a message as it sends it to a consumer that acknowledges nothing.
@@ -39,6 +41,10 @@ pub(super) enum Mutation {
     ForgetsTransient,
     /// A connection between nodes begins with what was left of the one before.
     SendsTheRestOfAFrame,
+    /// A rejection is taken for an acknowledgement.
+    ForgetsLetters,
+    /// Publishes do not wait for their commit.
+    IgnoresTransactions,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +83,9 @@ impl Mutation {
         if self == Self::ForgetsOrigins {
             broker.shards.iter().for_each(|cell| cell.state.lock().forget_origins());
         }
+        if self == Self::ShardForgetsOrigins {
+            broker.shards.get(1).inspect(|cell| cell.state.lock().forget_origins());
+        }
     }
 
     pub(super) fn change_stand_in(self, broker: &Broker) {
@@ -96,6 +105,14 @@ impl Mutation {
         {
             *number = 0;
         }
+        if let (Self::ForgetsLetters, Request::Settle(settlement)) = (self, &mut *request)
+            && settlement.outcome == SettleOutcome::Reject
+        {
+            settlement.outcome = SettleOutcome::Ack;
+        }
+        if let (Self::IgnoresTransactions, Request::Publish(publish)) = (self, &mut *request) {
+            publish.transactional = false;
+        }
         let Request::OrderOfStream { order, .. } = request else { return true };
         if let (Self::Resumes(flaw), StreamOrder::Resume(attachment)) = (self, &mut **order) {
             attachment.readers.values_mut().for_each(|reader| flaw.spoil(reader));
@@ -109,6 +126,7 @@ impl Mutation {
             Self::RepeatsOffsets | Self::NeverRegroups | Self::Resumes(_) => return,
             Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
             Self::ForgetsTransient | Self::SendsTheRestOfAFrame => return,
+            Self::ShardForgetsOrigins | Self::ForgetsLetters | Self::IgnoresTransactions => return,
             Self::ConfirmsAppendsEarly => {
                 |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
             }
@@ -215,5 +233,17 @@ fn a_frame_that_a_link_spoils_and_a_transient_message_that_is_lost_are_found() {
     ];
     for (mutation, verdict) in all {
         is_found_in(|seed| links::run_with(seed, mutation), mutation, verdict);
+    }
+}
+
+#[test]
+fn what_is_lost_or_doubled_between_queues_is_found() {
+    let all = [
+        (Mutation::ForgetsLetters, "lacks a letter"),
+        (Mutation::IgnoresTransactions, "without a commit"),
+        (Mutation::ShardForgetsOrigins, "is twice in"),
+    ];
+    for (mutation, verdict) in all {
+        is_found_in(|seed| routes::run_with(seed, mutation), mutation, verdict);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::chronicle::{Chronicle, ENTRY};
+use super::routes::{EXCHANGE, Routes};
 use super::tally::{Seen, Tally};
 use super::watch;
 use crate::log::LogId;
@@ -32,8 +33,10 @@ impl Kind {
 
 /// What is known of one message.
 #[derive(Debug, Default)]
-struct Fate {
-    is_confirmed: bool,
+pub(super) struct Fate {
+    pub(super) is_confirmed: bool,
+    /// It is of a transaction whose commit nobody has asked for.
+    pub(super) is_withheld: bool,
     /// Its place in the queue, once somebody has seen it there.
     index: Option<u64>,
     /// The earliest term in which it was delivered.
@@ -41,17 +44,29 @@ struct Fate {
     came_as_new: bool,
     /// Nobody else gets it: this client holds it or has ended it, and its connection goes on.
     holder: Option<ConnectionId>,
-    /// Somebody has acknowledged or rejected it: it may be gone.
-    is_ended: bool,
+    /// By any of these it may be gone.
+    pub(super) ends: Vec<End>,
     /// From this term on it is: its client knows that its end is committed.
     gone: Option<u64>,
 }
 
-struct Published {
-    kind: Kind,
-    publisher: ConnectionId,
+/// Somebody has acknowledged a message, or rejected it.
+#[derive(Debug)]
+pub(super) struct End {
+    pub(super) is_rejection: bool,
+    /// The publishes of the same transaction.
+    pub(super) behind: Vec<Number>,
+    /// How many there had been.
+    pub(super) leaders: usize,
+}
+
+pub(super) struct Published {
+    pub(super) kind: Kind,
+    pub(super) publisher: ConnectionId,
+    /// How many there had been.
+    pub(super) leaders: usize,
     size: usize,
-    fate: Fate,
+    pub(super) fate: Fate,
 }
 
 /// A delivery, as a client hears it.
@@ -85,30 +100,48 @@ pub(super) struct Oracle {
     leaders: BTreeMap<u64, u64>,
     /// The latest in which clients were let in.
     term: u64,
+    /// How many leaders there had been up to that one.
+    opened: usize,
     /// By committed proposal.
     states: BTreeMap<u64, Committed>,
     /// By kind, whether somebody was told that the queue is there: all rely on that.
     pub(super) declared: [bool; 3],
     /// Every other message is not persistent. All that is promised holds of those as well.
     pub(super) has_transient: bool,
+    pub(super) routes: Option<Routes>,
     pub(super) chronicle: Chronicle,
     pub(super) tally: Tally,
 }
 
 impl Oracle {
     pub(super) fn publish(&mut self, publisher: ConnectionId, kind: Kind, size: usize) -> (Number, Message) {
-        self.messages.push(Published { kind, publisher, size, fate: Fate::default() });
+        self.messages.push(Published { kind, publisher, leaders: self.opened, size, fate: Fate::default() });
         let number = self.last();
         watch(number, &("published", kind, size, publisher));
         let mut raw = Vec::new();
         let delivery_mode = Some(if self.has_transient && number.is_multiple_of(2) { 1 } else { 2 });
         Properties { delivery_mode, ..Properties::default() }.encode(&mut raw);
-        let envelope = Envelope { exchange: b"", routing_key: kind.name().as_bytes() };
+        let exchange = if self.routes.is_some() { EXCHANGE.as_bytes() } else { b"" };
+        let envelope = Envelope { exchange, routing_key: kind.name().as_bytes() };
         (number, Message::new(&mut Vec::new(), envelope, &Properties::parse(&raw).unwrap(), &body(number, size)))
     }
 
     pub(super) fn last(&self) -> Number {
         self.messages.len() as u64
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (Number, &Published)> {
+        (1..).zip(&self.messages)
+    }
+
+    pub(super) fn published(&self, number: Number) -> &Published {
+        &self.messages[usize::try_from(number).unwrap() - 1]
+    }
+
+    /// Whether the message is of a transaction whose commit was not asked for.
+    pub(super) fn withhold(&mut self, number: Number, is_so: bool) {
+        watch(number, &("withheld", is_so));
+        self.message(number).fate.is_withheld = is_so;
     }
 
     pub(super) fn confirm(&mut self, number: Number) {
@@ -122,8 +155,9 @@ impl Oracle {
     /// A message is seen at a place of a queue. Each has one for ever, behind those that its publisher sent before.
     pub(super) fn see(&mut self, kind: Kind, index: u64, message: &Message) -> Number {
         let Body::Inline(bytes) = message.body() else { panic!("bodies are small") };
-        let number = Number::from_be_bytes(bytes[..8].try_into().unwrap());
+        let number = number_of(message);
         let known = self.message(number);
+        assert!(!known.fate.is_withheld, "{number} is in {kind:?} without a commit");
         assert!(known.kind == kind && *bytes == body(number, known.size), "{number} is not what was published");
         if let Some(before) = known.fate.index.replace(index) {
             assert!(before == index, "{number} has two places in {kind:?}: {before} and {index}");
@@ -173,9 +207,11 @@ impl Oracle {
         self.message(number).fate.holder.take_if(|holder| *holder == client);
     }
 
-    pub(super) fn end(&mut self, number: Number, client: ConnectionId) {
-        watch(number, &("ended", client));
-        self.message(number).fate.is_ended = true;
+    /// A client acknowledges or rejects, in a transaction with these publishes or in none.
+    pub(super) fn end(&mut self, number: Number, client: ConnectionId, is_rejection: bool, behind: &[Number]) {
+        let end = End { is_rejection, behind: behind.to_vec(), leaders: self.opened };
+        watch(number, &(&end, client));
+        self.message(number).fate.ends.push(end);
     }
 
     pub(super) fn know_gone(&mut self, number: Number, term: u64) {
@@ -193,6 +229,11 @@ impl Oracle {
         assert!(*self.leaders.entry(term).or_insert(life) == life, "term {term} has two leaders");
     }
 
+    /// How many there have been.
+    pub(super) fn leaders(&self) -> usize {
+        self.leaders.len()
+    }
+
     pub(super) fn latest_term(&self) -> u64 {
         self.leaders.last_key_value().map_or(0, |(term, _)| *term)
     }
@@ -205,6 +246,7 @@ impl Oracle {
     /// A leader lets clients in; these go on with what they hold.
     pub(super) fn open(&mut self, term: u64, known: &[ConnectionId]) {
         self.term = self.term.max(term);
+        self.opened = self.leaders.range(..=self.term).count();
         self.release(|holder| !known.contains(&holder));
         self.tally.note(Seen::Leader);
     }
@@ -235,10 +277,12 @@ impl Oracle {
 
     /// These are all messages that the latest leader has, ascending.
     pub(super) fn check_stock(&self, stock: &[Number]) {
-        for (number, Published { kind, fate, .. }) in (1..).zip(&self.messages) {
+        let keeps_letters = self.routes.as_ref().is_some_and(|routes| routes.keeps_letters);
+        for (number, Published { kind, fate, .. }) in self.all() {
             if stock.binary_search(&number).is_ok() {
-                assert!(fate.gone.is_none(), "{number} is there after its end: {kind:?}, {fate:?}");
-            } else if !fate.is_ended {
+                let is_letter = keeps_letters && *kind == Kind::Quorum && fate.ends.iter().any(|end| end.is_rejection);
+                assert!(fate.gone.is_none() || is_letter, "{number} is there after its end: {kind:?}, {fate:?}");
+            } else if fate.ends.is_empty() {
                 assert!(!fate.is_confirmed, "{number} was confirmed and is lost: {kind:?}, {fate:?}");
                 assert!(fate.index.is_none(), "{number} was seen in {kind:?} and is lost: {fate:?}");
             }
@@ -255,6 +299,11 @@ impl Oracle {
     fn message(&mut self, number: Number) -> &mut Published {
         &mut self.messages[usize::try_from(number).unwrap() - 1]
     }
+}
+
+pub(super) fn number_of(message: &Message) -> Number {
+    let Body::Inline(bytes) = message.body() else { panic!("bodies are small") };
+    Number::from_be_bytes(bytes[..8].try_into().unwrap())
 }
 
 fn body(number: Number, size: usize) -> Vec<u8> {

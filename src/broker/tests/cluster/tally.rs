@@ -17,6 +17,15 @@ pub(super) enum Seen {
     /// A consumer got something from another leader than the one it began with.
     WentOn(Kind),
     KnownGone,
+    /// A leader had dead letters.
+    Letters,
+    /// Some waited for memory.
+    LettersWaited,
+    /// A transaction was, maybe by another leader than the one that was asked first.
+    Committed {
+        is_across: bool,
+    },
+    RolledBack,
     ClientLostNode,
     ClientTurnedAway,
     Leader,

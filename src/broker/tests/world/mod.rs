@@ -55,6 +55,8 @@ struct World {
     mutation: Mutation,
     /// Whatever clients do waits in the mailboxes of the shards; otherwise some of it does.
     is_busy: bool,
+    /// Memory is short now and then: dead letters for several queues wait.
+    has_alarms: bool,
     /// The message to tell of; 0 is what concerns all of them.
     watched: Option<u64>,
 }
@@ -68,6 +70,7 @@ impl World {
             oracle: Oracle::new(),
             mutation,
             is_busy: false,
+            has_alarms: false,
             watched: std::env::var("WARREN_WATCH").ok().and_then(|number| number.parse().ok()),
         }
     }
@@ -96,9 +99,10 @@ fn open(disk: &MemoryDisk, shards: u16, now: Timestamp) -> Arc<Broker> {
 }
 
 fn run(seed: u64, shards: u16, mutation: Mutation) {
-    let mut world = World::new(seed, mutation);
+    let mut world = World { has_alarms: seed.is_multiple_of(5), ..World::new(seed, mutation) };
     for life in 0..LIVES {
         let broker = open(&world.disk, shards, world.clock.now());
+        broker.common.wide_letters.begin_at(2);
         // With a third of the seeds most dead letters wait for a later turn, or all of them.
         if seed.is_multiple_of(3) {
             broker.shards.iter().for_each(|cell| cell.state.lock().route_at_most(life));

@@ -80,6 +80,10 @@ impl<'b> Node<'b> {
             12..=15 => _ = self.step_writer()?,
             16 => self.maintain()?,
             17 => self.step_load()?,
+            18 if self.world.has_alarms && self.below(2) == 0 => {
+                let is_short = self.below(3) != 0;
+                self.look_at_memory(is_short);
+            }
             18 => self.world.clock.tick(&mut self.world.random),
             _ => match self.below(24) {
                 0 => return self.fail(),
@@ -89,6 +93,11 @@ impl<'b> Node<'b> {
             },
         }
         Ok(())
+    }
+
+    fn look_at_memory(&self, is_short: bool) {
+        self.broker.limit_memory(is_short.then_some(10_000));
+        self.broker.limit_letters(0, 0, is_short);
     }
 
     /// A shard begins a turn, hands on a piece of what it left, or ends it.
@@ -195,6 +204,7 @@ impl<'b> Node<'b> {
     /// Everybody finishes what is begun; nothing is left to be done but what clients may want.
     pub(super) fn rest(&mut self) {
         self.world.disk.set_capacity(None);
+        self.look_at_memory(false);
         loop {
             let mut any = self.finish_steps();
             for peer in 0..PEERS {
