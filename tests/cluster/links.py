@@ -7,6 +7,8 @@
     consume QUEUE PREFETCH          delivered TAG BODY, redelivered TAG BODY
     ack TAG, ack-up-to TAG
     requeue TAG
+    spread TAG EXCHANGE BODY        as publish (pika only)
+    reject TAG                      (pika only)
     ask QUEUE                       answered
     select                          (pika only)
     commit, rollback                answered (pika only)
@@ -53,13 +55,16 @@ class Pika:
                 case ["publish", tag, queue, body]:
                     self.unconfirmed.add(int(tag))
                     self.channel.basic_publish("", queue, body.encode(), PERSISTENT)
+                case ["spread", tag, exchange, body]:
+                    self.unconfirmed.add(int(tag))
+                    self.channel.basic_publish(exchange, "", body.encode(), PERSISTENT)
                 case ["consume", queue, prefetch]:
                     self.channel.basic_qos(prefetch_count=int(prefetch))
                     self.channel.basic_consume(queue, self._take)
                 case ["ack" | "ack-up-to" as word, tag]:
                     self.channel.basic_ack(int(tag), multiple=word == "ack-up-to")
-                case ["requeue", tag]:
-                    self.channel.basic_nack(int(tag), requeue=True)
+                case ["requeue" | "reject" as word, tag]:
+                    self.channel.basic_nack(int(tag), requeue=word == "requeue")
                 case ["ask", queue]:
                     self.channel.queue_declare(queue, passive=True, callback=lambda _: self.lines.append("answered"))
                 case ["select"]:

@@ -38,7 +38,7 @@ class Outcome:
         self.faults: collections.Counter[str] = collections.Counter()
         self.counts: collections.Counter[tuple[str, str]] = collections.Counter()
         """By library and column."""
-        self.lost_on_the_way = 0
+        self.lost_on_the_way = self.doubled_letters = 0
         self.verdict = ""
         self.failure: str | None = None
 

@@ -14,6 +14,7 @@ import pytest
 import links
 import members
 import network
+import routes
 from clients import AUTOMATIC, Clients
 from nodes import Cluster, Node, fetch
 from oracle import Oracle
@@ -68,7 +69,8 @@ def try_cluster(size: int, libraries: dict, seed: int) -> Outcome:
         outcome.verdict = (
             "nothing was lost, out of order, doubled without `redelivered`, or back after its acknowledgement was known; "
             f"{again:.1f} s after the last fault all clients were served. "
-            f"{outcome.lost_on_the_way} messages went with connections with automatic acknowledgement that broke off."
+            f"{outcome.lost_on_the_way} messages went with connections with automatic acknowledgement that broke off; "
+            f"{outcome.doubled_letters} dead letters arrived twice."
         )
     except Exception:
         outcome.failure = traceback.format_exc()
@@ -80,10 +82,11 @@ def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
     names = "abcdef"[:size]
     oracle = Oracle(QUEUES, outcome.counts)
     # An even number has a spare, and faults of seconds are to have it step in.
-    with network.remote_cluster(names, "--set", "cluster.replace_voter_after=1s") as cluster:
+    options = ["--set", "cluster.replace_voter_after=1s", "--set", f"queues.shards={max(1, 6 - size)}"]
+    with network.remote_cluster(names, *options) as cluster:
         declare(cluster)
         with Clients(cluster, libraries, oracle, seed) as clients:
-            streams = Streams(cluster, clients)
+            streams, routed = Streams(cluster, clients), routes.Routes(clients)
             clients.wait_until_served(AGAIN)
             nemesis = Nemesis(cluster, clients, random.Random(f"{seed} {names}"), outcome)
             nemesis.torment(freezes_first=size == (3, 5)[seed % 2])
@@ -101,6 +104,8 @@ def survive(size: int, libraries: dict, seed: int, outcome: Outcome) -> float:
         missing, left = list(oracle.missing.values()), count(cluster)
         assert not missing, f"{len(missing)} confirmed messages are lost, {left} left: {', '.join(map(str, missing[:5]))}"
         assert not any(left.values()), f"something came back: {left}"
+        with connection(cluster) as channel:
+            outcome.doubled_letters = routed.check(channel, AGAIN)
     if NEMESIS_SECONDS >= LONG_RUN:
         never = [name for name in nemesis.small | nemesis.large if not outcome.faults[name]]
         assert not never, f"never occurred: {', '.join(never)}"
@@ -236,6 +241,7 @@ def declare(cluster: Cluster) -> None:
         for queue, kind in QUEUES.items():
             channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind})
         channel.queue_declare(STREAM, durable=True, arguments={"x-queue-type": "stream"})
+        routes.declare(channel)
 
 
 def count(cluster: Cluster) -> dict[str, int]:

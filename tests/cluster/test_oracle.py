@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from oracle import Oracle, Reader
+from routes import judge
 
 
 def violations(history: str) -> list[str]:
@@ -63,3 +64,19 @@ def test_what_is_wrong_is_found(history):
 @pytest.mark.parametrize("history", RIGHT)
 def test_what_may_be_passes(history):
     assert not violations(history)
+
+
+@pytest.mark.parametrize(
+    ("queue", "numbers", "verdict"),
+    [
+        ("classic-copies", [0, 2], "1 was confirmed and is lost"),
+        ("classic-copies", [0, 1, 1], "1 is there twice"),
+        ("classic-copies", [1, 0], "0 came after 1"),
+        ("classic-copies", [2, 0, 1], None),
+        ("classic-letters", [1], "0 was confirmed and is lost"),
+        ("classic-letters", [1, 0, 1], None),
+    ],
+)
+def test_copies_and_letters_are_judged(queue, numbers, verdict):
+    """The first two of three messages are confirmed, and of one channel."""
+    assert judge({queue: numbers}, {0, 1}, [1, 1, 2]) == ([f"{queue}: {verdict}"] if verdict else [])
