@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::oracle::{Kind, Number, Oracle, Receipt};
 use super::tally::Seen;
 use super::{Dice, Mood};
+use crate::model::browse::Deliveries;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId};
 use crate::model::message::Message;
 use crate::model::request::{
@@ -97,6 +98,8 @@ struct Holding {
     kind: Kind,
     number: Number,
     delivery: (QueueId, ConsumerId, MessageIndex),
+    /// How often it had failed, as its headers say.
+    failed: u32,
     /// What the open transaction does with it.
     outcome: Option<SettleOutcome>,
 }
@@ -134,6 +137,8 @@ pub(super) struct Client {
     /// Acknowledged or rejected, and not known to be committed; whether that takes dead letters.
     ended: Vec<(Kind, Number, bool)>,
     commit: Option<Commit>,
+    /// What it has given back to the quorum queue, and how often that has failed at least.
+    returned: BTreeMap<Number, u32>,
 }
 
 impl Client {
@@ -155,6 +160,7 @@ impl Client {
             held: Vec::new(),
             ended: Vec::new(),
             commit: None,
+            returned: BTreeMap::new(),
         }
     }
 
@@ -301,6 +307,11 @@ impl Client {
         self.asked.is_some() || self.commit.is_some()
     }
 
+    /// Some leader has not heard what it has given back.
+    pub(super) fn forget_returns(&mut self) {
+        self.returned.clear();
+    }
+
     pub(super) fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
         self.held.iter().map(|holding| holding.delivery)
     }
@@ -404,7 +415,13 @@ impl Client {
         let is_rejection = outcome == SettleOutcome::Reject;
         match outcome {
             _ if kind == Kind::Stream => {}
-            SettleOutcome::Requeue | SettleOutcome::Fail => oracle.requeue(number, self.id),
+            SettleOutcome::Requeue | SettleOutcome::Fail => {
+                let has_failed = outcome == SettleOutcome::Fail;
+                oracle.requeue(number, self.id, has_failed);
+                if kind == Kind::Quorum && !self.has_lapsed {
+                    self.returned.insert(number, holding.failed + u32::from(has_failed));
+                }
+            }
             SettleOutcome::Ack | SettleOutcome::Reject => {
                 oracle.end(number, self.id, is_rejection, behind);
                 self.ended.push((kind, number, is_rejection && oracle.routes.is_some()));
@@ -503,7 +520,12 @@ impl Client {
                 assert!(newest < (self.term, index), "{number} is overtaken in {kind:?}: {index} after {newest:?}");
             }
         }
-        self.held.push(Holding { kind, number, delivery, outcome: None });
+        let failed = Deliveries::shown_in(message).map_or(0, |deliveries| deliveries.failed);
+        oracle.check_failures(number, failed);
+        if let Some(least) = self.returned.remove(&number) {
+            assert!(failed >= least, "a failure of {number} is not counted: {failed} instead of {least}");
+        }
+        self.held.push(Holding { kind, number, delivery, failed, outcome: None });
     }
 }
 

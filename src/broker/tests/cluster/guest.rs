@@ -286,7 +286,8 @@ impl World {
             return;
         }
         let has_something = !is_detached && (client.deliveries().next().is_some() || session.has_settled());
-        if has_something && !house.known.contains(&id) {
+        let is_known = house.known.contains(&id);
+        if has_something && !is_known {
             self.process_mut(at).guest_mut(door).client.is_closed = true;
             return;
         }
@@ -308,8 +309,11 @@ impl World {
         let (guest, mut events) = (self.machines[at].process.as_mut().unwrap().guest_mut(door), Vec::new());
         (guest.line, guest.host, guest.patience, guest.client.term) = (Some(line), host, None, term);
         guest.streamer.iter_mut().for_each(|streamer| streamer.term = term);
-        guest.client.has_lapsed =
-            has_something && (guest.client.has_lapsed || self.oracle.has_missed(former_term, term));
+        let has_lapsed = guest.client.has_lapsed || self.oracle.has_missed(former_term, term);
+        if has_lapsed || !is_known {
+            guest.client.forget_returns();
+        }
+        guest.client.has_lapsed = has_something && has_lapsed;
         guest.is_with_stand_in = false;
         guest.session.set_leading(Leading::Other, guest.client.deliveries());
         guest.session.meet(now, &mut events);

@@ -149,6 +149,7 @@ impl House {
     /// Its own client goes without a word, and another one comes.
     pub(super) fn change_resident(&mut self, oracle: &mut Oracle, now: Timestamp) {
         oracle.release(|holder| holder == self.resident.client.id);
+        oracle.deserters += 1;
         self.resident.connection.session.abandon(now);
         self.resident = Resident::new(&self.broker, self.term);
     }
@@ -259,7 +260,10 @@ impl World {
             watch(0, &(self.beat, at, "forgets", id));
             self.oracle.release(|holder| holder == id);
             let guests = self.machines.iter_mut().filter_map(|it| Some(&mut it.process.as_mut()?.guest.client));
-            guests.for_each(|client| client.has_lapsed |= client.id == id);
+            for client in guests.filter(|client| client.id == id) {
+                client.has_lapsed = true;
+                client.forget_returns();
+            }
         }
     }
 

@@ -19,6 +19,8 @@ pub(super) enum Mutation {
     ShardForgetsOrigins,
     /// It does not hear what clients hold.
     DropsClaims,
+    /// Nor what they have given back.
+    DropsReturns,
     /// It forgets a message as it sends it to a consumer that acknowledges nothing.
     AwaitsNoReceipts,
     ConfirmsEarly,
@@ -77,6 +79,9 @@ impl Mutation {
         if self == Self::DropsClaims {
             claims.connections.iter_mut().for_each(|claim| claim.held.clear());
         }
+        if self == Self::DropsReturns {
+            claims.connections.iter_mut().for_each(|claim| claim.returned.clear());
+        }
     }
 
     pub(super) fn change_broker(self, broker: &Broker) {
@@ -123,7 +128,7 @@ impl Mutation {
     pub(super) fn change_journal(self, journal: &Journal) {
         journal.tell_early(match self {
             Self::None | Self::ForgetsOrigins | Self::DropsClaims | Self::AwaitsNoReceipts => return,
-            Self::RepeatsOffsets | Self::NeverRegroups | Self::Resumes(_) => return,
+            Self::DropsReturns | Self::RepeatsOffsets | Self::NeverRegroups | Self::Resumes(_) => return,
             Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
             Self::ForgetsTransient | Self::SendsTheRestOfAFrame => return,
             Self::ShardForgetsOrigins | Self::ForgetsLetters | Self::IgnoresTransactions => return,
@@ -162,6 +167,11 @@ fn a_node_that_forgets_where_messages_came_from_is_found() {
 #[test]
 fn a_node_that_gives_away_what_clients_hold_is_found() {
     is_found(Mutation::DropsClaims, "is somebody's");
+}
+
+#[test]
+fn a_failure_that_the_next_leader_does_not_count_is_found() {
+    is_found(Mutation::DropsReturns, "is not counted");
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub(super) struct Fate {
     /// The earliest term in which it was delivered.
     delivered: Option<u64>,
     came_as_new: bool,
+    /// How often somebody has said that it has failed.
+    failures: u32,
     /// Nobody else gets it: this client holds it or has ended it, and its connection goes on.
     holder: Option<ConnectionId>,
     /// By any of these it may be gone.
@@ -102,6 +104,8 @@ pub(super) struct Oracle {
     term: u64,
     /// How many leaders there had been up to that one.
     opened: usize,
+    /// Clients that have left their broker without a word: what they held has failed.
+    pub(super) deserters: u32,
     /// By committed proposal.
     states: BTreeMap<u64, Committed>,
     /// By kind, whether somebody was told that the queue is there: all rely on that.
@@ -202,9 +206,17 @@ impl Oracle {
         }
     }
 
-    pub(super) fn requeue(&mut self, number: Number, client: ConnectionId) {
-        watch(number, &("requeued", client));
-        self.message(number).fate.holder.take_if(|holder| *holder == client);
+    /// A quorum queue says that a message has failed so often.
+    pub(super) fn check_failures(&self, number: Number, failed: u32) {
+        let fate = &self.published(number).fate;
+        assert!(failed <= fate.failures + self.deserters, "a failure of {number} is counted twice: {failed}, {fate:?}");
+    }
+
+    pub(super) fn requeue(&mut self, number: Number, client: ConnectionId, has_failed: bool) {
+        watch(number, &("requeued", client, has_failed));
+        let fate = &mut self.message(number).fate;
+        fate.holder.take_if(|holder| *holder == client);
+        fate.failures += u32::from(has_failed);
     }
 
     /// A client acknowledges or rejects, in a transaction with these publishes or in none.
