@@ -108,6 +108,15 @@ impl SessionChannel {
     }
 }
 
+/// A `Sync` on its way through the shards.
+struct Syncing {
+    number: u64,
+    /// Shards that have not done yet all that came before it.
+    left: usize,
+    /// Serials of channels whose commits came before it, and had not sent their settlements when it set out: it has to go once more.
+    commits: Vec<u32>,
+}
+
 /// See the module's documentation.
 pub struct Session {
     broker: Arc<Broker>,
@@ -151,8 +160,7 @@ pub struct Session {
     cache: RouteCache,
     targets: Targets,
     scratch: Vec<u8>,
-    /// Shards that have not done yet all that came before this `Sync`, and its number.
-    syncing: Option<(usize, u64)>,
+    syncing: Option<Syncing>,
     /// What the node of the client has been told, if it keeps them.
     incarnations: Option<Incarnations>,
     /// It began when another node led.
@@ -397,7 +405,7 @@ impl Session {
                 events.extend(self.broker.once_resumed(&self.outbox, Event::Synced { number: RESUMED }));
             }
             Request::Sync { number: SENT_AWAY } => self.outbox.note_sent_away(),
-            Request::Sync { number } => self.sync(number, events),
+            Request::Sync { number } => self.sync(number, self.settling.keys().copied().collect(), events),
             Request::Progress { stream, consumer, progress } => self.note_progress(stream, consumer, progress),
             Request::AskOfStreams { number, ask } => self.ask_of_streams(number, *ask, events),
             Request::OrderOfStream { stream, order } => self.order_of_stream(stream, order),
@@ -405,7 +413,7 @@ impl Session {
     }
 
     /// Answers once all that came before is done, and on the disk as far as it is to be.
-    fn sync(&mut self, number: u64, events: &mut Vec<Event>) {
+    fn sync(&mut self, number: u64, commits: Vec<u32>, events: &mut Vec<Event>) {
         let attached: Vec<u16> = self.attached_shards().collect();
         if attached.is_empty() || self.syncing.is_some() {
             return events.push(Event::Synced { number });
@@ -413,7 +421,7 @@ impl Session {
         for shard in &attached {
             self.send(*shard, Envelope::JoinDurably(ChannelRef { connection: self.connection, serial: 0, number: 0 }));
         }
-        self.syncing = Some((attached.len(), number));
+        self.syncing = Some(Syncing { number, left: attached.len(), commits });
     }
 
     /// Handles what a shard told the session rather than the front end.
@@ -677,13 +685,22 @@ impl Session {
         None
     }
 
+    fn shard_synced(&mut self, events: &mut Vec<Event>) {
+        self.syncing.iter_mut().for_each(|syncing| syncing.left -= 1);
+        let Some(Syncing { number, mut commits, .. }) = self.syncing.take_if(|syncing| syncing.left == 0) else {
+            return;
+        };
+        if commits.is_empty() || self.closing.is_some() {
+            return events.push(Event::Synced { number });
+        }
+        commits.retain(|serial| self.settling.contains_key(serial));
+        self.sync(number, commits, events);
+        self.flush(self.now);
+    }
+
     fn joined(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
         if channel.number == 0 {
-            self.syncing = self.syncing.map(|(left, number)| (left - 1, number));
-            if let Some((_, number)) = self.syncing.take_if(|(left, _)| *left == 0) {
-                events.push(Event::Synced { number });
-            }
-            return;
+            return self.shard_synced(events);
         }
         let Some(state) = self.channels.get_mut(&channel.serial) else { return };
         let Some((left, answer)) = state.joining.take() else { return };

@@ -6,10 +6,10 @@ use crate::model::ids::{ChannelRef, ConsumerId, MessageIndex};
 use crate::model::request::{Answer, Ask, Event, PublishRequest, Request, SettleOutcome, Settlement};
 
 /// Submits requests, and lets the session hear the shards; the answers that it has.
-fn submit(bench: &mut Bench, mut requests: Vec<Request>) -> Vec<Answer> {
+fn submit(bench: &mut Bench, mut requests: Vec<Request>) -> Vec<Event> {
     let (mut events, mut told) = (Vec::new(), Vec::new());
     bench.client.session.submit(&mut requests, &mut events, NOW);
-    for _ in 0..3 {
+    for _ in 0..4 {
         (0..2).for_each(|shard| bench.broker.drive(shard, NOW));
         bench.write();
         bench.client.outbox.take(&mut told);
@@ -19,10 +19,8 @@ fn submit(bench: &mut Bench, mut requests: Vec<Request>) -> Vec<Answer> {
             }
         }
     }
+    events.retain(|event| matches!(event, Event::Answer { .. } | Event::Synced { .. }));
     events
-        .into_iter()
-        .filter_map(|it| if let Event::Answer { answer, .. } = it { Some(answer) } else { None })
-        .collect()
 }
 
 fn in_source(bench: &Bench) -> u64 {
@@ -31,7 +29,7 @@ fn in_source(bench: &Bench) -> u64 {
 }
 
 /// The answers to a commit during which the shard of the target is busy, and `meanwhile` happens.
-fn pass_on(meanwhile: impl FnOnce(&mut Bench)) -> Vec<Answer> {
+fn pass_on(meanwhile: impl FnOnce(&mut Bench)) -> Vec<Event> {
     let mut bench = Bench::new(2);
     ["from", "to"].into_iter().for_each(|queue| bench.declare(queue, true, &[]));
     assert_ne!(bench.shard_of("from"), bench.shard_of("to"));
@@ -58,7 +56,14 @@ fn pass_on(meanwhile: impl FnOnce(&mut Bench)) -> Vec<Answer> {
 
 #[test]
 fn it_acknowledges_behind_its_publishes() {
-    assert!(matches!(pass_on(|_| ())[..], [Answer::Done]));
+    assert!(matches!(pass_on(|_| ())[..], [Event::Answer { answer: Answer::Done, .. }]));
+}
+
+/// The client's node forgets what it has given back when it hears that.
+#[test]
+fn a_sync_behind_it_waits_for_what_it_settles() {
+    let answers = pass_on(|bench| assert!(submit(bench, vec![Request::Sync { number: 1 }]).is_empty()));
+    assert!(matches!(answers[..], [Event::Answer { .. }, Event::Synced { number: 1 }]), "{answers:?}");
 }
 
 #[test]
@@ -66,5 +71,5 @@ fn it_is_whole_although_its_client_goes() {
     pass_on(|bench| bench.client.session.abandon(NOW));
     pass_on(|bench| bench.client.session.lose_node(NOW));
     let answers = pass_on(|bench| assert!(submit(bench, vec![Request::CloseChannel(bench.channel)]).is_empty()));
-    assert!(matches!(answers[..], [Answer::ChannelClosed]));
+    assert!(matches!(answers[..], [Event::Answer { answer: Answer::ChannelClosed, .. }]));
 }
