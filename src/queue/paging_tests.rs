@@ -839,15 +839,12 @@ fn every_lane_of_a_recovered_queue_is_loaded() {
 fn what_has_expired_on_the_disk_dies_in_its_order_whichever_load_is_answered_first() {
     let dead_letter = Some(DeadLetterTarget { exchange: "x".into(), routing_key: None });
     let mut harness = Harness::new(QueueOptions { dead_letter, ..QueueOptions::default() }, Durability::Durable);
-    harness.step(Step::Publish {
-        count: 1000,
-        priority: 0,
-        size: 8000,
-        headers: 0,
-        expiration_ms: Some(10),
-        persistent: true,
-    });
+    let publish =
+        |count| Step::Publish { count, priority: 0, size: 8000, headers: 0, expiration_ms: Some(10), persistent: true };
+    harness.step(publish(990));
     harness.step(Step::Restart(64));
+    // These stay in memory.
+    harness.step(publish(10));
     harness.now = 100;
     harness.step(Step::Tick);
     while let Some(which) = harness.loads.len().checked_sub(1) {

@@ -428,6 +428,11 @@ impl Ready {
             match self.earliest() {
                 Some((expires, index, number, standing)) if expires <= now => match standing {
                     Standing::Cold => self.want(number, index),
+                    Standing::Hot if self.is_behind_load(number, expires) => {
+                        // Found anew when that is there.
+                        self.next_expiry = NEVER;
+                        return None;
+                    }
                     Standing::Hot | Standing::Gone => {
                         return self.remove(number, index);
                     }
@@ -438,6 +443,15 @@ impl Ready {
                 }
             }
         }
+    }
+
+    /// Whether all messages are behind a block of this lane that is on its way into memory, and expires no later. After a restart each new
+    /// message is noted, as it is not known when the last of the cold ones expires; it is not to die before them for that.
+    fn is_behind_load(&self, number: u8, expires: Timestamp) -> bool {
+        let front = || self.lanes[usize::from(number)].backlog.cold_front();
+        self.came_back.len == 0
+            && self.highest() == self.lowest()
+            && front().is_some_and(|block| block.state != ColdState::Resting && block.expires <= expires)
     }
 
     /// When the head expires, or the first of its block if it is cold; never while it is being loaded.
