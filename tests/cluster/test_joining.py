@@ -551,9 +551,11 @@ def test_a_node_that_was_forgotten_is_not_online():
         does(node, "stop_app")
         does(leader, "forget_cluster_node", f"rabbit@{node.name}")
         assert "Not enough nodes" in refuses(leader, "await_online_nodes", "3", "--timeout", "1")
-        does(node, "start_app")
-        eventually(lambda: scrape(node)["rabbitmq_node_in_service"], 0)
         assert by_name(leader, node, "shutdown", "--timeout", "20").returncode != 75
+        node.end(signal.SIGKILL)
+        cluster.start(node.name)
+        eventually(lambda: ctl(node, "ping").returncode, 0)
+        eventually(lambda: scrape(node)["rabbitmq_node_in_service"], 0)
 
 
 def test_the_tools_reach_another_node_through_that_of_their_machine():
