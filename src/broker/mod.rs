@@ -61,7 +61,7 @@ mod weighing;
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -270,6 +270,8 @@ pub struct Broker {
     stopping: AtomicBool,
     /// No shard begins a turn.
     is_paused: AtomicBool,
+    /// How many [`moving::Mover`]s there are.
+    movers: AtomicUsize,
     /// Who is asked about logins with a password; unset: nobody but the broker's own users.
     authenticator: OnceLock<Arc<dyn Authenticate>>,
     /// Logins that succeeded and failed.

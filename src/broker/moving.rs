@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A message for queues of several shards lands in one shard after the other, and its old record dies with the last: if the
-//! broker ends in between it is moved again, and the first queues have it twice. A message that dies as it lands loses its old
+//! broker crashes in between it is moved again, and the first queues have it twice. A message that dies as it lands loses its old
 //! record when its letters are durable, as any other that dies: a crash in between doubles them. None is lost.
 
 use std::collections::BTreeMap;
@@ -96,7 +96,30 @@ pub(super) struct Landing {
     pub(super) is_last: bool,
 }
 
+/// While it lives, a broker that winds down waits: messages may be in some of their new queues, and still in their old one.
+#[derive(Debug)]
+pub struct Mover<'a>(&'a AtomicUsize);
+
+impl Drop for Mover<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
 impl Broker {
+    /// To be held while messages are moved; none while the broker winds down.
+    #[must_use]
+    pub fn begin_moving(&self) -> Option<Mover<'_>> {
+        self.movers.fetch_add(1, Ordering::SeqCst);
+        Some(Mover(&self.movers)).filter(|_| !self.winds_down())
+    }
+
+    /// Whether somebody holds that.
+    #[must_use]
+    pub fn is_moving(&self) -> bool {
+        self.movers.load(Ordering::SeqCst) > 0
+    }
+
     /// Moves messages, a few hundred at most, and waits until that is durable.
     pub async fn move_messages(&self, source: QueueId, chosen: Vec<Chosen>) -> Moved {
         let asked = chosen.len() as u64;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwap;
 use dashmap::DashMap;
@@ -250,6 +250,7 @@ impl Broker {
             origins: Mutex::new(Origins::open(origins.as_ref(), now)),
             stopping: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
+            movers: AtomicUsize::new(0),
             authenticator: std::sync::OnceLock::new(),
             login_attempts: super::LoginAttempts::default(),
             limits: ArcSwap::from_pointee(settings.limits),

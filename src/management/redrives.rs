@@ -53,11 +53,13 @@ struct Running {
     /// When it may take its next step.
     due_ms: u64,
     stored_ms: u64,
+    /// It has taken a step since then.
+    is_ahead: bool,
 }
 
 impl Running {
     fn new(job: Job) -> Self {
-        Self { job, cursor: Cursor::first_ready(), due_ms: 0, stored_ms: 0 }
+        Self { job, cursor: Cursor::first_ready(), due_ms: 0, stored_ms: 0, is_ahead: false }
     }
 }
 
@@ -156,9 +158,19 @@ impl Management {
         running.cursor = cursor.unwrap_or(running.cursor);
         running.due_ms = now_ms + if cursor.is_some() { moved * 1_000 / rate.max(1) } else { IDLE_MS };
         let was_announced = now.in_doubt > running.job.in_doubt;
+        running.is_ahead = true;
         if running.job.state.is_end() || was_announced || now_ms.saturating_sub(running.stored_ms) >= STORE_MS {
-            running.stored_ms = now_ms;
+            (running.stored_ms, running.is_ahead) = (now_ms, false);
             self.store(&running.job);
+        }
+    }
+
+    /// The next broker is to go on with the counts of this moment.
+    fn store_progress(&self) {
+        for running in self.redrives.jobs.lock().values_mut() {
+            if std::mem::take(&mut running.is_ahead) {
+                self.store(&running.job);
+            }
         }
     }
 }
@@ -167,12 +179,19 @@ impl Management {
 pub async fn drive(management: Arc<Management>) {
     loop {
         let (due, is_busy) = management.next_redrive(management.now().0);
-        let Some((job, cursor)) = due else {
+        let work = due.and_then(|due| Some((due, management.broker.begin_moving()?)));
+        let is_idle = work.is_none();
+        if let Some(((job, cursor), _)) = &work {
+            let (after, cursor) = step(&management, job.clone(), *cursor).await;
+            management.note_step(job, after, cursor);
+        }
+        if management.broker.winds_down() {
+            management.store_progress();
+        }
+        drop(work);
+        if is_idle {
             management.node.pause(if is_busy { BUSY_MS } else { IDLE_MS }).await;
-            continue;
-        };
-        let (after, cursor) = step(&management, job.clone(), cursor).await;
-        management.note_step(&job, after, cursor);
+        }
     }
 }
 

@@ -114,21 +114,14 @@ pub(super) fn start(
 ) {
     let _context = runtime.enter();
     management.recover_redrives();
-    shared.tasks.spawn(redrive(Arc::clone(management), stopped.clone()));
+    // A stop does not cut its step short: it begins none once the broker winds down.
+    shared.tasks.spawn(redrives::drive(Arc::clone(management)));
     shared.tasks.spawn(take_samples(
         Arc::clone(management),
         cluster.cloned(),
         config.management.sample_interval,
         stopped.clone(),
     ));
-}
-
-/// Works on jobs that send dead letters back. What is on its way at a stop is where it was after the next start.
-async fn redrive(management: Arc<Management>, mut stopped: watch::Receiver<bool>) {
-    tokio::select! {
-        () = redrives::drive(management) => {}
-        _ = stopped.changed() => {}
-    }
 }
 
 /// Looks at all numbers again and again. The `cluster` tells its other nodes of them.

@@ -48,9 +48,9 @@ pub(super) async fn wind_down(broker: &Broker, clock: Clock) {
     let _ = tokio::time::timeout(WINDING_DOWN, ended).await;
 }
 
-/// Runs turns until no shard has anything to do, and no dead letter is on its way.
+/// Runs turns until no shard has anything to do, and no dead letter or moved message is on its way.
 pub(super) async fn finish(broker: &Broker, clock: Clock) {
-    while broker.finish_turns(clock.now()) || broker.has_letters_under_way() {
+    while broker.finish_turns(clock.now()) || broker.has_letters_under_way() || broker.is_moving() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }

@@ -48,6 +48,20 @@ class Stopping(Case):
         self.assertEqual(letters, [BACKLOG + count - left] * 4)
         self.assertIn("the messages of the others stay in their queues", self.broker.log())
 
+    def test_what_is_being_moved_to_several_shards_arrives_once(self):
+        channel, count, targets = self.connect().channel(), 30_000, ["0", "1", "2", "3"]
+        bind_backlogs(channel, len(targets))
+        channel.queue_declare("source", durable=True)
+        for _ in range(count):
+            channel.basic_publish("", "source", b"x", PERSISTENT)
+        self.wait_until("it has all", lambda: self.ready("source") == [count])
+        job = self.post(f"queues/{self.vhost}/source/redrive", {"to": {"exchange": "amq.fanout"}, "rate": 10_000}).body
+        for _ in range(5):
+            self.broker.restart()
+        self.wait_until("all are moved", lambda: self.get(f"redrives/{job['id']}")["state"] == "done")
+        self.assertEqual(self.ready("source", *targets), [0] + [BACKLOG + count] * len(targets))
+        self.assertEqual(self.get(f"redrives/{job['id']}")["moved"], count)
+
     def test_what_dies_where_it_was_moved_to_is_not_moved_again(self):
         channel = self.fill("source", 20)
         channel.queue_declare("instant", durable=True, arguments={**LETTERS, "x-message-ttl": 0})
