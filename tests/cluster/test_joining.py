@@ -537,6 +537,8 @@ def test_the_name_of_the_host_does_not_stand_for_its_node_if_a_member_is_called_
 def test_a_node_that_would_join_a_cluster_without_a_leader_keeps_its_data(apart):
     a, b, c = apart.nodes.values()
     join(b, a)
+    # Before its admission is on its disk it belongs to no cluster, and says that.
+    eventually(lambda: get(a, "nodes/rabbit@b")["entries_behind"], 0)
     a.end()
     does(c, "add_user", "kept", "secret")
     eventually(lambda: "no node leads" in ctl(b, "cluster_status").stderr, True)
