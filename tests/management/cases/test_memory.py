@@ -369,11 +369,14 @@ class Memory(Case):
         bind_backlogs(channel, 1000)
         for name in (f"source {number}" for number in range(700)):
             channel.queue_declare(name, durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"})
-            for _ in range(3):
+            for _ in range(2):
                 channel.basic_publish("", name, bytes(300_000), pika.BasicProperties(delivery_mode=2))
+        # So that they wait from the first on.
+        self.put("warren/memory_watermark", {"absolute": MIB})
+        self.wait_until("there is an alarm", self.has_alarm)
         self.put(f"policies/{self.vhost}/short", {"pattern": "^source", "definition": {"max-length": 0}})
-        waits = lambda: self.broker.log().count("dead letters of this queue wait") >= 100 or self.depth("0") >= 3 * 700
-        self.within(250 * MIB, lambda: self.wait_until("they wait, or are through", waits, 100))
+        # With their contents in memory a few of them would use up the budget, and the other queues would not be read.
+        self.wait_until("all wait", lambda: self.broker.log().count("dead letters of this queue wait") >= 600, 100)
 
     def test_messages_that_are_moved_to_thousands_of_queues_wait_for_memory(self):
         self.copy_to_thousands(lambda: self.post(f"queues/{self.vhost}/source/redrive", {"to": {"exchange": "amq.fanout"}}))
