@@ -844,6 +844,24 @@ fn text(bytes: &[u8]) -> &str {
 }
 
 #[test]
+fn a_file_in_the_working_directory_is_told_of_unless_it_is_read_or_sets_nothing() {
+    let directory = Directory::new();
+    let is_told = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_warren"));
+        let output = command.args(arguments).env_clear().current_dir(&directory.0).output().expect("the program runs");
+        text(&output.stderr).contains("broker.toml in the working directory is not read")
+    };
+    assert!(!is_told(&["config", "check"]));
+    directory.file("broker.toml", "[amqp]\n# port = 1\n");
+    assert!(!is_told(&["config", "check"]));
+    for line in ["port = 1", "prot = 1"] {
+        directory.file("broker.toml", &format!("[amqp]\n{line}\n"));
+        assert!(is_told(&["config", "check"]));
+        assert!(!is_told(&["config", "check", "broker.toml"]));
+    }
+}
+
+#[test]
 fn config_check_prints_all_mistakes_and_exits_with_64() {
     let directory = Directory::new();
     let bad = directory.file("bad.toml", "[amqp]\nheartbeats = 1\nport = \"x\"\n");

@@ -98,8 +98,23 @@ impl Sources {
             read.settings.extend(file_settings(&file, &named, problems));
             read.files.push(file);
         }
+        if read.is_usual {
+            read.notes.extend(unread_file_here(&read.files));
+        }
         read
     }
+}
+
+/// Tells of a `broker.toml` in the working directory that sets something and is none of these. Where a process happens to be started does
+/// not decide what it does, but whoever has just written that file expects so.
+fn unread_file_here(read: &[PathBuf]) -> Option<String> {
+    let here = Path::new("broker.toml").canonicalize().ok().filter(|file| file.is_file())?;
+    let is_read = read.iter().any(|file| file.canonicalize().is_ok_and(|file| file == here));
+    let mut problems = Problems::default();
+    let settings = text_settings("", &std::fs::read_to_string(&here).ok()?, &mut problems);
+    let says_something = !settings.is_empty() || !problems.is_empty();
+    (says_something && !is_read)
+        .then(|| "broker.toml in the working directory is not read: name it with --config or WARREN_CONFIG".to_owned())
 }
 
 /// Unless it is known not to. A file that cannot be reached is to be told of: without it the broker would run with its defaults.
