@@ -131,6 +131,7 @@ def test_a_former_leader_is_repaired_although_a_write_of_its_own_was_taken_back(
         spoil(wal_with(a, bodies[10]), bodies[10])
         done = verify(a)
         assert done.returncode == 1 and "not all" not in done.stderr, done
+        assert "records cannot be read" in done.stderr and "lost" not in done.stderr, done
         is_mended_in_place(cluster)
         lead(cluster, "a")
         # Its client's node may have sent that one again.

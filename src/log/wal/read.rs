@@ -54,15 +54,15 @@ pub(in crate::log) fn records(file: &WalFile, visit: &mut Visit<'_>) -> Result<V
     let mut end = BLOCK;
     for found in survey.found.iter().filter(|found| found.header.number <= file.last) {
         if expected < found.header.number {
-            reports.push(lost_batches(&path(file.sequence), end, expected, found.header.number - 1));
+            reports.push(missing_batches(file.sequence, end, expected..=found.header.number - 1, Met::Later));
         }
         let body = read_batch(&mut reader, found)?;
-        reports.extend(body.report(&path(file.sequence), found));
+        reports.extend(body.report(file.sequence, found, Met::Later));
         body.records.iter().for_each(&mut *visit);
         (expected, end) = (found.header.number + 1, found.end());
     }
     if file.last > 0 && expected <= file.last {
-        reports.push(lost_batches(&path(file.sequence), end, expected, file.last));
+        reports.push(missing_batches(file.sequence, end, expected..=file.last, Met::Later));
     }
     Ok(reports)
 }
@@ -102,7 +102,7 @@ impl<'a> Batches<'a> {
         let header = match BatchHeader::read(&bytes, place.offset, file.sequence, file.salt) {
             Read::Valid(header) if header.number == place.number => header,
             Read::Valid(_) | Read::Newer(_) | Read::Foreign | Read::Damaged => {
-                return Ok(Some(lost_batches(&path(file.sequence), place.offset, place.number, place.number)));
+                return Ok(Some(missing_batches(file.sequence, place.offset, place.number..=place.number, Met::Later)));
             }
         };
         let found = Found { offset: place.offset, header };
@@ -112,7 +112,7 @@ impl<'a> Batches<'a> {
         }
         let body = read_batch(reader, &found)?;
         body.records.iter().for_each(visit);
-        Ok(body.report(&path(file.sequence), &found))
+        Ok(body.report(file.sequence, &found, Met::Later))
     }
 }
 
@@ -273,6 +273,13 @@ pub(super) fn survey(file: &WalFile) -> Result<Survey, LogError> {
     Ok(survey)
 }
 
+/// When damage is met. Once the log is open, memory knows what was there: it may be needed no more, or come from another node.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Met {
+    AtStart,
+    Later,
+}
+
 /// What is in a batch.
 #[derive(Debug, Default)]
 pub(super) struct Body {
@@ -289,14 +296,18 @@ pub(super) struct Body {
 
 impl Body {
     /// What there is to say when the batch is one that was synced.
-    pub(super) fn report(&self, path: &str, found: &Found) -> Option<Report> {
+    pub(super) fn report(&self, sequence: u64, found: &Found, met: Met) -> Option<Report> {
         let BatchHeader { number, records, .. } = found.header;
         if self.is_complete {
             return None;
         }
-        let (offset, lost, bytes) = (found.offset, self.lost, self.lost_bytes);
+        let (path, offset, lost, bytes) = (path(sequence), found.offset, self.lost, self.lost_bytes);
+        let fate = match met {
+            Met::AtStart => "are lost here",
+            Met::Later => "cannot be read",
+        };
         let text = format!(
-            "{path}: batch {number} at byte {offset} is damaged: {lost} of its {records} records are lost here, {bytes} bytes"
+            "{path}: batch {number} at byte {offset} is damaged: {lost} of its {records} records {fate}, {bytes} bytes"
         );
         Some(Report { severity: Severity::Loss, text })
     }
@@ -384,10 +395,15 @@ pub(super) fn read_batch(reader: &mut Reader<'_>, found: &Found) -> Result<Body,
 }
 
 /// A report of whole batches that are not there.
-pub(super) fn lost_batches(path: &str, offset: u64, first: u64, last: u64) -> Report {
-    let what =
-        if first == last { format!("batch {first} is lost") } else { format!("batches {first} to {last} are lost") };
-    Report { severity: Severity::Loss, text: format!("{path}: damaged at byte {offset}: {what}") }
+pub(super) fn missing_batches(sequence: u64, offset: u64, numbers: ops::RangeInclusive<u64>, met: Met) -> Report {
+    let (first, last) = numbers.into_inner();
+    let what = if first == last { format!("batch {first}") } else { format!("batches {first} to {last}") };
+    let fate = match met {
+        Met::AtStart if first == last => "is lost",
+        Met::AtStart => "are lost",
+        Met::Later => "cannot be read",
+    };
+    Report { severity: Severity::Loss, text: format!("{}: damaged at byte {offset}: {what} {fate}", path(sequence)) }
 }
 
 /// Reads a file from its beginning to its end in big pieces.

@@ -16,7 +16,7 @@ use std::io::IoSlice;
 use bytes::Bytes;
 
 use super::header::{BATCH_HEADER, BLOCK, BatchHeader, FILE_HEADER, FileHeader, Read, VERSION};
-use super::read::{Found, Reader, Survey, lost_batches, read_batch, survey};
+use super::read::{Found, Met, Reader, Survey, missing_batches, read_batch, survey};
 use super::{DIRECTORY, LastBatch, WalFile, path, sequence_of};
 use crate::log::entry::Header;
 use crate::log::storage::Storage;
@@ -190,7 +190,7 @@ impl Recovery {
                 self.cut.push((at, found.offset));
                 continue;
             };
-            let report = body.report(&path(file.sequence), found);
+            let report = body.report(file.sequence, found, Met::AtStart);
             let is_damaged = report.is_some();
             file.damaged |= is_damaged;
             self.reports.extend(report);
@@ -267,7 +267,7 @@ impl Recovery {
         }
         let last = self.proven.min(number - 1);
         if expected <= last {
-            self.reports.push(lost_batches(&path(file.sequence), self.end, expected, last));
+            self.reports.push(missing_batches(file.sequence, self.end, expected..=last, Met::AtStart));
             file.damaged = true;
             self.expected = Some(last + 1);
         }
