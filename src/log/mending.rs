@@ -47,10 +47,18 @@ impl Shared {
         match error {
             LogError::Damaged { text, .. } if !is_hopeless => {
                 self.repair.is_wal_postponed.store(false, Ordering::Relaxed);
+                self.repair.is_flush_awaited.store(true, Ordering::Relaxed);
                 LogError::Damaged { text, are_there: false }
             }
             error => error,
         }
+    }
+
+    /// Whether the repair waits for a write, which may never come by itself. One leaves the damaged file; another one takes proposals out of
+    /// the way of its flush, as their commit may need the very member that waits for that.
+    pub(super) fn mending_needs_write(&self) -> bool {
+        self.is_to_roll.load(Ordering::Relaxed)
+            || self.has_again.load(Ordering::Relaxed) && self.repair.is_flush_awaited.swap(false, Ordering::Relaxed)
     }
 
     /// What is to be told; or why it cannot be done now.

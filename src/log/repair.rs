@@ -78,6 +78,8 @@ pub(super) struct Repair {
     postponed: Mutex<BTreeSet<u64>>,
     /// Likewise the current WAL file.
     pub(super) is_wal_postponed: AtomicBool,
+    /// A member that is behind waits for the flush of a damaged WAL file.
+    pub(super) is_flush_awaited: AtomicBool,
     /// The sequence of a WAL file for which others could not be asked although most were there; 0 is none.
     pub(super) hopeless_wal: AtomicU64,
     /// For the flush of a damaged WAL file, with its sequence: the entries that other nodes have given in its place.

@@ -171,7 +171,7 @@ impl Writer {
 
     /// Goes on in another file if the present one was found damaged. To be called now and then, also when there is nothing to write.
     pub fn leave_damaged(&mut self) -> Result<(), LogError> {
-        if self.shared.is_to_roll.load(Ordering::Relaxed) { self.say_nothing() } else { Ok(()) }
+        if self.shared.mending_needs_write() { self.say_nothing() } else { Ok(()) }
     }
 
     /// Writes a batch that changes nothing, if there is room: it is for a damaged disk alone.

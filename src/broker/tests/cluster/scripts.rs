@@ -210,6 +210,36 @@ fn a_node_does_not_lead_without_what_is_damaged_in_its_wal() {
     });
 }
 
+/// That one waits for the flush of the file, the flush for the commit of the leader's first proposal, and the commit for that one.
+#[test]
+fn a_leader_with_a_damaged_wal_fills_the_voter_that_it_needs() {
+    play(|world| {
+        world.inflict(Fault::Kill, 2, u64::MAX);
+        for action in [Action::Publish, Action::Get, Action::Acknowledge, Action::Declare] {
+            world.does(1, action, Kind::Quorum);
+        }
+        world.pass(5);
+        world.spoil_first(1);
+        world.inflict(Fault::Kill, 0, u64::MAX);
+        world.machines[2].down_until = world.beat;
+        world.wait_until("another node leads", |world| world.leader().is_some());
+    });
+}
+
+#[test]
+fn a_leader_gives_way_that_cannot_read_a_proposal_which_it_alone_has() {
+    play(|world| {
+        world.inflict(Fault::Kill, 2, u64::MAX);
+        world.cut(0, 1);
+        world.leave_unwritten(Kind::Quorum);
+        world.write(0);
+        world.wait_until("it is deposed", |world| world.process(0).view.leader.is_none());
+        world.spoil_first(0);
+        world.network.barriers.clear();
+        world.pass(40);
+    });
+}
+
 #[test]
 fn a_flush_drops_nothing_that_is_damaged_while_the_others_are_away() {
     play(|world| {
