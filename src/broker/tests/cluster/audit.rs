@@ -184,9 +184,13 @@ pub(super) fn messages_in(broker: &Broker, name: &str) -> Option<Vec<(u64, Messa
     Some(messages)
 }
 
+pub(super) fn queue_id(broker: &Broker, name: &str) -> Option<QueueId> {
+    Some(broker.topology().vhost(&"/".into())?.queues.get(name)?.id)
+}
+
 /// A queue, and the indexes of its committed entries.
 fn live_of(broker: &Broker, name: &str) -> Option<(QueueId, Vec<u64>)> {
-    let queue = broker.topology().vhost(&"/".into())?.queues.get(name)?.id;
+    let queue = queue_id(broker, name)?;
     let (live, _) = broker.log.live(ALL)?;
     Some((queue, live.into_iter().filter(|(log, _)| log.0 == queue.0).map(|(_, index)| index).collect()))
 }

@@ -42,6 +42,8 @@ pub(super) enum Action {
     /// These two follow the others, in transactions.
     Commit,
     Rollback,
+    /// Of a queue that nobody consumes from, see [`Oracle::remove`].
+    Remove,
 }
 
 impl Action {
@@ -177,6 +179,9 @@ impl Client {
                 for _ in 0..dice.up_to(8) {
                     self.perform(Action::draw(dice), dice.pick(&Kind::ALL), dice, oracle);
                 }
+                if oracle.routes.as_ref().is_some_and(|routes| routes.has_removals) && dice.one_in(6) {
+                    self.perform(Action::Remove, Kind::Classic, dice, oracle);
+                }
                 if self.is_transactional(oracle) && !dice.one_in(3) {
                     let action = if dice.one_in(6) { Action::Rollback } else { Action::Commit };
                     self.perform(action, Kind::Classic, dice, oracle);
@@ -223,6 +228,7 @@ impl Client {
             }
             (Action::Reject, _) => self.settle(kind, SettleOutcome::Reject, dice, oracle),
             (Action::Commit, _) => self.commit(oracle),
+            (Action::Remove, _) => self.ask(action, kind, oracle.remove(self.id, dice)),
             (Action::Rollback, _) => {
                 self.owed.clear();
                 self.held.iter_mut().for_each(|holding| holding.outcome = None);
@@ -454,6 +460,8 @@ impl Client {
             }
             (Action::Cancel, Answer::Done) => self.consumers[kind as usize] = None,
             (Action::Rollback, Answer::Done) => oracle.tally.note(Seen::RolledBack),
+            (Action::Remove, Answer::Messages(count)) => oracle.removed(self.id, count),
+            (Action::Remove, Answer::QueueDeclared { .. }) => {}
             (Action::Get | Action::Grab, Answer::Empty) | (Action::Consume | Action::Commit, Answer::Done) => {}
             (action, answer) => panic!("{answer:?} is no answer to {action:?}"),
         }

@@ -15,6 +15,7 @@ mod machine;
 mod mutations;
 mod network;
 mod oracle;
+mod removals;
 mod routes;
 mod scripts;
 mod stand_in;

@@ -3,6 +3,7 @@
 use std::panic;
 
 use super::guest::Door;
+use super::removals::QUEUES;
 use super::tally::Tally;
 use super::{AMQP, BOTH, SEEDS, links, routes, run_with, stand_in};
 use crate::broker::{Broker, Journal, Relay, Replicated};
@@ -47,6 +48,10 @@ pub(super) enum Mutation {
     ForgetsLetters,
     /// Publishes do not wait for their commit.
     IgnoresTransactions,
+    /// A purge is answered by one of another queue.
+    PurgesElsewhere,
+    /// A deletion is answered by a purge.
+    OnlyEmpties,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +123,13 @@ impl Mutation {
         if let (Self::IgnoresTransactions, Request::Publish(publish)) = (self, &mut *request) {
             publish.transactional = false;
         }
+        if let Request::Ask { ask, .. } = request {
+            match (self, &*ask) {
+                (Self::PurgesElsewhere, Ask::PurgeQueue { .. }) => *ask = Ask::PurgeQueue { queue: QUEUES[0].0.into() },
+                (Self::OnlyEmpties, Ask::DeleteQueue { .. }) => *ask = Ask::PurgeQueue { queue: QUEUES[2].0.into() },
+                _ => (),
+            }
+        }
         let Request::OrderOfStream { order, .. } = request else { return true };
         if let (Self::Resumes(flaw), StreamOrder::Resume(attachment)) = (self, &mut **order) {
             attachment.readers.values_mut().for_each(|reader| flaw.spoil(reader));
@@ -132,6 +144,7 @@ impl Mutation {
             Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
             Self::ForgetsTransient | Self::SendsTheRestOfAFrame => return,
             Self::ShardForgetsOrigins | Self::ForgetsLetters | Self::IgnoresTransactions => return,
+            Self::PurgesElsewhere | Self::OnlyEmpties => return,
             Self::ConfirmsAppendsEarly => {
                 |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
             }
@@ -252,6 +265,8 @@ fn what_is_lost_or_doubled_between_queues_is_found() {
         (Mutation::ForgetsLetters, "lacks a letter"),
         (Mutation::IgnoresTransactions, "without a commit"),
         (Mutation::ShardForgetsOrigins, "is twice in"),
+        (Mutation::PurgesElsewhere, "after its purge"),
+        (Mutation::OnlyEmpties, "is there after its deletion"),
     ];
     for (mutation, verdict) in all {
         is_found_in(|seed| routes::run_with(seed, mutation), mutation, verdict);

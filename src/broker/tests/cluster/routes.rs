@@ -8,6 +8,7 @@ use super::audit::messages_in;
 use super::house::Connection;
 use super::mutations::Mutation;
 use super::oracle::{End, Kind, Number, Oracle, Published, number_of};
+use super::removals::{self, Removals};
 use super::tally::{Seen, Tally};
 use super::{AMQP, BEATS, Dice, Mood, SEEDS_FOR_ALL, World, client, run_all, seeds};
 use crate::broker::{Broker, Relay};
@@ -41,6 +42,9 @@ pub(super) struct Routes {
     pub(super) keeps_letters: bool,
     /// Letters wait while memory is short.
     has_alarms: bool,
+    /// Clients purge and delete queues.
+    pub(super) has_removals: bool,
+    pub(super) removals: Removals,
     /// What the queues had last that never lose a message.
     known: BTreeMap<&'static str, Vec<Number>>,
 }
@@ -66,7 +70,7 @@ impl Routes {
     }
 }
 
-fn numbers_in(broker: &Broker, queue: &str) -> Vec<Number> {
+pub(super) fn numbers_in(broker: &Broker, queue: &str) -> Vec<Number> {
     let messages = messages_in(broker, queue).unwrap_or_else(|| panic!("{queue} was declared and is lost"));
     messages.iter().map(|(_, message)| number_of(message)).collect()
 }
@@ -82,7 +86,8 @@ impl Oracle {
         let copies = COPIES.map(|(queue, _)| routes.stock(broker, queue));
         let letters = LETTERS.map(|(queue, _)| routes.stock(broker, queue));
         let passed = PASSAGES.map(|(queue, _, end)| (numbers_in(broker, queue), routes.stock(broker, end)));
-        COPIES.iter().zip(&copies).for_each(|((queue, _), copies)| self.check_copies(queue, copies));
+        COPIES.iter().zip(&copies).for_each(|((queue, _), copies)| self.check_copies(queue, copies, 0));
+        self.check_removals(broker);
         PASSAGES.iter().zip(&passed).for_each(|((queue, ..), (left, dead))| self.check_passage(queue, left, dead));
         LETTERS.iter().zip(&letters).for_each(|((queue, _), letters)| self.check_letters(queue, letters));
         for (number, Published { kind, fate, .. }) in self.all() {
@@ -101,14 +106,15 @@ impl Oracle {
         }
     }
 
-    /// Each message once at most, in the order of its publisher; all that is confirmed.
-    fn check_copies(&self, queue: &str, copies: &[Number]) {
+    /// Each message once at most, in the order of its publisher; all that is confirmed, but for those up to `purged`.
+    pub(super) fn check_copies(&self, queue: &str, copies: &[Number], purged: Number) {
         let mut latest = BTreeMap::new();
         for (number, Published { fate, .. }) in self.all() {
             let count = count(copies, number);
             assert!(count <= 1, "{number} is twice in {queue}");
             assert!(count == 0 || !fate.is_withheld, "{number} is in {queue} without a commit");
-            assert!(count == 1 || !fate.is_confirmed, "{number} was confirmed and is not in {queue}");
+            let is_due = fate.is_confirmed && number > purged;
+            assert!(count == 1 || !is_due, "{number} was confirmed and is not in {queue}");
         }
         for number in copies {
             let before = latest.insert(self.published(*number).publisher, number);
@@ -145,7 +151,7 @@ fn binding(source: &str, queue: &str, key: &str) -> Ask {
 /// All queues, in an order that puts them into other shards each time, and their bindings.
 fn definitions(oracle: &Oracle, dice: &mut Dice) -> Vec<Ask> {
     let plain = |(queue, kind)| client::declaration(queue, kind, FieldTable::default());
-    let mut asks: Vec<Ask> = COPIES.into_iter().chain(LETTERS).map(plain).collect();
+    let mut asks: Vec<Ask> = COPIES.into_iter().chain(LETTERS).chain(removals::QUEUES).map(plain).collect();
     asks.extend(Kind::ALL.map(|kind| client::declaration_of(kind, oracle)));
     for (queue, (limit, value), end) in PASSAGES {
         let mut arguments = FieldTable::default();
@@ -158,7 +164,8 @@ fn definitions(oracle: &Oracle, dice: &mut Dice) -> Vec<Ask> {
     (1..asks.len()).rev().for_each(|at| asks.swap(at, dice.below(at + 1)));
     asks.extend(LETTERS.map(|(queue, _)| binding(LETTER_EXCHANGE, queue, "")));
     for key in Kind::ALL.map(Kind::name) {
-        let queues = COPIES.map(|it| it.0).into_iter().chain(PASSAGES.map(|it| it.0)).chain([key]);
+        let queues = COPIES.into_iter().chain(removals::QUEUES).map(|it| it.0);
+        let queues = queues.chain(PASSAGES.map(|it| it.0)).chain([key]);
         asks.extend(queues.map(|queue| binding(EXCHANGE, queue, key)));
     }
     asks
@@ -185,6 +192,7 @@ impl World {
         }
         connection.session.abandon(self.machines[at].now);
         self.oracle.declared = [true; 3];
+        self.oracle.routes.as_mut().unwrap().removals.note_declared(&broker);
     }
 
     /// A broker begins: in some, most letters wait for a later turn.
@@ -210,7 +218,9 @@ impl World {
 pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
     let mut dice = Dice(Random::new(seed));
     let founders = if dice.one_in(5) { 5 } else { 3 };
-    let routes = Routes { keeps_letters: dice.one_in(2), has_alarms: dice.one_in(2), known: BTreeMap::new() };
+    let (keeps_letters, has_alarms, has_removals) = (dice.one_in(2), dice.one_in(2), dice.one_in(2));
+    let routes =
+        Routes { keeps_letters, has_alarms, has_removals, removals: Removals::default(), known: BTreeMap::new() };
     let mut world = World { doors: AMQP, mutation, ..World::new(dice, founders) };
     (world.oracle.routes, world.oracle.has_transient) = (Some(routes), world.dice.one_in(2));
     world.piece_bytes = world.dice.pick(&[8192, 1 << 20]);
@@ -224,7 +234,15 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
     world.wait_until("all is at rest", |world| {
         world.is_at_rest() && !world.house(world.leader().unwrap()).unwrap().broker.has_letters_under_way()
     });
-    world.take_stock(world.leader().unwrap());
+    let at = world.leader().unwrap();
+    world.take_stock(at);
+    if !world.machines[at].drive.is_rotten {
+        let broker = &world.house(at).unwrap().broker;
+        world.oracle.check_purge_counts(broker, numbers_in(broker, COPIES[0].0).len());
+    }
+    if world.oracle.routes.as_ref().unwrap().removals.has_doubt() {
+        world.oracle.tally.note(Seen::RemovalInDoubt);
+    }
     world.oracle.tally
 }
 
@@ -232,7 +250,8 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
 fn what_a_cluster_confirmed_survives_whatever_happens_between_its_queues() {
     let count = seeds().div_ceil(4);
     let tally = run_all(count, |seed| run_with(seed, Mutation::None));
-    let mut all = vec![Seen::Letters, Seen::LettersWaited, Seen::RolledBack];
+    let mut all = vec![Seen::Letters, Seen::LettersWaited, Seen::RolledBack, Seen::RemovalInDoubt];
+    all.extend([false, true].map(|is_purge| Seen::Removed { is_purge }));
     all.extend([false, true].map(|is_across| Seen::Committed { is_across }));
     all.retain(|seen| tally.count(*seen) < count / 10);
     assert!(seeds() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");

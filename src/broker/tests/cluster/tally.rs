@@ -26,6 +26,12 @@ pub(super) enum Seen {
         is_across: bool,
     },
     RolledBack,
+    /// A purge was answered, or a deletion.
+    Removed {
+        is_purge: bool,
+    },
+    /// One of them never was.
+    RemovalInDoubt,
     ClientLostNode,
     ClientTurnedAway,
     Leader,
