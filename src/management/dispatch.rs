@@ -205,11 +205,7 @@ async fn dispatch(
     // Of parameters that are there twice the first counts. Without a leader nobody has any statistics.
     let forced = if management.leaderless.is_some() { "disable_stats=true&" } else { "" };
     let query = Query::parse(&[forced, parts.uri.query().unwrap_or_default()].concat());
-    let target = match query.get("node").filter(|_| is_about_a_node(route) || route.path == "/api/overview") {
-        Some(name) if *name == management.settings.node_name => management.target(),
-        Some(name) => management.node.other(name).ok_or_else(|| away_or_unknown(management, name))?,
-        None => target,
-    };
+    let target = target_of(management, route, &query, target)?;
     let topology = management.broker.topology();
     let tells_names = scope != Scope::Metrics && is_metrics(route) && names_objects(management, &names);
     let guard = if tells_names && !is_from_here(origin, &parts.headers) { Guard::Monitoring } else { endpoint.guard };
@@ -257,14 +253,24 @@ async fn dispatch(
     }
 }
 
+/// The node that a request is about: the one that was `asked`, unless it names another.
+fn target_of(management: &Management, route: &Route, query: &Query, asked: Target) -> Result<Target, Failure> {
+    match query.get("node").filter(|_| is_about_a_node(route) || route.path == "/api/overview") {
+        Some(name) if *name == management.settings.node_name => Ok(management.target()),
+        Some(name) => management.node.other(name).ok_or_else(|| away_or_unknown(management, name)),
+        None => Ok(asked),
+    }
+}
+
 fn away_or_unknown(management: &Management, name: &str) -> Failure {
     let is_away = management.leaderless.is_none() && management.other_nodes().iter().any(|node| node.name == name);
     if is_away { Failure::unavailable(format!("nodedown: {name} is away")) } else { Failure::not_found() }
 }
 
-/// Waits for the consumers that come back to a new leader, where an answer may count them: tools remove what has none.
+/// Waits for the clients that come back to a new leader: tools remove what has none, and an order to close them would miss them. Only what
+/// is about nodes is answered meanwhile.
 async fn once_resumed(management: &Management, route: &Route) {
-    if ["/api/queues", "/api/consumers", "/api/overview"].iter().any(|top| route.path.starts_with(top)) {
+    if route.path.starts_with("/api/") && !is_about_a_node(route) && !route.path.starts_with("/api/nodes") {
         management.broker.wait_until_resumed().await;
     }
 }
@@ -292,10 +298,10 @@ fn can_be_followed(route: &Route) -> bool {
         && route.patience_ms() == PATIENCE_MS
 }
 
-/// The JSON that an address answers to `GET` now, for somebody who has logged in; else the status and the reason. A list may have
+/// The JSON that an address answers to `GET` now, for somebody who has logged in and has `asked` that node; else the status and the reason. A list may have
 /// `bytes_max`.
 pub(super) async fn ask(
-    management: &Arc<Management>,
+    (management, asked): (&Arc<Management>, Target),
     identity: &Identity,
     peer: Option<IpAddr>,
     address: &str,
@@ -307,15 +313,16 @@ pub(super) async fn ask(
     let (route, names) = found.ok_or_else(|| refused(Failure::not_found()))?;
     let endpoint = route.endpoints.iter().find(|endpoint| endpoint.method == "GET");
     let endpoint = endpoint.ok_or_else(|| refused(Failure::not_found()))?;
-    let topology = management.broker.topology();
+    once_resumed(management, route).await;
+    let (topology, query) = (management.broker.topology(), Query::parse(query));
     endpoint.guard.check(identity, &names, &topology).map_err(refused)?;
     let call = Call {
         management: Arc::clone(management),
-        target: management.target(),
+        target: target_of(management, route, &query, asked).map_err(refused)?,
         identity: identity.clone(),
         peer,
         names,
-        query: Query::parse(query),
+        query,
         headers: HeaderMap::new(),
         body: Bytes::new(),
         topology,

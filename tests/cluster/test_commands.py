@@ -190,3 +190,19 @@ def test_a_client_that_does_not_answer_keeps_no_drained_node_in_the_lead():
         since = time.monotonic()
         assert ctl(leader, "drain").returncode == 0
         assert cluster.leader() is not leader and time.monotonic() - since < 20
+
+
+@pytest.mark.parametrize("path", ["connections/username/guest", "vhosts/%2F"])
+def test_an_order_that_waits_for_a_leader_reaches_the_clients_that_come_back_to_it(path: str):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        # Not the one that leads next: its own clients are back first.
+        follower = [node for node in cluster.running() if node is not leader][-1]
+        connections = [connect(follower.amqp) for _ in range(30)]
+        leader.freeze()
+        time.sleep(0.5)
+        eventually(lambda: send(follower, "DELETE", path)[0], 204)
+        for connection in connections:
+            with pytest.raises(ConnectionClosedByBroker):
+                connection.sleep(5)

@@ -19,6 +19,7 @@ use super::super::call::Call;
 use super::super::dispatch::ask;
 use super::super::fields::table_to_json;
 use super::super::identity::{Identity, not_administrator};
+use super::super::node::Target;
 use super::super::streams::Place;
 
 const TOPICS_MAX: usize = 8;
@@ -41,6 +42,8 @@ struct Topic {
 /// One subscription.
 struct Subscription {
     management: Arc<Management>,
+    /// The node that was asked.
+    target: Target,
     identity: Identity,
     peer: Option<IpAddr>,
     topics: Vec<Topic>,
@@ -85,6 +88,7 @@ pub(crate) async fn follow(call: Call) -> Result<Answer, Failure> {
         identity: call.identity,
         peer: call.peer,
         management: call.management,
+        target: call.target,
         _place: place,
     };
     let body = Body::new(Batches { next: Box::pin(next(subscription)) });
@@ -145,7 +149,7 @@ impl Subscription {
         let (mut changed, mut failed, mut room) = (Vec::new(), Map::new(), LISTS_MAX);
         for at in 0..self.topics.len() {
             let address = self.topics[at].address.clone();
-            let answer = ask(&self.management, &self.identity, self.peer, &address, room).await;
+            let answer = ask((&self.management, self.target.clone()), &self.identity, self.peer, &address, room).await;
             room = room.saturating_sub(answer.as_ref().map_or(0, String::len));
             let digest = match &answer {
                 Ok(text) => crc32c::crc32c(text.as_bytes()),

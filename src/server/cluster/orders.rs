@@ -97,7 +97,10 @@ pub(super) fn is_too_late(cluster: &Cluster, order: &Order) -> bool {
 /// Does what the node that leads has been asked for.
 pub(super) async fn obey(cluster: Arc<Cluster>, mut stream: Stream) {
     if let Ok(Ok(order)) = tokio::time::timeout(PATIENCE, hello::hear_of::<Order>(&mut stream, ORDER_MAX)).await {
-        tracing::info!(?order, "an operator wants this of the node");
+        // A page that shows these asks every second.
+        if !matches!(order, Order::Configuration | Order::LogTail(_)) {
+            tracing::info!(?order, "an operator wants this of the node");
+        }
         let answer = match order {
             order if is_too_late(&cluster, &order) => Err(TOO_LATE.to_owned()),
             Order::Reset => cluster.reset(),
