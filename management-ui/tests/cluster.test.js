@@ -64,6 +64,20 @@ test('the page of any node has all of them, each with what is its own', async ()
   await visited.close();
 });
 
+test('the settings are those of the node whose page it is, or of one that is chosen', async () => {
+  const [leader, follower, other] = await parts();
+  const visited = await visit(browser, cluster.url(follower));
+  const { page } = visited;
+  await visited.to('settings?find=node.name');
+  const shows = (name) => page.getByRole('cell', { name: `"${name}"`, exact: true }).waitFor();
+  await shows(follower);
+  for (const name of [other, leader]) {
+    await page.getByRole('radio', { name: `rabbit@${name}` }).click();
+    await shows(name);
+  }
+  await visited.close();
+});
+
 test('a node is taken out of service and back, from the page of another one', async () => {
   const [leader, follower, other] = await parts();
   for (const name of [other, leader]) {
@@ -120,6 +134,7 @@ test('a node is made to lead', async () => {
   await page.getByRole('dialog').getByRole('button', { name: 'Have it lead' }).click();
   await rowOf(page, chosen).getByText('Leads').waitFor();
   await page.getByRole('button', { name: 'Have it lead…' }).waitFor({ state: 'detached' });
+  await page.getByText(`rabbit@${chosen} leads now`).waitFor();
   await visited.close();
 });
 
@@ -235,7 +250,7 @@ test('nodes that have said little, do not count or are in trouble', async () => 
   await page.route(/api\/nodes(\?|$)/, (route) => route.fulfill({ json: nodes }));
   await page.reload();
   await visited.to('node');
-  await page.getByText('1 of 5 nodes is away').waitFor();
+  await page.getByText(`Away: rabbit@e. Too few voters can write now: ${follows.name} is short of disk.`).waitFor();
   await page.getByText(/Balancing is on: .* for 5 min/).waitFor();
   const short = (node) => node.name.replace('rabbit@', '');
   await rowOf(page, short(follows)).getByText('Short of disk').waitFor();

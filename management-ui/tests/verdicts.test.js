@@ -91,3 +91,32 @@ test('who is away from a cluster is told with what the next one would mean', () 
   for (const [given, tone, word, sentence] of cases)
     assert.deepEqual(clusterVerdict(nodes(given)), { tone, word, sentence }, given);
 });
+
+test('voters that are there and cannot help are not counted on', () => {
+  const voter = (name, more) => ({
+    name,
+    running: true,
+    uptime: 1,
+    cluster_part: name === 'a' ? 'leader' : 'voter',
+    ...more,
+  });
+  const [behind, away, drained] = [{ entries_behind: 100 }, { running: false }, { closed_by: ['drain'] }];
+  const wait = 'If a or b goes away now, publishers wait.';
+  const cases = [
+    [[{}, {}, { entries_behind: 99 }], 'good', 'All 3 nodes are there', 'If one goes away, the others go on.'],
+    [[{}, {}, behind], 'warn', 'c is catching up', wait],
+    [[{}, {}, { disk_free_alarm: true }], 'warn', 'c is short of disk', wait],
+    [[{}, {}, behind, {}, {}], 'warn', 'c is catching up', 'The others could do without 1 more.'],
+    [[{}, away, behind], 'bad', 'Publishers wait', 'Away: b. Too few voters can write now: c is catching up.'],
+    [[drained, drained, drained], 'bad', 'No node takes clients', 'Take one back into service.'],
+    [
+      [{}, { cut_from: ['c'] }, { cut_from: ['b'] }],
+      'warn',
+      'b is cut off from c',
+      'If a node goes away, the others may not find a majority.',
+    ],
+  ];
+  for (const [nodes, tone, word, sentence] of cases) {
+    assert.deepEqual(clusterVerdict(nodes.map((more, at) => voter('abcde'[at], more))), { tone, word, sentence });
+  }
+});

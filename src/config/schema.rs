@@ -606,7 +606,7 @@ schema! {
         /// nodes have what is lost here. "0s": never.
         scrub_interval: Option<Duration> = "7d", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
-        /// How many bytes of it are read in a second, at most.
+        /// How many bytes of it are read in a second, on the average: a file of the WAL is read at once.
         scrub_rate: u64 = "8MiB", Size::between(64 * KIB, 64 * GIB);
 
         /// While the file system of node.data_dir has less free space than this, connections that

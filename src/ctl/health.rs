@@ -387,6 +387,9 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
         Some(_) if own.is_some_and(|own| own["running"] == false) => {
             return Err(failed(format!("Node {node} does not take part yet")));
         }
+        Some("voter") if own.and_then(|own| own["entries_behind"].as_u64()).is_some_and(|behind| behind >= NEAR) => {
+            return Err(failed(format!("Node {node} is still catching up")));
+        }
         Some(_) | None => {}
     }
     call.line(&format!("Node {node} reported no queues with promotable replicas"));

@@ -280,9 +280,8 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     // All say the same.
     let apart =
         parted(&running).first().and_then(|node| node["partitions"].as_array()).into_iter().flatten().map(plain);
-    page.list(
-        &apart.map(|name| format!("Node {name} runs with other data, and is refused: see the log")).collect::<Vec<_>>(),
-    );
+    let apart = apart.map(|name| format!("Node {name} runs with other data, and is refused: see the log"));
+    page.list(&apart.chain(running.iter().filter_map(|node| cut_line(node))).collect::<Vec<_>>());
     page.begin("Listeners");
     for listener in listeners(overview) {
         page.line(&listener_line(&format!("Node: {}, interface", plain(&listener["node"])), &listener));
@@ -292,6 +291,12 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
         page.line(&format!("Flag: {}, state: {}", plain(&flag["name"]), plain(&flag["state"])));
     }
     page.text()
+}
+
+/// Of a node that does not reach others although all of them run.
+fn cut_line(node: &Value) -> Option<String> {
+    let others: Vec<String> = node["cut_from"].as_array()?.iter().map(plain).collect();
+    (!others.is_empty()).then(|| format!("Node {} cannot communicate with {}", plain(&node["name"]), others.join(", ")))
 }
 
 /// What a node has in its WAL is not among its live bytes yet.

@@ -329,6 +329,15 @@ pub struct ClusterNode {
 }
 
 impl ClusterNode {
+    /// Entries that a node may lack in passing.
+    pub const NEAR: u64 = 100;
+
+    /// Whether it would have to catch up before it could make a majority.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.behind >= Self::NEAR
+    }
+
     /// Otherwise nobody knows who is [`Self::behind`]: the node that is asked would go by its own log, and lack nothing however old that is.
     #[must_use]
     pub fn is_any_leading(nodes: &[Self]) -> bool {

@@ -543,6 +543,7 @@ def a_third_node_reaches_two_that_are_cut_from_each_other(cluster: Cluster, lead
         refused = ctl(third, "check_if_node_is_quorum_critical")
         assert refused.returncode != 0 and cut in refused.stderr, refused
         eventually(lambda: cuts_named(third), [cut], 30)
+        assert f"Node rabbit@{node.name} cannot communicate with rabbit@{leader.name}" in ctl(third, "cluster_status").stdout
         status, text = send(third, "POST", f"nodes/rabbit@{leader.name}/lead")
         assert status == 400 and f"is cut off from rabbit@{node.name}" in text and cluster.leader() is third
     eventually(lambda: ctl(third, "check_if_node_is_quorum_critical").returncode, 0, 20)

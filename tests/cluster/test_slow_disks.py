@@ -104,4 +104,5 @@ def test_a_node_is_not_ready_before_it_has_caught_up(cluster: Cluster, disk: str
         time.sleep(3)
         assert [check(node, "ready-to-serve-clients?caught_up=true") for node in (leader, follower)] == [200, 503]
         assert scrape(follower)[f'rabbitmq_cluster_node_entries_behind{{node="rabbit@{follower.name}"}}'] > 0
+        assert ctl(follower, "check_if_new_quorum_queue_replicas_have_finished_initial_sync").returncode != 0
     eventually(lambda: check(follower, "ready-to-serve-clients?caught_up=true"), 200, seconds=60)

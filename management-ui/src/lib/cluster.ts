@@ -10,6 +10,23 @@ export const isKnown = (node: NodeState): node is Node => 'uptime' in node;
 /** Whether a node has the queues and answers all clients. */
 export const isLeading = (node: NodeState): boolean => (node.cluster_part ?? 'leader') === 'leader';
 
+/** Entries that a node may lack in passing, as the broker has it. */
+const NEAR = 100;
+
+export const isCatchingUp = (node: NodeState): boolean => node.running && (node.entries_behind ?? 0) >= NEAR;
+
+export const takesClients = (node: NodeState): boolean => node.running && !node.closed_by?.length;
+
+/** Why a node that runs could not confirm a message now. */
+function hindrance(node: NodeState): string | undefined {
+  if (isKnown(node) && node.disk_free_alarm) return 'is short of disk';
+  return isCatchingUp(node) ? 'is catching up' : undefined;
+}
+
+/** Whether a node could take the lead now, as far as a page can tell. */
+export const canLead = (node: NodeState): boolean =>
+  node.cluster_part === 'voter' && takesClients(node) && !hindrance(node) && !node.cut_from?.length;
+
 /** What a node is: a word or two for lists, and a sentence. */
 export const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, string]> = {
   leader: ['Leads', 'It has the queues and answers all clients, also those that are connected to other nodes.'],
@@ -25,7 +42,9 @@ export const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, stri
 /** The same of any node, be it there or not. */
 export function nodeSentence(node: NodeState): string {
   if (node.has_other_data) return 'It takes no part here, and may serve clients as a second broker.';
-  return node.running ? PARTS[node.cluster_part ?? 'outside'][1] : 'Nothing is heard of it.';
+  if (!node.running) return 'Nothing is heard of it.';
+  if (node.cluster_part === 'outside' || !isCatchingUp(node)) return PARTS[node.cluster_part ?? 'outside'][1];
+  return 'It lacks some of what the others have: until it has got that it makes no majority, and cannot lead.';
 }
 
 const isMember = (node: NodeState) => node.cluster_part !== 'outside';
@@ -47,8 +66,13 @@ export function clusterVerdict(nodes: NodeState[]): Verdict {
   const voters = there.filter(isVoter);
   const needed = Math.floor(members.filter(isVoter).length / 2) + 1;
   const spare = voters.length - needed;
+  const trouble = spare < 0 ? undefined : troubleOf(there, needed);
+  if (trouble)
+    return { ...trouble, sentence: `${away.length ? `Away: ${names(away, 'and')}. ` : ''}${trouble.sentence}` };
   if (away.length === 0) {
-    const word = members.length === 2 ? 'Both nodes are there' : `All ${count(members.length)} nodes are there`;
+    const word =
+      ['One node is left', 'Both nodes are there'][members.length - 1] ??
+      `All ${count(members.length)} nodes are there`;
     if (spare > 0) {
       const some = spare === 1 ? 'one goes' : `${count(spare)} go`;
       return { tone: 'good', word, sentence: `If ${some} away, the others go on.` };
@@ -69,6 +93,34 @@ export function clusterVerdict(nodes: NodeState[]): Verdict {
   const then = spare > 0 ? `They could do without ${count(spare)} more.` : lastOnes(voters, there, 'one more');
   // As grave as the first page has it.
   return { tone: spare > 0 ? 'warn' : 'bad', word, sentence: `${rest} without ${names(away, 'and')}. ${then}` };
+}
+
+/** What makes the nodes that are there less than their number says. */
+function troubleOf(there: NodeState[], needed: number): Verdict | undefined {
+  const voters = there.filter(isVoter);
+  const able = voters.filter((node) => !hindrance(node));
+  const hindered = voters
+    .filter(hindrance)
+    .map((node) => `${node.name} ${hindrance(node)}`)
+    .join(', ');
+  if (able.length < needed) {
+    return { tone: 'bad', word: 'Publishers wait', sentence: `Too few voters can write now: ${hindered}.` };
+  }
+  if (!there.some(takesClients)) {
+    return { tone: 'bad', word: 'No node takes clients', sentence: 'Take one back into service.' };
+  }
+  const cut = voters.find((node) => node.cut_from?.length);
+  if (cut) {
+    const word = `${cut.name} is cut off from ${cut.cut_from?.join(', ')}`;
+    return { tone: 'warn', word, sentence: 'If a node goes away, the others may not find a majority.' };
+  }
+  if (!hindered) return undefined;
+  const spare = able.length - needed;
+  const sentence =
+    spare > 0
+      ? `The others could do without ${count(spare)} more.`
+      : `If ${names(able, 'or')} goes away now, publishers wait.`;
+  return { tone: 'warn', word: hindered, sentence };
 }
 
 /** None of the `voters` may go away. Others that are there may. */

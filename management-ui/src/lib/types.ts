@@ -159,6 +159,10 @@ export interface NodeState {
   has_other_data?: boolean;
   cluster_address?: string;
   entries_behind?: number | null;
+  /** Nodes that run and that it does not reach, or not steadily. */
+  cut_from?: string[];
+  /** Which of `stop_app`, `drain` and `suspend_listeners` hold. */
+  closed_by?: string[];
   log_live_bytes?: number;
   /** Milliseconds of traffic at another node after which this one lets that lead. */
   balance_after?: number | null;

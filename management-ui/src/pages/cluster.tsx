@@ -1,19 +1,18 @@
 // The nodes of a cluster in lists, and one that is away.
 
-import { type Action, at } from '../lib/api';
-import { clusterVerdict, isKnown, PARTS } from '../lib/cluster';
+import { type Action, at, get } from '../lib/api';
+import { canLead, clusterVerdict, isCatchingUp, isKnown, PARTS, takesClients } from '../lib/cluster';
 import { bytes, count, plural, span } from '../lib/format';
-import { nodeLink, setQuery } from '../lib/router';
+import { useLive } from '../lib/live';
+import { nodeLink, place, setQuery } from '../lib/router';
 import { may } from '../lib/session';
-import type { Node, NodeState } from '../lib/types';
-import { ActionForm, ask, Guarded } from '../ui/actions';
-import { Box, Name, State } from '../ui/parts';
+import type { Node, NodeState, Overview } from '../lib/types';
+import { ActionForm, ask, Guarded, tell } from '../ui/actions';
+import { Box, Name, Segments, State } from '../ui/parts';
 import { type Column, List } from '../ui/table';
 
-/** Entries that a node may lack in passing, as `warren ctl` has it. */
-const NEAR = 100;
-
-const isCatchingUp = (node: NodeState) => node.running && (node.entries_behind ?? 0) >= NEAR;
+/** Seconds in which a node that was chosen leads, if it ever does. */
+const TAKING_OVER = 10;
 
 export function NodeStatus({ node }: { node: NodeState }) {
   if (node.has_other_data) return <State tone="bad">Other data</State>;
@@ -47,7 +46,7 @@ export function NodeList({ nodes, current, more = false }: { nodes: NodeState[];
       title: 'Node',
       cell: (node) => <Name text={node.name} href={nodeLink(node.name)} isCurrent={node.name === current} />,
     },
-    { id: 'part', title: 'Part', width: 116, onPhone: true, cell: (node) => partOf(node)[0] },
+    { id: 'part', title: 'Part', width: 132, onPhone: true, cell: (node) => partOf(node)[0] },
     { id: 'state', title: 'State', width: 142, onPhone: true, cell: (node) => <NodeStatus node={node} /> },
     more && {
       id: 'behind',
@@ -156,7 +155,7 @@ export function AwayNode({ node, nodes }: { node: NodeState; nodes: NodeState[] 
 }
 
 /** Whether a node takes clients, and how that is changed. */
-export function Service({ node }: { node: Node }) {
+export function Service({ node, nodes }: { node: Node; nodes: NodeState[] }) {
   const isAllowed = may.administrate.value;
   const { name } = node;
   if (node.being_drained)
@@ -180,10 +179,10 @@ export function Service({ node }: { node: Node }) {
   return (
     <Guarded allowed={isAllowed} needs="administrator">
       <div class="row">
-        <button type="button" onClick={() => drain(node)}>
+        <button type="button" onClick={() => drain(node, nodes)}>
           Take it out of service…
         </button>
-        {node.cluster_part === 'voter' && (
+        {canLead(node) && (
           <button type="button" onClick={() => lead(node)}>
             Have it lead…
           </button>
@@ -221,15 +220,16 @@ const LEADERS_OWN = [
   'messages in durable classic queues that are neither persistent nor kept by cluster.replicate_transient',
 ];
 
-function drain(node: Node): void {
+function drain(node: Node, nodes: NodeState[]): void {
   const { name } = node;
+  const isLast = !nodes.some((other) => other.name !== name && takesClients(other));
   ask({
     title: `Take ${name} out of service?`,
     effects: [
       'the connections of all clients that are connected to it; those of other nodes stay',
       ...(node.cluster_part === 'leader' ? LEADERS_OWN : []),
     ],
-    note: 'It takes no new ones until it is taken back into service, or started again.',
+    note: `It takes no new ones until it is taken back into service, or started again.${isLast ? ' No other node takes clients: nobody can connect then.' : ''}`,
     actions: [{ what: `Taking ${name} out of service`, method: 'POST', path: maintenance(node), cli: [['drain']] }],
     verb: 'Take it out of service',
     done: `Took ${name} out of service`,
@@ -243,8 +243,37 @@ function lead({ name }: Node): void {
     note: 'It takes over all queues and streams, within a moment. Clients keep their connections.',
     actions: [{ what: `Having ${name} lead`, method: 'POST', path: at`nodes/${name}/lead` }],
     verb: 'Have it lead',
-    done: `${name} is about to lead`,
+    done: `Asked ${name} to lead`,
+    after: () => tellWhetherItLeads(name),
   });
+}
+
+/** The broker answers before it gives way. */
+async function tellWhetherItLeads(name: string): Promise<void> {
+  for (let seconds = 0; seconds < TAKING_OVER; seconds += 1) {
+    await new Promise((resolve) => setTimeout(resolve, 1_000));
+    // Requests end with the broker that has led.
+    const node = await get<NodeState>(at`nodes/${name}?columns=cluster_part`).catch(() => undefined);
+    if (node?.cluster_part === 'leader') return tell(`${name} leads now`);
+  }
+  tell(`${name} has not taken over: the log of the node that leads says more`);
+}
+
+/** The node that a page is about, and the choice of another one. Unless one is chosen it is the node whose page this is. */
+export function useChosenNode() {
+  const nodes = useLive<NodeState[]>(may.monitor.value ? 'nodes?columns=name' : null).data ?? [];
+  const asked = useLive<Overview>('overview?columns=node').data?.node;
+  const { node } = place.value.query;
+  const names = nodes.map(({ name }) => name).sort();
+  const choice = names.length > 1 && asked && (
+    <Segments
+      label="Node"
+      value={node ?? asked}
+      options={names.map((name) => [name, name] as const)}
+      onChange={(name) => setQuery({ node: name })}
+    />
+  );
+  return { node, choice };
 }
 
 function takeOut({ name }: NodeState, nodes: NodeState[]): void {

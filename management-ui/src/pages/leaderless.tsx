@@ -24,31 +24,43 @@ const COLUMNS: Column<Queue>[] = [
   },
 ];
 
+const WhenAlone = () => (
+  <div class="stack">
+    <p>
+      Start the nodes that are away, or mend the network between them. As soon as most are there, one of them leads and
+      clients go on. Nothing that was confirmed is lost by waiting. If this node is only cut off, the others are at
+      work: see their pages.
+    </p>
+    <p>
+      Only if the others are lost for good: run <code>warren ctl force_boot</code> on the machine of the node that has
+      most of the log, and start that node again. It goes on alone with what it has.
+    </p>
+  </div>
+);
+
+const WhenTakenOut = () => (
+  <p>
+    See the pages of the other nodes: they may well be at work. If this node was taken out and is to come back, start it
+    with an empty data directory. Otherwise stop it, and take it out of the lists of clients.
+  </p>
+);
+
 export function LeaderlessPage({ why }: { why: string }) {
   const nodes = useLive<NodeState[]>(may.monitor.value ? 'nodes' : null);
   const node = useLive<Overview>('overview?columns=node').data?.node;
+  // One that has no data yet knows no members at all.
+  const outside = (nodes.data ?? []).filter(({ cluster_part }) => cluster_part === 'outside');
+  const isTakenOut = outside.some(({ name }) => name === node) && outside.length < (nodes.data?.length ?? 0);
   return (
     <>
       <header class="page-head">
         <div>
-          <h1>No node leads</h1>
+          <h1>{isTakenOut ? 'This node does not belong to the cluster' : 'No node leads'}</h1>
           <p class="muted">{`${node ?? 'This node'} says: ${why}.`}</p>
         </div>
       </header>
       <div class="stack">
-        <Box title="What to do">
-          <div class="stack">
-            <p>
-              Start the nodes that are away, or mend the network between them. As soon as most are there, one of them
-              leads and clients go on. Nothing that was confirmed is lost by waiting. If this node is only cut off, the
-              others are at work: see their pages.
-            </p>
-            <p>
-              Only if the others are lost for good: run <code>warren ctl force_boot</code> on the machine of the node
-              that has most of the log, and start that node again. It goes on alone with what it has.
-            </p>
-          </div>
-        </Box>
+        <Box title="What to do">{isTakenOut ? <WhenTakenOut /> : <WhenAlone />}</Box>
         {may.monitor.value && (
           <Box title="Nodes" note="as this one sees them" flush>
             <Part live={nodes}>{(nodes) => <NodeList nodes={nodes} current={node} more />}</Part>

@@ -2,12 +2,14 @@
 
 import { signal } from '@preact/signals';
 import { useLayoutEffect, useRef } from 'preact/hooks';
+import { at } from '../lib/api';
 import { count, visible } from '../lib/format';
 import { isPaused, useLive } from '../lib/live';
 import { place, setQuery } from '../lib/router';
 import { may } from '../lib/session';
 import { NotAllowed } from '../ui/actions';
 import { Empty, Part, Segments } from '../ui/parts';
+import { useChosenNode } from './cluster';
 import { download } from './queues';
 
 const LINES = 1_000;
@@ -23,11 +25,14 @@ function levelOf(line: string): Level {
 
 export function LogsPage() {
   const isAllowed = may.administrate.value;
-  const live = useLive<{ lines: string[] }>(isAllowed ? `warren/log_tail?lines=${LINES}` : null);
+  const { node, choice } = useChosenNode();
+  const path = `warren/log_tail?lines=${LINES}${node ? at`&node=${node}` : ''}`;
+  const live = useLive<{ lines: string[] }>(isAllowed ? path : null);
   return (
     <>
       <header class="page-head">
         <h1>Logs</h1>
+        {isAllowed && choice}
       </header>
       {!isAllowed ? (
         <NotAllowed needs="administrator" />

@@ -47,7 +47,7 @@ export function NodePage() {
             isCluster ? (
               <Cluster nodes={nodes} />
             ) : (
-              nodes.filter(isKnown).map((node) => <OneNode key={node.name} node={node} />)
+              nodes.filter(isKnown).map((node) => <OneNode key={node.name} node={node} nodes={nodes} />)
             )
           }
         </Part>
@@ -82,7 +82,7 @@ function Cluster({ nodes }: { nodes: NodeState[] }) {
       ) : !isKnown(node) ? (
         <p class="loading">It has only just come: it tells of itself in a moment.</p>
       ) : (
-        <OneNode key={node.name} node={node} />
+        <OneNode key={node.name} node={node} nodes={nodes} />
       )}
     </>
   );
@@ -105,18 +105,21 @@ function AwayWithPast({ node, nodes }: { node: NodeState; nodes: NodeState[] }) 
     <div class="charts">
       <AwayNode node={node} nodes={nodes} />
       <Box>
-        <Chart title="Memory in MiB, until it went away" lines={[line]} />
+        <Chart
+          title="Memory in MiB, until it went away"
+          lines={[{ ...line, now: line.points.get(Math.max(...line.points.keys())) ?? 0 }]}
+        />
       </Box>
     </div>
   );
 }
 
 /** A node that runs. What takes memory is known of the one that has the queues. */
-function OneNode({ node }: { node: Node }) {
+function OneNode({ node, nodes }: { node: Node; nodes: NodeState[] }) {
   const past = usePast(node);
   return (
     <>
-      <Service node={node} />
+      <Service node={node} nodes={nodes} />
       {node.cluster_part === 'non_voter' && <Grow node={node} />}
       <div class="charts">
         <Box title="Limits">

@@ -1,6 +1,6 @@
 // The configuration that is in force, each value with where it comes from.
 
-import type { Action } from '../lib/api';
+import { type Action, at } from '../lib/api';
 import { plural, visible } from '../lib/format';
 import { groupBy } from '../lib/group';
 import { useLive } from '../lib/live';
@@ -9,6 +9,7 @@ import { may } from '../lib/session';
 import { ActionForm, NotAllowed, tell } from '../ui/actions';
 import { Box, Check, Empty, Part } from '../ui/parts';
 import { List } from '../ui/table';
+import { useChosenNode } from './cluster';
 
 interface Value {
   value: string;
@@ -23,12 +24,14 @@ interface Reloaded {
 
 export function SettingsPage() {
   const isAllowed = may.administrate.value;
-  const live = useLive<Record<string, Value>>(isAllowed ? 'warren/environment' : null);
+  const { node, choice } = useChosenNode();
+  const query = node ? at`?node=${node}` : '';
+  const live = useLive<Record<string, Value>>(isAllowed ? `warren/environment${query}` : null);
   const reload: Action = {
     what: 'Reading the configuration again',
     method: 'POST',
-    path: 'warren/configuration/reload',
-    cli: [['reload']],
+    path: `warren/configuration/reload${query}`,
+    cli: [node ? ['-n', node, 'reload'] : ['reload']],
   };
   return (
     <>
@@ -39,6 +42,7 @@ export function SettingsPage() {
             What the broker runs with. It is changed in the configuration file, by flags and in the environment.
           </p>
         </div>
+        {isAllowed && choice}
         {isAllowed && (
           <ActionForm
             action={reload}

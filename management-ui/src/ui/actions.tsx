@@ -137,6 +137,7 @@ export function ActionForm({
 }) {
   const [error, setError] = useState<Error>();
   const [isBusy, setBusy] = useState(false);
+  const form = useRef<HTMLFormElement>(null);
   const submit = async (event: Event) => {
     event.preventDefault();
     if (!action || isBusy) return;
@@ -151,13 +152,15 @@ export function ActionForm({
       refresh();
       after?.(answer);
     } catch (error) {
-      setError(error as Error);
+      // What it was about may have changed meanwhile, and the form be gone with that.
+      if (form.current?.isConnected) setError(error as Error);
+      else tell((error as Error).message);
     } finally {
       setBusy(false);
     }
   };
   return (
-    <form onSubmit={submit}>
+    <form ref={form} onSubmit={submit}>
       {children}
       {error && <Failed error={error} />}
       <footer class="form-foot">

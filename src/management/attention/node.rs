@@ -25,6 +25,8 @@ const FAILURES_MANY: u64 = 10;
 const FAILURES_MS: u64 = 10 * MINUTE_MS;
 /// Nodes that come back find each other within this time.
 const CUT_MS: u64 = 5_000;
+/// A node that was away for a moment has caught up within this time.
+const BEHIND_MS: u64 = 5_000;
 /// A node that has just come has told of itself within this time.
 const ARRIVING_MS: u64 = 2_000;
 const CERTIFICATE_DAYS: i64 = 30;
@@ -45,8 +47,8 @@ pub(super) struct NodeWatch {
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, and have found damage.
-    others: BTreeMap<String, [Held; 6]>,
+    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, have found damage, and are behind.
+    others: BTreeMap<String, [Held; 7]>,
     /// Of the nodes that run, this one included: whether they take no clients.
     closed: BTreeMap<String, Held>,
 }
@@ -54,8 +56,10 @@ pub(super) struct NodeWatch {
 impl NodeWatch {
     pub(super) fn look(&mut self, management: &Management, now_ms: u64, found: &mut Vec<Finding>) {
         let facts = management.node.facts();
-        self.look_at_facts(&facts, now_ms, found);
         let nodes = management.node.cluster();
+        let is_alone = ClusterNode::is_alone(&nodes);
+        let place = if is_alone { Place::Node } else { Place::OtherNode(management.settings.node_name.clone()) };
+        self.look_at_facts(&facts, &place, now_ms, found);
         self.look_at_others(&nodes, now_ms, found);
         self.look_at_service((&management.settings.node_name, management.node.service()), &nodes, now_ms, found);
         self.look_at_logins(management, now_ms, found);
@@ -91,8 +95,10 @@ impl NodeWatch {
 
     fn look_at_others(&mut self, nodes: &[ClusterNode], now_ms: u64, found: &mut Vec<Finding>) {
         let voters = nodes.iter().filter(|node| node.part.is_voter());
-        let (all, running) = (voters.clone().count(), voters.filter(|node| node.is_running).count());
-        let is_last = running <= all / 2 + 1;
+        let (all, able) = (voters.clone().count(), voters.filter(|node| node.is_running && !node.is_behind()).count());
+        // More than a majority.
+        let spare = able.checked_sub(all / 2 + 1);
+        let is_last = spare.is_none_or(|spare| spare == 0);
         let members = nodes.iter().filter(|node| node.part != Part::Outside || node.has_other_data);
         self.others.retain(|name, _| members.clone().any(|node| node.name == *name));
         let count = members.clone().count();
@@ -102,7 +108,7 @@ impl NodeWatch {
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
         for node in members {
-            let [away, short, memory, clock, cut, damage] = self.others.entry(node.name.clone()).or_default();
+            let [away, short, memory, clock, cut, damage, behind] = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
             let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
@@ -114,7 +120,9 @@ impl NodeWatch {
                 node.cuts(nodes).filter(|other| *node.name < **other).map(str::to_owned).collect();
             let cut_since = cut.see(!missed.is_empty(), now_ms, CUT_MS);
             let away_since = away.see(!node.is_running, now_ms, if node.is_heard { ARRIVING_MS } else { 0 });
+            let is_behind = node.is_running && node.part.is_voter() && node.is_behind();
             for (trouble, since) in [
+                (NodeTrouble::Behind { spare }, behind.see(is_behind, now_ms, BEHIND_MS)),
                 (NodeTrouble::CutFrom(missed), cut_since),
                 (absence, away_since),
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
@@ -149,9 +157,9 @@ impl NodeWatch {
         }
     }
 
-    fn look_at_facts(&mut self, facts: &NodeFacts, now_ms: u64, found: &mut Vec<Finding>) {
+    fn look_at_facts(&mut self, facts: &NodeFacts, place: &Place, now_ms: u64, found: &mut Vec<Finding>) {
         let mut add = |trouble: NodeTrouble, since: Option<u64>| {
-            found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place: Place::Node, since_ms }));
+            found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place: place.clone(), since_ms }));
         };
         let memory = NodeTrouble::MemoryAlarm { used: facts.memory_used, limit: facts.memory_limit };
         add(memory, self.memory.see(facts.memory_alarm, now_ms, 0));
@@ -236,7 +244,7 @@ mod tests {
         // 100 bytes a minute, 4,000 above the limit at the end.
         for step in 0..=20 {
             last.clear();
-            watch.look_at_facts(&facts(6_000 - step * 50), (step + 1) * 30_000, &mut last);
+            watch.look_at_facts(&facts(6_000 - step * 50), &Place::Node, (step + 1) * 30_000, &mut last);
             assert_eq!(last.is_empty(), step < 4, "after {step} steps");
         }
         assert!(
@@ -246,7 +254,7 @@ mod tests {
         let mut steady = NodeWatch::default();
         for step in 1..100 {
             last.clear();
-            steady.look_at_facts(&facts(6_000), step * 30_000, &mut last);
+            steady.look_at_facts(&facts(6_000), &Place::Node, step * 30_000, &mut last);
             assert!(last.is_empty() && steady.free.len() <= DISK_STEPS);
         }
     }
@@ -302,6 +310,30 @@ mod tests {
     }
 
     #[test]
+    fn a_voter_that_stays_behind_is_told_and_not_counted_on() {
+        use NodeTrouble::{Away, Behind};
+        let behind = |name| ClusterNode { behind: ClusterNode::NEAR, ..node(name, true) };
+        let (a, b, away) = (|| node("a", true), || node("b", true), || node("b", false));
+        for (nodes, expected) in [
+            (vec![a(), b(), behind("c")], vec![Behind { spare: Some(0) }]),
+            (vec![a(), away(), behind("c")], vec![Away { is_last: true }, Behind { spare: None }]),
+            (
+                vec![a(), away(), behind("c"), node("d", true), node("e", true)],
+                vec![Away { is_last: true }, Behind { spare: Some(0) }],
+            ),
+            (vec![a(), b(), node("c", true), ClusterNode { part: Part::Learns, ..behind("d") }], vec![]),
+        ] {
+            let (mut watch, mut found) = (NodeWatch::default(), Vec::new());
+            watch.look_at_others(&nodes, 1, &mut found);
+            assert!(found.iter().all(|finding| finding.trouble.kind() == "node_away"), "{found:?}");
+            found.clear();
+            watch.look_at_others(&nodes, 1 + BEHIND_MS, &mut found);
+            let troubles: Vec<Trouble> = found.into_iter().map(|finding| finding.trouble).collect();
+            assert_eq!(troubles, expected.into_iter().map(Trouble::Node).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
     fn nodes_that_take_no_clients_are_critical_when_no_other_does() {
         use super::super::Severity::{Critical, Notice};
         let (open, drained) = (ServiceState::default(), ServiceState { drained: true, ..ServiceState::default() });
@@ -325,7 +357,7 @@ mod tests {
     fn alarms_and_files_are_told_at_once() {
         let mut found = Vec::new();
         let short = NodeFacts { memory_alarm: true, disk_alarm: true, open_files: 90, ..facts(500) };
-        NodeWatch::default().look_at_facts(&short, 7, &mut found);
+        NodeWatch::default().look_at_facts(&short, &Place::Node, 7, &mut found);
         let troubles: Vec<&Trouble> = found.iter().map(|finding| &finding.trouble).collect();
         assert!(matches!(
             troubles[..],

@@ -83,6 +83,11 @@ pub(in crate::management) enum NodeTrouble {
         /// Whether most of the others would not be enough any more if one more went.
         is_last: bool,
     },
+    /// A voter runs, and lacks much of the log.
+    Behind {
+        /// How many of the voters that are neither away nor behind a majority could do without; none if they are too few for one.
+        spare: Option<usize>,
+    },
     /// A node runs and takes no clients, as an operator has said.
     Closed {
         reason: &'static str,
@@ -176,6 +181,7 @@ impl Trouble {
             | Self::Node(NodeTrouble::MemoryAlarm { .. } | NodeTrouble::DiskAlarm { .. }) => Severity::Critical,
             Self::Node(NodeTrouble::OtherMemory { .. } | NodeTrouble::OtherDisks) => Severity::Critical,
             Self::Node(NodeTrouble::Away { is_last: true } | NodeTrouble::OtherData) => Severity::Critical,
+            Self::Node(NodeTrouble::Behind { spare: None }) => Severity::Critical,
             Self::Node(NodeTrouble::Closed { is_any_open: false, .. }) => Severity::Critical,
             Self::Node(NodeTrouble::CertificateExpiring { days }) if *days < URGENT_DAYS => Severity::Critical,
             Self::Queue(QueueTrouble::DeadLetters { .. })
@@ -344,6 +350,26 @@ fn away(name: &str, consequence: &str) -> Words {
     words(format!("{name} is away"), consequence.to_owned(), advice)
 }
 
+fn behind(name: &str, spare: Option<usize>) -> Words {
+    let consequence = match spare {
+        None => "Too few other voters are there: nothing is confirmed until it has caught up.",
+        Some(0) => "If another voter goes now, nothing is confirmed until this one has caught up.",
+        Some(_) => "The others go on, and do not wait for it.",
+    };
+    let advice =
+        "Stop no other node. If it does not catch up, look at its disk and its network, or publish less for a while.";
+    words(format!("{name} is behind"), consequence.to_owned(), advice)
+}
+
+fn other_data(name: &str) -> Words {
+    words(
+        format!("{name} runs with other data"),
+        "It takes no part here, may have messages that this broker lacks, and may serve clients as a second one."
+            .to_owned(),
+        "Find out whose data is wanted; the log says how they differ. Then start the nodes whose data is not with an empty node.data_dir.",
+    )
+}
+
 fn closed(name: &str, reason: &str, is_any_open: bool) -> Words {
     let consequence = if is_any_open { "Other nodes do" } else { "Nobody can connect to the broker" };
     words(
@@ -386,6 +412,7 @@ impl NodeTrouble {
             Self::MemoryAlarm { .. } | Self::OtherMemory { .. } => "memory_alarm",
             Self::DiskAlarm { .. } | Self::OtherDisks => "disk_alarm",
             Self::Away { .. } => "node_away",
+            Self::Behind { .. } => "node_behind",
             Self::Closed { .. } => "node_closed",
             Self::CutFrom(_) => "partial_partition",
             Self::FewVoters { .. } => "few_voters",
@@ -429,13 +456,10 @@ impl NodeTrouble {
                 "Make room on their disks, or drain the largest queues.",
             ),
             Self::Away { is_last } => away(name, if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }),
+            Self::Behind { spare } => behind(name, *spare),
             Self::Closed { reason, is_any_open } => closed(name, reason, *is_any_open),
             Self::CutFrom(others) => cut(name, &others.join(", ")),
-            Self::OtherData => words(
-                format!("{name} runs with other data"),
-                "It takes no part here, may have messages that this broker lacks, and may serve clients as a second one.".to_owned(),
-                "Find out whose data is wanted; the log says how they differ. Then start the nodes whose data is not with an empty node.data_dir.",
-            ),
+            Self::OtherData => other_data(name),
             Self::OtherDisk { free } => words(
                 format!("{name} has little disk space"),
                 format!("{} MiB are free; without any it lacks what the others write.", mib(*free)),

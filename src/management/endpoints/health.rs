@@ -6,9 +6,6 @@ use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::node::{ClusterNode, NodeFacts, NodeReport, Part};
 
-/// Entries that a node may lack and still go on at once when another one is gone.
-const BEHIND_MAX: u64 = 100;
-
 fn ok() -> Result<Answer, Failure> {
     Ok(Answer::json(json!({"status": "ok"})))
 }
@@ -93,7 +90,7 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
         let report = if node.name == call.management.settings.node_name { Some(&own) } else { node.report.as_ref() };
         // The one that is asked may go with its full disk.
         let report = report.filter(|_| node.name != *call.target.name);
-        let (away, behind) = ((!node.is_running).then_some("away"), (node.behind >= BEHIND_MAX).then_some("behind"));
+        let (away, behind) = ((!node.is_running).then_some("away"), node.is_behind().then_some("behind"));
         // It is about to be stopped, or is so for its clients.
         let service = report.map(|report| report.service).unwrap_or_default();
         let closed = service.stopped.then_some("stopped (stop_app)").or_else(|| service.drained.then_some("drained"));

@@ -117,6 +117,7 @@ fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, nodes: &[ClusterNo
     map.insert("cluster_part".into(), node.part.name().into());
     map.insert("cluster_address".into(), node.address.as_str().into());
     map.insert("has_other_data".into(), node.has_other_data.into());
+    map.insert("cut_from".into(), node.cuts(nodes).collect());
     map.insert("entries_behind".into(), ClusterNode::is_any_leading(nodes).then_some(node.behind).into());
 }
 
