@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 
 use super::machine::{End, Machine};
 use super::network::Barrier;
+use super::oracle::{Number, body};
 use super::tally::Seen;
 use super::{World, node, place, watch};
 use crate::broker::Letter;
@@ -252,6 +253,20 @@ impl World {
                 disk.flip_bit(path, offset as u64, bit);
             }
         }
+    }
+
+    /// Flips a bit of a message, wherever a node has it. Whether it has.
+    pub(super) fn spoil(&mut self, at: usize, number: Number) -> bool {
+        let (drive, beginning, mut is_there) = (&mut self.machines[at].drive, body(number, 4), false);
+        drive.is_rotten = true;
+        for path in drive.disk.paths() {
+            let bytes = drive.disk.bytes(&path).unwrap();
+            if let Some(offset) = bytes.windows(beginning.len()).position(|bytes| bytes == beginning) {
+                drive.disk.flip_bit(&path, offset as u64, 0);
+                is_there = true;
+            }
+        }
+        is_there
     }
 
     /// Writes a batch that says that all before it were on the disk.

@@ -26,6 +26,8 @@ pub(super) struct Machine {
     pub(super) process: Option<Process>,
     /// It is not to belong to the cluster.
     pub(super) is_retired: bool,
+    /// It does not start, and still belongs to the cluster.
+    pub(super) is_lost: bool,
     /// Beats at which faults end.
     pub(super) down_until: u64,
     pub(super) paused_until: u64,
@@ -154,7 +156,8 @@ impl World {
         if machine.full_until == self.beat {
             machine.drive.disk.set_capacity(None);
         }
-        let may_start = !machine.is_retired && machine.down_until.max(machine.full_until) <= self.beat;
+        let may_start =
+            !machine.is_retired && !machine.is_lost && machine.down_until.max(machine.full_until) <= self.beat;
         if machine.process.is_none()
             && may_start
             && let Err(error) = self.start(at)

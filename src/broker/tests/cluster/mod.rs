@@ -11,6 +11,7 @@ mod faults;
 mod guest;
 mod house;
 mod links;
+mod losses;
 mod machine;
 mod mutations;
 mod network;

@@ -180,7 +180,18 @@ impl Oracle {
 
     /// The message before an offset of the stream, as far as it was seen.
     pub(super) fn before_offset(&self, offset: u64) -> Option<Number> {
-        self.places[Kind::Stream as usize].get(&offset).copied()
+        self.at(Kind::Stream, offset)
+    }
+
+    /// The message that was seen at an index of a queue.
+    pub(super) fn at(&self, kind: Kind, index: u64) -> Option<Number> {
+        self.places[kind as usize].get(&index).copied()
+    }
+
+    /// Indexes of a log that have had an entry by the time of a commit.
+    pub(super) fn lived_until(&self, commit: u64, log: LogId) -> impl Iterator<Item = u64> {
+        let live = self.states.range(..=commit).flat_map(|(_, state)| &state.live);
+        1..=live.filter(|(other, _)| *other == log).map(|(_, index)| *index).max().unwrap_or(0)
     }
 
     pub(super) fn stream_end(&self) -> u64 {
@@ -318,7 +329,7 @@ pub(super) fn number_of(message: &Message) -> Number {
     Number::from_be_bytes(bytes[..8].try_into().unwrap())
 }
 
-fn body(number: Number, size: usize) -> Vec<u8> {
+pub(super) fn body(number: Number, size: usize) -> Vec<u8> {
     let mut body = vec![number.to_le_bytes()[0] | 1; 8 + size];
     body[..8].copy_from_slice(&number.to_be_bytes());
     body

@@ -34,7 +34,7 @@ impl World {
         &mut self.process_mut(at).guest.client
     }
 
-    fn is_served(&self, at: usize) -> bool {
+    pub(super) fn is_served(&self, at: usize) -> bool {
         let guest = self.machines[at].process.as_ref().map(|process| &process.guest);
         guest.is_some_and(|guest| guest.is_heard() && !guest.client.waits() && guest.client.requests.is_empty())
     }
@@ -48,7 +48,7 @@ impl World {
         client.perform(action, kind, &mut self.dice, &mut self.oracle);
     }
 
-    fn does(&mut self, at: usize, action: Action, kind: Kind) {
+    pub(super) fn does(&mut self, at: usize, action: Action, kind: Kind) {
         self.begins(at, action, kind);
         self.wait_until("it is done", |world| world.is_served(at));
     }
@@ -94,17 +94,6 @@ impl World {
         for _ in 0..5 {
             self.attend(at);
             self.serve(0);
-        }
-    }
-
-    /// Flips a bit of the first message, wherever a node has it.
-    fn spoil_first(&mut self, at: usize) {
-        let drive = &mut self.machines[at].drive;
-        drive.is_rotten = true;
-        for path in drive.disk.paths() {
-            let bytes = drive.disk.bytes(&path).unwrap();
-            let found = bytes.windows(12).position(|bytes| bytes == [0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 1]);
-            found.inspect(|offset| _ = drive.disk.flip_bit(&path, *offset as u64, 0));
         }
     }
 }
@@ -203,7 +192,7 @@ fn a_node_whose_admission_is_cut_off_is_taken_in_by_the_next_leader() {
 fn a_node_does_not_lead_without_what_is_damaged_in_its_wal() {
     play(|world| {
         (0..2).for_each(|_| world.does(1, Action::Publish, Kind::Quorum));
-        world.spoil_first(1);
+        world.spoil(1, 1);
         world.end(0, End::Kill);
         world.machines[0].down_until = world.beat + 8;
         world.pass(20);
@@ -219,7 +208,7 @@ fn a_leader_with_a_damaged_wal_fills_the_voter_that_it_needs() {
             world.does(1, action, Kind::Quorum);
         }
         world.pass(5);
-        world.spoil_first(1);
+        world.spoil(1, 1);
         world.inflict(Fault::Kill, 0, u64::MAX);
         world.machines[2].down_until = world.beat;
         world.wait_until("another node leads", |world| world.leader().is_some());
@@ -234,7 +223,7 @@ fn a_leader_gives_way_that_cannot_read_a_proposal_which_it_alone_has() {
         world.leave_unwritten(Kind::Quorum);
         world.write(0);
         world.wait_until("it is deposed", |world| world.process(0).view.leader.is_none());
-        world.spoil_first(0);
+        world.spoil(0, 1);
         world.network.barriers.clear();
         world.pass(40);
     });
@@ -244,7 +233,7 @@ fn a_leader_gives_way_that_cannot_read_a_proposal_which_it_alone_has() {
 fn a_flush_drops_nothing_that_is_damaged_while_the_others_are_away() {
     play(|world| {
         (0..2).for_each(|_| world.does(1, Action::Publish, Kind::Quorum));
-        world.spoil_first(1);
+        world.spoil(1, 1);
         let log = world.process(1).log.clone();
         log.seal();
         world.end_log(1);
