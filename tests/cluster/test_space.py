@@ -144,6 +144,23 @@ def test_the_node_with_the_smallest_disk_is_back_when_the_backlog_is_gone():
         eventually(lambda: messages(small), 4801)
 
 
+def test_a_full_node_that_is_needed_makes_room_without_giving_up_its_data():
+    with on_small_disks("abc", "--set", "storage.disk_free_limit=1MB") as cluster:
+        leader = cluster.leader()
+        lost, small = (node for node in cluster.running() if node is not leader)
+        for node in leader, lost:
+            resize(node, 600)
+        subprocess.run(perf(leader, "--size 64KiB --consumers 0 --confirms 10 --messages 5000"), check=True, capture_output=True)
+        eventually(lambda: "no room for what" in cluster.says(small.name), True, seconds=30)
+        channel = connect(leader.amqp).channel()
+        channel.queue_purge("perf-0")
+        lost.end()
+        eventually(lambda: "begins anew, to hear first" in cluster.says(small.name), True, seconds=40)
+        eventually(lambda: get(leader, f"nodes/rabbit@{small.name}").get("disk_free_alarm"), False, seconds=40)
+        channel.confirm_delivery()
+        channel.basic_publish("", "perf-0", b"", PERSISTENT)
+
+
 def test_a_full_node_that_has_not_heard_of_its_replacement_is_back_as_well():
     with on_small_disks("abcd") as cluster:
         leader = cluster.leader()

@@ -11,7 +11,7 @@ use crate::raft::ALL;
 
 use super::super::{ServerError, failed_log, settings, signals, wal_writer};
 use super::custody::Custody;
-use super::space::Clog;
+use super::space::{Clog, Remedy};
 use super::upkeep::Upkeep;
 use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
 
@@ -59,12 +59,14 @@ impl Cluster {
             Upkeep::start(self.log.clone(), move || cluster.look_at_disk())
         };
         let mut upkeep = upkeep.map_err(ServerError::Thread)?;
-        let (mut clog, mut custody, mut claiming) = (Clog::default(), Custody::default(), Claiming::default());
+        let (mut clog, mut custody, mut claiming) = (Clog::new(self), Custody::default(), Claiming::default());
         while !claiming.is_over(self) && !upkeep.has_failed() {
             let needs_repair = custody.has_ended(self);
-            if needs_repair || clog.has_lasted(self) {
+            if let Some(remedy) = if needs_repair { Some(Remedy::Refill) } else { clog.remedy(self) } {
                 drop(upkeep);
-                self.begin_with_nothing()?;
+                if remedy == Remedy::Refill {
+                    self.begin_with_nothing()?;
+                }
                 if needs_repair {
                     self.observer.scrubber.note_repair();
                 }
@@ -125,7 +127,7 @@ impl Cluster {
         match (was_short, is_short) {
             (false, true) => tracing::error!(
                 "no room for what other nodes send: this node waits for space, or until they have so much less than it has that it \
-                 can get everything anew"
+                 can make room"
             ),
             (true, false) => tracing::info!("what other nodes send is written again"),
             (false, false) | (true, true) => {}

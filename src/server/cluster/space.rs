@@ -15,6 +15,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LOOK: Duration = Duration::from_millis(500);
 /// Bytes that are to be free by it, at least: room for the WAL and the reserve.
 const GAIN_MIN: u64 = 64 << 20;
+/// The same where it keeps its data, which costs less.
+const SMALL_GAIN_MIN: u64 = 8 << 20;
 /// Bytes that a node that follows needs besides messages: it writes again what is not committed when a file is full.
 const MARGIN: u64 = 16 << 20;
 /// Bytes by which its report may be behind, at most. Beyond that the same messages may just lie differently there.
@@ -44,38 +46,75 @@ impl Cluster {
 }
 
 /// A disk that is full of messages which are gone on the other nodes. That they are gone is behind what there is no room for.
-#[derive(Default)]
 pub(super) struct Clog {
-    since: Option<Instant>,
+    /// What has spoken for itself, since when.
+    remedy: Option<(Remedy, Instant)>,
     looked: Option<Instant>,
+    /// The last entry of the log when the node began to follow.
+    first_position: u64,
+}
+
+/// What ends a [`Clog`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// The node removes what it has, and gets everything anew.
+    Refill,
+    /// The others cannot do without what it has, or that is not worth it. Its process begins anew: the next one does not wait to write what
+    /// this one was sent, and hears first what has died.
+    Restart,
 }
 
 impl Clog {
-    /// Whether the node is to remove what it has, and get everything anew.
-    pub(super) fn has_lasted(&mut self, cluster: &Cluster) -> bool {
+    pub(super) fn new(cluster: &Cluster) -> Self {
+        Self { remedy: None, looked: None, first_position: cluster.position() }
+    }
+
+    /// What is to be done now, if anything.
+    pub(super) fn remedy(&mut self, cluster: &Cluster) -> Option<Remedy> {
         if !cluster.is_unwritable.load(Ordering::Relaxed) {
-            *self = Self::default();
-            return false;
+            self.remedy = None;
+            return None;
         }
         if self.looked.is_some_and(|looked| looked.elapsed() < LOOK) {
-            return false;
+            return None;
         }
         let now = *self.looked.insert(Instant::now());
-        let nodes = cluster.nodes();
-        // One that is being filled knows of no members, and counts for nothing.
-        let is_dispensable = told_voters(&nodes).is_some()
-            || !data::is_whole(&cluster.log)
-            || cluster.copies(&cluster.members()) == Copies::There;
-        let holds = cluster.log.is_short() && is_dispensable && is_clogged(&cluster.own_report(), &nodes);
-        self.since = self.since.or(Some(now)).filter(|_| holds);
-        let has_lasted = self.since.is_some_and(|since| now - since >= PATIENCE);
-        if has_lasted {
-            tracing::warn!(
-                "the disk is full of what the others need no more: this node gets everything anew from them"
-            );
+        let (remedy, before) = (self.what_helps(cluster), self.remedy.take());
+        let remedy = remedy?;
+        let (_, since) = *self.remedy.insert(before.filter(|(other, _)| *other == remedy).unwrap_or((remedy, now)));
+        if now - since < PATIENCE {
+            return None;
         }
-        has_lasted
+        let what = match remedy {
+            Remedy::Refill => "gets everything anew from them",
+            Remedy::Restart => "begins anew, to hear first what that is",
+        };
+        tracing::warn!("the disk is full of what the others need no more: this node {what}");
+        Some(remedy)
     }
+
+    fn what_helps(&self, cluster: &Cluster) -> Option<Remedy> {
+        if !cluster.log.is_short() {
+            return None;
+        }
+        let (nodes, own, is_whole) = (cluster.nodes(), cluster.own_report(), data::is_whole(&cluster.log));
+        // One that is being filled knows of no members, and counts for nothing.
+        let is_dispensable =
+            told_voters(&nodes).is_some() || !is_whole || cluster.copies(&cluster.members()) == Copies::There;
+        if is_dispensable && is_clogged(&own, &nodes) {
+            return Some(Remedy::Refill);
+        }
+        let leaders = nodes.iter().filter(|node| node.is_running).flat_map(|node| &node.report);
+        let needed = leaders.filter(|report| report.is_ahead_of(&own)).find_map(|report| report.filling_bytes);
+        // Not again after one that has not helped; nor where a start would meet damage, and could not tell what is lost.
+        let may_restart = is_whole && own.position > self.first_position && !own.awaits_repair;
+        (may_restart && would_gain(&own, needed, SMALL_GAIN_MIN)).then_some(Remedy::Restart)
+    }
+}
+
+/// Whether what is `needed` is a quarter less than a node has, and so many bytes at least.
+fn would_gain(own: &NodeReport, needed: Option<u64>, least: u64) -> bool {
+    needed.zip(own.live_bytes).is_some_and(|(needed, kept)| kept.saturating_sub(needed) >= least.max(kept / 4))
 }
 
 /// The voters by the word of the node that leads: a change of members is behind what there is no room for, too.
@@ -100,10 +139,7 @@ fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
         nodes.iter().filter(|node| node.is_running && voters.contains(&number(node))).flat_map(|node| &node.report);
     let well: Vec<_> =
         heard.filter(|report| !report.facts.disk_alarm && !report.is_broken && report.is_ahead_of(own)).collect();
-    let Some((needed, kept)) = well.iter().find_map(|report| report.filling_bytes).zip(own.live_bytes) else {
-        return false;
-    };
-    well.len() > voters.len() / 2 && kept.saturating_sub(needed) >= GAIN_MIN.max(kept / 4)
+    well.len() > voters.len() / 2 && would_gain(own, well.iter().find_map(|report| report.filling_bytes), GAIN_MIN)
 }
 
 fn voters(nodes: &[ClusterNode]) -> impl Iterator<Item = &ClusterNode> {
