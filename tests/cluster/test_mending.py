@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from nodes import Cluster, send
+from nodes import Cluster, get, send
 from test_budgets import lead, led_by_a
 from test_disks import (
     all_of, body, count_stream, in_the_wal, is_well, metric, spoil, spoil_the_first_of_the_stream, verify, wal_with, with_small_files,
@@ -173,4 +173,42 @@ def test_the_lead_is_not_given_to_a_node_that_waits_for_a_repair():
         assert cluster.leader() is a
         cluster.start("c")
         eventually(lambda: cluster.leader() is a, False, seconds=45)
+        assert all_of(cluster.leader()) == bodies
+
+
+def test_force_boot_is_for_the_node_that_has_the_same_log_without_damage():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        bodies = in_the_wal([a, b, c])
+        channel_at(a).queue_declare("later", durable=True)
+        eventually(lambda: {node["entries_behind"] for node in get(a, "nodes")}, {0})
+        time.sleep(2)
+        b.end()
+        c.end()
+        spoil(wal_with(c, bodies[10]), bodies[10])
+        assert ctl(c, "force_boot").returncode == 0
+        cluster.start("c")
+        eventually(lambda: "force_boot is cancelled: a is there and has " in cluster.says("c"), True)
+        eventually(lambda: "force_boot has one go on that is not damaged" in ctl(a, "cluster_status").stderr, True)
+        a.end()
+        assert ctl(a, "force_boot").returncode == 0
+        cluster.start("a")
+        eventually(lambda: "goes on alone" in cluster.says("a"), True)
+        c.end()
+        assert all_of(cluster.leader()) == bodies
+
+
+def test_a_node_that_is_elected_and_cannot_begin_says_what_it_waits_for():
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        c.end()
+        bodies = in_the_wal([a, b])
+        b.end()
+        spoil(wal_with(a, bodies[10]), bodies[10])
+        time.sleep(2)
+        cluster.start("c")
+        for node in a, c:
+            words = ["rabbit@a is elected", "rabbit@c lacks", "rabbit@a has a damaged file"]
+            eventually(lambda: [it for it in words if it in ctl(node, "cluster_status").stderr], words, seconds=30)
+        cluster.start("b")
         assert all_of(cluster.leader()) == bodies

@@ -95,10 +95,9 @@ impl NodeWatch {
 
     fn look_at_others(&mut self, nodes: &[ClusterNode], now_ms: u64, found: &mut Vec<Finding>) {
         let voters = nodes.iter().filter(|node| node.part.is_voter());
-        let (all, able) = (voters.clone().count(), voters.filter(|node| node.is_running && !node.is_behind()).count());
+        let (all, able) = (voters.clone().count(), voters.filter(|node| node.is_running && !lags(node)).count());
         // More than a majority.
         let spare = able.checked_sub(all / 2 + 1);
-        let is_last = spare.is_none_or(|spare| spare == 0);
         let members = nodes.iter().filter(|node| node.part != Part::Outside || node.has_other_data);
         self.others.retain(|name, _| members.clone().any(|node| node.name == *name));
         let count = members.clone().count();
@@ -114,13 +113,13 @@ impl NodeWatch {
             let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
             let (used, limit) = crowded.unwrap_or_default();
             let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
-            let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { is_last } };
+            let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { spare } };
             // Each pair is told once.
             let missed: Vec<String> =
                 node.cuts(nodes).filter(|other| *node.name < **other).map(str::to_owned).collect();
             let cut_since = cut.see(!missed.is_empty(), now_ms, CUT_MS);
             let away_since = away.see(!node.is_running, now_ms, if node.is_heard { ARRIVING_MS } else { 0 });
-            let is_behind = node.is_running && node.part.is_voter() && node.is_behind();
+            let is_behind = node.is_running && node.part.is_voter() && lags(node);
             for (trouble, since) in [
                 (NodeTrouble::Behind { spare }, behind.see(is_behind, now_ms, BEHIND_MS)),
                 (NodeTrouble::CutFrom(missed), cut_since),
@@ -215,6 +214,11 @@ impl NodeWatch {
     }
 }
 
+/// A few entries may be many bytes: one that has just started knows whether it has what it missed.
+fn lags(node: &ClusterNode) -> bool {
+    node.is_behind() || node.behind > 0 && node.report.as_ref().is_some_and(|report| report.is_catching_up)
+}
+
 fn has_found_damage(facts: &NodeFacts) -> bool {
     !facts.scrub.damage.is_empty() || facts.scrub.has_new_damage
 }
@@ -298,7 +302,7 @@ mod tests {
         watch.look_at_others(&[node("a", true), node("b", true), node("c", true)], 5, &mut found);
         assert!(found.is_empty());
         watch.look_at_others(&[node("a", true), node("b", true), node("c", false)], 6, &mut found);
-        let [Finding { trouble: Trouble::Node(NodeTrouble::Away { is_last: true }), place, since_ms: 6 }] = &found[..]
+        let [Finding { trouble: Trouble::Node(NodeTrouble::Away { spare: Some(0) }), place, since_ms: 6 }] = &found[..]
         else {
             panic!("{found:?}")
         };
@@ -306,7 +310,7 @@ mod tests {
         found.clear();
         let five = [node("a", true), node("b", true), node("c", false), node("d", true), node("e", true)];
         watch.look_at_others(&five, 7, &mut found);
-        assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { is_last: false })), "{found:?}");
+        assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { spare: Some(1) })), "{found:?}");
     }
 
     #[test]
@@ -316,10 +320,10 @@ mod tests {
         let (a, b, away) = (|| node("a", true), || node("b", true), || node("b", false));
         for (nodes, expected) in [
             (vec![a(), b(), behind("c")], vec![Behind { spare: Some(0) }]),
-            (vec![a(), away(), behind("c")], vec![Away { is_last: true }, Behind { spare: None }]),
+            (vec![a(), away(), behind("c")], vec![Away { spare: None }, Behind { spare: None }]),
             (
                 vec![a(), away(), behind("c"), node("d", true), node("e", true)],
-                vec![Away { is_last: true }, Behind { spare: Some(0) }],
+                vec![Away { spare: Some(0) }, Behind { spare: Some(0) }],
             ),
             (vec![a(), b(), node("c", true), ClusterNode { part: Part::Learns, ..behind("d") }], vec![]),
         ] {

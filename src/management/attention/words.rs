@@ -80,8 +80,8 @@ pub(in crate::management) enum NodeTrouble {
     },
     /// A node of the cluster is not there.
     Away {
-        /// Whether most of the others would not be enough any more if one more went.
-        is_last: bool,
+        /// See [`Self::Behind`].
+        spare: Option<usize>,
     },
     /// A voter runs, and lacks much of the log.
     Behind {
@@ -180,7 +180,7 @@ impl Trouble {
             | Self::Client(ClientTrouble::BlockedPublishers { .. })
             | Self::Node(NodeTrouble::MemoryAlarm { .. } | NodeTrouble::DiskAlarm { .. }) => Severity::Critical,
             Self::Node(NodeTrouble::OtherMemory { .. } | NodeTrouble::OtherDisks) => Severity::Critical,
-            Self::Node(NodeTrouble::Away { is_last: true } | NodeTrouble::OtherData) => Severity::Critical,
+            Self::Node(NodeTrouble::Away { spare: None | Some(0) } | NodeTrouble::OtherData) => Severity::Critical,
             Self::Node(NodeTrouble::Behind { spare: None }) => Severity::Critical,
             Self::Node(NodeTrouble::Closed { is_any_open: false, .. }) => Severity::Critical,
             Self::Node(NodeTrouble::CertificateExpiring { days }) if *days < URGENT_DAYS => Severity::Critical,
@@ -333,9 +333,6 @@ impl ClientTrouble {
     }
 }
 
-const NONE_TO_SPARE: &str = "If one more node goes, nothing can be published any more until one is back.";
-const OTHERS_GO_ON: &str = "The others go on; what it misses, it gets when it is back.";
-
 fn cut(name: &str, others: &str) -> Words {
     words(
         format!("{name} is cut off from {others}"),
@@ -345,7 +342,14 @@ fn cut(name: &str, others: &str) -> Words {
     )
 }
 
-fn away(name: &str, consequence: &str) -> Words {
+fn away(name: &str, spare: Option<usize>) -> Words {
+    let consequence = match spare {
+        None => {
+            "Too few of the other voters have the log: nothing is confirmed until it is back, or they have caught up."
+        }
+        Some(0) => "If one more node goes, nothing can be published any more until one is back.",
+        Some(_) => "The others go on; what it misses, it gets when it is back.",
+    };
     let advice = "Start it again; if its disk is lost, with an empty node.data_dir.";
     words(format!("{name} is away"), consequence.to_owned(), advice)
 }
@@ -455,7 +459,7 @@ impl NodeTrouble {
                 "Too few of them have room for what is published: publishers are blocked.".to_owned(),
                 "Make room on their disks, or drain the largest queues.",
             ),
-            Self::Away { is_last } => away(name, if *is_last { NONE_TO_SPARE } else { OTHERS_GO_ON }),
+            Self::Away { spare } => away(name, *spare),
             Self::Behind { spare } => behind(name, *spare),
             Self::Closed { reason, is_any_open } => closed(name, reason, *is_any_open),
             Self::CutFrom(others) => cut(name, &others.join(", ")),

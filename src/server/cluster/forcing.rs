@@ -58,6 +58,8 @@ impl Cluster {
         let empty: Vec<u16> = voters.iter().copied().filter(|node| self.detector.lock().has_nothing(*node)).collect();
         let damaged =
             self.nodes().iter().filter(|it| it.is_running && it.part.is_voter() && self.is_broken(it)).count();
+        let whole =
+            self.nodes().iter().filter(|it| it.is_running && it.part.is_voter()).count().saturating_sub(damaged);
         // The process that has founded the cluster has lost nothing: it waits for the others.
         let is_there = |node| self.detector.lock().process_of(node).is_some_and(|process| process != members.id());
         if matches!(voters[..], [only] if only == own || is_there(only)) && members.iter().count() > 1 {
@@ -72,6 +74,9 @@ impl Cluster {
         } else if voters.len() > 1 && 2 * damaged >= voters.len() {
             "; with so many damaged no node will lead: force_boot has one go on. Compare how far their logs go: one that is not \
              damaged may lack more than one that is"
+                .to_owned()
+        } else if damaged > 0 && (1..=voters.len() / 2).contains(&whole) {
+            "; a damaged node does not vote: if those that are away are gone for good, force_boot has one go on that is not damaged"
                 .to_owned()
         } else if self.is_damaged() && members.iter().count() > 1 {
             "; if the others are gone for good, force_boot has it go on with what it has".to_owned()
@@ -143,7 +148,7 @@ impl Cluster {
 }
 
 /// Of two that are to go on alone, one that has lost nothing does, and then the one with the later log. Nor does one
-/// go on beside a node that could, and has more.
+/// go on beside a node that could, and has more: a later log, or the same one without damage.
 fn objection_of(other: &Introduction, own: &Introduction) -> Option<String> {
     let name = &other.name;
     if other.has_leader {
@@ -156,6 +161,13 @@ fn objection_of(other: &Introduction, own: &Introduction) -> Option<String> {
         Some(format!(
             "{name} is there and has a later log, perhaps with confirmed messages: say force_boot there; if its data is not \
              wanted, stop it and say force_boot again"
+        ))
+    } else if other.cluster == own.cluster
+        && other.whole_at.is_some_and(|(term, index)| own.forced_at == Some((false, term, index)))
+    {
+        Some(format!(
+            "{name} is there and has the same log without damage: say force_boot there; if its data is not wanted, stop it \
+             and say force_boot again"
         ))
     } else {
         None

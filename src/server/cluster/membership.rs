@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::management::ClusterNode;
 use crate::raft::{Member, Members, Role};
 
 /// The names of all members, as one text.
@@ -21,6 +22,22 @@ pub(super) fn who_is_needed(members: &Members) -> String {
     format!(
         "no node leads: clients wait until most of the voters are there, with their data; voters: {}",
         voters.join(", ")
+    )
+}
+
+/// Why no client is served although that node is elected. `awaits_repair` is of the node that is asked, which has no report.
+pub(super) fn what_is_awaited(leader: &str, nodes: &[ClusterNode], awaits_repair: bool) -> String {
+    let behind = nodes.iter().filter(|node| node.is_running && node.part.is_voter() && node.behind > 0);
+    let behind: String = behind.map(|node| format!("; {} lacks {} entries", node.name, node.behind)).collect();
+    let of_leader = nodes.iter().find(|node| node.name == leader).and_then(|node| node.report.as_ref());
+    let repair = if of_leader.map_or(awaits_repair, |report| report.awaits_repair) {
+        format!("; {leader} has a damaged file, and may need a node that is away for it: see its log")
+    } else {
+        String::new()
+    };
+    format!(
+        "no node leads yet: {leader} is elected, and lets clients in when most voters have its log and it has read its \
+         queues{behind}{repair}"
     )
 }
 

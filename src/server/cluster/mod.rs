@@ -696,10 +696,12 @@ impl Cluster {
             format!(
                 "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two"
             )
-        } else if let Some(leader) = leader.filter(|leader| self.links.unsteady().shut.contains(leader)) {
+        } else if let Some(leader) = leader.as_ref().filter(|leader| self.links.unsteady().shut.contains(leader)) {
             format!(
                 "no node leads that this one can connect to: it follows {leader}, so look at the network between the two"
             )
+        } else if let Some(leader) = leader {
+            membership::what_is_awaited(&leader, &self.nodes(), self.log.awaits_repair())
         } else {
             membership::who_is_needed(&self.members())
         };
