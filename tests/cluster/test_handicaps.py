@@ -125,7 +125,7 @@ def test_a_clock_that_is_set_needs_attention():
         other = next(node for node in cluster.running() if node is not leader)
         leader.data.with_suffix(".clock").write_text("+2h")
         other.data.with_suffix(".clock").write_text("+1h")
-        eventually(titles, [f"rabbit@{other.name} is 3600 s behind", "the broker is 7200 s behind"])
+        eventually(titles, sorted([f"rabbit@{other.name} is 3600 s behind", f"rabbit@{leader.name} is 7200 s behind"]))
         eventually(lambda: {name for name in "abc" if "clock was set" in cluster.says(name)}, {leader.name, other.name})
 
 
