@@ -123,12 +123,11 @@ impl Mutation {
         if let (Self::IgnoresTransactions, Request::Publish(publish)) = (self, &mut *request) {
             publish.transactional = false;
         }
-        if let Request::Ask { ask, .. } = request {
-            match (self, &*ask) {
-                (Self::PurgesElsewhere, Ask::PurgeQueue { .. }) => *ask = Ask::PurgeQueue { queue: QUEUES[0].0.into() },
-                (Self::OnlyEmpties, Ask::DeleteQueue { .. }) => *ask = Ask::PurgeQueue { queue: QUEUES[2].0.into() },
-                _ => (),
-            }
+        if let (Self::PurgesElsewhere, Request::Ask { ask: Ask::PurgeQueue { queue }, .. }) = (self, &mut *request) {
+            *queue = QUEUES[0].0.into();
+        }
+        if let (Self::OnlyEmpties, Request::Ask { ask: ask @ Ask::DeleteQueue { .. }, .. }) = (self, &mut *request) {
+            *ask = Ask::PurgeQueue { queue: QUEUES[2].0.into() };
         }
         let Request::OrderOfStream { order, .. } = request else { return true };
         if let (Self::Resumes(flaw), StreamOrder::Resume(attachment)) = (self, &mut **order) {
