@@ -246,7 +246,7 @@ fn running(call: &Call<'_>, part: &str) -> Result<Vec<String>, CtlError> {
     Ok(found.filter_map(|node| node["name"].as_str().map(str::to_owned)).collect())
 }
 
-fn nodes(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+pub(super) fn nodes(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     Ok(call
         .client
         .get("/api/nodes?columns=name,running,cluster_part,entries_behind,disk_free_alarm")?
@@ -412,10 +412,18 @@ fn changed(call: &Call<'_>, before: &[Value], leaving: Option<&str>) -> Done {
     }
     call.rows(&rows)?;
     let nodes = nodes(call)?;
+    if nodes.len() > 1 {
+        warn_of_few(&nodes);
+    }
+    Ok(())
+}
+
+/// Says if a cluster that has just lost a voter can do without no further one.
+pub(super) fn warn_of_few(nodes: &[Value]) {
     let away = nodes.iter().filter(|node| node["cluster_part"] == "voter" && node["running"] != true);
     let away: Vec<&str> = away.filter_map(|node| node["name"].as_str()).collect();
-    let counting = counting(&nodes);
-    if nodes.len() > 1 && counting < 3 {
+    let counting = counting(nodes);
+    if counting < 3 {
         // A learner does not vote beside one other node.
         let is_one = !nodes.iter().any(|node| node["cluster_part"] == "voter");
         let risk = if is_one { "; what is confirmed is on one disk for sure, and on no other" } else { "" };
@@ -426,7 +434,6 @@ fn changed(call: &Call<'_>, before: &[Value], leaving: Option<&str>) -> Done {
             away.join(", ")
         );
     }
-    Ok(())
 }
 
 fn rebalance(call: &Call<'_>) -> Done {

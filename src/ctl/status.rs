@@ -271,7 +271,13 @@ fn forget_cluster_node(call: &Call<'_>) -> Done {
     if reply.status == 404 {
         return Err(CtlError::failed(code::USAGE, format!("{node} does not belong to the cluster")));
     }
-    reply.success().map(drop)
+    reply.success()?;
+    // It is done, whether the node that was asked still tells of the cluster or not. RabbitMQ's nodes have no parts.
+    let nodes = super::quorum::nodes(call).unwrap_or_default();
+    if nodes.iter().any(|node| node["cluster_part"] == "leader") {
+        super::quorum::warn_of_few(&nodes);
+    }
+    Ok(())
 }
 
 fn environment(call: &Call<'_>) -> Done {

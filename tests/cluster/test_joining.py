@@ -435,7 +435,8 @@ def test_a_node_that_is_forgotten_while_it_runs_knows_that():
         cluster.wait_for_voters(3)
         leaving = one_that(cluster, "follows")
         does(leaving, "stop_app")
-        does(cluster.leader(), "forget_cluster_node", f"rabbit@{leaving.name}")
+        done = ctl(cluster.leader(), "forget_cluster_node", f"rabbit@{leaving.name}")
+        assert done.returncode == 0 and "fewer than three nodes count" in done.stderr, done
         eventually(lambda: f"rabbit@{leaving.name}: outside" in ctl(leaving, "cluster_status").stdout, True)
         assert "was taken out of the cluster" in refuses(leaving, "start_app")
 
