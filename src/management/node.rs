@@ -57,6 +57,8 @@ pub struct NodeFacts {
     pub disk_alarm: bool,
     /// Publishers are blocked for the disks of other nodes, and not for its own.
     pub waits_for_other_disks: bool,
+    /// Milliseconds for which it has led and committed nothing, although something waits for that.
+    pub commit_wait_ms: u64,
     /// Why publishers may be blocked, and whether that holds.
     pub alarm_causes: Vec<(Cow<'static, str>, bool)>,
     /// Connections since the start that found no place, or one for a short while only, by listener.

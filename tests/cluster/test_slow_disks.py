@@ -14,6 +14,7 @@ from test_operation import check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
 FOR_EVER = 120
+WAIT = "rabbitmq_cluster_commit_wait_seconds"
 
 
 @pytest.fixture
@@ -50,6 +51,24 @@ def test_nobody_counts_on_a_node_that_follows_while_its_disk_hangs(cluster: Clus
         assert f"rabbit@{follower.name} is waiting for its disk" in ctl(leader, "check_if_node_is_quorum_critical").stderr
         connection.channel().queue_declare("meanwhile", durable=True)
     eventually(lambda: check(leader, "node-is-quorum-critical"), 200)
+
+
+def test_a_leader_says_for_whom_its_confirms_wait(cluster: Cluster):
+    leader = cluster.leader()
+    gone, needed = [node for node in cluster.running() if node is not leader]
+    with connect(leader.amqp) as connection:
+        channel = connection.channel()
+        channel.queue_declare("waits", durable=True)
+        gone.end()
+        assert scrape(leader)[WAIT] < 3
+        with slow(needed, FOR_EVER):
+            channel.basic_publish("", "waits", b"", PERSISTENT)
+            eventually(lambda: scrape(leader)[WAIT] > 5, True, seconds=30)
+            assert scrape(needed)[WAIT] == 0
+        eventually(lambda: scrape(leader)[WAIT], 0)
+    [told] = [line for line in cluster.says(leader.name).splitlines() if "nothing is confirmed" in line]
+    assert f"rabbit@{gone.name} is away" in told
+    eventually(lambda: "messages are confirmed again" in cluster.says(leader.name), True)
 
 
 def test_another_node_leads_when_a_flush_hangs(cluster: Cluster):

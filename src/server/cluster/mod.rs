@@ -53,6 +53,7 @@ mod snapshots;
 mod space;
 mod stall;
 mod stand_in;
+mod standstill;
 mod steadiness;
 mod strangers;
 mod timekeeping;
@@ -148,6 +149,7 @@ pub(super) struct Cluster {
     is_unwritable: AtomicBool,
     /// Or it waits for a disk that does not answer.
     has_stalled: AtomicBool,
+    commit_wait_ms: AtomicU64,
     /// The term and the position of the leader's last entry when this process first heard of that: so much it has missed.
     goal: std::sync::OnceLock<(u64, u64)>,
     links: Links,
@@ -232,14 +234,13 @@ impl Cluster {
         };
         let has_foreign_data = data::check_name(data_dir, name).map_err(ServerError::Cluster)?;
         let (acquaintances, clock) = (Acquaintances::of(config, &address).map_err(failed)?, observer.clock());
-        let diverged = Mutex::new(data::diverged(data_dir).map_err(failed)?);
+        let (diverged, links) = (Mutex::new(data::diverged(data_dir).map_err(failed)?), Links::default());
         let (node, process) = (Node(number_of(name)), getrandom::u64().map_err(ServerError::Random)?);
         let founder = Members::founding(process, &[(node, &label(name, &address))]);
         let founding = acquaintances.founding(name, is_reset);
         let opened = open_log(data_dir, disk, options, &founder, founding).map_err(failed)?;
         let (log, writer, is_damaged) = opened.ok_or_else(|| was_alone(data_dir))?;
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
-        let links = Links::default();
         let run = |itself: &Weak<Self>| Self::errands(itself.clone(), links.clone(), Handle::current());
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| Self {
             itself: itself.clone(),
@@ -260,6 +261,7 @@ impl Cluster {
             disk: Arc::clone(disk),
             is_unwritable: AtomicBool::new(false),
             has_stalled: AtomicBool::new(false),
+            commit_wait_ms: AtomicU64::new(0),
             goal: std::sync::OnceLock::new(),
             links: links.clone(),
             trunks: trunks::Trunks::default(),
@@ -554,7 +556,7 @@ impl Cluster {
         // Some may be known from the log already.
         members.mark_changed();
         let (mut leaderless, mut forming, mut told, mut with_space) = (0, 0, Members::default(), None);
-        let (mut stall, mut heard) = (stall::Stall::default(), 0);
+        let (mut stall, mut standstill, mut heard) = (stall::Stall::default(), standstill::Standstill::default(), 0);
         for count in 0_u64.. {
             // Where clocks agree, the beats of the others come while this thread is awake.
             let mut tick = pin!(self.clock.next_multiple(if count == 0 { Duration::ZERO } else { BEAT }));
@@ -567,6 +569,7 @@ impl Cluster {
             }
             let is_leading = matches!(self.standing(), Standing::Leads(_));
             self.look_for_stall(&mut stall, &told);
+            self.look_for_standstill(&mut standstill);
             let now = self.now_ms();
             // One that is elected and commits nothing, as nobody hears it, has to find that out as well.
             let is_elected = self.leader() == Some(Node(number_of(&self.own.0)));
