@@ -63,16 +63,15 @@ impl Claimed {
         now: Timestamp,
     ) -> Vec<(u64, Attempts)> {
         let (Some(returned), Some(rules)) = (self.returned.remove(id), options.quorum) else { return Vec::new() };
-        let attempts = |(_, memo): &(u64, Memo)| match memo {
-            Memo::Returned { index, attempts } => Some((*index, *attempts)),
-            Memo::Delivered { .. } | Memo::Consumed => None,
-        };
-        let latest: BTreeMap<MessageIndex, Attempts> = memos.iter().filter_map(attempts).collect();
+        let mut latest: BTreeMap<u64, Attempts> = returned.iter().map(|it| (it.index.0, Attempts::FIRST)).collect();
+        for (index, attempts) in memos.iter().flat_map(|(_, memo)| memo.attempts()) {
+            latest.entry(index).and_modify(|latest| *latest = attempts);
+        }
         let held = self.queues.entry(*id).or_default();
         let mut unheard = BTreeMap::new();
         for Returned { index, has_failed, deliveries: Deliveries { acquired, failed }, .. } in returned {
             let out = Attempts { acquired, failed, ..Attempts::FIRST };
-            if latest.get(&index).unwrap_or(&Attempts::FIRST) == &out && !held.contains_key(&index.0) {
+            if latest[&index.0] == out && !held.contains_key(&index.0) {
                 unheard.insert(index.0, (out, has_failed));
             }
         }

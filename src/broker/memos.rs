@@ -1,9 +1,9 @@
 //! Memos of queues as the log keeps them: in a log of their own beside the queue's, which most queues never need.
 //!
 //! ```text
-//! version u8 | kind u8 | lane u8 | dead u8 | acquired u32 | failed u32 | reserved u32 | index u64 | not before u64
+//! version u8 | kind u8 | lane u8 | dead u8 | acquired u32 | failed u32 | reserved u32 | index u64 | not before u64 | others u64
 //! ```
-//! All numbers are little-endian.
+//! All numbers are little-endian. The last is left out where it is 0, and earlier releases do not read it.
 
 use std::sync::Arc;
 
@@ -48,11 +48,13 @@ pub(super) fn notes_consumers(queue: &Queue) -> bool {
 /// Adds a memo with its number.
 pub(super) fn append(batch: &mut Batch, queue: QueueId, number: u64, memo: &Memo) {
     let head = control(log_of(queue), number);
-    batch.append(&head, &[&encode(memo)], &[]);
+    let bytes = encode(memo);
+    let has_others = matches!(memo, Memo::Returned { others: 1.., .. });
+    batch.append(&head, &[if has_others { &bytes } else { &bytes[..LENGTH] }], &[]);
 }
 
-fn encode(memo: &Memo) -> [u8; LENGTH] {
-    let mut bytes = [0; LENGTH];
+fn encode(memo: &Memo) -> [u8; LENGTH + 8] {
+    let mut bytes = [0; LENGTH + 8];
     bytes[0] = VERSION;
     let index = match memo {
         Memo::Consumed => {
@@ -63,12 +65,13 @@ fn encode(memo: &Memo) -> [u8; LENGTH] {
             (bytes[1], bytes[2]) = (DELIVERED, *lane);
             through
         }
-        Memo::Returned { index, attempts } => {
+        Memo::Returned { index, others, attempts } => {
             bytes[1] = RETURNED;
             bytes[3] = (0..).zip(DEATHS).find(|(_, died)| *died == attempts.died).map_or(0, |(code, _)| code);
             bytes[4..8].copy_from_slice(&attempts.acquired.to_le_bytes());
             bytes[8..12].copy_from_slice(&attempts.failed.to_le_bytes());
-            bytes[24..].copy_from_slice(&attempts.not_before.0.to_le_bytes());
+            bytes[24..LENGTH].copy_from_slice(&attempts.not_before.0.to_le_bytes());
+            bytes[LENGTH..].copy_from_slice(&others.to_le_bytes());
             index
         }
     };
@@ -78,7 +81,7 @@ fn encode(memo: &Memo) -> [u8; LENGTH] {
 
 /// None is what this version does not know.
 fn decode(bytes: &[u8]) -> Option<Memo> {
-    let bytes = bytes.first_chunk::<LENGTH>().filter(|bytes| bytes[0] == VERSION)?;
+    let (bytes, rest) = bytes.split_first_chunk::<LENGTH>().filter(|(bytes, _)| bytes[0] == VERSION)?;
     let u32_at = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
     let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
     let index = MessageIndex(u64_at(16));
@@ -88,7 +91,8 @@ fn decode(bytes: &[u8]) -> Option<Memo> {
         RETURNED => {
             let (acquired, failed, not_before) = (u32_at(4), u32_at(8), Timestamp(u64_at(24)));
             let attempts = Attempts { acquired, failed, not_before, died: *DEATHS.get(usize::from(bytes[3]))? };
-            Some(Memo::Returned { index, attempts })
+            let others = rest.first_chunk().map_or(0, |others| u64::from_le_bytes(*others));
+            Some(Memo::Returned { index, others, attempts })
         }
         _ => None,
     }
@@ -205,8 +209,10 @@ mod tests {
         let memos = [
             Memo::Consumed,
             Memo::Delivered { lane: 31, through: MessageIndex(1 << 50) },
-            Memo::Returned { index: MessageIndex(7), attempts },
+            Memo::Returned { index: MessageIndex(7), others: 0b101 << 40, attempts },
         ];
+        let alone = Memo::Returned { index: MessageIndex(7), others: 0, attempts };
+        assert_eq!(decode(&encode(&alone)[..LENGTH]), Some(alone));
         for memo in memos {
             assert_eq!(decode(&encode(&memo)), Some(memo));
         }

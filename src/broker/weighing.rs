@@ -69,14 +69,15 @@ pub(super) fn among(chunk: &Chunk, mut between: impl Iterator<Item = u64>, is_on
 
 /// The indexes of such messages. `memos` ascend.
 pub(super) fn parked(memos: &[(u64, Memo)], now: Timestamp) -> BTreeSet<u64> {
-    let latest: BTreeMap<u64, bool> = memos
-        .iter()
-        .filter_map(|(_, memo)| match memo {
-            Memo::Returned { index, attempts } => Some((index.0, attempts.is_parked(now))),
-            Memo::Delivered { .. } | Memo::Consumed => None,
-        })
-        .collect();
-    latest.into_iter().filter_map(|(index, is_parked)| is_parked.then_some(index)).collect()
+    let mut parked = BTreeSet::new();
+    for (index, attempts) in memos.iter().flat_map(|(_, memo)| memo.attempts()) {
+        if attempts.is_parked(now) {
+            parked.insert(index);
+        } else {
+            parked.remove(&index);
+        }
+    }
+    parked
 }
 
 /// Gives each of them a chunk of its own, and adds to `read`. Where that would be too much, they and their neighbours weigh nothing until they are loaded.

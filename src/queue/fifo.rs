@@ -639,17 +639,17 @@ impl Fifo {
         if self.consumers.leave_all(&slots) && self.ended_with_last_consumer(now, gate, effects) {
             return;
         }
-        let held = self.unacked.held_by(holding.iter().map(|(slot, _)| *slot));
+        let held = self.held_by(holding.iter().map(|(slot, _)| *slot));
         for (slot, consumer) in holding {
-            let entries = self.unacked.remove_all(&held[&slot], slot, |entry| self.priorities.lane_of(&entry.message));
-            let count = entries.len();
             if self.is_automatic(slot) {
                 // They were in transit: nobody has tried them, so nothing is counted or delayed, and their order stays.
-                entries.into_iter().rev().for_each(|(index, entry)| self.ready.give_back_first(index, entry));
+                for (index, entry) in held[&slot].iter().rev().map(|index| self.unacked.take(*index, slot)) {
+                    self.ready.give_back_first(index, entry);
+                }
             } else {
-                entries.into_iter().for_each(|message| self.take_back(now, message, how, effects));
+                self.take_all_back(now, (slot, &held[&slot]), how, effects);
             }
-            self.released(now, slot, consumer, count, gate);
+            self.released(now, slot, consumer, held[&slot].len(), gate);
         }
         self.trim_returned(now, gate, effects);
         self.checkout(now, gate, effects);

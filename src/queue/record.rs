@@ -256,6 +256,13 @@ impl Records {
         }
     }
 
+    /// They speak of no other messages than these.
+    pub(super) fn retain_attempts(&mut self, chunks: &[ColdChunk], held: &[(Holder, Loaded)]) {
+        if let Some(memos) = &mut self.memos {
+            memos.retain(chunks, held.iter().map(|(_, loaded)| loaded.index.0));
+        }
+    }
+
     pub(super) fn has_memos(&self) -> bool {
         self.memos.is_some()
     }
@@ -276,6 +283,11 @@ impl Records {
     /// How often a message came back; none if it never did.
     pub(super) fn attempts(&self, index: u64) -> Option<Attempts> {
         self.memos.as_ref()?.attempts(index)
+    }
+
+    /// See [`Memos::lot_of`].
+    pub(super) fn lot_of(&self, index: u64) -> u64 {
+        self.memos.as_ref().map_or(index, |memos| memos.lot_of(index))
     }
 
     pub(super) fn note_attempts(&mut self, index: u64, attempts: Attempts) {

@@ -108,7 +108,8 @@ proptest! {
                     next += 1 + skip;
                 },
                 Bulk::Pop(_) => {
-                    let entries = unacked.remove_all(&unacked.held_by(1..3)[&1], 1, |_| 0);
+                    let held = unacked.held_by(1..3, |_| 0);
+                    let entries: Vec<_> = held[&1].iter().map(|index| unacked.take(*index, 1)).collect();
                     let held: Vec<u64> = expected.keys().copied().filter(|index| index % 3 == 1).collect();
                     prop_assert_eq!(&entries.iter().map(|(index, _)| *index).collect::<Vec<_>>(), &held);
                     expected.retain(|index, _| index % 3 != 1);

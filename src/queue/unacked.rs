@@ -4,6 +4,7 @@
 
 mod browse;
 
+use std::cmp::Reverse;
 use std::collections::btree_map::Entry::Occupied;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -133,8 +134,12 @@ impl UnackedMap {
         Some(unacked)
     }
 
-    /// The indexes of what these holders have, ascending for each.
-    pub(super) fn held_by(&self, holders: impl Iterator<Item = u32>) -> BTreeMap<u32, Vec<u64>> {
+    /// The indexes of what these holders have, for each in the order of their deliveries; within a millisecond the highest `priority` came first.
+    pub(super) fn held_by(
+        &self,
+        holders: impl Iterator<Item = u32>,
+        priority: impl Fn(&Entry) -> u8,
+    ) -> BTreeMap<u32, Vec<u64>> {
         let mut held: BTreeMap<u32, Vec<u64>> = holders.map(|holder| (holder, Vec::new())).collect();
         if held.is_empty() {
             return held;
@@ -144,20 +149,20 @@ impl UnackedMap {
                 indexes.push(index);
             }
         }
-        held.values_mut().for_each(|indexes| indexes.sort_unstable());
+        // There may be millions: the messages themselves stay where they are, until each is taken.
+        let place = |index: &u64| self.get(*index).map(|it| (it.delivered, Reverse(priority(&it.entry)), *index));
+        held.values_mut().for_each(|indexes| indexes.sort_by_cached_key(place));
         held
     }
 
-    /// Takes out messages of a holder, in the order of their deliveries; within a millisecond the highest `priority` came first.
-    pub(super) fn remove_all(
-        &mut self,
-        indexes: &[u64],
-        holder: u32,
-        priority: impl Fn(&Entry) -> u8,
-    ) -> Vec<(u64, Entry)> {
-        let mut all: Vec<_> = indexes.iter().filter_map(|index| Some((*index, self.remove(*index, holder)?))).collect();
-        all.sort_by_key(|(_, Unacked { entry, delivered, .. })| (*delivered, std::cmp::Reverse(priority(entry))));
-        all.into_iter().map(|(index, unacked)| (index, unacked.entry)).collect()
+    fn get(&self, index: u64) -> Option<&Unacked> {
+        let slot = index.checked_sub(self.base).and_then(|at| self.window.get(usize::try_from(at).ok()?));
+        slot.and_then(Option::as_ref).or_else(|| self.stragglers.get(&index))
+    }
+
+    /// Takes out a message of which it is known who holds it.
+    pub(super) fn take(&mut self, index: u64, holder: u32) -> (u64, Entry) {
+        (index, self.remove(index, holder).expect("it was among those of its holder").entry)
     }
 
     /// All messages, in no particular but always the same order.

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pika
 import pytest
 
-from nodes import Cluster
+from nodes import Cluster, scrape
 from test_budgets import QUORUM, fill, lead, led_by_a, receives
 from test_joining import does
 from test_operation import eventually
@@ -16,6 +16,10 @@ from test_replays import count
 from test_slips import start_alone
 from test_standing_in import channel_at
 from traffic import connect
+
+MANY = 10_000
+JITTER = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 3000, "x-delayed-retry-jitter": True}
+WRITTEN = "rabbitmq_io_write_bytes_total"
 
 
 def consumer(node, queue: str = "q"):
@@ -54,6 +58,25 @@ def test_the_stop_of_a_broker_that_is_alone_fails_no_delivery():
         node.end(signal.SIGTERM)
         start_alone(node)
         assert count(channel_at(node), "q") == 1
+
+
+@pytest.mark.parametrize("rules", [{}, JITTER], ids=["ready", "delayed"])
+def test_many_that_come_back_at_once_are_a_small_write_and_keep_their_counts(rules: dict):
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        publisher = connect(a.amqp).channel()
+        publisher.queue_declare("q", durable=True, arguments=QUORUM | rules)
+        fill(publisher, "q", MANY)
+        channel, got = consumer(b)
+        receives(channel, got, MANY)
+        before = scrape(a)[WRITTEN]
+        channel.connection.close()
+        assert count(publisher, "q") == MANY or rules
+        assert 0 < scrape(a)[WRITTEN] - before < 20 * MANY
+        a.end()
+        channel, got = consumer(c)
+        receives(channel, got, MANY)
+        assert {properties.headers["x-delivery-count"] for _, _, properties, _ in got} == {1}
 
 
 @pytest.mark.parametrize("is_heard", [False, True])

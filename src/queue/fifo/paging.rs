@@ -20,6 +20,7 @@ impl Fifo {
             if options.quorum.is_some() || queue.is_transient { Durability::Whole } else { Durability::Durable };
         let mut fifo = Self::new(options, durability, now);
         fifo.records.recover_memos(queue.next_memo, queue.memos);
+        fifo.records.retain_attempts(&queue.chunks, &queue.held);
         queue.returned.into_iter().for_each(|(index, attempts)| fifo.records.note_attempts(index, attempts));
         let mut chunks = queue.chunks;
         chunks.iter_mut().for_each(|chunk| fifo.park_recovered(now, chunk));

@@ -1,6 +1,8 @@
 //! What becomes of a message that was delivered and not settled for good. In a classic queue it returns to its place. A
 //! quorum queue counts: the message may have failed too often, or wait before it is delivered again.
 
+use std::collections::BTreeMap;
+
 use super::super::backlog::Entry;
 use super::super::memos::Attempts;
 use super::super::{Effect, Gate, Reason};
@@ -35,6 +37,25 @@ impl Fifo {
         }
     }
 
+    /// The indexes of what the holders in these slots have, in the order in which it comes back.
+    pub(super) fn held_by(&self, slots: impl Iterator<Item = u32>) -> BTreeMap<u32, Vec<u64>> {
+        self.unacked.held_by(slots, |entry| self.priorities.lane_of(&entry.message))
+    }
+
+    /// Takes back those of one of them.
+    pub(super) fn take_all_back(
+        &mut self,
+        now: Timestamp,
+        (slot, held): (u32, &[u64]),
+        how: Return,
+        effects: &mut Vec<Effect>,
+    ) {
+        for index in held {
+            let message = self.unacked.take(*index, slot);
+            self.take_back(now, message, how, effects);
+        }
+    }
+
     /// Applies the limits after messages have come back. As in RabbitMQ, consumers of a quorum queue first take what they can, and
     /// those of a classic one do not.
     pub(super) fn trim_returned(&mut self, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
@@ -54,7 +75,8 @@ impl Fifo {
         how: Return,
         effects: &mut Vec<Effect>,
     ) {
-        let Some(attempts) = self.attempts_of(index).after_return(rules, how == Return::Failed, index, now) else {
+        let lot = self.records.lot_of(index);
+        let Some(attempts) = self.attempts_of(index).after_return(rules, how == Return::Failed, lot, now) else {
             return self.dead_letter(now, (index, entry), Reason::DeliveryLimit, effects);
         };
         self.records.note_attempts(index, attempts);
@@ -116,12 +138,12 @@ impl Attempts {
     /// Of a message that is out for the first time, which no memo says.
     pub const FIRST: Self = Self { acquired: 1, failed: 0, not_before: Timestamp(0), died: None };
 
-    /// What they are once the message with that index has come back; none if it has failed once too often.
+    /// What they are once the message has come back; none if it has failed once too often. Jitter goes by `lot` and the time.
     #[must_use]
-    pub fn after_return(self, rules: QuorumOptions, has_failed: bool, index: u64, now: Timestamp) -> Option<Self> {
+    pub fn after_return(self, rules: QuorumOptions, has_failed: bool, lot: u64, now: Timestamp) -> Option<Self> {
         let failed = self.failed.saturating_add(has_failed.into());
         let how = if has_failed { Return::Failed } else { Return::GivenBack };
-        let wait_ms = rules.delayed_retry.map_or(0, |retry| wait_ms(retry, how, failed, now.0 ^ index));
+        let wait_ms = rules.delayed_retry.map_or(0, |retry| wait_ms(retry, how, failed, now.0 ^ lot));
         let not_before = if wait_ms == 0 { Timestamp(0) } else { now.plus(wait_ms) };
         rules.delivery_limit.is_none_or(|limit| failed <= limit).then_some(Self {
             failed,

@@ -32,7 +32,7 @@ impl Fifo {
         self.next_timeout = if exact { next } else { next.max(now.plus(longest / 16)) };
         let slots = || late.iter().map(|(_, slot)| *slot);
         if self.options.quorum.is_some() {
-            let held = self.unacked.held_by(slots());
+            let held = self.held_by(slots());
             return slots().for_each(|slot| self.end_late_consumer(now, slot, &held[&slot], gate, effects));
         }
         for slot in slots() {
@@ -60,9 +60,7 @@ impl Fifo {
         let (consumer, tag) = (holder.id, holder.tag().cloned());
         let is_consumer = self.consumers.leave(slot);
         effects.push(Effect::ConsumerTimeout { consumer, ended: tag });
-        for message in self.unacked.remove_all(held, slot, |entry| self.priorities.lane_of(&entry.message)) {
-            self.take_back(now, message, Return::GivenBack, effects);
-        }
+        self.take_all_back(now, (slot, held), Return::GivenBack, effects);
         self.released(now, slot, consumer, held.len(), gate);
         if is_consumer && self.consumers.is_empty() {
             self.used = now;
