@@ -22,6 +22,8 @@ use crate::model::stream::StreamOrder;
 pub(super) const ORIGINS: LogId = LogId(2);
 const RUNS: u8 = 1;
 const BEGINS: u8 = 2;
+/// Beyond the serials of all consumers.
+const EVICTED: u64 = 1 << u32::BITS;
 /// How long it is known where a publish came from: longer than anybody publishes it again.
 const LIFETIME_MS: u64 = 60_000;
 /// How long the next node that leads keeps that: what is published again may take minutes to cross a slow network.
@@ -80,6 +82,12 @@ pub(super) fn note_leaving(runs: &mut Vec<Run>, connection: ConnectionId, queue:
 /// same name: a run of no channel and no queue.
 pub(super) fn note_cancelled(runs: &mut Vec<Run>, consumer: ConsumerId) {
     note(runs, no_channel(consumer.connection), QueueId::NONE, consumer.serial.into());
+}
+
+/// A client of another node is given up, and its exclusive queues end. Should that node not hear of it, the client is not to go on with the
+/// next leader as if it had them.
+pub(super) fn note_evicted(runs: &mut Vec<Run>, connection: ConnectionId) {
+    note(runs, no_channel(connection), QueueId::NONE, EVICTED);
 }
 
 /// Under which channel, queue and sequence an order of the stream protocol is noted, if it is not to be carried out twice. An offset
@@ -259,6 +267,11 @@ impl Known {
     /// Whether a consumer has ended with its queue.
     pub(super) fn is_cancelled(&self, consumer: ConsumerId) -> bool {
         self.has(no_channel(consumer.connection), QueueId::NONE, consumer.serial.into())
+    }
+
+    /// Whether a client has lost its exclusive queues.
+    pub(super) fn is_evicted(&self, connection: ConnectionId) -> bool {
+        self.has(no_channel(connection), QueueId::NONE, EVICTED)
     }
 
     /// Whether a queue has got a publish that came behind this one on its channel.

@@ -152,6 +152,7 @@ impl Broker {
         // Whose claim is void may hold nothing, and then comes back with its consumers and its turns like any other.
         let returning = claims.claimants();
         claims.connections.retain(|claim| led.as_ref().is_none_or(|led| led.honours(claim)));
+        claims.connections.retain(|claim| known.as_ref().is_none_or(|known| !known.is_evicted(claim.connection)));
         // What is gone may have been a stream.
         let queues = queues_of(metadata.topology()).into_iter().filter(|queue| queue.queue_type() != QueueType::Stream);
         claims.drop_contested(&queues.map(|queue| queue.id).collect());

@@ -18,7 +18,7 @@ use crate::queue::{Command, Fifo};
 use super::Broker;
 use super::envelope::Envelope;
 use super::journal::Submission;
-use super::origins::Taken;
+use super::origins::{self, Run, Taken};
 use super::outbox::Outbox;
 use super::recovery::queues_of;
 
@@ -103,6 +103,22 @@ impl Broker {
         batch.set_urgent();
         // Under the lock: the order of its entries is that of their numbers.
         self.submit(Submission { batch, ..Submission::default() });
+    }
+
+    /// Tells the next node that leads of clients that are given up, before their exclusive queues end.
+    pub(super) fn note_evictions(&self, owners: impl Iterator<Item = ConnectionId>, now: Timestamp) {
+        let mut runs = Vec::new();
+        owners.filter(|owner| owner.is_relayed()).for_each(|owner| origins::note_evicted(&mut runs, owner));
+        self.note_origins(runs, now);
+    }
+
+    /// Has the log know of something that no shard has done, before whatever is done from now on.
+    pub(super) fn note_origins(&self, mut runs: Vec<Run>, now: Timestamp) {
+        if !runs.is_empty() {
+            let (mut origins, mut batch) = (self.origins.lock(), Batch::default());
+            origins.append(&mut batch, &mut runs, now);
+            self.submit(Submission { batch, ..Submission::default() });
+        }
     }
 
     /// Connections that go on here, whose clients hold what this broker thinks they do.
@@ -224,10 +240,11 @@ impl Broker {
             self.note_leading(&Taken::default(), now);
         }
         unused.expiring.into_iter().for_each(|queue| command(queue, Command::Touch));
-        for queue in queues_of(&self.topology.load()) {
-            if queue.exclusive.is_some_and(|owner| owners.contains(&owner)) {
-                command(queue.id, Command::Delete { if_unused: false, if_empty: false });
-            }
+        let mut ownerless = queues_of(&self.topology.load());
+        ownerless.retain(|queue| queue.exclusive.is_some_and(|owner| owners.contains(&owner)));
+        self.note_evictions(ownerless.iter().filter_map(|queue| queue.exclusive), now);
+        for queue in ownerless {
+            command(queue.id, Command::Delete { if_unused: false, if_empty: false });
         }
         for connection in gone {
             (0..self.shard_count()).for_each(|shard| self.post(shard, Envelope::NeverBack(connection)));

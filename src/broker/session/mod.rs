@@ -496,6 +496,9 @@ impl Session {
     pub fn lose_node(&mut self, now: Timestamp) {
         self.settle_commits();
         if self.closing.is_none() {
+            if !self.exclusive_queues().is_empty() {
+                self.broker.note_evictions([self.connection].into_iter(), now);
+            }
             for shard in self.attached_shards().collect::<Vec<_>>() {
                 self.send(shard, Envelope::NodeLost(self.connection));
             }

@@ -264,11 +264,15 @@ impl Session {
         self.command(channel, queue.id, Command::Purge, Ask::PurgeQueue { queue: name.clone() })
     }
 
-    /// Deletes the queues that only this connection could use.
+    /// The queues that only this connection can use.
+    pub(super) fn exclusive_queues(&self) -> Vec<Arc<Queue>> {
+        let Some(login) = &self.login else { return Vec::new() };
+        self.broker.metadata.lock().exclusive_queues(&login.vhost, self.connection)
+    }
+
+    /// Deletes those.
     pub(super) fn delete_exclusive_queues(&mut self) {
-        let Some(login) = &self.login else { return };
-        let queues = self.broker.metadata.lock().exclusive_queues(&login.vhost, self.connection);
-        self.delete_all(queues);
+        self.delete_all(self.exclusive_queues());
     }
 
     /// The same if it has them from the time of another leader, and was not let in again. Only when its node says that it has ended:

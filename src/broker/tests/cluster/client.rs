@@ -44,6 +44,8 @@ pub(super) enum Action {
     Rollback,
     /// Of a queue that nobody consumes from, see [`Oracle::remove`].
     Remove,
+    /// About queues of its own, see [`Oracle::rent`].
+    Rent,
 }
 
 impl Action {
@@ -63,7 +65,10 @@ impl Action {
     pub(super) fn suits(self, seat: Seat, kind: Kind) -> bool {
         // What is on its way to a client of the node that leads is lost with that.
         let is_automatic = matches!(self, Self::Grab | Self::Swallow);
-        if kind == Kind::Stream { self != Self::Get && !is_automatic } else { seat == Seat::Relay || !is_automatic }
+        match kind {
+            Kind::Stream => self != Self::Get && !is_automatic,
+            Kind::Classic | Kind::Quorum => seat == Seat::Relay || !is_automatic && self != Self::Rent,
+        }
     }
 
     fn draw(dice: &mut Dice) -> Self {
@@ -182,6 +187,9 @@ impl Client {
                 if oracle.routes.as_ref().is_some_and(|routes| routes.has_removals) && dice.one_in(6) {
                     self.perform(Action::Remove, Kind::Classic, dice, oracle);
                 }
+                if oracle.routes.as_ref().is_some_and(|routes| routes.has_tenants) && dice.one_in(2) {
+                    self.perform(Action::Rent, Kind::Classic, dice, oracle);
+                }
                 if self.is_transactional(oracle) && !dice.one_in(3) {
                     let action = if dice.one_in(6) { Action::Rollback } else { Action::Commit };
                     self.perform(action, Kind::Classic, dice, oracle);
@@ -229,6 +237,7 @@ impl Client {
             (Action::Reject, _) => self.settle(kind, SettleOutcome::Reject, dice, oracle),
             (Action::Commit, _) => self.commit(oracle),
             (Action::Remove, _) => self.ask(action, kind, oracle.remove(self.id, dice)),
+            (Action::Rent, _) => self.ask(action, kind, oracle.rent(self.id)),
             (Action::Rollback, _) => {
                 self.owed.clear();
                 self.held.iter_mut().for_each(|holding| holding.outcome = None);
@@ -462,6 +471,7 @@ impl Client {
             (Action::Rollback, Answer::Done) => oracle.tally.note(Seen::RolledBack),
             (Action::Remove, Answer::Messages(count)) => oracle.removed(self.id, count),
             (Action::Remove, Answer::QueueDeclared { .. }) => {}
+            (Action::Rent, answer) => oracle.rented(self.id, self.term, &answer),
             (Action::Get | Action::Grab, Answer::Empty) | (Action::Consume | Action::Commit, Answer::Done) => {}
             (action, answer) => panic!("{answer:?} is no answer to {action:?}"),
         }

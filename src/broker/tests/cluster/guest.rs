@@ -83,6 +83,11 @@ impl Guest {
         self.session.takes_requests() && self.line.as_ref().is_some_and(|line| line.borrow().up.is_empty())
     }
 
+    /// Whether it has a leader, which it has not told all yet.
+    pub(super) fn is_returning(&self) -> bool {
+        self.is_linked() && !self.session.takes_all_but_publishes()
+    }
+
     pub(super) fn is_linked(&self) -> bool {
         self.line.is_some()
     }
@@ -287,7 +292,7 @@ impl World {
         }
         let has_something = !is_detached && (client.deliveries().next().is_some() || session.has_settled());
         let is_known = house.known.contains(&id);
-        if has_something && !is_known {
+        if !is_known && (has_something || session.may_own_queues()) {
             self.process_mut(at).guest_mut(door).client.is_closed = true;
             return;
         }

@@ -235,6 +235,9 @@ impl World {
         if self.house(at).is_none() || self.leader() != Some(at) {
             return;
         }
+        if self.house(at).is_some_and(|house| house.age == Some(FORGETTING - 1)) {
+            self.evict_late_tenants();
+        }
         let now = self.machines[at].now;
         let process = self.machines[at].process.as_mut().unwrap();
         let (house, mut absent) = (process.house.as_mut().unwrap(), Vec::new());

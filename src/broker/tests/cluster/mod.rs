@@ -22,6 +22,7 @@ mod scripts;
 mod stand_in;
 mod streamer;
 mod tally;
+mod tenants;
 
 use std::panic;
 use std::sync::LazyLock;

@@ -52,6 +52,8 @@ pub(super) enum Mutation {
     PurgesElsewhere,
     /// A deletion is answered by a purge.
     OnlyEmpties,
+    /// An exclusive queue is made as one for all.
+    SharesQueues,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +131,9 @@ impl Mutation {
         if let (Self::OnlyEmpties, Request::Ask { ask: ask @ Ask::DeleteQueue { .. }, .. }) = (self, &mut *request) {
             *ask = Ask::PurgeQueue { queue: QUEUES[2].0.into() };
         }
+        if let (Self::SharesQueues, Request::Ask { ask: Ask::DeclareQueue(queue), .. }) = (self, &mut *request) {
+            queue.exclusive = false;
+        }
         let Request::OrderOfStream { order, .. } = request else { return true };
         if let (Self::Resumes(flaw), StreamOrder::Resume(attachment)) = (self, &mut **order) {
             attachment.readers.values_mut().for_each(|reader| flaw.spoil(reader));
@@ -143,7 +148,7 @@ impl Mutation {
             Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
             Self::ForgetsTransient | Self::SendsTheRestOfAFrame => return,
             Self::ShardForgetsOrigins | Self::ForgetsLetters | Self::IgnoresTransactions => return,
-            Self::PurgesElsewhere | Self::OnlyEmpties => return,
+            Self::PurgesElsewhere | Self::OnlyEmpties | Self::SharesQueues => return,
             Self::ConfirmsAppendsEarly => {
                 |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
             }
@@ -266,6 +271,7 @@ fn what_is_lost_or_doubled_between_queues_is_found() {
         (Mutation::ShardForgetsOrigins, "is twice in"),
         (Mutation::PurgesElsewhere, "after its purge"),
         (Mutation::OnlyEmpties, "is there after its deletion"),
+        (Mutation::SharesQueues, "queues have gone with their clients"),
     ];
     for (mutation, verdict) in all {
         is_found_in(|seed| routes::run_with(seed, mutation), mutation, verdict);

@@ -10,6 +10,7 @@ use super::mutations::Mutation;
 use super::oracle::{End, Kind, Number, Oracle, Published, number_of};
 use super::removals::{self, Removals};
 use super::tally::{Seen, Tally};
+use super::tenants::Tenants;
 use super::{AMQP, BEATS, Dice, Mood, SEEDS_FOR_ALL, World, client, run_all, seeds};
 use crate::broker::{Broker, Relay};
 use crate::model::entity::Destination;
@@ -45,6 +46,9 @@ pub(super) struct Routes {
     /// Clients purge and delete queues.
     pub(super) has_removals: bool,
     pub(super) removals: Removals,
+    /// They have queues of their own.
+    pub(super) has_tenants: bool,
+    pub(super) tenants: Tenants,
     /// What the queues had last that never lose a message.
     known: BTreeMap<&'static str, Vec<Number>>,
 }
@@ -143,7 +147,7 @@ impl Oracle {
     }
 }
 
-fn binding(source: &str, queue: &str, key: &str) -> Ask {
+pub(super) fn binding(source: &str, queue: &str, key: &str) -> Ask {
     let (destination, key) = (Destination::Queue(QueueName::new(queue)), RoutingKey::new(key.as_bytes()));
     Ask::Bind(BindingRequest { source: source.into(), destination, key, arguments: FieldTable::default() })
 }
@@ -219,8 +223,9 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
     let mut dice = Dice(Random::new(seed));
     let founders = if dice.one_in(5) { 5 } else { 3 };
     let (keeps_letters, has_alarms, has_removals) = (dice.one_in(2), dice.one_in(2), dice.one_in(2));
+    let (removals, has_tenants, tenants) = (Removals::default(), seed % 2 == 1, Tenants::default());
     let routes =
-        Routes { keeps_letters, has_alarms, has_removals, removals: Removals::default(), known: BTreeMap::new() };
+        Routes { keeps_letters, has_alarms, has_removals, removals, has_tenants, tenants, known: BTreeMap::new() };
     let mut world = World { doors: AMQP, mutation, ..World::new(dice, founders) };
     (world.oracle.routes, world.oracle.has_transient) = (Some(routes), world.dice.one_in(2));
     world.piece_bytes = world.dice.pick(&[8192, 1 << 20]);
@@ -231,6 +236,7 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
     (0..BEATS).for_each(|_| world.pass_beat());
     world.heal();
     world.mood = Mood::Draining;
+    world.wait_until("queues have gone with their clients", World::are_queues_vacated);
     world.wait_until("all is at rest", |world| {
         world.is_at_rest() && !world.house(world.leader().unwrap()).unwrap().broker.has_letters_under_way()
     });
@@ -246,11 +252,19 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
     world.oracle.tally
 }
 
+/// A client went on with the next leader, although the one before had given it up and deleted its exclusive queue.
+#[test]
+fn seeds_with_routes_that_have_failed() {
+    for seed in [3907, 4525] {
+        run_with(seed, Mutation::None);
+    }
+}
+
 #[test]
 fn what_a_cluster_confirmed_survives_whatever_happens_between_its_queues() {
     let count = seeds().div_ceil(4);
     let tally = run_all(count, |seed| run_with(seed, Mutation::None));
-    let mut all = vec![Seen::Letters, Seen::LettersWaited, Seen::RolledBack, Seen::RemovalInDoubt];
+    let mut all = vec![Seen::Letters, Seen::LettersWaited, Seen::RolledBack, Seen::RemovalInDoubt, Seen::KeptOwnQueues];
     all.extend([false, true].map(|is_purge| Seen::Removed { is_purge }));
     all.extend([false, true].map(|is_across| Seen::Committed { is_across }));
     all.retain(|seen| tally.count(*seen) < count / 10);

@@ -32,6 +32,8 @@ pub(super) enum Seen {
     },
     /// One of them never was.
     RemovalInDoubt,
+    /// A client found its exclusive queue with a later leader.
+    KeptOwnQueues,
     ClientLostNode,
     ClientTurnedAway,
     Leader,
