@@ -106,6 +106,14 @@ pub(super) fn of_order(
     }
 }
 
+/// Notes such an order of a client, whether it is carried out or comes to nothing. An offset that was ignored is not to count later, when
+/// its stream is there or its user may store it.
+pub(super) fn note_order(runs: &mut Vec<Run>, connection: ConnectionId, stream: QueueId, order: &StreamOrder) {
+    if let Some((channel, queue, sequence)) = of_order(connection, stream, order).filter(|_| connection.is_relayed()) {
+        note(runs, channel, queue, sequence);
+    }
+}
+
 fn no_channel(connection: ConnectionId) -> ChannelRef {
     ChannelRef { connection, serial: 0, number: 0 }
 }

@@ -324,6 +324,21 @@ def test_an_offset_that_was_told_outlives_the_node_that_leads(served):
     assert client_of(cluster.leader()).ask(0x0B, named) == struct.pack(">Q", 42)
 
 
+def test_an_offset_that_was_ignored_does_not_count_with_the_next_leader(served):
+    cluster, client_of = served
+    named = struct.pack(">h3sh1s", 3, b"app", 1, b"s")
+    leader, client = cluster.leader(), client_of(one_that(cluster, "follows"))
+    # Its node asks at once whether the log has the first, and of the others not within a second.
+    client.send(0x0A, named + struct.pack(">Q", 1))
+    time.sleep(0.1)
+    client.send(0x0A, named + struct.pack(">Q", 1000))
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    client.send(0x0A, named + struct.pack(">Q", 7))
+    assert client.ask(0x0B, named) == struct.pack(">Q", 7)
+    leader.end()
+    assert client.ask(0x0B, named) == struct.pack(">Q", 7)
+
+
 def test_a_client_of_the_leader_that_comes_back_at_once_finds_the_next_one(served):
     """It is told nothing when its node stops: the Java client would take a Close for an end that it wanted."""
     cluster, client_of = served

@@ -17,6 +17,7 @@ use crate::model::table::{FieldTable, FieldValue};
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
 use super::super::metadata::{Existed, NewQueue, Operation, Refusal};
+use super::super::origins;
 use super::super::topology::VhostTopology;
 use super::{Session, SessionChannel};
 
@@ -106,10 +107,7 @@ impl Session {
                 self.order_by_name(&stream, StreamOrder::Subscribe { number, request })
             }
             StreamAsk::StoreOffset { stream, reference, offset } => {
-                // Nobody hears of it, whatever becomes of it.
-                if self.may(Access::Read, ResourceKind::Queue, stream.as_str()).is_ok() {
-                    let _ = self.order_by_name(&stream, StreamOrder::StoreOffset { number, reference, offset });
-                }
+                self.store_offset(&stream, StreamOrder::StoreOffset { number, reference, offset });
                 Ok(None)
             }
             StreamAsk::Ask { stream, question } => {
@@ -137,6 +135,18 @@ impl Session {
                 }
                 Ok(Some(StreamAnswer::Names(partitions.iter().map(QueueName::to_string).collect())))
             }
+        }
+    }
+
+    /// Nobody hears of it, whatever becomes of it.
+    fn store_offset(&mut self, stream: &QueueName, order: StreamOrder) {
+        let may = self.may(Access::Read, ResourceKind::Queue, stream.as_str()).is_ok();
+        if let Some(id) = self.stream(stream).ok().filter(|_| may).map(|stream| stream.id) {
+            self.order_of_stream(id, Box::new(order));
+        } else if !self.has_question() {
+            let mut runs = Vec::new();
+            origins::note_order(&mut runs, self.connection, QueueId::NONE, &order);
+            self.broker.note_origins(runs, self.now);
         }
     }
 

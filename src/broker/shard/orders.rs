@@ -38,6 +38,9 @@ impl Shard {
             }
             return;
         }
+        if matches!(order, StreamOrder::StoreOffset { .. }) || self.streams.contains_key(&queue) {
+            origins::note_order(&mut self.output.origins, connection, queue, &order);
+        }
         let Some(owned) = self.streams.get_mut(&queue) else { return self.refuse_order(connection, queue, order) };
         if self.common.tracking.refuses(owned, &order) {
             if let StreamOrder::DeclarePublisher { number, .. } = order {
@@ -45,11 +48,6 @@ impl Shard {
                 self.tell(connection, Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
             }
             return;
-        }
-        if connection.is_relayed()
-            && let Some((channel, queue, sequence)) = origins::of_order(connection, queue, &order)
-        {
-            origins::note(&mut self.output.origins, channel, queue, sequence);
         }
         if matches!(order, StreamOrder::DeclarePublisher { .. } | StreamOrder::Resume(_))
             && let Some(link) = self.links.get_mut(&connection)
