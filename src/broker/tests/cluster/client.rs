@@ -6,7 +6,7 @@ use super::oracle::{Kind, Number, Oracle, Receipt};
 use super::tally::Seen;
 use super::{Dice, Mood};
 use crate::model::browse::Deliveries;
-use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId};
+use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, MessageIndex, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::request::{
     Answer, Ask, ConsumeRequest, DeclareQueue, Delivery, Event, Mechanism, PublishRequest, Request, SettleOutcome,
@@ -138,14 +138,14 @@ pub(super) struct Client {
     owed: BTreeMap<u64, (Number, u32)>,
     asked: Option<(Action, Kind)>,
     consumers: [Option<Consumer>; 3],
-    /// By kind, the term and the index of the latest message that came for the first time.
-    newest: [(u64, u64); 3],
+    /// By kind and priority, the term and the index of the latest message that came for the first time.
+    newest: BTreeMap<(Kind, Option<u8>), (u64, u64)>,
     held: Vec<Holding>,
     /// Acknowledged or rejected, and not known to be committed; whether that takes dead letters.
     ended: Vec<(Kind, Number, bool)>,
     commit: Option<Commit>,
-    /// What it has given back to the quorum queue, and how often that has failed at least.
-    returned: BTreeMap<Number, u32>,
+    /// What it has given back to the quorum queue, how often that has failed at least, and when it is due.
+    returned: BTreeMap<Number, (u32, Option<Timestamp>)>,
 }
 
 impl Client {
@@ -163,7 +163,7 @@ impl Client {
             owed: BTreeMap::new(),
             asked: None,
             consumers: [None, None, None],
-            newest: [(0, 0); 3],
+            newest: BTreeMap::new(),
             held: Vec::new(),
             ended: Vec::new(),
             commit: None,
@@ -182,7 +182,8 @@ impl Client {
             }
             Mood::Busy => {
                 for _ in 0..dice.up_to(8) {
-                    self.perform(Action::draw(dice), dice.pick(&Kind::ALL), dice, oracle);
+                    let (action, kind) = oracle.retries.lean(Action::draw(dice), dice.pick(&Kind::ALL), dice);
+                    self.perform(action, kind, dice, oracle);
                 }
                 if oracle.routes.as_ref().is_some_and(|routes| routes.has_removals) && dice.one_in(6) {
                     self.perform(Action::Remove, Kind::Classic, dice, oracle);
@@ -434,7 +435,7 @@ impl Client {
                 let has_failed = outcome == SettleOutcome::Fail;
                 oracle.requeue(number, self.id, has_failed);
                 if kind == Kind::Quorum && !self.has_lapsed {
-                    self.returned.insert(number, holding.failed + u32::from(has_failed));
+                    self.returned.insert(number, (holding.failed + u32::from(has_failed), oracle.retries.due()));
                 }
             }
             SettleOutcome::Ack | SettleOutcome::Reject => {
@@ -534,15 +535,18 @@ impl Client {
         if kind != Kind::Stream {
             oracle.deliver(number, receipt);
             if !receipt.redelivered {
-                let newest = std::mem::replace(&mut self.newest[kind as usize], (self.term, index));
-                assert!(newest < (self.term, index), "{number} is overtaken in {kind:?}: {index} after {newest:?}");
+                let newest = self.newest.insert((kind, oracle.retries.priority(number)), (self.term, index));
+                assert!(
+                    newest < Some((self.term, index)),
+                    "{number} is overtaken in {kind:?}: {index} after {newest:?}"
+                );
             }
         }
         let failed = Deliveries::shown_in(message).map_or(0, |deliveries| deliveries.failed);
         oracle.check_failures(number, failed);
-        if let Some(least) = self.returned.remove(&number) {
-            assert!(failed >= least, "a failure of {number} is not counted: {failed} instead of {least}");
-        }
+        let (least, due) = self.returned.remove(&number).unwrap_or_default();
+        assert!(failed >= least, "a failure of {number} is not counted: {failed} instead of {least}");
+        oracle.check_retry(number, failed, due);
         self.held.push(Holding { kind, number, delivery, failed, outcome: None });
     }
 }
@@ -557,7 +561,7 @@ pub(super) fn opening(id: ConnectionId) -> Vec<Request> {
 /// Of a durable queue.
 pub(super) fn declaration(queue: &str, kind: Kind, mut arguments: FieldTable) -> Ask {
     arguments.push("x-queue-type", FieldValue::string(kind.name()));
-    if kind == Kind::Quorum {
+    if kind == Kind::Quorum && arguments.find("x-delivery-limit").is_none() {
         arguments.push("x-delivery-limit", FieldValue::I64(1000));
     }
     let (queue, passive, exclusive, auto_delete) = (queue.into(), false, false, false);
@@ -568,6 +572,7 @@ pub(super) fn declaration(queue: &str, kind: Kind, mut arguments: FieldTable) ->
 pub(super) fn declaration_of(kind: Kind, oracle: &Oracle) -> Ask {
     let mut arguments = FieldTable::default();
     oracle.routes.iter().for_each(|routes| routes.add_arguments(kind, &mut arguments));
+    oracle.retries.add_arguments(kind, &mut arguments);
     declaration(kind.name(), kind, arguments)
 }
 

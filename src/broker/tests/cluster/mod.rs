@@ -17,6 +17,7 @@ mod mutations;
 mod network;
 mod oracle;
 mod removals;
+mod retries;
 mod routes;
 mod scripts;
 mod stand_in;
@@ -154,10 +155,12 @@ impl World {
     fn pass_beat(&mut self) {
         self.beat += 1;
         (0..self.machines.len()).for_each(|at| self.tick(at));
+        self.read_clocks();
         let steps = STEPS * self.machines.len();
         for _ in 0..steps {
             if !self.faults.is_empty() && self.dice.one_in(7 * steps) {
                 self.strike();
+                self.read_clocks();
             }
             let at = self.dice.below(self.machines.len());
             if !self.is_awake(at) {

@@ -54,6 +54,8 @@ pub(super) enum Mutation {
     OnlyEmpties,
     /// An exclusive queue is made as one for all.
     SharesQueues,
+    /// Queues are made without the arguments that begin so.
+    Omits(&'static str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +136,9 @@ impl Mutation {
         if let (Self::SharesQueues, Request::Ask { ask: Ask::DeclareQueue(queue), .. }) = (self, &mut *request) {
             queue.exclusive = false;
         }
+        if let (Self::Omits(prefix), Request::Ask { ask: Ask::DeclareQueue(queue), .. }) = (self, &mut *request) {
+            queue.arguments.0.retain(|(name, _)| !name.starts_with(prefix));
+        }
         let Request::OrderOfStream { order, .. } = request else { return true };
         if let (Self::Resumes(flaw), StreamOrder::Resume(attachment)) = (self, &mut **order) {
             attachment.readers.values_mut().for_each(|reader| flaw.spoil(reader));
@@ -148,7 +153,7 @@ impl Mutation {
             Self::TrustsWhatIsWritten | Self::ForgetsUnsettled => return,
             Self::ForgetsTransient | Self::SendsTheRestOfAFrame => return,
             Self::ShardForgetsOrigins | Self::ForgetsLetters | Self::IgnoresTransactions => return,
-            Self::PurgesElsewhere | Self::OnlyEmpties | Self::SharesQueues => return,
+            Self::PurgesElsewhere | Self::OnlyEmpties | Self::SharesQueues | Self::Omits(_) => return,
             Self::ConfirmsAppendsEarly => {
                 |event| matches!(event, Event::Stream(it) if matches!(**it, StreamEvent::Confirmed { .. }))
             }
@@ -272,6 +277,8 @@ fn what_is_lost_or_doubled_between_queues_is_found() {
         (Mutation::PurgesElsewhere, "after its purge"),
         (Mutation::OnlyEmpties, "is there after its deletion"),
         (Mutation::SharesQueues, "queues have gone with their clients"),
+        (Mutation::Omits("x-delayed-retry"), "comes before its time"),
+        (Mutation::Omits("x-delivery-limit"), "beyond its limit"),
     ];
     for (mutation, verdict) in all {
         is_found_in(|seed| routes::run_with(seed, mutation), mutation, verdict);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::chronicle::{Chronicle, ENTRY};
+use super::retries::Retries;
 use super::routes::{EXCHANGE, Routes};
 use super::tally::{Seen, Tally};
 use super::watch;
@@ -38,12 +39,12 @@ pub(super) struct Fate {
     /// It is of a transaction whose commit nobody has asked for.
     pub(super) is_withheld: bool,
     /// Its place in the queue, once somebody has seen it there.
-    index: Option<u64>,
+    pub(super) index: Option<u64>,
     /// The earliest term in which it was delivered.
     delivered: Option<u64>,
     came_as_new: bool,
     /// How often somebody has said that it has failed.
-    failures: u32,
+    pub(super) failures: u32,
     /// Nobody else gets it: this client holds it or has ended it, and its connection goes on.
     holder: Option<ConnectionId>,
     /// By any of these it may be gone.
@@ -113,6 +114,7 @@ pub(super) struct Oracle {
     /// Every other message is not persistent. All that is promised holds of those as well.
     pub(super) has_transient: bool,
     pub(super) routes: Option<Routes>,
+    pub(super) retries: Retries,
     pub(super) chronicle: Chronicle,
     pub(super) tally: Tally,
 }
@@ -124,7 +126,7 @@ impl Oracle {
         watch(number, &("published", kind, size, publisher));
         let mut raw = Vec::new();
         let delivery_mode = Some(if self.has_transient && number.is_multiple_of(2) { 1 } else { 2 });
-        Properties { delivery_mode, ..Properties::default() }.encode(&mut raw);
+        Properties { delivery_mode, priority: self.retries.priority(number), ..Properties::default() }.encode(&mut raw);
         let exchange = if self.routes.is_some() { EXCHANGE.as_bytes() } else { b"" };
         let envelope = Envelope { exchange, routing_key: kind.name().as_bytes() };
         (number, Message::new(&mut Vec::new(), envelope, &Properties::parse(&raw).unwrap(), &body(number, size)))
@@ -305,7 +307,7 @@ impl Oracle {
             if stock.binary_search(&number).is_ok() {
                 let is_letter = keeps_letters && *kind == Kind::Quorum && fate.ends.iter().any(|end| end.is_rejection);
                 assert!(fate.gone.is_none() || is_letter, "{number} is there after its end: {kind:?}, {fate:?}");
-            } else if fate.ends.is_empty() {
+            } else if fate.ends.is_empty() && !self.may_be_spent(number) {
                 assert!(!fate.is_confirmed, "{number} was confirmed and is lost: {kind:?}, {fate:?}");
                 assert!(fate.index.is_none(), "{number} was seen in {kind:?} and is lost: {fate:?}");
             }

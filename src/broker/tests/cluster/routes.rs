@@ -7,8 +7,9 @@ use std::sync::Arc;
 use super::audit::messages_in;
 use super::house::Connection;
 use super::mutations::Mutation;
-use super::oracle::{End, Kind, Number, Oracle, Published, number_of};
+use super::oracle::{Kind, Number, Oracle, Published, number_of};
 use super::removals::{self, Removals};
+use super::retries::Retries;
 use super::tally::{Seen, Tally};
 use super::tenants::Tenants;
 use super::{AMQP, BEATS, Dice, Mood, SEEDS_FOR_ALL, World, client, run_all, seeds};
@@ -94,16 +95,28 @@ impl Oracle {
         self.check_removals(broker);
         PASSAGES.iter().zip(&passed).for_each(|((queue, ..), (left, dead))| self.check_passage(queue, left, dead));
         LETTERS.iter().zip(&letters).for_each(|((queue, _), letters)| self.check_letters(queue, letters));
+        let mut has_spent = false;
         for (number, Published { kind, fate, .. }) in self.all() {
-            if fate.ends.is_empty() || *kind == Kind::Stream || stock.binary_search(&number).is_ok() {
+            let was_there = fate.is_confirmed || fate.index.is_some();
+            if !was_there || *kind == Kind::Stream || stock.binary_search(&number).is_ok() {
                 continue;
             }
-            let has_letters = |end: &&End| !end.is_rejection || letters.iter().all(|it| it.contains(&number));
-            let mut ends = fate.ends.iter().filter(has_letters).peekable();
-            assert!(ends.peek().is_some(), "{number} is gone by a rejection, and lacks a letter: {fate:?}");
+            let has_letters = letters.iter().all(|it| it.contains(&number));
+            if has_letters && self.may_be_spent(number) {
+                has_spent |= fate.ends.is_empty();
+                continue;
+            }
+            let mut ends = fate.ends.iter().filter(|end| !end.is_rejection || has_letters).peekable();
+            assert!(
+                ends.peek().is_some(),
+                "{number} is gone by a rejection or its limit, and lacks a letter: {fate:?}"
+            );
             let is_copied = |other| copies.iter().all(|it| it.contains(other));
             let is_whole = ends.any(|end| end.behind.iter().all(is_copied));
             assert!(is_whole, "{number} is gone by a transaction that lacks a publish: {fate:?}");
+        }
+        if has_spent {
+            self.tally.note(Seen::Spent);
         }
         if !letters[0].is_empty() {
             self.tally.note(Seen::Letters);
@@ -136,12 +149,13 @@ impl Oracle {
         }
     }
 
-    /// A letter for each rejection at most, and one more for each leader since.
+    /// A letter for each rejection and for the limit at most, and one more for each leader since.
     fn check_letters(&self, queue: &str, letters: &[Number]) {
         for number in letters {
-            let fate = &self.published(*number).fate;
-            let rejections = fate.ends.iter().filter(|end| end.is_rejection);
-            let most: usize = rejections.map(|end| 1 + self.leaders() - end.leaders).sum();
+            let Published { fate, leaders, .. } = self.published(*number);
+            let rejections = fate.ends.iter().filter(|end| end.is_rejection).map(|end| end.leaders);
+            let deaths = rejections.chain(self.may_be_spent(*number).then_some(*leaders));
+            let most: usize = deaths.map(|leaders| 1 + self.leaders() - leaders).sum();
             assert!(count(letters, *number) <= most, "{number} has too many letters in {queue}: {fate:?}");
         }
     }
@@ -184,7 +198,11 @@ impl World {
         let mut requests = client::opening(id);
         let asks = definitions(&self.oracle, &mut self.dice);
         for ask in asks {
-            requests.push(Request::Ask { channel: client::channel(id), ask });
+            let mut request = Request::Ask { channel: client::channel(id), ask };
+            if matches!(self.mutation, Mutation::Omits(_)) {
+                self.mutation.change_request(&mut request);
+            }
+            requests.push(request);
             loop {
                 let events = connection.exchange(&mut requests, self.machines[at].now);
                 if events.iter().any(|event| matches!(event, Event::Answer { .. })) {
@@ -228,6 +246,9 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
         Routes { keeps_letters, has_alarms, has_removals, removals, has_tenants, tenants, known: BTreeMap::new() };
     let mut world = World { doors: AMQP, mutation, ..World::new(dice, founders) };
     (world.oracle.routes, world.oracle.has_transient) = (Some(routes), world.dice.one_in(2));
+    if !has_tenants {
+        world.oracle.retries = Retries::draw(&mut world.dice);
+    }
     world.piece_bytes = world.dice.pick(&[8192, 1 << 20]);
     world.wait_until("all nodes belong to the cluster", |world| world.leader().is_some() && world.are_members_agreed());
     world.declare_routes();
@@ -265,6 +286,7 @@ fn what_a_cluster_confirmed_survives_whatever_happens_between_its_queues() {
     let count = seeds().div_ceil(4);
     let tally = run_all(count, |seed| run_with(seed, Mutation::None));
     let mut all = vec![Seen::Letters, Seen::LettersWaited, Seen::RolledBack, Seen::RemovalInDoubt, Seen::KeptOwnQueues];
+    all.extend([Seen::Delayed, Seen::Spent]);
     all.extend([false, true].map(|is_purge| Seen::Removed { is_purge }));
     all.extend([false, true].map(|is_across| Seen::Committed { is_across }));
     all.retain(|seen| tally.count(*seen) < count / 10);

@@ -34,6 +34,10 @@ pub(super) enum Seen {
     RemovalInDoubt,
     /// A client found its exclusive queue with a later leader.
     KeptOwnQueues,
+    /// A message came again after its delay.
+    Delayed,
+    /// One was gone by its limit of deliveries.
+    Spent,
     ClientLostNode,
     ClientTurnedAway,
     Leader,
