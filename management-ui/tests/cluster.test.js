@@ -29,6 +29,17 @@ async function parts() {
 
 const rowOf = (page, name) => page.getByRole('row', { name: new RegExp(`^rabbit@${name} `) });
 
+/** Takes a node out of service with POST, and back with DELETE. */
+const maintenance = (method, name) => api(cluster.nodes[name].http, method, `warren/maintenance?node=rabbit%40${name}`);
+
+/** The next test finds all in service, also in what the node that leads has heard. */
+async function backIntoService(leader, ...names) {
+  for (const name of names) await maintenance('DELETE', name);
+  await cluster.until(leader, (nodes) => !nodes.some((node) => node.being_drained));
+}
+
+const noticeOf = (page, text) => page.getByRole('status').filter({ hasText: text });
+
 test('the page of any node has all of them, each with what is its own', async () => {
   const [leader, follower, other] = await parts();
   const visited = await visit(browser, cluster.url(follower));
@@ -102,6 +113,46 @@ test('a node is taken out of service and back, from the page of another one', as
   }
 });
 
+test('only the last node in service is taken out of it with a warning that nobody can connect', async (t) => {
+  const [leader, follower, other] = await parts();
+  t.after(() => backIntoService(leader, follower, other));
+  const visited = await visit(browser, cluster.url(leader));
+  const { page } = visited;
+  await visited.to(`nodes/rabbit%40${leader}`);
+  const dialog = page.getByRole('dialog', { name: `Take rabbit@${leader} out of service?` });
+  const questionWithout = async (name) => {
+    await maintenance('POST', name);
+    await rowOf(page, name).getByText('In maintenance').waitFor();
+    await page.getByRole('button', { name: 'Take it out of service…' }).click();
+    const text = await dialog.innerText();
+    await dialog.getByRole('button', { name: 'Cancel' }).click();
+    return text;
+  };
+  assert.doesNotMatch(await questionWithout(follower), /nobody can connect/);
+  assert.match(await questionWithout(other), /No other node takes clients: nobody can connect then/);
+  await visited.close();
+});
+
+test('an error is told though its form has gone while the request was under way', async (t) => {
+  const [leader, follower] = await parts();
+  t.after(() => backIntoService(leader, follower));
+  await maintenance('POST', follower);
+  const visited = await visit(browser, cluster.url(leader), { isRefused: (_, url) => url.includes('/maintenance') });
+  const { page } = visited;
+  await visited.to(`nodes/rabbit%40${follower}`);
+  let hold;
+  const held = new Promise((resolve) => (hold = resolve));
+  await page.route('**/api/warren/maintenance?*', hold);
+  await page.getByRole('button', { name: 'Take it back into service' }).click();
+  await page.getByRole('button', { name: 'Working…' }).waitFor();
+  // Somebody else is quicker.
+  await maintenance('DELETE', follower);
+  await page.getByRole('button', { name: 'Working…' }).waitFor({ state: 'detached' });
+  await (await held).abort();
+  await noticeOf(page, `Taking rabbit@${follower} back into service may have taken effect: no answer`).waitFor();
+  await visited.close();
+});
+
 test('a node with other data is not shown as one that is merely away', async () => {
   const [leader, , apart] = await parts();
   const replace = async (options) => {
@@ -135,6 +186,19 @@ test('a node is made to lead', async () => {
   await rowOf(page, chosen).getByText('Leads').waitFor();
   await page.getByRole('button', { name: 'Have it lead…' }).waitFor({ state: 'detached' });
   await page.getByText(`rabbit@${chosen} leads now`).waitFor();
+  await visited.close();
+});
+
+test('the page says so when a node that was asked to lead has not taken over', async () => {
+  const [leader, , chosen] = await parts();
+  const visited = await visit(browser, cluster.url(leader));
+  const { page } = visited;
+  // The broker agrees, and nothing comes of it.
+  await page.route('**/api/nodes/*/lead', (route) => route.fulfill({ status: 204 }));
+  await visited.to(`nodes/rabbit%40${chosen}`);
+  await page.getByRole('button', { name: 'Have it lead…' }).click();
+  await page.getByRole('dialog').getByRole('button', { name: 'Have it lead' }).click();
+  await noticeOf(page, `rabbit@${chosen} has not taken over: the log of the node that leads says more`).waitFor();
   await visited.close();
 });
 
@@ -198,6 +262,29 @@ test('a node that is away is seen at once, and taken out after a word about what
   await cluster.lose(lost);
   await cluster.startAgain(lost);
   await page.getByText('All 3 nodes are there').waitFor();
+  await visited.close();
+});
+
+test('the page of a node that was taken out says so, and does not advise to go on alone', async (t) => {
+  const [leader, , out] = await parts();
+  await cluster.kill(out);
+  t.after(async () => {
+    // As the page says.
+    await cluster.kill(out);
+    await cluster.lose(out);
+    await cluster.startAgain(out);
+    await cluster.until(out, (nodes) => isWhole(nodes) && nodes.every((node) => node.cluster_part !== 'outside'));
+  });
+  await cluster.until(leader, (nodes) => nodes.some((node) => !node.running));
+  await api(cluster.nodes[leader].http, 'DELETE', `nodes/rabbit%40${out}`);
+  await cluster.until(leader, (nodes) => nodes.length === 2);
+  await cluster.startAgain(out);
+  await cluster.until(out, (nodes) => nodes.some((node) => node.cluster_part === 'outside'));
+  const visited = await visit(browser, cluster.url(out), { isRefused: true });
+  const { page } = visited;
+  await page.getByRole('heading', { name: 'This node does not belong to the cluster' }).waitFor();
+  await page.getByText('is to come back, start it with an empty data directory').waitFor();
+  assert.equal(await page.getByText('force_boot').count(), 0);
   await visited.close();
 });
 
