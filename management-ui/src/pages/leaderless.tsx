@@ -41,7 +41,7 @@ const WhenAlone = () => (
 const WhenTakenOut = () => (
   <p>
     See the pages of the other nodes: they may well be at work. If this node was taken out and is to come back, start it
-    with an empty data directory. Otherwise stop it, and take it out of the lists of clients.
+    with an empty data directory. Otherwise stop it, and take its address out of the settings of clients.
   </p>
 );
 

@@ -181,6 +181,8 @@ export interface Danger {
   effects: string[];
   /** What is to be known of the time after that. */
   note?: string;
+  /** What makes it worse this time than it usually is: it stands out, before all else. */
+  warning?: string;
   actions: Action[];
   verb: string;
   /** To be typed before it goes on. */
@@ -222,7 +224,7 @@ async function runAll(actions: Action[], goesOn: () => boolean, onProgress: (at:
 }
 
 function Ask({ question }: { question: Danger }) {
-  const { title, effects, note, actions, verb, typed, done, after } = question;
+  const { title, effects, note, warning, actions, verb, typed, done, after } = question;
   const [text, setText] = useState('');
   const [progress, setProgress] = useState<number>();
   const [failed, setFailed] = useState<Error[]>([]);
@@ -254,6 +256,11 @@ function Ask({ question }: { question: Danger }) {
   };
   return (
     <Dialog title={title} onClose={close}>
+      {warning && (
+        <p class="failed" role="alert">
+          <strong>{warning}</strong>
+        </p>
+      )}
       <p>This cannot be undone. It removes:</p>
       <ul class="effects">
         {effects.slice(0, 12).map((effect) => (
