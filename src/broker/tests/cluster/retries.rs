@@ -88,6 +88,12 @@ impl Oracle {
 }
 
 impl World {
+    /// All clocks show the latest time: what a leader has delayed whose clock was an hour ahead waits for that hour.
+    pub(super) fn set_clocks(&mut self) {
+        let Retries { has_delay: true, clocks: (_, latest), .. } = self.oracle.retries else { return };
+        self.machines.iter_mut().for_each(|machine| machine.now = latest);
+    }
+
     pub(super) fn read_clocks(&mut self) {
         let clocks = || self.machines.iter().map(|machine| machine.now);
         self.oracle.retries.clocks = (clocks().min().unwrap(), clocks().max().unwrap());

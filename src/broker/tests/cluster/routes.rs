@@ -255,6 +255,7 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
     world.mood = Mood::Busy;
     world.choose_faults();
     (0..BEATS).for_each(|_| world.pass_beat());
+    world.set_clocks();
     world.heal();
     world.mood = Mood::Draining;
     world.wait_until("queues have gone with their clients", World::are_queues_vacated);
