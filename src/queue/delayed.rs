@@ -1,9 +1,11 @@
-//! Messages that came back to a quorum queue and wait before they are delivered again.
+//! Messages that came back to a quorum queue and wait before they are delivered again. They leave stubs when they leave memory, and are
+//! ready at their time all the same: a stub has all that order, limits and expiry go by.
 
 use std::collections::BTreeMap;
 
 use super::Effect;
 use super::backlog::{Entry, NEVER};
+use super::census::Census;
 use super::parked::Parked;
 use super::record::{IndexRange, Loaded, Records};
 use super::weight::Weight;
@@ -14,45 +16,89 @@ pub(super) struct Delayed {
     /// Indexes, by when they are due and by the order in which they came back.
     waiting: BTreeMap<(Timestamp, u64), u64>,
     next_order: u64,
-    pub(super) parked: Parked,
+    /// Each message is in one of these three, by its index.
+    whole: BTreeMap<u64, Entry>,
+    stubs: BTreeMap<u64, Entry>,
+    /// Of a recovered queue, and only their records tell when they expire. They are read when they are due, for their stubs.
+    unread: Parked,
+    /// Of the first two.
+    census: Census,
 }
 
 impl Delayed {
-    /// Adds a message, which is for the caller to park.
-    pub(super) fn push(&mut self, due: Timestamp, index: u64) -> &mut Parked {
-        self.waiting.insert((due, self.next_order), index);
-        self.next_order += 1;
-        &mut self.parked
+    /// Adds a message, or its stub.
+    pub(super) fn push(&mut self, due: Timestamp, index: u64, entry: Entry) {
+        self.line_up(due, index);
+        self.keep(index, entry);
     }
 
-    /// Takes a message whose time has come, or has it loaded. `returned` are those that are ready again, and in memory.
-    pub(super) fn take_due(
-        &mut self,
-        now: Timestamp,
-        returned: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Option<(u64, Entry)> {
-        let is_due = self.deadline(returned) <= now;
+    /// Adds one that is in the log only, may expire, and will weigh about so much.
+    pub(super) fn push_unread(&mut self, due: Timestamp, index: u64, weight: Weight) {
+        self.line_up(due, index);
+        self.unread.insert_cold(index, weight);
+    }
+
+    fn line_up(&mut self, due: Timestamp, index: u64) {
+        self.waiting.insert((due, self.next_order), index);
+        self.next_order += 1;
+    }
+
+    fn keep(&mut self, index: u64, entry: Entry) {
+        self.census.add(&entry);
+        if entry.message.is_stub() { &mut self.stubs } else { &mut self.whole }.insert(index, entry);
+    }
+
+    fn keep_stub(&mut self, index: u64, mut entry: Entry) {
+        self.census.shed(&mut entry);
+        self.stubs.insert(index, entry);
+    }
+
+    /// Takes a message whose time has come, be it a stub; or has it read.
+    pub(super) fn take_due(&mut self, now: Timestamp, effects: &mut Vec<Effect>) -> Option<(u64, Entry)> {
+        let is_due = self.deadline() <= now;
         let mut waiting = self.waiting.values().copied();
         let index = waiting.next().filter(|_| is_due)?;
-        let entry = self.parked.take(index, waiting, effects)?;
+        let Some(entry) = self.stubs.remove(&index).or_else(|| self.whole.remove(&index)) else {
+            self.unread.request(index, waiting, effects);
+            return None;
+        };
+        self.census.remove(&entry);
         self.waiting.pop_first();
         Some((index, entry))
     }
 
-    /// When there is something to take. What is in the log only stays there until all that came back before it are delivered.
-    pub(super) fn deadline(&self, returned: u64) -> Timestamp {
-        let waits = |index: &u64| self.parked.awaits(*index) || returned > 0 && self.parked.is_cold(*index);
-        if self.waiting.values().next().is_some_and(waits) { NEVER } else { self.next_due() }
+    /// When there is something to take.
+    pub(super) fn deadline(&self) -> Timestamp {
+        if self.waiting.values().next().is_some_and(|index| self.unread.awaits(*index)) {
+            NEVER
+        } else {
+            self.next_due()
+        }
     }
 
     /// See [`Parked::load`].
     pub(super) fn load(&mut self, indexes: &[u64], entries: &[Loaded]) -> Vec<u64> {
-        let lost = self.parked.load(indexes, entries);
+        let lost = self.unread.load(indexes, entries);
         if !lost.is_empty() {
             self.waiting.retain(|_, index| lost.binary_search(index).is_err());
         }
+        for (index, entry) in self.unread.take_loaded() {
+            self.census.add(&entry);
+            self.keep_stub(index, entry);
+        }
         lost
+    }
+
+    /// Makes stubs of messages up to the index `flushed`, the latest first, until so many bytes are freed. The bytes freed.
+    pub(super) fn page_out(&mut self, bytes_max: u64, flushed: u64) -> u64 {
+        let before = self.census.memory();
+        while before - self.census.memory() < bytes_max
+            && let Some((&index, _)) = self.whole.range(..=flushed).next_back()
+        {
+            let entry = self.whole.remove(&index).expect("it was just found");
+            self.keep_stub(index, entry);
+        }
+        before - self.census.memory()
     }
 
     /// When the next message is due.
@@ -69,8 +115,9 @@ impl Delayed {
         self.waiting.len() as u64
     }
 
+    /// With the memory that they take now.
     pub(super) fn weight(&self) -> Weight {
-        self.parked.weight()
+        Weight { bytes: self.census.weight.bytes, memory: self.census.memory() } + self.unread.weight()
     }
 
     /// Drops all; how many they were.
@@ -84,6 +131,7 @@ impl Delayed {
     }
 
     pub(super) fn check_invariants(&self) {
-        self.parked.check_invariants(self.waiting.len());
+        assert_eq!(self.census, Census::of(self.whole.values().chain(self.stubs.values())), "what is delayed");
+        self.unread.check_invariants(self.waiting.len() - self.whole.len() - self.stubs.len());
     }
 }

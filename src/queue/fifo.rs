@@ -243,7 +243,7 @@ impl Fifo {
         if self.untrimmed || self.owes_tick {
             return Some(Timestamp(0));
         }
-        let due = self.delayed.as_ref().map_or(NEVER, |delayed| delayed.deadline(self.ready.returned()));
+        let due = self.delayed.as_ref().map_or(NEVER, |delayed| delayed.deadline());
         let due = self.letters.as_ref().map_or(due, |letters| letters.next_due().min(due));
         let deadline = self.ready.next_expiry().min(self.next_timeout).min(self.lease_end()).min(due);
         (deadline != NEVER).then_some(deadline)

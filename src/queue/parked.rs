@@ -1,4 +1,4 @@
-//! Messages of a quorum queue that wait beside the ready ones, delayed or as dead letters. A whole deep queue can come here, so they
+//! Messages of a quorum queue that wait beside the ready ones, as dead letters or delayed since before a restart. A whole deep queue can come here, so they
 //! leave memory like others, one by one, and are loaded when it is their turn.
 
 use std::collections::BTreeMap;
@@ -51,6 +51,12 @@ impl Parked {
             self.weight -= Weight::of(&entry);
             return Some(entry);
         }
+        self.request(index, behind, effects);
+        None
+    }
+
+    /// Asks for such a message, unless others are being loaded.
+    pub(super) fn request(&mut self, index: u64, behind: impl Iterator<Item = u64>, effects: &mut Vec<Effect>) {
         if self.loading.is_empty() {
             let mut bytes = self.cold.get(&index).expect("only what is parked is taken").memory;
             self.loading.push(index);
@@ -64,20 +70,21 @@ impl Parked {
             self.loading.sort_unstable();
             effects.push(Effect::Load { indexes: self.loading.clone(), bytes });
         }
-        None
+    }
+
+    /// Takes out all that are in memory.
+    pub(super) fn take_loaded(&mut self) -> BTreeMap<u64, Entry> {
+        self.weight -= self.hot.values().map(Weight::of).sum();
+        std::mem::take(&mut self.hot)
     }
 
     pub(super) fn len(&self) -> usize {
         self.hot.len() + self.cold.len()
     }
 
-    pub(super) fn is_cold(&self, index: u64) -> bool {
-        self.cold.contains_key(&index)
-    }
-
     /// Whether nothing can be done for a message until a load is answered.
     pub(super) fn awaits(&self, index: u64) -> bool {
-        !self.loading.is_empty() && self.is_cold(index)
+        !self.loading.is_empty() && self.cold.contains_key(&index)
     }
 
     /// Takes what was found of its load, if it is that one. The indexes of what is lost, ascending.

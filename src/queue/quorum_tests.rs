@@ -529,8 +529,8 @@ fn a_letter_knows_why_it_died_after_a_restart() {
 }
 
 /// A queue of which 100 messages of 100 kB were got and settled so, and then left to the log.
-fn parked(rules: QuorumOptions, outcome: SettleOutcome) -> Queue {
-    let mut queue = Queue::new(QueueOptions { quorum: Some(rules), overflow: Overflow::RejectPublish, ..quorum(None) });
+fn parked(options: QueueOptions, outcome: SettleOutcome) -> Queue {
+    let mut queue = Queue::new(options);
     queue.refuses_letters = true;
     for _ in 0..100 {
         let (message, origin) = (message("a", 4, 100_000), PublishOrigin::Untracked);
@@ -545,50 +545,59 @@ fn parked(rules: QuorumOptions, outcome: SettleOutcome) -> Queue {
     queue
 }
 
+/// The same, delayed until now.
+fn delayed(options: QueueOptions, jitter: bool) -> Queue {
+    let (of, backoff) = (RetriedReturns::All, RetryBackoff::Linear);
+    let retry = DelayedRetry { of, min_ms: 1000, max_ms: 1000, backoff, jitter };
+    let rules = QuorumOptions { delayed_retry: Some(retry), ..QuorumOptions::default() };
+    parked(QueueOptions { quorum: Some(rules), ..options }, SettleOutcome::Fail)
+}
+
 #[test]
-fn delayed_messages_are_loaded_together_in_whatever_order_they_are_due() {
-    let retry = DelayedRetry {
-        of: RetriedReturns::All,
-        min_ms: 1000,
-        max_ms: 1000,
-        backoff: RetryBackoff::Linear,
-        jitter: true,
-    };
-    let mut queue =
-        parked(QuorumOptions { delayed_retry: Some(retry), ..QuorumOptions::default() }, SettleOutcome::Fail);
-    while queue.fifo.next_deadline().is_some() || !queue.loads.is_empty() {
-        queue.load();
-    }
-    assert_eq!(queue.fifo.counts().ready, 11, "a MiB of them");
+fn delayed_messages_are_ready_at_their_time_without_being_read() {
+    let mut queue = delayed(quorum(None), true);
+    queue.apply(Command::Tick);
+    assert_eq!((queue.fifo.counts().ready, queue.fifo.counts().delayed), (100, 0));
+    assert!(queue.loads.is_empty() && queue.fifo.memory() < 100_000);
 }
 
 #[test]
 fn delayed_messages_leave_memory_and_come_back_as_they_are_taken() {
-    let retry = DelayedRetry {
-        of: RetriedReturns::All,
-        min_ms: 1000,
-        max_ms: 1000,
-        backoff: RetryBackoff::Linear,
-        jitter: false,
-    };
-    let mut queue =
-        parked(QuorumOptions { delayed_retry: Some(retry), ..QuorumOptions::default() }, SettleOutcome::Fail);
+    let mut queue = delayed(quorum(None), false);
+    queue.apply(Command::Tick);
+    queue.publish("later", None);
     for expected in 1..=100 {
-        while queue.fifo.next_deadline().is_some() || !queue.loads.is_empty() {
-            queue.load();
-        }
-        assert!(queue.fifo.memory() < 2_000_000);
         let (index, _, message) = queue.get().unwrap();
+        assert!(queue.fifo.memory() < 2_000_000);
         assert_eq!((index.0, header(&message, "x-delivery-count")), (expected, Some(1)));
         queue.settle(index, SettleOutcome::Ack);
     }
-    assert!(queue.disk.logged().is_empty());
+    assert_eq!(queue.disk.logged().len(), 1);
+}
+
+#[test]
+fn a_limit_drops_messages_whose_delay_is_over_before_new_ones_wherever_they_are() {
+    for (restarts, ttl_ms) in [(false, None), (false, Some(5000)), (true, None), (true, Some(5000))] {
+        let limits = QueueOptions { max_length: Some(100), message_ttl_ms: ttl_ms, ..quorum(None) };
+        let mut queue = delayed(QueueOptions { dead_letter: None, ..limits }, false);
+        if restarts {
+            queue.now = 0;
+            queue.restart();
+        }
+        queue.wait_until(1000);
+        assert!(queue.fifo.counts().delayed == 0 && queue.fifo.memory() < 100_000);
+        (0..60).for_each(|_| _ = queue.publish("new", None));
+        assert_eq!(queue.disk.logged().into_iter().collect::<Vec<_>>(), Vec::from_iter(61..=160));
+        queue.wait_until(5500);
+        assert_eq!(queue.fifo.counts().ready, if ttl_ms.is_some() { 60 } else { 100 });
+    }
 }
 
 #[test]
 fn letters_that_wait_leave_memory_and_arrive_later() {
     let rules = QuorumOptions { dead_letter_strategy: DeadLetterStrategy::AtLeastOnce, ..QuorumOptions::default() };
-    let mut queue = parked(rules, SettleOutcome::Reject);
+    let options = QueueOptions { quorum: Some(rules), overflow: Overflow::RejectPublish, ..quorum(None) };
+    let mut queue = parked(options, SettleOutcome::Reject);
     while queue.fifo.next_deadline().is_some() || !queue.loads.is_empty() {
         queue.load();
     }

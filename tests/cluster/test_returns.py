@@ -79,6 +79,24 @@ def test_many_that_come_back_at_once_are_a_small_write_and_keep_their_counts(rul
         assert {properties.headers["x-delivery-count"] for _, _, properties, _ in got} == {1}
 
 
+@pytest.mark.parametrize("rules", [{}, {"x-message-ttl": 600_000}], ids=["lasting", "expiring"])
+def test_delayed_messages_on_the_disk_are_ready_at_their_time(rules: dict):
+    rules |= {"x-delayed-retry-type": "all", "x-delayed-retry-min": 6000, "x-max-length": 1000}
+    with led_by_a() as cluster:
+        a, b, _ = cluster.nodes.values()
+        publisher = channel_at(b)
+        publisher.queue_declare("q", durable=True, arguments=QUORUM | rules)
+        fill(publisher, "q", 1000, 4000)
+        channel, got = consumer(b)
+        receives(channel, got, 1000)
+        channel.connection.close()
+        a.end()
+        eventually(lambda: count(publisher, "q"), 1000)
+        fill(publisher, "q", 600)
+        getter = channel_at(b)
+        assert [len(getter.basic_get("q", auto_ack=True)[2]) for _ in range(1000)] == [4000] * 400 + [1] * 600
+
+
 @pytest.mark.parametrize("is_heard", [False, True])
 def test_a_failure_in_the_last_moment_of_a_leader_counts_once(is_heard: bool):
     rules = {

@@ -3,13 +3,15 @@
 
 use std::sync::Arc;
 
-use super::super::backlog::{Requested, Window};
+use super::super::backlog::{Entry, NEVER, Requested, Window};
+use super::super::memos::Attempts;
 use super::super::ready::ForHead;
 use super::super::unacked::Hold;
 use super::super::{ColdChunk, Durability, Effect, Gate, IndexRange, Loaded, Memo, Reach, RecoveredQueue};
 use super::Fifo;
 use crate::model::entity::QueueOptions;
 use crate::model::ids::{ConsumerId, MessageIndex, Timestamp};
+use crate::model::message::{MESSAGE_OVERHEAD, Message};
 
 impl Fifo {
     /// A queue after a restart, or when another node goes on with it: its messages are in the log only, and ready but for those
@@ -54,13 +56,19 @@ impl Fifo {
         if parked.is_empty() {
             return;
         }
+        let may_expire = chunk.expires.is_some();
         let weight = chunk.take_out(|index| parked.binary_search_by_key(&index, |(other, _)| *other).is_ok());
-        for (index, attempts) in parked {
-            match attempts.died {
-                Some(reason) => self.letters.get_or_insert_default().push(index, reason),
-                None => self.delayed.get_or_insert_default().push(attempts.not_before, index),
+        let mut message =
+            Message::stub_of(weight.bytes, weight.memory.saturating_sub(MESSAGE_OVERHEAD as u64), chunk.lane);
+        // Until it is read.
+        message.set_arrived(now);
+        let stub = Entry { message, expires: NEVER, deaths: None };
+        for (index, Attempts { died, not_before, .. }) in parked {
+            match died {
+                Some(reason) => self.letters.get_or_insert_default().push(index, reason).insert_cold(index, weight),
+                None if may_expire => self.delayed.get_or_insert_default().push_unread(not_before, index, weight),
+                None => self.delayed.get_or_insert_default().push(not_before, index, stub.clone()),
             }
-            .insert_cold(index, weight);
         }
     }
 
@@ -156,10 +164,9 @@ impl Fifo {
     /// be read back and are not within `reach` of being delivered: to a consumer, or to somebody who got one since the last
     /// time. The bytes freed. Cheap when there is nothing to be done.
     pub fn page_out(&mut self, bytes_max: u64, reach: Reach) -> u64 {
-        let delayed = self.delayed.iter_mut().map(|delayed| &mut delayed.parked);
-        let parked = self.letters.iter_mut().map(|letters| &mut letters.parked).chain(delayed);
-        let freed =
-            parked.fold(0, |freed, parked| freed + parked.page_out(bytes_max.saturating_sub(freed), self.flushed));
+        let freed = self.letters.as_mut().map_or(0, |letters| letters.parked.page_out(bytes_max, self.flushed));
+        let left = bytes_max.saturating_sub(freed);
+        let freed = freed + self.delayed.as_mut().map_or(0, |delayed| delayed.page_out(left, self.flushed));
         if !self.may_page_out && reach == Reach::Window {
             return freed;
         }

@@ -81,7 +81,7 @@ impl Fifo {
         };
         self.records.note_attempts(index, attempts);
         if attempts.is_parked(now) {
-            self.delayed.get_or_insert_default().push(attempts.not_before, index).insert(index, entry);
+            self.delayed.get_or_insert_default().push(attempts.not_before, index, entry);
         } else {
             self.ready.give_back(index, entry);
         }
@@ -91,7 +91,7 @@ impl Fifo {
     pub(super) fn end_delays(&mut self, now: Timestamp, effects: &mut Vec<Effect>) {
         let Some(delayed) = &mut self.delayed else { return };
         for _ in 0..DROPS_MAX {
-            let Some((index, entry)) = delayed.take_due(now, self.ready.returned(), effects) else { break };
+            let Some((index, entry)) = delayed.take_due(now, effects) else { break };
             self.ready.give_back(index, entry);
             // What waits is never dropped for want of room; what is ready may be.
             self.untrimmed = true;
