@@ -380,7 +380,7 @@ impl Journal {
     fn replicate(&self, writing: &mut Writing, shards: &dyn Shards, intake: Intake) -> Result<bool, CommitError> {
         let Writing { keeper, taken, proposed } = writing;
         let Keeper::Replica(replica, run) = keeper else { unreachable!("only the journal of a replica replicates") };
-        let letters = {
+        let mut letters = {
             let mut pending = self.pending.lock();
             if intake == Intake::All {
                 taken.append(&mut pending.submissions);
@@ -391,7 +391,9 @@ impl Journal {
             pending.writing = !taken.is_empty() || !proposed.is_empty();
             mem::take(&mut pending.letters)
         };
-        letters.into_iter().for_each(|letter| deliver(replica, letter));
+        // The beats that have passed during a slow sync would use up the time of an heir who was not even asked.
+        let hand_over = letters.extract_if(.., |letter| matches!(letter, Letter::HandOver(_))).last();
+        letters.into_iter().chain(hand_over).for_each(|letter| deliver(replica, letter));
         // What there was no room for comes first.
         let mut worked = replica.work(run);
         let mut any = matches!(worked, Ok(true));

@@ -219,6 +219,8 @@ pub struct NodeReport {
     pub has_samples: Option<bool>,
     /// It has a disk alarm since its disk does not answer. Earlier releases do not tell.
     pub has_stalled: bool,
+    /// Milliseconds that it has spent in syncs of a second or more which have ended in the last half minute. Earlier releases do not tell.
+    pub slow_ms: Option<u64>,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,
     /// It knows of damage that it has not made up for yet. Earlier releases do not tell.

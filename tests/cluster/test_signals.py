@@ -157,6 +157,6 @@ def stops_with_full_followers() -> bool:
             assert processor_seconds(leader.process.pid) - before < 0.5, "it is busy while it waits for them"
             leader.signal(signal.SIGTERM)
             assert leader.process.wait(40) == 0
-        assert "have not written the last of this one's work" in cluster.says(leader.name)
+        assert "the last of this node's work was not on" in cluster.says(leader.name)
         assert [cluster.says(node.name).count("no room for what other nodes send") for node in followers] == [1, 1]
         return True

@@ -3,7 +3,9 @@
 import contextlib
 import shutil
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -69,6 +71,51 @@ def test_a_leader_says_for_whom_its_confirms_wait(cluster: Cluster):
     [told] = [line for line in cluster.says(leader.name).splitlines() if "nothing is confirmed" in line]
     assert f"rabbit@{gone.name} is away" in told
     eventually(lambda: "messages are confirmed again" in cluster.says(leader.name), True)
+
+
+@contextlib.contextmanager
+def publishing(node: Node):
+    """A client that waits for each confirm, and gets them all."""
+    is_over = threading.Event()
+
+    def publish() -> None:
+        sent = 0
+        while not is_over.wait(0.05):
+            channel.basic_publish("", "steady", b"", PERSISTENT)
+            sent += 1
+        assert channel.queue_declare("steady", passive=True).method.message_count == sent
+
+    with connect(node.amqp) as connection, ThreadPoolExecutor() as pool:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("steady", durable=True)
+        publisher = pool.submit(publish)
+        try:
+            yield
+        finally:
+            is_over.set()
+        publisher.result()
+
+
+def test_a_leader_says_that_its_confirms_wait_for_its_own_disk(cluster: Cluster):
+    leader = cluster.leader()
+    with publishing(one_that(cluster, "follows")), slow(leader, FOR_EVER):
+        eventually(lambda: scrape(leader)[WAIT] > 5, True, seconds=14)
+    assert "has been waiting for its own disk" in cluster.says(leader.name)
+
+
+def test_a_leader_whose_disk_takes_seconds_gives_way(cluster: Cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    with publishing(follower), slow(leader, 4):
+        eventually(lambda: cluster.leader(60) is leader, False, seconds=90)
+    assert "syncs take seconds here" in cluster.says(leader.name)
+
+
+def test_a_leader_stays_while_another_disk_is_as_slow(cluster: Cluster):
+    leader, follower = cluster.leader(), one_that(cluster, "follows")
+    with publishing(follower), slow(leader, 2), slow(follower, 2):
+        time.sleep(16)
+    assert cluster.leader() is leader and "another node is to lead" not in cluster.says(leader.name)
 
 
 def test_another_node_leads_when_a_flush_hangs(cluster: Cluster):

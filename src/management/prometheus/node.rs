@@ -344,7 +344,8 @@ pub(super) fn cluster(Own { nodes, facts, .. }: &Own, text: &mut Text) {
         "Nodes that run with data which do not go with those of this one: they may serve clients as a second broker";
     let apart = nodes.iter().filter(|node| node.has_other_data).count();
     text.single("cluster_peers_with_other_data_count", Gauge, help, apart as u64);
-    let help = "For how long this node has led and confirmed nothing, since most voters lack what it has written";
+    let help =
+        "For how long this node has led and confirmed nothing, since it waits for its own disk or those of most voters";
     text.single("cluster_commit_wait_seconds", Gauge, help, facts.commit_wait_ms as f64 / 1000.0);
     // One that was forgotten is still known by cluster.peers, and would be reported as away for ever.
     let has_members = nodes.iter().any(|node| node.part != Part::Outside);

@@ -147,9 +147,7 @@ pub(super) struct Cluster {
     disk: Arc<Disk>,
     /// What the node that leads sends cannot be written, whatever the system says of free space.
     is_unwritable: AtomicBool,
-    /// Or it waits for a disk that does not answer.
-    has_stalled: AtomicBool,
-    commit_wait_ms: AtomicU64,
+    waits: stall::Waits,
     /// The term and the position of the leader's last entry when this process first heard of that: so much it has missed.
     goal: std::sync::OnceLock<(u64, u64)>,
     links: Links,
@@ -260,8 +258,7 @@ impl Cluster {
             unasked: excerpts::Unasked::default(),
             disk: Arc::clone(disk),
             is_unwritable: AtomicBool::new(false),
-            has_stalled: AtomicBool::new(false),
-            commit_wait_ms: AtomicU64::new(0),
+            waits: stall::Waits::default(),
             goal: std::sync::OnceLock::new(),
             links: links.clone(),
             trunks: trunks::Trunks::default(),
@@ -812,7 +809,7 @@ impl Cluster {
         let mut report = self.observer.report(self);
         report.facts.disk_alarm |= self.is_unwritable.load(Ordering::Relaxed) || self.log.is_short();
         (report.is_broken, report.awaits_repair) = (self.log.is_broken(ALL), self.log.awaits_repair());
-        report.has_stalled = self.has_stalled.load(Ordering::Relaxed);
+        report.has_stalled = self.waits.has_stalled.load(Ordering::Relaxed);
         report.facts.disk_alarm |= report.has_stalled;
         if cluster.is_some() {
             let _ = self.goal.set((term, position));

@@ -12,6 +12,7 @@ use super::super::alarms::heed;
 use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
 use super::pace::Pace;
+use super::stall::SLOW_MS;
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
@@ -33,7 +34,7 @@ const TRANSFER: Duration = Duration::from_millis(800);
 /// How long its last deliveries have to reach the nodes of their clients, which then stop listening.
 const LAST_DELIVERIES: Duration = Duration::from_millis(50);
 
-/// Of a node that is drained, or whose certificate ends, and is elected again and again. Of the process, which outlives its terms.
+/// Of a node that is drained, whose disk is slow or whose certificate ends, and is elected again and again. Of the process, which outlives its terms.
 static PACE: Pace = Pace::new();
 
 /// Alarms of other nodes that block publishers.
@@ -55,7 +56,7 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one without damage, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one without damage, one whose disk is quick, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
     let can_be_elected = |node: &ClusterNode| {
@@ -70,6 +71,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
             node.losses(nodes).count(),
             node.is_locked_in(nodes),
             report.awaits_repair,
+            report.slow_ms.is_some_and(|slow_ms| slow_ms > 0),
             !has_ample_space(report),
             node.behind,
         )
@@ -89,6 +91,14 @@ fn others_can_elect(nodes: &[ClusterNode]) -> bool {
 /// One that is away counts by what it said last: it cannot come back to a leader whose certificate has ended.
 fn most_certificates_last(nodes: &[ClusterNode]) -> bool {
     are_most(nodes, |node| node.report.as_ref().is_none_or(|report| !report.certificate_ends))
+}
+
+/// Whether confirms would be quick with that node leading. Where disks are alike they are slow together, and the lead would go round.
+fn would_be_quick(heir: &ClusterNode, nodes: &[ClusterNode]) -> bool {
+    let is_quick = |node: &ClusterNode| {
+        node.is_running && node.report.as_ref().is_some_and(|it| it.slow_ms == Some(0) && it.trouble().is_none())
+    };
+    is_quick(heir) && objection(heir).is_none() && heir.losses(nodes).next().is_none() && are_most(nodes, is_quick)
 }
 
 fn are_most(nodes: &[ClusterNode], is_such: impl Fn(&ClusterNode) -> bool) -> bool {
@@ -141,7 +151,8 @@ impl Cluster {
             drained = if self.observer.adjustments.lock().service.drained { drained.saturating_add(1) } else { 0 };
             let is_drained = drained > 1 && (house.is_drained() || drained > DRAINING);
             ending = if self.keys.load().is_ending() { ending.saturating_add(1) } else { 0 };
-            if drained == 0 && ending == 0 {
+            let is_slow = self.waits.slow_ms.load(Ordering::Relaxed) >= SLOW_MS;
+            if drained == 0 && ending == 0 && !is_slow {
                 PACE.forget();
             }
             let is_short = std::mem::replace(&mut was_short, house.shared.alarms.is_own_disk_short()) && was_short;
@@ -165,6 +176,8 @@ impl Cluster {
                 "this node is under maintenance"
             } else if ending > ENDING && !report.certificate_ends && most_certificates_last(&nodes) {
                 "cluster.certificate_file ends within a minute, or has"
+            } else if is_slow && would_be_quick(heir, &nodes) {
+                "syncs take seconds here, and not on most other nodes"
             } else {
                 continue;
             };
@@ -204,7 +217,7 @@ impl Cluster {
         );
         if written.is_err() {
             tracing::warn!(
-                "most nodes have not written the last of this one's work in time: messages may come again, as after a crash"
+                "the last of this node's work was not on its disk and most others in time: messages may come again, as after a crash"
             );
         }
         let is_wanted = is_wanted();
@@ -314,6 +327,8 @@ pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
         Some("takes no clients: it is drained, stopped or suspended")
     } else if report.facts.disk_alarm || report.facts.memory_alarm {
         Some("is short of disk space or memory")
+    } else if report.slow_ms >= Some(SLOW_MS) {
+        Some("has a disk whose syncs take seconds")
     } else if report.awaits_repair {
         Some("waits for the repair of a damaged file")
     } else if report.certificate_ends {
@@ -339,6 +354,7 @@ mod tests {
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
             (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
             report.facts.is_stopping = word == "stopping";
+            report.slow_ms = (word != "earlier").then_some(if word == "slow" { SLOW_MS } else { 0 });
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
@@ -349,7 +365,7 @@ mod tests {
 
     #[test]
     fn operators_cannot_choose_a_node_that_is_unwell() {
-        let nodes = nodes("well behind away drained disk memory ending stopping");
+        let nodes = nodes("well behind away drained disk memory ending stopping slow");
         let chosen = nodes[1..].iter().filter(|node| objection(node).is_none());
         assert_eq!(chosen.map(|node| &*node.name).collect::<Vec<_>>(), ["well", "behind"]);
     }
@@ -358,6 +374,13 @@ mod tests {
     fn a_leader_whose_certificate_ends_stays_unless_those_of_most_voters_last() {
         let others = ["well well", "well ending", "well away", "ending away", "well well well ending"];
         assert_eq!(others.map(|others| most_certificates_last(&nodes(others))), [true, false, true, false, true]);
+    }
+
+    #[test]
+    fn a_leader_whose_disk_is_slow_stays_unless_those_of_most_voters_are_quick() {
+        let others = ["well well", "well slow", "well away", "well earlier", "memory well", "well well well slow"];
+        let gives_way = others.map(nodes).map(|nodes| would_be_quick(&nodes[1], &nodes));
+        assert_eq!(gives_way, [true, false, false, false, false, true]);
     }
 
     #[test]
@@ -382,6 +405,7 @@ mod tests {
     fn alarms_and_heirs() {
         for (others, memory, disk, next) in [
             ("behind well", false, false, Some("well")),
+            ("slow behind", false, false, Some("behind")),
             ("well memory", true, false, Some("well")),
             ("drained behind", false, false, Some("behind")),
             ("ending tight", false, false, Some("tight")),

@@ -1,13 +1,33 @@
 //! A disk that neither fails nor answers, where a node leads. Whoever would hand the lead over waits for it, too: so the node ceases to say that it is
 //! there, and the others go on as they do without one that is frozen. One that follows has a disk alarm meanwhile, so that nobody counts on it.
+//! Of a disk that answers, but takes seconds, the node tells the others: see [`super::relief`].
 
-use std::sync::atomic::Ordering;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Cluster;
+use super::standstill::milliseconds;
 use crate::raft::{Members, Standing};
 
 /// Beats for which one commit, or a step of maintenance that holds it up, may wait for the disk. Counted, not timed: a process that stood still has not waited.
 const BEATS_MAX: u64 = 150;
+/// Beats from which on such a wait is a long one.
+const LONG_BEATS: u64 = 10;
+/// Beats for which that is remembered.
+const LATELY_BEATS: u64 = 300;
+/// Milliseconds of long waits in that time with which a disk is slow.
+pub(super) const SLOW_MS: u64 = 10_000;
+
+/// What the last beat has found, for other tasks.
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// It follows, and its disk does not answer.
+    pub(super) has_stalled: AtomicBool,
+    /// See [`crate::management::NodeReport::slow_ms`].
+    pub(super) slow_ms: AtomicU64,
+    /// See [`Cluster::commit_wait_ms`].
+    pub(super) commit_wait_ms: AtomicU64,
+}
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
@@ -17,6 +37,10 @@ pub(super) struct Stall {
     beats: u64,
     /// This node led when it last looked.
     leads: bool,
+    /// Counts all beats.
+    now: u64,
+    /// When long waits have ended lately, and their beats.
+    long: VecDeque<(u64, u64)>,
 }
 
 impl Cluster {
@@ -27,7 +51,8 @@ impl Cluster {
         let awaits_step = self.journal.is_stuck() || stall.leads && self.house().is_none();
         let awaited = self.log.step_under_way().filter(|_| awaits_step).or_else(|| self.log.commit_under_way());
         stall.look(awaited.filter(|_| !stall.leads || members.voters().count() > 1));
-        self.has_stalled.store(stall.is_stalled() && !stall.leads, Ordering::Relaxed);
+        self.waits.has_stalled.store(stall.is_stalled() && !stall.leads, Ordering::Relaxed);
+        self.waits.slow_ms.store(stall.slow_ms(), Ordering::Relaxed);
     }
 }
 
@@ -35,6 +60,11 @@ impl Stall {
     /// With the number of what is waited for, if others could do without this node.
     fn look(&mut self, awaited: Option<u64>) {
         let was_stalled = self.is_stalled();
+        self.now += 1;
+        if awaited != self.awaited && self.beats >= LONG_BEATS {
+            self.long.push_back((self.now, self.beats));
+        }
+        self.long.retain(|(ended, _)| self.now - ended < LATELY_BEATS);
         self.beats = if awaited.is_some() && awaited == self.awaited { self.beats + 1 } else { 0 };
         self.awaited = awaited;
         match (was_stalled, self.is_stalled()) {
@@ -42,6 +72,12 @@ impl Stall {
             (true, false) => tracing::info!("the disk answers again"),
             (false, false) | (true, true) => {}
         }
+    }
+
+    /// A wait that goes on counts once others have ended: one alone may be a stall, and then nothing can be handed over.
+    fn slow_ms(&self) -> u64 {
+        let ended: u64 = self.long.iter().map(|(_, beats)| beats).sum();
+        milliseconds(if ended > 0 && self.beats >= LONG_BEATS { ended + self.beats } else { ended })
     }
 
     pub(super) fn is_silent(&self) -> bool {
@@ -65,5 +101,20 @@ mod tests {
             stall.is_stalled()
         };
         assert_eq!([after(|_| None), after(Some), after(|_| Some(1)), after(|_| None)], [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_disk_is_slow_while_many_of_its_syncs_take_seconds() {
+        let mut stall = Stall::default();
+        let mut after = |beats: u64, awaited: fn(u64) -> Option<u64>| {
+            (0..beats).for_each(|beat| stall.look(awaited(beat)));
+            stall.slow_ms()
+        };
+        assert_eq!(after(1000, |beat| Some(beat / 9)), 0);
+        assert_eq!(after(140, |_| Some(0)), 0);
+        assert_eq!(after(1, |_| None), 13_900);
+        assert_eq!(after(LATELY_BEATS, |_| None), 0);
+        assert_eq!(after(61, |beat| Some(beat / 30)), 5800);
+        assert!(after(10_000, |beat| Some(beat / 30)) >= SLOW_MS && stall.long.len() == 10);
     }
 }
