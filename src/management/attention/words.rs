@@ -350,7 +350,7 @@ fn away(name: &str, spare: Option<usize>) -> Words {
         Some(0) => "If one more node goes, nothing can be published any more until one is back.",
         Some(_) => "The others go on; what it misses, it gets when it is back.",
     };
-    let advice = "Start it again; if its disk is lost, with an empty node.data_dir.";
+    let advice = "Start it again; if its disk is lost, with an empty node.data_dir. If it runs, its log says what keeps it away.";
     words(format!("{name} is away"), consequence.to_owned(), advice)
 }
 
