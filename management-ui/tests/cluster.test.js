@@ -198,7 +198,9 @@ test('the page says so when a node that was asked to lead has not taken over', a
   await visited.to(`nodes/rabbit%40${chosen}`);
   await page.getByRole('button', { name: 'Have it lead…' }).click();
   await page.getByRole('dialog').getByRole('button', { name: 'Have it lead' }).click();
-  await noticeOf(page, `rabbit@${chosen} has not taken over: the log of the node that leads says more`).waitFor();
+  await noticeOf(page, `rabbit@${chosen} has not taken over: the log of the node that leads says more`)
+    .locator('.failure')
+    .waitFor();
   await visited.close();
 });
 

@@ -7,7 +7,7 @@ import { useLive } from '../lib/live';
 import { nodeLink, place, setQuery } from '../lib/router';
 import { may } from '../lib/session';
 import type { Node, NodeState, Overview } from '../lib/types';
-import { ActionForm, ask, Guarded, tell } from '../ui/actions';
+import { ActionForm, ask, Guarded, tell, tellFailure } from '../ui/actions';
 import { Box, Name, Segments, State } from '../ui/parts';
 import { type Column, List } from '../ui/table';
 
@@ -257,7 +257,7 @@ async function tellWhetherItLeads(name: string): Promise<void> {
     const node = await get<NodeState>(at`nodes/${name}?columns=cluster_part`).catch(() => undefined);
     if (node?.cluster_part === 'leader') return tell(`${name} leads now`);
   }
-  tell(`${name} has not taken over: the log of the node that leads says more`);
+  tellFailure(`${name} has not taken over: the log of the node that leads says more`);
 }
 
 /** The node that a page is about, and the choice of another one. Unless one is chosen it is the node whose page this is. */

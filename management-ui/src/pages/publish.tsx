@@ -6,7 +6,7 @@ import { draft } from '../lib/draft';
 import { count, visible } from '../lib/format';
 import { kept } from '../lib/prefs';
 import type { Route, RouteBinding } from '../lib/types';
-import { ActionForm, tell } from '../ui/actions';
+import { ActionForm, tell, tellFailure } from '../ui/actions';
 import { asPairs, readValue } from '../ui/arguments';
 import { Check, Choice, ExchangeName, Failed, Field, QueueName, State, TextField } from '../ui/parts';
 
@@ -110,7 +110,8 @@ export function PublishForm({
     : undefined;
   const published = (answer: unknown) => {
     const isRouted = (answer as { routed?: boolean } | null)?.routed;
-    tell(isRouted ? 'Published' : 'Published, and lost: no binding takes it');
+    if (isRouted) tell('Published');
+    else tellFailure('Published, and lost: no binding takes it');
     after?.();
   };
   const save = () => {

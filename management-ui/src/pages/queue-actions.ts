@@ -3,7 +3,7 @@
 import { type Action, at, get, isAskable, words } from '../lib/api';
 import { plural } from '../lib/format';
 import type { Binding, Queue } from '../lib/types';
-import { ask, TYPED_FROM, tell } from '../ui/actions';
+import { ask, TYPED_FROM, tell, tellFailure } from '../ui/actions';
 
 type Named = Pick<Queue, 'vhost' | 'name' | 'messages' | 'consumers'>;
 
@@ -33,7 +33,7 @@ async function fresh(queue: Named): Promise<Named | undefined> {
   try {
     return await get<Queue>(at`queues/${queue.vhost}/${queue.name}`);
   } catch (error) {
-    tell((error as Error).message);
+    tellFailure((error as Error).message);
     return undefined;
   }
 }
@@ -86,7 +86,7 @@ async function allFresh(queues: Named[]): Promise<Named[] | undefined> {
     const now = new Map(all.map((queue) => [key(queue), queue]));
     return queues.flatMap((queue) => now.get(key(queue)) ?? []);
   } catch (error) {
-    tell((error as Error).message);
+    tellFailure((error as Error).message);
     return undefined;
   }
 }

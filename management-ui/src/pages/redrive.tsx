@@ -7,7 +7,7 @@ import { count, plural, visible } from '../lib/format';
 import { refresh, useLive } from '../lib/live';
 import type { PeekFilter } from '../lib/peek';
 import type { Consumer, Queue, Redrive } from '../lib/types';
-import { ActionForm, Dialog, tell } from '../ui/actions';
+import { ActionForm, Dialog, tellFailure } from '../ui/actions';
 import { Ago, At, Box, Choice, Failed, inline, QueueName, readWhole, State, TextField, type Tone } from '../ui/parts';
 
 type To = 'origin' | 'queue' | 'exchange';
@@ -257,7 +257,7 @@ function Job({ job }: { job: Redrive }) {
       await run({ what: `${said} job ${job.id}`, method: 'PUT', path: at`redrives/${job.id}`, body: { state } });
       refresh('redrives');
     } catch (error) {
-      tell((error as Error).message);
+      tellFailure((error as Error).message);
     }
   };
   return (

@@ -13,18 +13,23 @@ export const TYPED_FROM = 1_000;
 
 // Notices ------------------------------------------------------------------------------------------------------------
 
-const notice = signal('');
+const notice = signal<{ text: string; isFailure: boolean } | undefined>(undefined);
 let noticeTimer: ReturnType<typeof setTimeout> | undefined;
 
-export function tell(text: string): void {
-  notice.value = text;
+function show(text: string, isFailure: boolean): void {
+  notice.value = { text, isFailure };
   clearTimeout(noticeTimer);
-  noticeTimer = setTimeout(() => (notice.value = ''), 5_000);
+  noticeTimer = setTimeout(() => (notice.value = undefined), isFailure ? 15_000 : 5_000);
 }
+
+export const tell = (text: string) => show(text, false);
+
+/** In another colour and for longer: it is not to be taken for the word that something has worked. */
+export const tellFailure = (text: string) => show(text, true);
 
 export const Notice = () => (
   <div class="notice" role="status">
-    {notice.value && <span>{visible(notice.value)}</span>}
+    {notice.value && <span class={notice.value.isFailure ? 'failure' : ''}>{visible(notice.value.text)}</span>}
   </div>
 );
 
@@ -154,7 +159,7 @@ export function ActionForm({
     } catch (error) {
       // What it was about may have changed meanwhile, and the form be gone with that.
       if (form.current?.isConnected) setError(error as Error);
-      else tell((error as Error).message);
+      else tellFailure((error as Error).message);
     } finally {
       setBusy(false);
     }
@@ -246,7 +251,8 @@ function Ask({ question }: { question: Danger }) {
     const { left: rest, errors } = await runAll(left, isOpen, setProgress);
     refresh();
     // The user has gone on: whatever is open or ticked by now stays.
-    if (!isOpen()) return tell(rest.length ? `Stopped: ${tally(rest)} ${errors[0]?.message ?? ''}`.trim() : done);
+    if (!isOpen())
+      return rest.length ? tellFailure(`Stopped: ${tally(rest)} ${errors[0]?.message ?? ''}`.trim()) : tell(done);
     setProgress(undefined);
     setLeft(rest);
     if (errors.length) return setFailed(errors);

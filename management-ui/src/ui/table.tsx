@@ -10,7 +10,7 @@ import { type Live, useLive } from '../lib/live';
 import { isDense, kept } from '../lib/prefs';
 import { place, setQuery } from '../lib/router';
 import type { Page } from '../lib/types';
-import { Menu, tell } from './actions';
+import { Menu, tellFailure } from './actions';
 import { Icon } from './icon';
 import { Check, Failed } from './parts';
 
@@ -397,7 +397,7 @@ function useSelection<T>(path: string, shown: Record<number, T>, rowKey: (row: T
       if (begun !== clearings.current) return;
       setRows((before) => new Map([...new Map([...before, ...more])].slice(0, SELECTION_MAX)));
     } catch (error) {
-      tell((error as Error).message);
+      tellFailure((error as Error).message);
       // The browser has ticked the box that was clicked: it is drawn again as it is.
       setRows((before) => new Map(before));
     }
