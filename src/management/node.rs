@@ -219,7 +219,7 @@ pub struct NodeReport {
     pub has_samples: Option<bool>,
     /// It has a disk alarm since its disk does not answer. Earlier releases do not tell.
     pub has_stalled: bool,
-    /// Milliseconds that it has spent in syncs of a second or more which have ended in the last half minute. Earlier releases do not tell.
+    /// Milliseconds that it has spent lately, for half a minute, in syncs of a second or more; four seconds of each at most. Earlier releases do not tell.
     pub slow_ms: Option<u64>,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,

@@ -114,7 +114,8 @@ def test_a_leader_whose_disk_takes_seconds_gives_way(cluster: Cluster):
 def test_a_leader_stays_while_another_disk_is_as_slow(cluster: Cluster):
     leader, follower = cluster.leader(), one_that(cluster, "follows")
     with publishing(follower), slow(leader, 2), slow(follower, 2):
-        time.sleep(16)
+        eventually(lambda: all("the disk is slow" in cluster.says(node.name) for node in (leader, follower)), True, seconds=60)
+        time.sleep(3)
     assert cluster.leader() is leader and "another node is to lead" not in cluster.says(leader.name)
 
 

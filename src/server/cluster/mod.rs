@@ -694,7 +694,7 @@ impl Cluster {
                 .to_owned()
         } else if let Some(leader) = unheard.filter(|_| refusals.is_empty()) {
             format!(
-                "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two"
+                "no node leads that this one hears: others follow rabbit@{leader}, so look at the network between the two, and at its disk"
             )
         } else if let Some(leader) = leader.as_ref().filter(|leader| self.links.unsteady().shut.contains(leader)) {
             format!(

@@ -12,7 +12,7 @@ use super::super::alarms::heed;
 use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
 use super::pace::Pace;
-use super::stall::SLOW_MS;
+use super::stall::{QUICK_MS, SLOW_MS};
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
@@ -71,7 +71,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
             node.losses(nodes).count(),
             node.is_locked_in(nodes),
             report.awaits_repair,
-            report.slow_ms.is_some_and(|slow_ms| slow_ms > 0),
+            report.slow_ms > Some(QUICK_MS),
             !has_ample_space(report),
             node.behind,
         )
@@ -96,7 +96,11 @@ fn most_certificates_last(nodes: &[ClusterNode]) -> bool {
 /// Whether confirms would be quick with that node leading. Where disks are alike they are slow together, and the lead would go round.
 fn would_be_quick(heir: &ClusterNode, nodes: &[ClusterNode]) -> bool {
     let is_quick = |node: &ClusterNode| {
-        node.is_running && node.report.as_ref().is_some_and(|it| it.slow_ms == Some(0) && it.trouble().is_none())
+        node.is_running
+            && node
+                .report
+                .as_ref()
+                .is_some_and(|it| it.slow_ms.is_some_and(|ms| ms <= QUICK_MS) && it.trouble().is_none())
     };
     is_quick(heir) && objection(heir).is_none() && heir.losses(nodes).next().is_none() && are_most(nodes, is_quick)
 }
@@ -354,7 +358,7 @@ mod tests {
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
             (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
             report.facts.is_stopping = word == "stopping";
-            report.slow_ms = (word != "earlier").then_some(if word == "slow" { SLOW_MS } else { 0 });
+            report.slow_ms = (word != "earlier").then_some(if word == "slow" { SLOW_MS } else { QUICK_MS });
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));

@@ -15,8 +15,11 @@ const BEATS_MAX: u64 = 150;
 const LONG_BEATS: u64 = 10;
 /// Beats for which that is remembered.
 const LATELY_BEATS: u64 = 300;
-/// Milliseconds of long waits in that time with which a disk is slow.
+/// Beats that one of them counts for, at most: a disk that has stood still once or twice may be as good as any.
+const COUNTED_BEATS: u64 = 40;
+/// Milliseconds of long waits in that time from which on a disk is slow, and up to which it is quick.
 pub(super) const SLOW_MS: u64 = 10_000;
+pub(super) const QUICK_MS: u64 = 2_000;
 
 /// What the last beat has found, for other tasks.
 #[derive(Debug, Default)]
@@ -41,6 +44,8 @@ pub(super) struct Stall {
     now: u64,
     /// When long waits have ended lately, and their beats.
     long: VecDeque<(u64, u64)>,
+    /// The log has said so.
+    is_slow: bool,
 }
 
 impl Cluster {
@@ -62,7 +67,7 @@ impl Stall {
         let was_stalled = self.is_stalled();
         self.now += 1;
         if awaited != self.awaited && self.beats >= LONG_BEATS {
-            self.long.push_back((self.now, self.beats));
+            self.long.push_back((self.now, self.beats.min(COUNTED_BEATS)));
         }
         self.long.retain(|(ended, _)| self.now - ended < LATELY_BEATS);
         self.beats = if awaited.is_some() && awaited == self.awaited { self.beats + 1 } else { 0 };
@@ -72,12 +77,18 @@ impl Stall {
             (true, false) => tracing::info!("the disk answers again"),
             (false, false) | (true, true) => {}
         }
+        if !self.is_slow && self.slow_ms() >= SLOW_MS {
+            tracing::warn!("the disk is slow: its syncs take seconds");
+            self.is_slow = true;
+        } else if self.is_slow && self.slow_ms() <= QUICK_MS {
+            tracing::info!("no sync has taken long lately");
+            self.is_slow = false;
+        }
     }
 
-    /// A wait that goes on counts once others have ended: one alone may be a stall, and then nothing can be handed over.
     fn slow_ms(&self) -> u64 {
         let ended: u64 = self.long.iter().map(|(_, beats)| beats).sum();
-        milliseconds(if ended > 0 && self.beats >= LONG_BEATS { ended + self.beats } else { ended })
+        milliseconds(if self.beats >= LONG_BEATS { ended + self.beats.min(COUNTED_BEATS) } else { ended })
     }
 
     pub(super) fn is_silent(&self) -> bool {
@@ -111,10 +122,11 @@ mod tests {
             stall.slow_ms()
         };
         assert_eq!(after(1000, |beat| Some(beat / 9)), 0);
-        assert_eq!(after(140, |_| Some(0)), 0);
-        assert_eq!(after(1, |_| None), 13_900);
+        assert_eq!(after(280, |beat| Some(beat / 140)), 8000);
+        assert_eq!(after(1, |_| None), 8000);
         assert_eq!(after(LATELY_BEATS, |_| None), 0);
         assert_eq!(after(61, |beat| Some(beat / 30)), 5800);
+        assert!(after(10_000, |beat| Some(beat / 140)) >= SLOW_MS);
         assert!(after(10_000, |beat| Some(beat / 30)) >= SLOW_MS && stall.long.len() == 10);
     }
 }
