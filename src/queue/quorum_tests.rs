@@ -576,6 +576,19 @@ fn delayed_messages_leave_memory_and_come_back_as_they_are_taken() {
 }
 
 #[test]
+fn delayed_messages_that_nobody_takes_go_back_to_the_disk_together() {
+    let mut queue = delayed(quorum(None), true);
+    let mut rounds = 0;
+    for now in 700..=1000 {
+        queue.now = now;
+        queue.apply(Command::Tick);
+        rounds += u32::from(queue.fifo.is_abandoned());
+        queue.fifo.rejoin_returned();
+    }
+    assert!(rounds <= 2 && queue.fifo.memory() < 5000, "{rounds} rounds, {} bytes", queue.fifo.memory());
+}
+
+#[test]
 fn a_limit_drops_messages_whose_delay_is_over_before_new_ones_wherever_they_are() {
     for (restarts, ttl_ms) in [(false, None), (false, Some(5000)), (true, None), (true, Some(5000))] {
         let limits = QueueOptions { max_length: Some(100), message_ttl_ms: ttl_ms, ..quorum(None) };

@@ -52,7 +52,8 @@ pub(super) struct Ready {
     returns: BTreeMap<u64, (u64, Entry)>,
     /// The places among them that were ever given.
     return_places: Range<u64>,
-    has_new_returns: bool,
+    /// How many have come back since they last rejoined the backlogs.
+    new_returns: u64,
     /// Of `returns`, and what has returned to the lanes.
     came_back: Census,
     rules: ReadyRules,
@@ -87,7 +88,7 @@ impl Ready {
             occupied: [0; 4],
             returns: BTreeMap::new(),
             return_places: FIRST_RETURN..FIRST_RETURN,
-            has_new_returns: false,
+            new_returns: 0,
             came_back: Census::default(),
             rules,
             durability,
@@ -147,7 +148,7 @@ impl Ready {
     }
 
     fn give_back_at(&mut self, place: u64, index: u64, entry: Entry) {
-        self.has_new_returns = true;
+        self.new_returns += 1;
         self.came_back.add(&entry);
         self.admit(&entry);
         let expires = entry.expires;

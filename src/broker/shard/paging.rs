@@ -220,7 +220,7 @@ impl Shard {
             let owned = self.queues.get_mut(&queue).expect("a queue that goes is taken off all lists");
             owned.machine.rejoin_returned();
             self.pageable.insert(queue);
-            // Delayed messages may have waited for them to be gone.
+            // Its memory is to be counted anew.
             self.dirty.push(queue);
         }
     }

@@ -13,6 +13,9 @@ use crate::model::entity::QueueOptions;
 use crate::model::ids::{ConsumerId, MessageIndex, Timestamp};
 use crate::model::message::{MESSAGE_OVERHEAD, Message};
 
+/// See [`Fifo::is_abandoned`].
+const RETURNS_PER_DELAYED: u64 = 64;
+
 impl Fifo {
     /// A queue after a restart, or when another node goes on with it: its messages are in the log only, and ready but for those
     /// that are parked, or held by somebody who is still there. Its lease starts at `now`.
@@ -193,11 +196,13 @@ impl Fifo {
         }
     }
 
-    /// Whether messages were given back, and nobody is left to take them or to give back more.
+    /// Whether messages were given back, and nobody is left to take them or to give back more. Nor are many of them still delayed:
+    /// those would find no room behind the first, and each turn that brings some would look at all.
     #[inline]
     #[must_use]
     pub fn is_abandoned(&self) -> bool {
-        self.ready.has_new_returns() && self.consumers.is_empty() && self.unacked.is_empty()
+        let delayed = self.delayed.as_ref().map_or(0, |delayed| delayed.len());
+        self.ready.new_returns() > RETURNS_PER_DELAYED * delayed && self.consumers.is_empty() && self.unacked.is_empty()
     }
 
     /// If so, lets `page_out` have them. In a quorum queue they lose their precedence by that.

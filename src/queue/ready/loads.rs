@@ -140,8 +140,8 @@ impl Ready {
     }
 
     /// Whether messages were given back since the last `rejoin_returned`.
-    pub(in crate::queue) fn has_new_returns(&self) -> bool {
-        self.has_new_returns
+    pub(in crate::queue) fn new_returns(&self) -> u64 {
+        self.new_returns
     }
 
     /// Puts messages that were given back at their old places in the backlogs, as a restart would: there they take less than stubs. No other
@@ -150,7 +150,7 @@ impl Ready {
         if !self.loads.stubs.is_empty() {
             return;
         }
-        self.has_new_returns = false;
+        self.new_returns = 0;
         let mut returns: Vec<_> = mem::take(&mut self.returns).into_iter().collect();
         returns.sort_unstable_by_key(|(_, (index, _))| Reverse(*index));
         for (place, (index, entry)) in returns {
