@@ -1,5 +1,7 @@
 //! The verbs of `rabbitmq-upgrade`: maintenance of a node, and what is to be waited for around a restart.
 
+use serde_json::{Value, json};
+
 use super::call::Call;
 use super::error::{CtlError, code};
 use super::leaderless;
@@ -80,6 +82,10 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
                          check_if_node_is_quorum_critical before you stop it"
                     );
                 }
+                let takes_clients = |node: &Value| node["cluster_part"] != "outside" && node["closed_by"] == json!([]);
+                if node["cluster_part"].is_string() && !running().any(takes_clients) {
+                    eprintln!("Warning: no node of the cluster takes clients now: cluster_status says why");
+                }
                 return Ok(());
             }
             _ if is_silent && began.elapsed() > HAND_OVER => {
@@ -126,5 +132,5 @@ fn await_mirror(call: &Call<'_>) -> Done {
 
 fn post_upgrade(call: &Call<'_>) -> Done {
     call.banner("Executing post upgrade checks and operations ...");
-    call.client.post("/api/rebalance/queues", &serde_json::json!({}))?.success().map(drop)
+    call.client.post("/api/rebalance/queues", &json!({}))?.success().map(drop)
 }

@@ -182,6 +182,19 @@ def test_the_last_node_that_is_drained_says_that_it_goes_on_leading():
         eventually(lambda: [it["severity"] for it in get(leader, "attention")["items"] if it["kind"] == "node_closed"], ["critical"] * 3)
 
 
+@pytest.mark.parametrize("close", ["stop_app", "suspend_listeners"])
+def test_drain_warns_when_it_leaves_clients_no_node(close: str):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        first, second = (node for node in cluster.running() if node is not leader)
+        assert "takes clients" not in ctl(first, "drain").stderr
+        assert ctl(second, close).returncode == 0
+        eventually(lambda: get(leader, f"nodes/rabbit@{second.name}")["closed_by"], [close])
+        told = ctl(leader, "drain")
+        assert told.returncode == 0 and "no node of the cluster takes clients" in told.stderr
+
+
 def test_a_client_that_does_not_answer_keeps_no_drained_node_in_the_lead():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
