@@ -221,6 +221,8 @@ pub struct NodeReport {
     pub has_stalled: bool,
     /// Milliseconds that it has spent lately, for half a minute, in syncs of a second or more; four seconds of each at most. Earlier releases do not tell.
     pub slow_ms: Option<u64>,
+    /// The same of syncs of half a second or more.
+    pub sluggish_ms: Option<u64>,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,
     /// It knows of damage that it has not made up for yet. Earlier releases do not tell.

@@ -119,6 +119,15 @@ def test_a_leader_stays_while_another_disk_is_as_slow(cluster: Cluster):
     assert cluster.leader() is leader and "another node is to lead" not in cluster.says(leader.name)
 
 
+def test_a_leader_stays_while_the_other_disks_are_hardly_better(cluster: Cluster):
+    leader = cluster.leader()
+    one, other = (node for node in cluster.running() if node is not leader)
+    with publishing(one), slow(leader, 1.5), slow(one, 0.8), slow(other, 0.8):
+        eventually(lambda: "the disk is slow" in cluster.says(leader.name), True, seconds=60)
+        time.sleep(2)
+    assert "another node is to lead" not in cluster.says(leader.name)
+
+
 def test_another_node_leads_when_a_flush_hangs(cluster: Cluster):
     leader, follower = cluster.leader(), one_that(cluster, "follows")
     with connect(follower.amqp) as connection, slow(leader, FOR_EVER, "/segments/"):

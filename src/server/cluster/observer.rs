@@ -169,6 +169,7 @@ impl Observer {
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,
             slow_ms: Some(cluster.waits.slow_ms.load(Ordering::Relaxed)),
+            sluggish_ms: Some(cluster.waits.sluggish_ms.load(Ordering::Relaxed)),
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
             certificate_ends: cluster.keys.load().is_ending(),
             time_ms: Some(self.clock.now().0),

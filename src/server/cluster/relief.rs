@@ -71,7 +71,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
             node.losses(nodes).count(),
             node.is_locked_in(nodes),
             report.awaits_repair,
-            report.slow_ms > Some(QUICK_MS),
+            report.sluggish_ms > Some(QUICK_MS),
             !has_ample_space(report),
             node.behind,
         )
@@ -100,7 +100,7 @@ fn would_be_quick(heir: &ClusterNode, nodes: &[ClusterNode]) -> bool {
             && node
                 .report
                 .as_ref()
-                .is_some_and(|it| it.slow_ms.is_some_and(|ms| ms <= QUICK_MS) && it.trouble().is_none())
+                .is_some_and(|it| it.sluggish_ms.is_some_and(|ms| ms <= QUICK_MS) && it.trouble().is_none())
     };
     is_quick(heir) && objection(heir).is_none() && heir.losses(nodes).next().is_none() && are_most(nodes, is_quick)
 }
@@ -359,6 +359,7 @@ mod tests {
             (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
             report.facts.is_stopping = word == "stopping";
             report.slow_ms = (word != "earlier").then_some(if word == "slow" { SLOW_MS } else { QUICK_MS });
+            report.sluggish_ms = if word == "sluggish" { Some(SLOW_MS) } else { report.slow_ms };
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
@@ -382,6 +383,8 @@ mod tests {
 
     #[test]
     fn a_leader_whose_disk_is_slow_stays_unless_those_of_most_voters_are_quick() {
+        let hardly_better = nodes("well sluggish");
+        assert!(!would_be_quick(&hardly_better[1], &hardly_better));
         let others = ["well well", "well slow", "well away", "well earlier", "memory well", "well well well slow"];
         let gives_way = others.map(nodes).map(|nodes| would_be_quick(&nodes[1], &nodes));
         assert_eq!(gives_way, [true, false, false, false, false, true]);

@@ -13,12 +13,15 @@ use crate::raft::{Members, Standing};
 const BEATS_MAX: u64 = 150;
 /// Beats from which on such a wait is a long one.
 const LONG_BEATS: u64 = 10;
+/// Beats from which on it speaks against a disk as a better one. A change of the leader takes many syncs, and has to be worth them.
+const SLUGGISH_BEATS: u64 = 5;
 /// Beats for which that is remembered.
 const LATELY_BEATS: u64 = 300;
 /// Beats that one of them counts for, at most: a disk that has stood still once or twice may be as good as any.
 const COUNTED_BEATS: u64 = 40;
-/// Milliseconds of long waits in that time from which on a disk is slow, and up to which it is quick.
+/// Milliseconds of long waits in that time from which on a disk is slow.
 pub(super) const SLOW_MS: u64 = 10_000;
+/// Up to so many it is slow no more; with the sluggish ones counted too, it is quick.
 pub(super) const QUICK_MS: u64 = 2_000;
 
 /// What the last beat has found, for other tasks.
@@ -28,6 +31,8 @@ pub(super) struct Waits {
     pub(super) has_stalled: AtomicBool,
     /// See [`crate::management::NodeReport::slow_ms`].
     pub(super) slow_ms: AtomicU64,
+    /// See [`crate::management::NodeReport::sluggish_ms`].
+    pub(super) sluggish_ms: AtomicU64,
     /// See [`Cluster::commit_wait_ms`].
     pub(super) commit_wait_ms: AtomicU64,
 }
@@ -42,7 +47,7 @@ pub(super) struct Stall {
     leads: bool,
     /// Counts all beats.
     now: u64,
-    /// When long waits have ended lately, and their beats.
+    /// When waits that were sluggish at least have ended lately, and their beats.
     long: VecDeque<(u64, u64)>,
     /// The log has said so.
     is_slow: bool,
@@ -58,6 +63,7 @@ impl Cluster {
         stall.look(awaited.filter(|_| !stall.leads || members.voters().count() > 1));
         self.waits.has_stalled.store(stall.is_stalled() && !stall.leads, Ordering::Relaxed);
         self.waits.slow_ms.store(stall.slow_ms(), Ordering::Relaxed);
+        self.waits.sluggish_ms.store(stall.waited_ms(SLUGGISH_BEATS), Ordering::Relaxed);
     }
 }
 
@@ -66,7 +72,7 @@ impl Stall {
     fn look(&mut self, awaited: Option<u64>) {
         let was_stalled = self.is_stalled();
         self.now += 1;
-        if awaited != self.awaited && self.beats >= LONG_BEATS {
+        if awaited != self.awaited && self.beats >= SLUGGISH_BEATS {
             self.long.push_back((self.now, self.beats.min(COUNTED_BEATS)));
         }
         self.long.retain(|(ended, _)| self.now - ended < LATELY_BEATS);
@@ -87,8 +93,13 @@ impl Stall {
     }
 
     fn slow_ms(&self) -> u64 {
-        let ended: u64 = self.long.iter().map(|(_, beats)| beats).sum();
-        milliseconds(if self.beats >= LONG_BEATS { ended + self.beats.min(COUNTED_BEATS) } else { ended })
+        self.waited_ms(LONG_BEATS)
+    }
+
+    /// Lately, in waits of so many beats at least.
+    fn waited_ms(&self, beats_min: u64) -> u64 {
+        let all = self.long.iter().map(|(_, beats)| *beats).chain([self.beats.min(COUNTED_BEATS)]);
+        milliseconds(all.filter(|beats| *beats >= beats_min).sum())
     }
 
     pub(super) fn is_silent(&self) -> bool {
@@ -112,6 +123,17 @@ mod tests {
             stall.is_stalled()
         };
         assert_eq!([after(|_| None), after(Some), after(|_| Some(1)), after(|_| None)], [false, false, true, false]);
+    }
+
+    #[test]
+    fn a_disk_that_is_nearly_slow_is_not_quick() {
+        let is_quick = |beats_of_sync: u64| {
+            let mut stall = Stall::default();
+            (0..LATELY_BEATS).for_each(|beat| stall.look(Some(beat / beats_of_sync)));
+            assert_eq!(stall.slow_ms(), 0);
+            stall.waited_ms(SLUGGISH_BEATS) <= QUICK_MS
+        };
+        assert_eq!([1, 5, 6, 9].map(is_quick), [true, true, false, false]);
     }
 
     #[test]
