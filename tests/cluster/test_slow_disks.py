@@ -182,3 +182,24 @@ def test_a_node_is_not_ready_before_it_has_caught_up(cluster: Cluster, disk: str
         assert scrape(follower)[f'rabbitmq_cluster_node_entries_behind{{node="rabbit@{follower.name}"}}'] > 0
         assert ctl(follower, "check_if_new_quorum_queue_replicas_have_finished_initial_sync").returncode != 0
     eventually(lambda: check(follower, "ready-to-serve-clients?caught_up=true"), 200, seconds=60)
+
+
+def test_a_node_that_is_being_filled_is_not_said_to_be_forgotten(cluster: Cluster):
+    """Whoever leads would take it in again, as it has nothing."""
+    leader, node = cluster.leader(), one_that(cluster, "follows")
+    channel = connect(leader.amqp).channel()
+    channel.queue_declare("q", durable=True)
+    for _ in range(600):
+        channel.basic_publish("", "q", bytes(100_000), PERSISTENT)
+    channel.close()
+    node.end()
+    shutil.rmtree(node.data)
+    forget = ("forget_cluster_node", f"rabbit@{node.name}")
+    with slow(node, 0.8, "/wal/"):
+        cluster.start(node.name)
+        eventually(lambda: cluster.parts().get(node.name), "learner")
+        eventually(lambda: ctl(node, "stop_app").returncode, 0)
+        told = ctl(leader, *forget)
+        assert told.returncode != 0 and "is still being filled" in told.stderr, told
+    cluster.wait_for_voters(3)
+    assert ctl(cluster.leader(), *forget).returncode == 0

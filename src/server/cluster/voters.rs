@@ -277,11 +277,27 @@ impl Cluster {
     /// Returns once that is committed: until then the node may be needed.
     async fn take_out(&self, name: &str) -> Result<(), String> {
         let node = Node(number_of(name));
+        self.wait_until_filled(name).await?;
         self.hear_others(name).await?;
         self.change(|| Letter::Remove(node), |members| members.of(node).is_none())
             .await
             .ok_or_else(|| format!("{UNANSWERED}: {name} may be out all the same, as cluster_status will show"))?;
         tracing::info!(node = name, "a node was taken out of the cluster");
+        Ok(())
+    }
+
+    /// Whoever leads takes in a node that runs and has nothing: it cannot be told from one that asks to join.
+    async fn wait_until_filled(&self, name: &str) -> Result<(), String> {
+        let until = tokio::time::Instant::now() + CHANGE;
+        while self.detector.lock().has_nothing(number_of(name)) {
+            if tokio::time::Instant::now() >= until {
+                return Err(format!(
+                    "{name} is still being filled, and would be taken in again at once: wait until it has everything, or end its \
+                     process (shutdown) and use forget_cluster_node"
+                ));
+            }
+            tokio::time::sleep(BEAT).await;
+        }
         Ok(())
     }
 
