@@ -312,6 +312,43 @@ def test_a_node_that_was_forgotten_is_reset_and_joins_again(apart):
     assert queues(c) == ["orders"]
 
 
+def test_the_others_learn_where_the_node_that_leads_has_moved_to(apart):
+    def move(*nodes: Node) -> None:
+        for node in apart.running():
+            node.end()
+        for node in nodes:
+            (node.port,) = free_ports(1)
+
+    a, b, c = apart.nodes.values()
+    join(b, a)
+    join(c, a)
+    apart.wait_for_voters(3)
+    # Of the two that run next it has more of the log, and so it leads.
+    b.end()
+    keep_a_message(a, "orders")
+    move(a)
+    for node in a, b:
+        start_by_itself(node)
+    assert apart.leader() is a
+    start_by_itself(c)
+    apart.wait_for_voters(3)
+    time.sleep(1)
+    move(b, c)
+    for node in a, b, c:
+        start_by_itself(node)
+    apart.wait_for_voters(3)
+
+
+def test_a_node_says_where_others_look_for_it_in_vain():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        node = one_that(cluster, "follows")
+        node.end()
+        stale, (node.port,) = node.port, free_ports(1)
+        cluster.start(node.name)
+        eventually(lambda: f"(others look for this node at 127.0.0.1:{stale})" in cluster.says(node.name), True)
+
+
 def test_of_two_nodes_that_join_each_other_one_keeps_its_data(apart):
     a, b, c = apart.nodes.values()
     c.end()

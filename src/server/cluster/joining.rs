@@ -213,7 +213,9 @@ impl Cluster {
             let known = members.labels().find(|(member, ..)| member.0 == node).map(|(.., label)| label);
             let label = label(&name, &address);
             let is_due = match known {
-                Some(known) => known != label && self.detector.lock().alive().any(|other| other == node),
+                Some(known) => {
+                    known != label && (name == self.own.0 || self.detector.lock().alive().any(|it| it == node))
+                }
                 None => self.detector.lock().has_nothing(node),
             };
             if is_due {

@@ -166,6 +166,10 @@ impl Links {
         links.values().map(|link| (link.name.clone(), link.addresses.first().cloned().unwrap_or_default())).collect()
     }
 
+    fn addresses(&self, node: u16) -> Vec<String> {
+        self.0.lock().get(&node).map(|link| link.addresses.clone()).unwrap_or_default()
+    }
+
     /// The address to try; another one with each attempt. First that which works: to look a name up may fail when machines do.
     fn address_of(&self, node: u16, attempt: usize) -> Option<String> {
         let links = self.0.lock();
@@ -351,7 +355,8 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
                 if text != told && !is_usual {
                     tracing::error!(node = name, "another node cannot be spoken with: {text}");
                 } else if text != told {
-                    tracing::info!(node = name, "another node cannot be reached yet: {text}");
+                    let at = cluster.links.addresses(node).join(" ");
+                    tracing::info!(node = name, at, "another node cannot be reached yet: {text}");
                 }
                 told = text;
             }

@@ -708,9 +708,20 @@ impl Cluster {
         let (term, last) = self.last_entry();
         let way_out = if refusals.is_empty() && !is_forming { self.way_out() } else { String::new() };
         format!(
-            "{why}; there: {}; this node has the log up to term {term}, entry {last}{refusals}{way_out}",
-            there.join(", ")
+            "{why}; there: {}{}; this node has the log up to term {term}, entry {last}{refusals}{way_out}",
+            there.join(", "),
+            self.who_is_reached_in_vain()
         )
+    }
+
+    /// Nodes that take the connection of this one, and say nothing on one of their own: they may look for it in the wrong place.
+    fn who_is_reached_in_vain(&self) -> String {
+        let is_such = |node: &ClusterNode| !node.is_heard && self.links.is_reached(number_of(short_name(&node.name)));
+        let names: Vec<String> = self.nodes().into_iter().filter(is_such).map(|node| node.name).collect();
+        if names.is_empty() {
+            return String::new();
+        }
+        format!("; reached, but not heard: {} (others look for this node at {})", names.join(", "), self.own.1)
     }
 
     /// Tells the others that this node is there.
