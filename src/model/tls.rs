@@ -22,7 +22,7 @@ pub struct TlsFacts {
 pub struct ServerCertificate {
     pub file: String,
     pub subject: String,
-    /// Seconds since 1970.
+    /// When the first of its file ends, which may be one that vouches for it; seconds since 1970.
     pub valid_until: i64,
 }
 

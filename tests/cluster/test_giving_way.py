@@ -1,11 +1,15 @@
-"""A node that is well has another one lead: for the traffic there, or as its own certificate ends."""
+"""A node that is well has another one lead: for the traffic there, or as its own certificate ends or is refused."""
 
+import pathlib
 import signal
 import subprocess
+import tempfile
 import time
 
-from nodes import BINARY, Cluster
-from test_operation import Authority, ctl, eventually, one_that
+import pytest
+
+from nodes import BINARY, Cluster, Node, get
+from test_operation import Authority, check, ctl, eventually, one_that
 from traffic import connect
 
 BALANCED = "most of the traffic for cluster.balance_after"
@@ -56,7 +60,8 @@ def start_with_certificates(cluster: Cluster) -> Authority:
     authority = Authority(cluster.folder)
     for name, node in cluster.nodes.items():
         certificate, key = authority.server(name)
-        files = {"CERTIFICATE": certificate, "KEY": key, "CA": authority.file}
+        files = {"CERTIFICATE": certificate, "KEY": key, "CA": cluster.folder / f"{name}-ca.pem"}
+        files["CA"].write_text(authority.file.read_text())
         node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files.items()}
         node.start(cluster.peers, secret="")
     cluster.wait_for_voters(3)
@@ -93,3 +98,64 @@ def test_a_voter_that_was_away_when_the_certificate_of_the_leader_ended_comes_ba
         connect(away.amqp).channel().queue_declare("q", durable=True)
         time.sleep(5)
         assert 1 <= cluster.says(away.name).count("certificate expired") <= 3
+
+
+def renew_too_early(cluster: Cluster, authority: Authority, node: Node) -> None:
+    """From an authority that this node trusts, and the others do not yet."""
+    with tempfile.TemporaryDirectory(dir=cluster.folder) as folder:
+        later = Authority(pathlib.Path(folder), "later")
+        (cluster.folder / f"{node.name}-ca.pem").write_text(authority.file.read_text() + later.file.read_text())
+        for file in later.server(node.name):
+            file.replace(cluster.folder / file.name)
+
+
+def test_a_leader_whose_certificate_the_others_refuse_gives_way():
+    with Cluster(begins=False) as cluster:
+        authority = start_with_certificates(cluster)
+        leader, other = cluster.leader(), one_that(cluster, "follows")
+        renew_too_early(cluster, authority, leader)
+        eventually(lambda: "takes no new connections: the certificate" in cluster.says(other.name), True)
+        eventually(lambda: ctl(other, "check_virtual_hosts").returncode, 0, seconds=30)
+        connect(other.amqp).channel().queue_declare("q", durable=True)
+        eventually(lambda: "does not do for the cluster.ca_file" in ctl(leader, "cluster_status").stderr, True, seconds=30)
+        authority.server(leader.name)
+        eventually(lambda: ctl(leader, "check_virtual_hosts").returncode, 0)
+
+
+@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])
+def test_a_node_whose_certificate_the_others_refuse_does_not_keep_them_from_serving(end: int):
+    with Cluster(begins=False) as cluster:
+        authority = start_with_certificates(cluster)
+        leader = cluster.leader()
+        refused, other = (node for node in cluster.running() if node is not leader)
+        renew_too_early(cluster, authority, refused)
+        eventually(lambda: "cut off" in ctl(leader, "check_if_node_is_quorum_critical").stderr, True)
+        eventually(lambda: "partial_partition" in get(leader, "attention")["kinds"], True)
+        leader.end(end)
+        leader.start(cluster.peers, secret="")
+        for node in leader, other:
+            eventually(lambda: ctl(node, "check_virtual_hosts").returncode, 0, seconds=45)
+            connect(node.amqp).channel().queue_declare(node.name, durable=True)
+
+
+def test_all_certificates_of_a_file_have_to_last():
+    with Cluster(begins=False) as cluster:
+        authority, node = start_with_certificates(cluster), cluster.leader()
+        assert check(node, "certificate-expiration/1/weeks") == 200
+        with (cluster.folder / f"{node.name}.pem").open("a") as chain:
+            chain.write(authority.issue("intermediate", "intermediate", days=3)[0].read_text())
+        eventually(lambda: check(node, "certificate-expiration/1/weeks"), 503)
+        assert "certificate ends in" in cluster.says(node.name) and "CN=intermediate" in cluster.says(node.name)
+
+
+def test_both_sides_say_that_one_has_a_secret_and_the_other_a_certificate():
+    with Cluster(begins=False) as cluster:
+        start_with_certificates(cluster)
+        node, other = one_that(cluster, "follows"), cluster.leader()
+        node.end()
+        node.environment = {}
+        cluster.start(node.name)
+        for one, has, lacks in (node, "secret", "certificate_file"), (other, "certificate_file", "secret"):
+            for how in "cannot be spoken with", "was refused":
+                text = f"{how}: it is no node of a cluster, or one that has a cluster.{lacks} in place of a cluster.{has}"
+                eventually(lambda: text in cluster.says(one.name), True)

@@ -491,7 +491,7 @@ impl NodeTrouble {
             ),
             Self::CertificateExpiring { days } => words(
                 if *days < 0 { "A certificate has ended".into() } else { format!("A certificate ends in {days} days") },
-                format!("{name} is what clients of a listener are shown."),
+                format!("{name} has what clients of a listener, or other nodes, are shown."),
                 "Replace the file; it is read again by itself.",
             ),
             Self::DefaultPassword => words(

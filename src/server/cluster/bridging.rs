@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::management::{ClusterNode, Part};
 
 use super::pace::Pace;
-use super::relief::objection;
+use super::relief::{most_certificates_last, objection};
 use super::{Cluster, OVERSIGHT};
 
 /// How much longer it takes for a node that the bridge had lost as well. Its clients have not waited for this, and one that comes back
@@ -65,7 +65,10 @@ impl Cluster {
             self.clock.next_multiple(OVERSIGHT).await;
             // A reload may change it.
             let patience = self.observer.loaded.lock().config.cluster.bridge_after;
-            let found = patience.and_then(|patience| bridges.look(&self.nodes(), milliseconds(patience)));
+            let nodes = self.nodes();
+            let found = patience.and_then(|patience| bridges.look(&nodes, milliseconds(patience)));
+            // The clients of most nodes would not get to the bridge.
+            let found = found.filter(|_| !self.keys.load().is_ending() || most_certificates_last(&nodes));
             let Some((bridge, missed)) = found.filter(|_| PACE.allows(self.now_ms())) else { continue };
             let why = format!("this node and {missed} do not reach each other, and another one reaches both");
             if let Err(error) = Arc::clone(&self).transfer(&bridge, &why).await {

@@ -241,6 +241,8 @@ pub(super) enum HelloError {
     Certificate(String),
     #[error("it is no node of a cluster: {0}")]
     Foreign(String),
+    #[error("it is no node of a cluster, or one that has a cluster.{theirs} in place of a cluster.{ours}")]
+    OtherKind { ours: &'static str, theirs: &'static str },
     #[error("another node has taken the place of the one that answers at {0}")]
     Replaced(String),
     #[error("{0}")]
@@ -285,22 +287,39 @@ pub(super) async fn greet(
     greeting: &Greeting,
 ) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
     in_time(async {
-        let name = "node".try_into().expect("it is a name");
-        let connected = TlsConnector::from(Arc::clone(&keys.client)).connect(name, socket).await;
-        let told = |error: io::Error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(inner) => keys.refusal(inner),
-            None => HelloError::Io(error),
-        };
-        let mut stream = connected.map_err(told)?;
+        let mut stream = shake_hands(keys, socket).await?;
         say(&mut stream, greeting).await?;
         // That the other side does not take this one's certificate comes after the handshake.
         let reply: Reply = match hear(&mut stream).await {
-            Err(HelloError::Io(error)) => Err(told(error)),
+            Err(HelloError::Io(error)) => Err(failure(keys, error)),
             heard => heard,
         }?;
         Ok((stream, reply))
     })
     .await
+}
+
+/// Why two nodes do not take each other's certificates, if that is so. Nothing is said on the connection, so nothing comes of it there.
+pub(super) async fn try_certificates(keys: &Keys, socket: TcpStream) -> Option<HelloError> {
+    let tried = in_time(async {
+        let mut stream = shake_hands(keys, socket).await?;
+        // The other side may have closed it already, and its reason is still to be read.
+        let _ = stream.shutdown().await;
+        stream.read_u8().await.map_err(|error| failure(keys, error))
+    });
+    tried.await.err().filter(|error| matches!(error, HelloError::Certificate(_)))
+}
+
+async fn shake_hands(keys: &Keys, socket: TcpStream) -> Result<TlsStream<TcpStream>, HelloError> {
+    let name = "node".try_into().expect("it is a name");
+    TlsConnector::from(Arc::clone(&keys.client)).connect(name, socket).await.map_err(|error| failure(keys, error))
+}
+
+fn failure(keys: &Keys, error: io::Error) -> HelloError {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(inner) => keys.refusal(inner),
+        None => HelloError::Io(error),
+    }
 }
 
 /// Reads what another node says on a connection that it has opened.

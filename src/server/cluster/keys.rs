@@ -21,8 +21,8 @@ use rustls::server::{AlwaysResolvesServerRawPublicKeys, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, RootCertStore,
-    ServerConfig, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
+    PeerIncompatible, RootCertStore, ServerConfig, SignatureScheme,
 };
 
 use crate::config;
@@ -161,7 +161,17 @@ impl Keys {
 
     /// What it means that a handshake has failed.
     pub(super) fn refusal(&self, error: &Error) -> HelloError {
+        // As the side that accepts finds it, and as the other one is told.
+        let is_other_kind = matches!(
+            error,
+            Error::PeerIncompatible(PeerIncompatible::IncorrectCertificateTypeExtension)
+                | Error::AlertReceived(AlertDescription::HandshakeFailure)
+        );
         match self.verifier.trust {
+            Trust::Keys(_) if is_other_kind => HelloError::OtherKind { ours: "secret", theirs: "certificate_file" },
+            Trust::Authorities(_) if is_other_kind => {
+                HelloError::OtherKind { ours: "certificate_file", theirs: "secret" }
+            }
             _ if !matches!(error, Error::InvalidCertificate(_) | Error::AlertReceived(_)) => {
                 HelloError::Foreign(error.to_string())
             }

@@ -374,9 +374,29 @@ async fn probe(cluster: &Cluster, node: u16) {
         // With the beats, so that an idle node is not woken for it.
         cluster.clock.next_multiple(if has_connected { TRYING } else { RETRY }).await;
         if let Some(address) = cluster.links.was_at(node) {
-            has_connected = dialing::connect(address, TRYING).await.is_ok();
+            has_connected = match dialing::connect(address, TRYING).await {
+                Ok(socket) => are_certificates_taken(cluster, node, socket).await,
+                Err(_) => false,
+            };
         }
     }
+}
+
+/// Certificates end and are replaced while a connection lasts. A secret stays as it is until a process ends, and its connections with it.
+async fn are_certificates_taken(cluster: &Cluster, node: u16, socket: TcpStream) -> bool {
+    let keys = cluster.keys.load_full();
+    if keys.certificate.is_none() {
+        return true;
+    }
+    prepare(&socket);
+    let Some(why) = hello::try_certificates(&keys, socket).await.map(|error| error.to_string()) else {
+        cluster.refusals.lock().remove(&node);
+        return true;
+    };
+    if cluster.refusals.lock().insert(node, why.clone()).is_none() {
+        tracing::error!(node = cluster.links.name_of(node), "another node takes no new connections: {why}");
+    }
+    false
 }
 
 /// The connection for frames. Name servers fail when networks do: then the node is tried first where it was.

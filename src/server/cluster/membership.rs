@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::management::ClusterNode;
+use crate::management::{ClusterNode, Part};
 use crate::raft::{Member, Members, Role};
 
 /// The names of all members, as one text.
@@ -27,7 +27,7 @@ pub(super) fn who_is_needed(members: &Members) -> String {
 
 /// Why no client is served although that node is elected. `awaits_repair` is of the node that is asked, which has no report.
 pub(super) fn what_is_awaited(leader: &str, nodes: &[ClusterNode], awaits_repair: bool) -> String {
-    let behind = nodes.iter().filter(|node| node.is_running && node.part.is_voter() && node.behind > 0);
+    let behind = nodes.iter().filter(|node| node.is_running && node.part == Part::Votes && node.behind > 0);
     let behind: String = behind.map(|node| format!("; {} lacks {} entries", node.name, node.behind)).collect();
     let of_leader = nodes.iter().find(|node| node.name == leader).and_then(|node| node.report.as_ref());
     let repair = if of_leader.map_or(awaits_repair, |report| report.awaits_repair) {

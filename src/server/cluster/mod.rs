@@ -698,7 +698,8 @@ impl Cluster {
             )
         } else if let Some(leader) = leader.as_ref().filter(|leader| self.links.unsteady().shut.contains(leader)) {
             format!(
-                "no node leads that this one can connect to: it follows {leader}, so look at the network between the two"
+                "no node leads that this one can connect to: it follows {leader}{}",
+                if refusals.is_empty() { ", so look at the network between the two" } else { "" }
             )
         } else if let Some(leader) = leader {
             membership::what_is_awaited(&leader, &self.nodes(), self.log.awaits_repair())

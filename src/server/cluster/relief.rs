@@ -89,7 +89,7 @@ fn others_can_elect(nodes: &[ClusterNode]) -> bool {
 
 /// Whether that holds of most voters, without the one that leads. Otherwise it stays: only nodes whose certificates last could move their clients.
 /// One that is away counts by what it said last: it cannot come back to a leader whose certificate has ended.
-fn most_certificates_last(nodes: &[ClusterNode]) -> bool {
+pub(super) fn most_certificates_last(nodes: &[ClusterNode]) -> bool {
     are_most(nodes, |node| node.report.as_ref().is_none_or(|report| !report.certificate_ends))
 }
 

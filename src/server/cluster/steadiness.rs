@@ -1,5 +1,5 @@
 //! Whether the way to another node can be counted on. That it carries beats right now says too little: one that loses large packets does so after
-//! each new connection, and a firewall may let the connection be that is there and take no other, which the next change of the leader needs.
+//! each new connection, and a firewall, or a certificate that does no more, may let the connection be that is there and take no other, which the next change of the leader needs.
 //! The first is found by flap damping, the second by probes. Elections and the log go by neither; who is chosen to lead does, and what operators are told.
 
 /// A way that is lost twice within this time flaps.

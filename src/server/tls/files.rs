@@ -281,6 +281,10 @@ fn read_pair(
     let leaf = chain.first().ok_or_else(|| pair.certificate.problem(Problem::NoCertificate))?;
     let said = certificate::read(leaf).ok_or_else(|| bad("it is not X.509"))?;
     let (begins, ends) = certificate::validity(leaf).ok_or_else(|| bad("it is not X.509"))?;
+    // Those that vouch for it have to last as well.
+    let end_of = |other: &CertificateDer<'_>| Some((certificate::validity(other)?.1, certificate::read(other)?));
+    let earlier = chain.iter().filter_map(end_of).filter(|(end, _)| *end < ends).min_by_key(|(end, _)| *end);
+    let (ends, ending) = earlier.unwrap_or_else(|| (ends, said.clone()));
     let private = pair.key.private_key(files)?;
     pair.key.warn_if_readable_by_all();
     let key = CertifiedKey::from_der(chain, private, provider).map_err(|error| match error {
@@ -295,7 +299,7 @@ fn read_pair(
     let names = if pair.server_names.is_empty() { own_names(&said) } else { pair.server_names.to_vec() };
     let names: BTreeSet<String> = names.iter().map(|name| name.to_ascii_lowercase()).collect();
     let names: Vec<String> = names.into_iter().collect();
-    tell(pair, &said, &names, (begins, ends));
+    tell(pair, (&said, &ending), &names, (begins, ends));
     let file = pair.certificate.path.display().to_string();
     let served = ServerCertificate { file, subject: said.subject, valid_until: ends };
     Ok((Named { names, key: Arc::new(key) }, served))
@@ -313,7 +317,13 @@ fn own_names(said: &PeerCertificate) -> Vec<String> {
     if names.is_empty() { said.common_names.clone() } else { names }
 }
 
-fn tell(pair: &Pair<'_>, said: &PeerCertificate, names: &[String], (begins, ends): (i64, i64)) {
+/// Of the certificate of a file that is `said`; `ending` is the one there that ends first.
+fn tell(
+    pair: &Pair<'_>,
+    (said, ending): (&PeerCertificate, &PeerCertificate),
+    names: &[String],
+    (begins, ends): (i64, i64),
+) {
     let path = pair.certificate.path.display();
     let PeerCertificate { subject, validity, .. } = said;
     tracing::info!(%path, subject, validity, names = names.join(" "), "TLS certificate");
@@ -321,10 +331,12 @@ fn tell(pair: &Pair<'_>, said: &PeerCertificate, names: &[String], (begins, ends
     let now = i64::try_from(now).unwrap_or(i64::MAX);
     if now < begins {
         tracing::warn!(%path, validity, "the TLS certificate is not valid yet: clients will refuse it");
-    } else if ends < now {
-        tracing::warn!(%path, validity, "the TLS certificate is valid no more: clients will refuse it");
+    }
+    let PeerCertificate { subject, validity, .. } = ending;
+    if ends < now {
+        tracing::warn!(%path, subject, validity, "the TLS certificate is valid no more: clients will refuse it");
     } else if ends - now < ENDS_SOON_SECONDS {
-        tracing::warn!(%path, validity, "the TLS certificate ends in {} days", (ends - now) / DAY_SECONDS);
+        tracing::warn!(%path, subject, validity, "the TLS certificate ends in {} days", (ends - now) / DAY_SECONDS);
     }
 }
 
