@@ -338,7 +338,7 @@ fn cut(name: &str, others: &str) -> Words {
         format!("{name} is cut off from {others}"),
         "The way is broken, fails again and again, or takes no new connections. Without the node that leads there may be no majority; if it is one of them, the clients of the other may not be served."
             .to_owned(),
-        "Look at the network between them, and at their logs.",
+        "Look at their logs, which name a certificate that is refused, and at the network between them.",
     )
 }
 

@@ -44,7 +44,9 @@ impl Bridges {
         for bridge in members().filter(|node| node.is_running) {
             let Some(report) = &bridge.report else { continue };
             let can_lead = objection(bridge).is_none() && !report.is_catching_up && bridge.reaches_all(nodes);
-            for name in self.missed.iter().filter(|name| bridge.reaches(name)) {
+            // A connection that is left over is no way: the time would run out, and hold for a moment when that node ends.
+            let is_served = |name: &&String| bridge.reaches(name) && !bridge.losses(nodes).any(|lost| lost == *name);
+            for name in self.missed.iter().filter(is_served) {
                 let (pair, now_ms) = ((bridge.name.clone(), name.clone()), report.facts.uptime_ms);
                 let first = now_ms + patience_ms + if missed_before.contains(name) { LATE_MS } else { 0 };
                 let due_ms = due_before.get(&pair).copied().unwrap_or(first);
@@ -145,6 +147,17 @@ mod tests {
         (nodes[0].part, nodes[0].report, nodes[0].unsteady.shut) = (Part::Leads, None, vec!["b".to_owned()]);
         nodes[2].is_running = false;
         assert_eq!(Bridges::default().look(&nodes, 0), Some(("b".to_owned(), "c".to_owned())));
+    }
+
+    #[test]
+    fn nor_to_a_node_that_the_others_refuse_as_well() {
+        let refuse_two = |node: &mut ClusterNode| {
+            let refused: &[&str] = if node.name == "b" { &["c", "d", "e"] } else { &["a", "b"] };
+            node.unsteady.shut = refused.iter().map(|name| (*name).to_owned()).collect();
+        };
+        let (one_out, two_out) = ("Bade c Dabce Eabcd", "Bade c d Eabcd");
+        assert_eq!(chosen(&[one_out, one_out, one_out, two_out], refuse_two), "....");
+        assert_eq!(chosen(&["Bade c Dabe Eabd", "Bade c Dabe Eabd", "Bade c d Eabd"], refuse_two), "...");
     }
 
     #[test]
