@@ -40,26 +40,30 @@ pub(super) use mismatch::policy_remark;
 const SUMMARY: HeaderName = HeaderName::from_static("x-import-summary");
 
 /// Imports definitions for the broker itself, from files that are given by name and text, and logs what came of it. The policies of
-/// several come last and together: one that a later file replaces is not to hold for a moment.
+/// several come last and together: one that a later file replaces is not to hold for a moment. Whether nothing was refused.
 ///
 /// # Errors
 /// A file and all that is wrong with it, a line each, for whoever starts the broker; nothing of it is imported, nor any policy.
-pub async fn import_texts(management: &Management, files: &[(&str, &[u8])]) -> Result<(), (String, String)> {
-    let mut policies = BTreeMap::new();
+pub async fn import_texts(management: &Management, files: &[(&str, &[u8])]) -> Result<bool, (String, String)> {
+    let (mut policies, mut has_refusals) = (BTreeMap::new(), false);
+    let mut note = |report: Report, name: &str| {
+        has_refusals |= report.has_refusals;
+        report.log(name);
+    };
     for &(name, text) in files {
         let mut plan = plan_of(management, text).map_err(|error| (name.to_owned(), error))?;
         let postponed = plan.items.extract_if(.., |item| files.len() > 1 && matches!(item, Item::Policy(..)));
         policies.extend(postponed.map(|item| (item.name(), item)));
         // Whatever room there is: clients that have taken all of it are not to keep the broker from starting.
         let before = View::of(management, &plan.vhosts_of_bindings());
-        carry_out(management, plan, before).await.log(name);
+        note(carry_out(management, plan, before).await, name);
     }
     if !policies.is_empty() {
         let mut plan = Plan::default();
         plan.items.extend(policies.into_values());
-        carry_out(management, plan, View::of(management, &BTreeSet::new())).await.log("the policies of these files");
+        note(carry_out(management, plan, View::of(management, &BTreeSet::new())).await, "the policies of these files");
     }
-    Ok(())
+    Ok(!has_refusals)
 }
 
 fn plan_of(management: &Management, text: &[u8]) -> Result<Plan, String> {
@@ -161,9 +165,13 @@ async fn carry_out(management: &Management, plan: Plan, before: View) -> Report 
     }
     management.broker.wait_until_durable().await;
     let after = View::of(management, &plan.vhosts_of_bindings());
-    let outcomes =
-        plan.items.iter().zip(refusals).map(|(item, refusal)| happened(item, &before, &after, refusal)).collect();
-    told(plan, outcomes, Report::new(false))
+    let (mut report, mut outcomes) = (Report::new(false), Vec::with_capacity(refusals.len()));
+    for (item, refusal) in plan.items.iter().zip(refusals) {
+        let (is_refused, outcome) = (refusal.is_some(), happened(item, &before, &after, refusal));
+        report.has_refusals |= is_refused && matches!(outcome, Outcome::Skipped(_));
+        outcomes.push(outcome);
+    }
+    told(plan, outcomes, report)
 }
 
 fn told(plan: Plan, outcomes: Vec<Outcome>, mut report: Report) -> Report {

@@ -116,10 +116,15 @@ async fn import_files(
         management.broker.remove_parameter(None, "", &file.parameter());
     }
     let texts: Vec<_> = files.iter().map(|file| (file.path.as_str(), file.text.as_bytes())).collect();
-    import_texts(management, &texts).await.map_err(|(path, error)| failed(Path::new(&path), &error))?;
+    let is_whole = import_texts(management, &texts).await.map_err(|(path, error)| failed(Path::new(&path), &error))?;
+    if !is_whole && files.iter().any(|file| file.skip_if_unchanged) {
+        tracing::warn!(
+            "some definitions were refused: their files are imported again at the next start, changed or not"
+        );
+    }
     for file in files {
         let hash = file.hash();
-        if file.skip_if_unchanged {
+        if is_whole && file.skip_if_unchanged {
             let _ = management.broker.set_parameter(None, "", &file.parameter(), hash.as_str().into());
         }
         if imported.len() >= IMPORTED_MAX {

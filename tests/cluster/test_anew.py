@@ -10,7 +10,7 @@ import pytest
 
 from nodes import Cluster, free_ports, get
 from test_joining import does, join, refuses, wait_until_it_serves
-from test_operation import Authority, eventually, one_that
+from test_operation import Authority, ctl, eventually, one_that
 from traffic import connect
 
 GUEST = {"name": "guest", "password": "guest", "tags": ["administrator"]}
@@ -174,6 +174,20 @@ def test_a_renewal_that_has_failed_on_all_nodes_ends_none_when_the_lead_passes_o
         assert shown() == {"second"}
         assert all("would not start again" in cluster.says(name) for name in cluster.nodes)
         renew("fourth")
+
+
+def test_a_file_of_which_something_was_refused_does_not_count_as_imported():
+    with Cluster("a", begins=False) as cluster:
+        wanted = [{"name": f"q{number}", "vhost": "/", "durable": True} for number in range(3)]
+        (file := cluster.folder / "definitions.json").write_text(json.dumps({"vhosts": [{"name": "/"}], "queues": wanted}))
+        node = cluster.nodes["a"]
+        for limit, skipped in (1, 0), (3, 0), (3, 1):
+            keys = f"definitions.load={file}", "definitions.skip_if_unchanged=true", f"limits.queues={limit}"
+            node.options = [word for key in keys for word in ("--set", key)]
+            node.start(None)
+            eventually(lambda: ctl(node, "check_virtual_hosts").returncode, 0)
+            assert (len(does(node, "-s", "list_queues", "name").split()), cluster.says("a").count("have not changed since")) == (limit, skipped)
+            node.end(signal.SIGTERM)
 
 
 def test_a_folder_of_definitions_that_was_empty_at_the_start_is_not_needed_for_leading():

@@ -60,6 +60,8 @@ pub(super) struct Report {
     /// Nothing was changed: it says what an import would do.
     dry_run: bool,
     kinds: [Outcomes; KINDS.len()],
+    /// Something is missing that the broker has refused for what it has or may have now. Another time it may take that.
+    pub(super) has_refusals: bool,
 }
 
 impl Report {
