@@ -1,9 +1,35 @@
 //! The configuration as text for people: `config show`, the documented file, the help of flags.
 
+use std::collections::BTreeMap;
+
 use super::Loaded;
 use super::kind::Secrets;
 use super::rabbitmq::names_of;
 use super::schema::{Config, KEYS, Key, SECTIONS};
+
+/// See [`Loaded::leading_values`]. No secrets, and no paths or addresses, which may differ from machine to machine.
+const LEADING: [&str; 20] = [
+    "cluster.replicate_transient",
+    "amqp.mechanisms",
+    "management.max_body_size",
+    "management.cors_allow_origins",
+    "management.hsts",
+    "management.disable_replica_operations",
+    "management.oauth_disable_basic_auth",
+    "limits.queues",
+    "limits.queues_per_vhost",
+    "limits.exchanges",
+    "limits.exchanges_per_vhost",
+    "limits.vhosts",
+    "queues.default_type",
+    "queues.consumer_timeout",
+    "compatibility.transient_nonexclusive_queues",
+    "defaults.user",
+    "defaults.loopback_only",
+    "auth.backends",
+    "auth.password_min_length",
+    "auth.password_pattern",
+];
 
 /// The column in which `config show` tells where a value came from.
 const ORIGIN_COLUMN: usize = 44;
@@ -94,6 +120,13 @@ impl Loaded {
         let differs =
             |key: &&Key| (key.write)(&self.config, Secrets::Plain) != (key.write)(&other.config, Secrets::Plain);
         KEYS.iter().filter(differs).map(|key| key.path).collect()
+    }
+
+    /// Checksums of the keys of which the node that leads applies its own values to the clients of all nodes.
+    #[must_use]
+    pub fn leading_values(&self) -> BTreeMap<String, u32> {
+        let sum = |key: &Key| crc32c::crc32c((key.write)(&self.config, Secrets::Masked).as_bytes());
+        KEYS.iter().filter(|key| LEADING.contains(&key.path)).map(|key| (key.path.to_owned(), sum(key))).collect()
     }
 
     /// Every key's path, its value as TOML with secrets masked, and where it comes from.

@@ -1,6 +1,7 @@
 //! What only the server knows of this process, and what only it can do.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -223,6 +224,8 @@ pub struct NodeReport {
     pub slow_ms: Option<u64>,
     /// The same of syncs of half a second or more.
     pub sluggish_ms: Option<u64>,
+    /// Checksums of the keys of its configuration that hold for all nodes while it leads. Earlier releases do not tell.
+    pub leading_values: BTreeMap<String, u32>,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,
     /// It knows of damage that it has not made up for yet. Earlier releases do not tell.

@@ -10,6 +10,7 @@ import ssl
 import subprocess
 import time
 
+import pika
 import pytest
 
 from nodes import Cluster, Node, fetch, free_ports
@@ -83,6 +84,47 @@ def test_nodes_know_each_other_by_certificates():
         theirs.server(leader := cluster.leader().name)
         eventually(lambda: "certificate_file does not do for cluster.ca_file" in cluster.says(leader), True)
         connect(one_that(cluster, "follows").amqp).close()
+
+
+def test_nodes_say_which_keys_would_change_with_the_leader():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        assert not any("configured otherwise" in cluster.says(name) for name in "abc")
+        node = one_that(cluster, "follows")
+        node.end()
+        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "amqp.heartbeat=7s"
+        node.options = [word for key in keys for word in ("--set", key)]
+        cluster.start(node.name)
+        told = lambda name: cluster.says(name).count('keys="auth.password_min_length defaults.loopback_only"')
+        expected = [2 if name == node.name else 1 for name in "abc"]
+        eventually(lambda: [told(name) for name in "abc"], expected)
+        time.sleep(2)
+        assert [told(name) for name in "abc"] == expected
+
+
+def test_an_anonymous_client_does_not_become_another_user():
+    class Anonymous(pika.PlainCredentials):
+        def response_for(self, start):
+            return "ANONYMOUS", b""
+
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            node.options = ["--set", "amqp.mechanisms=PLAIN,ANONYMOUS"]
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        heir, node = cluster.leader(), one_that(cluster, "follows")
+        for words in ("add_user", "low", "secret"), ("set_permissions", "low", ".*", ".*", ""):
+            assert ctl(heir, *words).returncode == 0
+        connect(heir.amqp).channel().queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        node.end()
+        node.options += ["--set", "defaults.user=low"]
+        cluster.start(node.name)
+        hand_to = lambda one: ctl(cluster.leader(), "transfer_leadership", "q", f"rabbit@{one.name}", "--all-queues").returncode
+        eventually(lambda: hand_to(node), 0)
+        channel = pika.BlockingConnection(pika.ConnectionParameters(port=node.amqp, credentials=Anonymous("", ""))).channel()
+        eventually(lambda: hand_to(heir), 0)
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+            channel.basic_get("q")
 
 
 def test_the_secret_is_changed_from_node_to_node():

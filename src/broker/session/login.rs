@@ -35,6 +35,12 @@ impl Session {
         let user = name.and_then(|name| self.topology.user(name)).cloned();
         let former = self.incarnations.and_then(|former| former.user);
         let outcome = match (&user, password) {
+            // Who that is, each node that leads says by itself.
+            (Some(user), _)
+                if matches!(mechanism, Mechanism::Anonymous) && former.is_some_and(|it| it != user.incarnation) =>
+            {
+                Err("defaults.user is another user than the one that the client has been")
+            }
             // A leader of an earlier release may have stored it without any.
             (Some(user), _) if user.incarnation != 0 && former.is_some_and(|former| former != user.incarnation) => {
                 Err("the user was deleted, and another one has its name")

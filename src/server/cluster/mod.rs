@@ -862,8 +862,13 @@ impl Cluster {
         if reports.get(&node).is_some_and(|(known, _)| report.is_before(known)) {
             return;
         }
+        let is_news = reports.get(&node).is_none_or(|(known, _)| known.leading_values != report.leading_values);
+        let values = is_news.then(|| report.leading_values.clone());
         let before = reports.insert(node, (report, behind));
         drop(reports);
+        if let Some(values) = values {
+            self.observer.compare_values(&self.name_of(Node(node)), &values);
+        }
         if before.map(|(report, _)| alarms(&report)).unwrap_or_default() != (memory, disk) {
             tracing::warn!(node = self.name_of(Node(node)), memory, disk, "the alarms of another node have changed");
             self.heed_alarms();

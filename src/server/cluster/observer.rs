@@ -1,5 +1,6 @@
 //! What can be seen of a node from outside while it follows: what it says of itself to the others.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -145,6 +146,7 @@ impl Observer {
     /// All but its position in the log.
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let listeners = self.sockets.open();
+        let leading_values = self.loaded.lock().leading_values();
         let log = (&cluster.log, &*self.scrubber);
         let seen =
             process::seen(&self.loaded(), &self.logging, log, cluster.client_facts(), (self.clock, self.started_ms));
@@ -168,6 +170,7 @@ impl Observer {
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,
+            leading_values,
             slow_ms: Some(cluster.waits.slow_ms.load(Ordering::Relaxed)),
             sluggish_ms: Some(cluster.waits.sluggish_ms.load(Ordering::Relaxed)),
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
@@ -175,6 +178,20 @@ impl Observer {
             time_ms: Some(self.clock.now().0),
             serial: None,
             unsteady: cluster.links.unsteady(),
+        }
+    }
+
+    /// Warns of the keys that another node would apply otherwise, if it led.
+    pub(super) fn compare_values(&self, node: &str, theirs: &BTreeMap<String, u32>) {
+        let ours = self.loaded.lock().leading_values();
+        let differing = theirs.iter().filter(|(key, sum)| ours.get(*key).is_some_and(|own| own != *sum));
+        let keys = differing.map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(" ");
+        if !keys.is_empty() {
+            tracing::warn!(
+                node,
+                keys,
+                "another node is configured otherwise: whichever leads, its values hold for the clients of all nodes"
+            );
         }
     }
 
