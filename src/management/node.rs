@@ -386,14 +386,32 @@ impl ClusterNode {
         is_pair && (flaps || is_shut || misses(self, &other.name) && misses(other, &self.name))
     }
 
-    /// Whether it gets a new connection to none of the members that run: that is its own fault, not theirs.
+    /// Whether it gets a new connection to none of the members that run, or that it reaches: that is its own fault, not theirs.
     #[must_use]
     pub fn is_locked_in(&self, nodes: &[Self]) -> bool {
         let is_shut = |node: &Self| self.unsteady.shut.contains(&node.name);
         // The node that is asked has no report.
         let is_beyond = |node: &Self| is_shut(node) || self.report.is_some() && !self.reaches(&node.name);
-        let others = || nodes.iter().filter(|it| it.is_running && it.part != Part::Outside && it.name != self.name);
-        others().any(is_shut) && others().all(is_beyond)
+        let others = || nodes.iter().filter(|it| it.part != Part::Outside && it.name != self.name);
+        others().any(|it| it.is_running && is_shut(it))
+            && others().filter(|it| it.is_running || self.reaches(&it.name)).all(is_beyond)
+    }
+
+    /// Whether a majority of the voters could serve their clients if this one led, and do not with the one that does, as they get no new
+    /// connection to it. That one is elected over connections that are older than a firewall's rule or its certificate.
+    #[must_use]
+    pub fn would_win_majority(&self, nodes: &[Self]) -> bool {
+        let voters = || nodes.iter().filter(|node| node.part.is_voter());
+        let is_majority = |count: usize| count > voters().count() / 2;
+        let Some(leader) = voters().find(|node| node.part == Part::Leads) else { return false };
+        let is_shut_out = |node: &Self| node.unsteady.shut.contains(&leader.name) && leader.would_lose(node, nodes);
+        let is_served = |node: &&Self| {
+            let has_way = self.reaches(&node.name) && (node.is_running || !self.unsteady.shut.contains(&node.name));
+            node.name == self.name || has_way && !self.is_lost_to(node)
+        };
+        voters().any(is_shut_out)
+            && !is_majority(voters().filter(|node| node.is_running && !is_shut_out(node)).count())
+            && is_majority(voters().filter(is_served).count())
     }
 
     /// Whether the other is lost to this one, as far as that speaks against this one as the leader: one that is locked in is lost to any other as well.

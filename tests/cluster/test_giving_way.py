@@ -64,7 +64,7 @@ def start_with_certificates(cluster: Cluster) -> Authority:
         files["CA"].write_text(authority.file.read_text())
         node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files.items()}
         node.start(cluster.peers, secret="")
-    cluster.wait_for_voters(3)
+    cluster.wait_for_voters(len(cluster.nodes))
     return authority
 
 
@@ -100,13 +100,14 @@ def test_a_voter_that_was_away_when_the_certificate_of_the_leader_ended_comes_ba
         assert 1 <= cluster.says(away.name).count("certificate expired") <= 3
 
 
-def renew_too_early(cluster: Cluster, authority: Authority, node: Node) -> None:
-    """From an authority that this node trusts, and the others do not yet."""
+def renew_too_early(cluster: Cluster, authority: Authority, *nodes: Node) -> None:
+    """From an authority that these nodes trust, and the others do not yet."""
     with tempfile.TemporaryDirectory(dir=cluster.folder) as folder:
         later = Authority(pathlib.Path(folder), "later")
-        (cluster.folder / f"{node.name}-ca.pem").write_text(authority.file.read_text() + later.file.read_text())
-        for file in later.server(node.name):
-            file.replace(cluster.folder / file.name)
+        for node in nodes:
+            (cluster.folder / f"{node.name}-ca.pem").write_text(authority.file.read_text() + later.file.read_text())
+            for file in later.server(node.name):
+                file.replace(cluster.folder / file.name)
 
 
 def test_a_leader_whose_certificate_the_others_refuse_gives_way():
@@ -120,6 +121,24 @@ def test_a_leader_whose_certificate_the_others_refuse_gives_way():
         eventually(lambda: "does not do for the cluster.ca_file" in ctl(leader, "cluster_status").stderr, True, seconds=30)
         authority.server(leader.name)
         eventually(lambda: ctl(leader, "check_virtual_hosts").returncode, 0)
+
+
+@pytest.mark.parametrize("away", [0, 2], ids=["all run", "two start"])
+def test_a_leader_that_most_voters_refuse_gives_way_although_one_does_not(away: int):
+    with Cluster("abcde", begins=False) as cluster:
+        authority = start_with_certificates(cluster)
+        leader = cluster.leader()
+        ally, *others = (node for node in cluster.running() if node is not leader)
+        for node in others[:away]:
+            node.end()
+        renew_too_early(cluster, authority, leader, ally)
+        eventually(lambda: cluster.says(others[-1].name).count("takes no new connections: the certificate") >= 2, True)
+        for node in others[:away]:
+            node.start(cluster.peers, secret="")
+        for node in others:
+            eventually(lambda: ctl(node, "check_virtual_hosts").returncode, 0, seconds=60)
+            connect(node.amqp).channel().queue_declare(node.name, durable=True)
+        assert "most voters get no new connection to this node" in cluster.says(leader.name)
 
 
 @pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=["stopped", "killed"])

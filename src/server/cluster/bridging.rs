@@ -1,7 +1,8 @@
 //! A partial partition: the node that leads and another one do not reach each other, and a third reaches both. Left so, that other one would close
 //! its clients and get nothing more of the log, for as long as it lasts. So the third, the bridge, comes to lead.
 //!
-//! A bridge reaches all that the leader does and more: on a network that stays as it is, the lead comes to rest.
+//! A bridge reaches all that the leader does and more, or serves a majority where the leader does not: on a network that stays as it is, the
+//! lead comes to rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl Bridges {
         let (due_before, mut ripe) = (std::mem::take(&mut self.due), Vec::new());
         for bridge in members().filter(|node| node.is_running) {
             let Some(report) = &bridge.report else { continue };
-            let can_lead = objection(bridge).is_none() && !report.is_catching_up && bridge.reaches_all(nodes);
+            let is_better = bridge.reaches_all(nodes) || bridge.would_win_majority(nodes);
+            let can_lead = objection(bridge).is_none() && !report.is_catching_up && is_better;
             // A connection that is left over is no way: the time would run out, and hold for a moment when that node ends.
             let is_served = |name: &&String| bridge.reaches(name) && !bridge.losses(nodes).any(|lost| lost == *name);
             for name in self.missed.iter().filter(is_served) {
@@ -72,7 +74,11 @@ impl Cluster {
             // The clients of most nodes would not get to the bridge.
             let found = found.filter(|_| !self.keys.load().is_ending() || most_certificates_last(&nodes));
             let Some((bridge, missed)) = found.filter(|_| PACE.allows(self.now_ms())) else { continue };
-            let why = format!("this node and {missed} do not reach each other, and another one reaches both");
+            let why = if nodes.iter().any(|node| node.name == bridge && node.reaches_all(&nodes)) {
+                format!("this node and {missed} do not reach each other, and another one reaches both")
+            } else {
+                "most voters get no new connection to this node, and do to another one".to_owned()
+            };
             if let Err(error) = Arc::clone(&self).transfer(&bridge, &why).await {
                 tracing::warn!("{why}, but {error}");
             }
@@ -92,6 +98,10 @@ mod tests {
     /// Who is chosen in each second, with a dot for nobody. `a` leads. A second has a word for each other node: its name, in upper case if
     /// `a` reaches it, and whom it reaches.
     fn chosen(seconds: &[&str], change: fn(&mut ClusterNode)) -> String {
+        chosen_with(seconds, change, |_| {})
+    }
+
+    fn chosen_with(seconds: &[&str], change: fn(&mut ClusterNode), change_leader: fn(&mut ClusterNode)) -> String {
         let mut bridges = Bridges::default();
         let mut look = |(second, words): (u64, &&str)| {
             let node = |word: &str| {
@@ -102,7 +112,8 @@ mod tests {
                 change(&mut node);
                 node
             };
-            let leader = ClusterNode { part: Part::Leads, report: None, ..ClusterNode::reaching("a", "") };
+            let mut leader = ClusterNode { part: Part::Leads, report: None, ..ClusterNode::reaching("a", "") };
+            change_leader(&mut leader);
             let nodes: Vec<ClusterNode> = words.split(' ').map(node).chain([leader]).collect();
             bridges.look(&nodes, 2000).map_or_else(|| ".".to_owned(), |(bridge, _)| bridge)
         };
@@ -150,14 +161,24 @@ mod tests {
     }
 
     #[test]
-    fn nor_to_a_node_that_the_others_refuse_as_well() {
-        let refuse_two = |node: &mut ClusterNode| {
-            let refused: &[&str] = if node.name == "b" { &["c", "d", "e"] } else { &["a", "b"] };
-            node.unsteady.shut = refused.iter().map(|name| (*name).to_owned()).collect();
-        };
-        let (one_out, two_out) = ("Bade c Dabce Eabcd", "Bade c d Eabcd");
-        assert_eq!(chosen(&[one_out, one_out, one_out, two_out], refuse_two), "....");
-        assert_eq!(chosen(&["Bade c Dabe Eabd", "Bade c Dabe Eabd", "Bade c d Eabd"], refuse_two), "...");
+    fn where_two_sides_refuse_each_other_the_lead_goes_to_the_one_that_is_a_majority() {
+        fn part(node: &mut ClusterNode, side: &str) {
+            let others = "abcde".chars().filter(|other| side.contains(*other) != side.contains(&node.name));
+            node.unsteady.shut = others.map(String::from).collect();
+        }
+        let (two, three) = (|node: &mut _| part(node, "ab"), |node: &mut _| part(node, "abc"));
+        let (whole, one_out, two_out) = ("Bacde Cabde Dabce Eabcd", "Bade c Dabce Eabcd", "Bade c d Eabcd");
+        for (seconds, expected) in [
+            ([whole; 3], "..c"),
+            ([one_out; 3], "..d"),
+            ([two_out; 3], "..e"),
+            // While one of the three is gone, neither side is one.
+            (["Bade c Dabe Eabd", "Bade c Dabe Eabd", "Bade c d Eabd"], "..."),
+        ] {
+            assert_eq!(chosen_with(&seconds, two, two), expected, "{seconds:?}");
+        }
+        assert_eq!(chosen_with(&[whole; 3], three, three), "...");
+        assert_eq!(chosen_with(&["Bacde Cabde Dabce e"; 3], three, three), "...");
     }
 
     #[test]

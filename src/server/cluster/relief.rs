@@ -290,12 +290,16 @@ impl Cluster {
         if let Some(objection) = found.map_or(Some("is not known"), objection) {
             return Err(format!("{name} cannot lead, it {objection}"));
         }
-        if let Some(other) = found.and_then(|node| node.losses(&nodes).next()) {
+        let wins_majority = found.is_some_and(|node| node.would_win_majority(&nodes));
+        if !wins_majority && let Some(other) = found.and_then(|node| node.losses(&nodes).next()) {
             return Err(format!("{name} cannot lead, it is cut off from {other}"));
         }
-        // What is known of it is a second old, and clients are not to wait for nothing. One that is locked in cannot ask.
+        // What is known of it is a second old, and clients are not to wait for nothing. One that is locked in or refused cannot ask.
         let is_locked_in = nodes.iter().any(|node| node.part == Part::Leads && node.is_locked_in(&nodes));
-        if !is_locked_in && let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await {
+        if !is_locked_in
+            && !wins_majority
+            && let Err(error) = links::open(&self, heir, 0, (Purpose::Order, None)).await
+        {
             return Err(format!("{name} cannot lead, it does not answer: {error}"));
         }
         let house = self.house_for(None)?;
