@@ -8,9 +8,10 @@ use super::rabbitmq::names_of;
 use super::schema::{Config, KEYS, Key, SECTIONS};
 
 /// See [`Loaded::leading_values`]. No secrets, and no paths or addresses, which may differ from machine to machine.
-const LEADING: [&str; 20] = [
+const LEADING: [&str; 31] = [
     "cluster.replicate_transient",
     "amqp.mechanisms",
+    "amqp.max_message_size",
     "management.max_body_size",
     "management.cors_allow_origins",
     "management.hsts",
@@ -29,6 +30,16 @@ const LEADING: [&str; 20] = [
     "auth.backends",
     "auth.password_min_length",
     "auth.password_pattern",
+    "oauth2.resource_server_id",
+    "oauth2.resource_server_type",
+    "oauth2.scope_prefix",
+    "oauth2.additional_scopes_keys",
+    "oauth2.scope_aliases",
+    "oauth2.username_claims",
+    "oauth2.verify_aud",
+    "oauth2.issuers",
+    "oauth2.default_key",
+    "oauth2.algorithms",
 ];
 
 /// The column in which `config show` tells where a value came from.

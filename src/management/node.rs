@@ -76,6 +76,20 @@ pub struct NodeFacts {
     pub log: LogFacts,
     pub clients: ClientFacts,
     pub links: Vec<LinkFacts>,
+    pub leading_values: LeadingValues,
+}
+
+/// Checksums of the keys of a node's configuration that hold for all nodes while it leads. Earlier releases do not tell.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeadingValues(pub BTreeMap<String, u32>);
+
+impl LeadingValues {
+    /// The keys that both have, with other values.
+    #[must_use]
+    pub fn differences(&self, other: &Self) -> Vec<&str> {
+        let differing = self.0.iter().filter(|(key, sum)| other.0.get(*key).is_some_and(|theirs| theirs != *sum));
+        differing.map(|(key, _)| key.as_str()).collect()
+    }
 }
 
 /// Another node that a node reaches and hears. Counted are the log, beats, reports and samples; clients have connections of their own.
@@ -224,8 +238,6 @@ pub struct NodeReport {
     pub slow_ms: Option<u64>,
     /// The same of syncs of half a second or more.
     pub sluggish_ms: Option<u64>,
-    /// Checksums of the keys of its configuration that hold for all nodes while it leads. Earlier releases do not tell.
-    pub leading_values: BTreeMap<String, u32>,
     /// It has lost something before its `position`, and cannot tell what. Earlier releases do not tell.
     pub is_broken: bool,
     /// It knows of damage that it has not made up for yet. Earlier releases do not tell.

@@ -15,8 +15,8 @@ use crate::disk::free_space;
 use crate::log::Log;
 use crate::logging::Logging;
 use crate::management::{
-    Certificate, ClientFacts, ClusterNode, Form, Listener, LogFacts, Management, Node, NodeFacts, Order, ServiceState,
-    Target, TargetNode,
+    Certificate, ClientFacts, ClusterNode, Form, LeadingValues, Listener, LogFacts, Management, Node, NodeFacts, Order,
+    ServiceState, Target, TargetNode,
 };
 use crate::model::ids::Timestamp;
 use crate::model::statistics::WalNumber;
@@ -394,6 +394,7 @@ pub(super) fn seen(
         log: log_facts(log),
         clients,
         links: Vec::new(),
+        leading_values: LeadingValues(loaded.leading_values()),
     }
 }
 

@@ -13,7 +13,7 @@ import time
 import pika
 import pytest
 
-from nodes import Cluster, Node, fetch, free_ports
+from nodes import Cluster, Node, fetch, free_ports, get
 from test_operation import Authority, check, ctl, eventually, one_that
 from traffic import PERSISTENT, connect
 
@@ -92,14 +92,23 @@ def test_nodes_say_which_keys_would_change_with_the_leader():
         assert not any("configured otherwise" in cluster.says(name) for name in "abc")
         node = one_that(cluster, "follows")
         node.end()
-        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "amqp.heartbeat=7s"
+        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "oauth2.verify_aud=false", "amqp.heartbeat=7s"
         node.options = [word for key in keys for word in ("--set", key)]
         cluster.start(node.name)
-        told = lambda name: cluster.says(name).count('keys="auth.password_min_length defaults.loopback_only"')
+        differing = "auth.password_min_length", "defaults.loopback_only", "oauth2.verify_aud"
+        told = lambda name: cluster.says(name).count(f'keys="{" ".join(differing)}"')
         expected = [2 if name == node.name else 1 for name in "abc"]
         eventually(lambda: [told(name) for name in "abc"], expected)
         time.sleep(2)
         assert [told(name) for name in "abc"] == expected
+        items = lambda: [item for item in get(node, "attention")["items"] if item["kind"] == "node_other_configuration"]
+        eventually(lambda: [item["target"]["name"] for item in items()], [f"rabbit@{node.name}"])
+        assert ", ".join(differing) in items()[0]["why"]
+        node.end()
+        node.options = []
+        cluster.start(node.name)
+        cluster.wait_for_voters(3)
+        eventually(items, [])
 
 
 def test_an_anonymous_client_does_not_become_another_user():

@@ -7,7 +7,7 @@ use crate::model::names::UserName;
 
 use super::super::Management;
 use super::super::node::Listener;
-use super::super::node::{ClusterNode, NodeFacts, Part, ServiceState};
+use super::super::node::{ClusterNode, LeadingValues, NodeFacts, Part, ServiceState};
 use super::watch::{Growth, Held};
 use super::{Finding, NodeTrouble, Place};
 
@@ -51,6 +51,8 @@ pub(super) struct NodeWatch {
     others: BTreeMap<String, [Held; 7]>,
     /// Of the nodes that run, this one included: whether they take no clients.
     closed: BTreeMap<String, Held>,
+    /// Of the other members that run: whether they would lead by other rules.
+    configured: BTreeMap<String, Held>,
 }
 
 impl NodeWatch {
@@ -61,6 +63,7 @@ impl NodeWatch {
         let place = if is_alone { Place::Node } else { Place::OtherNode(management.settings.node_name.clone()) };
         self.look_at_facts(&facts, &place, now_ms, found);
         self.look_at_others(&nodes, now_ms, found);
+        self.look_at_configurations(&facts.leading_values, &nodes, now_ms, found);
         self.look_at_service((&management.settings.node_name, management.node.service()), &nodes, now_ms, found);
         self.look_at_logins(management, now_ms, found);
         self.look_at_definitions(management, now_ms, found);
@@ -131,6 +134,24 @@ impl NodeWatch {
             ] {
                 let place = Place::OtherNode(node.name.clone());
                 found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place, since_ms }));
+            }
+        }
+    }
+
+    fn look_at_configurations(
+        &mut self,
+        own: &LeadingValues,
+        nodes: &[ClusterNode],
+        now_ms: u64,
+        found: &mut Vec<Finding>,
+    ) {
+        let members = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
+        self.configured.retain(|name, _| members.clone().any(|node| node.name == *name));
+        for (name, report) in members.filter_map(|node| Some((&node.name, node.report.as_ref()?))) {
+            let keys = own.differences(&report.facts.leading_values).join(", ");
+            if let Some(since_ms) = self.configured.entry(name.clone()).or_default().see(!keys.is_empty(), now_ms, 0) {
+                let (trouble, place) = (NodeTrouble::OtherConfiguration { keys }, Place::OtherNode(name.clone()));
+                found.push(Finding { trouble: trouble.into(), place, since_ms });
             }
         }
     }

@@ -98,6 +98,10 @@ pub(in crate::management) enum NodeTrouble {
     CutFrom(Vec<String>),
     /// A node runs with data that do not go with those of this one.
     OtherData,
+    /// A node has other values than this one for keys that hold for all while it leads.
+    OtherConfiguration {
+        keys: String,
+    },
     /// Of another node of the cluster; bytes.
     OtherMemory {
         used: u64,
@@ -374,6 +378,14 @@ fn other_data(name: &str) -> Words {
     )
 }
 
+fn other_configuration(name: &str, keys: &str) -> Words {
+    words(
+        format!("{name} is configured otherwise than the node that leads"),
+        format!("Should it come to lead, its values hold for the clients of all nodes: {keys}."),
+        "Compare rabbitmqctl environment of both, and give all nodes the same values.",
+    )
+}
+
 fn closed(name: &str, reason: &str, is_any_open: bool) -> Words {
     let consequence = if is_any_open { "Other nodes do" } else { "Nobody can connect to the broker" };
     words(
@@ -423,6 +435,7 @@ impl NodeTrouble {
             Self::ClockSet { .. } => "clock_set",
             Self::Damage => "disk_damage",
             Self::OtherData => "node_other_data",
+            Self::OtherConfiguration { .. } => "node_other_configuration",
             Self::OtherDisk { .. } => "node_disk",
             Self::DiskForecast { .. } => "disk_forecast",
             Self::Definitions { .. } => "definitions_memory",
@@ -464,6 +477,7 @@ impl NodeTrouble {
             Self::Closed { reason, is_any_open } => closed(name, reason, *is_any_open),
             Self::CutFrom(others) => cut(name, &others.join(", ")),
             Self::OtherData => other_data(name),
+            Self::OtherConfiguration { keys } => other_configuration(name, keys),
             Self::OtherDisk { free } => words(
                 format!("{name} has little disk space"),
                 format!("{} MiB are free; without any it lacks what the others write.", mib(*free)),

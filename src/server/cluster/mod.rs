@@ -801,8 +801,9 @@ impl Cluster {
         if reports.get(&node).is_some_and(|(known, _)| report.is_before(known)) {
             return;
         }
-        let is_news = reports.get(&node).is_none_or(|(known, _)| known.leading_values != report.leading_values);
-        let values = is_news.then(|| report.leading_values.clone());
+        let values = &report.facts.leading_values;
+        let is_news = reports.get(&node).is_none_or(|(known, _)| known.facts.leading_values != *values);
+        let values = is_news.then(|| values.clone());
         let before = reports.insert(node, (report, behind));
         drop(reports);
         if let Some(values) = values {

@@ -1,6 +1,5 @@
 //! What can be seen of a node from outside while it follows: what it says of itself to the others.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::config::Loaded;
 use crate::logging::Logging;
-use crate::management::{NodeFacts, NodeReport, Order, Reloaded, ServiceState};
+use crate::management::{LeadingValues, NodeFacts, NodeReport, Order, Reloaded, ServiceState};
 use crate::protocol::amqp091::AmqpSettings;
 use crate::protocol::streams::StreamSettings;
 
@@ -146,7 +145,6 @@ impl Observer {
     /// All but its position in the log.
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let listeners = self.sockets.open();
-        let leading_values = self.loaded.lock().leading_values();
         let log = (&cluster.log, &*self.scrubber);
         let seen =
             process::seen(&self.loaded(), &self.logging, log, cluster.client_facts(), (self.clock, self.started_ms));
@@ -170,7 +168,6 @@ impl Observer {
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,
-            leading_values,
             slow_ms: Some(cluster.waits.slow_ms.load(Ordering::Relaxed)),
             sluggish_ms: Some(cluster.waits.sluggish_ms.load(Ordering::Relaxed)),
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
@@ -182,10 +179,9 @@ impl Observer {
     }
 
     /// Warns of the keys that another node would apply otherwise, if it led.
-    pub(super) fn compare_values(&self, node: &str, theirs: &BTreeMap<String, u32>) {
-        let ours = self.loaded.lock().leading_values();
-        let differing = theirs.iter().filter(|(key, sum)| ours.get(*key).is_some_and(|own| own != *sum));
-        let keys = differing.map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(" ");
+    pub(super) fn compare_values(&self, node: &str, theirs: &LeadingValues) {
+        let ours = LeadingValues(self.loaded.lock().leading_values());
+        let keys = ours.differences(theirs).join(" ");
         if !keys.is_empty() {
             tracing::warn!(
                 node,
