@@ -629,6 +629,9 @@ pub trait Node: TargetNode {
     /// Has another node lead, a moment after the answer. Why that one cannot, else.
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>>;
 
+    /// Bytes of the largest body that may be published, as of the last reload.
+    fn max_message_size(&self) -> u64;
+
     /// Four random bytes.
     fn salt(&self) -> [u8; 4];
 

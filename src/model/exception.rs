@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::names::VhostName;
 
+/// Bytes of the largest body that RabbitMQ's framing accepts.
+pub const BODY_MAX: u64 = 536_870_912;
+
 /// AMQP reply codes, with the name that prefixes the reply text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplyCode {
@@ -140,6 +143,13 @@ impl Exception {
              on another connection or the exclusive property value does not match that of the original declaration."
         );
         Self::new(ReplyCode::ResourceLocked, text)
+    }
+
+    /// A body has more bytes than `amqp.max_message_size`.
+    #[must_use]
+    pub fn message_too_large(size: u64, max: u64) -> Self {
+        let configured = if max == BODY_MAX { "" } else { "configured " };
+        Self::precondition_failed(format!("message size {size} is larger than {configured}max size {max}"))
     }
 
     #[must_use]

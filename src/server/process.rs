@@ -230,6 +230,10 @@ impl Node for Process {
         Box::pin(async move { cluster.ok_or(ALONE)?.transfer(&node, "an operator wants another node to lead").await })
     }
 
+    fn max_message_size(&self) -> u64 {
+        self.loaded.lock().config.amqp.max_message_size
+    }
+
     fn salt(&self) -> [u8; 4] {
         salt()
     }

@@ -177,6 +177,10 @@ pub(crate) async fn publish(call: Call) -> Result<Answer, Failure> {
         "base64" => STANDARD.decode(payload).map_err(|_| pair("not_base64", payload))?,
         other => return Err(pair("unsupported_encoding", other)),
     };
+    let (size, max) = (body.len() as u64, call.management.node.max_message_size());
+    if size > max {
+        return Err(Failure::bad_request(with_code(&Exception::message_too_large(size, max))));
+    }
     let raw = json_to_properties(&map_of(object.get("properties")))?;
     let properties = Properties::parse(&raw).map_err(|error| Failure::bad_request(error.to_string()))?;
     let envelope = Envelope { exchange: exchange.as_str().as_bytes(), routing_key: routing_key.as_bytes() };

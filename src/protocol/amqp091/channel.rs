@@ -14,7 +14,7 @@ use super::consumers::{Consumer, Consumers};
 use super::content::{self, Assembly, ContentHeader, PayloadMax, PublishMethod};
 use super::unacked::{Receipts, Unacked, UnackedWindow, gather, joins};
 use super::{AmqpSettings, Output, method};
-use crate::model::exception::{Exception, ReplyCode};
+use crate::model::exception::{BODY_MAX, Exception, ReplyCode};
 use crate::model::ids::{ChannelRef, ConsumerId, QueueId};
 use crate::model::message::{Message, Properties};
 use crate::model::names::{ConsumerTag, QueueName};
@@ -24,9 +24,6 @@ use crate::model::statistics::{ChannelNumber, ChannelRecord};
 use crate::model::table::FieldTable;
 use crate::model::table::check_table;
 use crate::protocol::budget::Charge;
-
-/// The largest body RabbitMQ's framing accepts.
-const BODY_MAX: u64 = 536_870_912;
 
 /// Bytes of unfinished messages that every connection may have, however small the largest message.
 const ASSEMBLING_MIN: u64 = 16 * 1024 * 1024;
@@ -794,11 +791,7 @@ fn not_transactional() -> Exception {
 
 fn check_size(settings: &AmqpSettings, size: u64) -> Result<(), Exception> {
     let max = settings.max_message_size;
-    if size <= max {
-        return Ok(());
-    }
-    let configured = if max == BODY_MAX { "" } else { "configured " };
-    Err(Exception::precondition_failed(format!("message size {size} is larger than {configured}max size {max}")))
+    if size <= max { Ok(()) } else { Err(Exception::message_too_large(size, max)) }
 }
 
 /// One message of the largest size may arrive on each of a few channels at a time; a client that begins thousands and

@@ -219,6 +219,10 @@ impl Node for Waiting {
         self.refuse()
     }
 
+    fn max_message_size(&self) -> u64 {
+        self.cluster.observer.loaded.lock().config.amqp.max_message_size
+    }
+
     fn salt(&self) -> [u8; 4] {
         process::salt()
     }

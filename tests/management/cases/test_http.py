@@ -141,6 +141,18 @@ class Limits(Case):
         self.assertEqual(answer.body, {"error": "bad_request", "reason": reason})
 
 
+class LargestMessage(Case):
+    OPTIONS = ("--set", "amqp.max_message_size=1KiB")
+
+    def test_it_holds_for_what_is_published_here(self) -> None:
+        self.put(f"queues/{self.vhost}/q")
+        self.assertTrue(self.publish("amq.default", "q", "x" * 1024))
+        body = {"properties": {}, "routing_key": "q", "payload": "x" * 1025, "payload_encoding": "string"}
+        reason = "406 PRECONDITION_FAILED - message size 1025 is larger than configured max size 1024"
+        self.refused("POST", f"exchanges/{self.vhost}/amq.default/publish", body, 400, reason)
+        self.assertEqual(self.take("q"), ["x" * 1024])
+
+
 class Browsers(Case):
     OPTIONS = (
         "--set",
