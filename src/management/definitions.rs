@@ -68,8 +68,9 @@ pub async fn import_texts(management: &Management, files: &[(&str, &[u8])]) -> R
 
 fn plan_of(management: &Management, text: &[u8]) -> Result<Plan, String> {
     let topology = management.broker.topology();
-    Plan::make(&Ground::of(management, &topology), &document::parse(text)?, None)
-        .map_err(|failure| failure.explanation())
+    // Only a broker that runs can be told to lift the limit of a vhost, or to delete the queues that fill it.
+    let ground = Ground { is_all_or_nothing: false, ..Ground::of(management, &topology) };
+    Plan::make(&ground, &document::parse(text)?, None).map_err(|failure| failure.explanation())
 }
 
 /// Looks at definitions before there is a broker to import them: vhosts and users that they speak of, and do not make, may be
@@ -79,7 +80,8 @@ fn plan_of(management: &Management, text: &[u8]) -> Result<Plan, String> {
 /// All that is wrong with them, whatever the broker has, a line each.
 pub fn check_text(text: &[u8], passwords: &PasswordRules, default_queue_type: &'static str) -> Result<(), String> {
     let topology = Topology::default();
-    let ground = Ground { topology: &topology, passwords, default_queue_type, others: Others::Assumed };
+    let ground =
+        Ground { topology: &topology, passwords, default_queue_type, others: Others::Assumed, is_all_or_nothing: true };
     let plan = Plan::make(&ground, &document::parse(text)?, None);
     plan.map(drop).map_err(|failure| failure.explanation())
 }

@@ -190,6 +190,25 @@ def test_a_file_of_which_something_was_refused_does_not_count_as_imported():
             node.end(signal.SIGTERM)
 
 
+def test_a_full_vhost_does_not_keep_a_broker_with_definitions_from_starting():
+    with Cluster("a", begins=False) as cluster:
+        wanted = [{"name": name, "vhost": "/", "durable": True} for name in "qr"]
+        (file := cluster.folder / "definitions.json").write_text(json.dumps({"vhosts": [{"name": "/"}], "queues": wanted}))
+        node = cluster.nodes["a"]
+        node.options = ["--set", f"definitions.load={file}"]
+        for expected, orders in [
+            ("qr", [("delete_queue", "r"), ("set_vhost_limits", '{"max-queues": 1}')]),
+            ("q", [("clear_vhost_limits",)]),
+            ("qr", []),
+        ]:
+            node.start(None)
+            eventually(lambda: ctl(node, "check_virtual_hosts").returncode, 0)
+            assert "".join(sorted(does(node, "-s", "list_queues", "name").split())) == expected
+            for words in orders:
+                does(node, *words)
+            node.end(signal.SIGTERM)
+
+
 def test_a_folder_of_definitions_that_was_empty_at_the_start_is_not_needed_for_leading():
     with Cluster(begins=False) as cluster:
         begin(cluster)

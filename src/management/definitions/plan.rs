@@ -33,6 +33,8 @@ pub(super) struct Ground<'a> {
     pub(super) passwords: &'a PasswordRules,
     pub(super) default_queue_type: &'static str,
     pub(super) others: Others,
+    /// Whether too many queues for a vhost are a fault of the whole document. Otherwise those are refused that find no room.
+    pub(super) is_all_or_nothing: bool,
 }
 
 /// What of vhosts and users that neither the document nor the topology has.
@@ -52,6 +54,7 @@ impl<'a> Ground<'a> {
             passwords: &settings.passwords,
             default_queue_type: settings.default_queue_type,
             others: Others::Missing,
+            is_all_or_nothing: true,
         }
     }
 }
@@ -170,8 +173,10 @@ impl Plan {
             plan.read_topic_permissions(document, &scope);
         }
         plan.read_queues(document, &scope);
-        let limits = plan.check_queue_limits(&scope);
-        plan.faults.extend(limits.err());
+        if ground.is_all_or_nothing {
+            let limits = plan.check_queue_limits(&scope);
+            plan.faults.extend(limits.err());
+        }
         plan.read_bindings(document, &scope);
         plan.note_policies_without_queues(ground);
     }
