@@ -29,7 +29,8 @@ struct Bridges {
     /// Members that it did not reach at the last look.
     missed: BTreeSet<String>,
     /// By bridge and missed node: from which uptime of the bridge on it is to lead, in milliseconds. So it takes a report that is so much later.
-    due: BTreeMap<(String, String), u64>,
+    /// And how much longer it takes unless a majority waits for it.
+    due: BTreeMap<(String, String), (u64, u64)>,
 }
 
 impl Bridges {
@@ -44,16 +45,18 @@ impl Bridges {
         let (due_before, mut ripe) = (std::mem::take(&mut self.due), Vec::new());
         for bridge in members().filter(|node| node.is_running) {
             let Some(report) = &bridge.report else { continue };
-            let is_better = bridge.reaches_all(nodes) || bridge.would_win_majority(nodes);
+            let wins_majority = bridge.would_win_majority(nodes);
+            let is_better = wins_majority || bridge.reaches_all(nodes);
             let can_lead = objection(bridge).is_none() && !report.is_catching_up && is_better;
             // A connection that is left over is no way: the time would run out, and hold for a moment when that node ends.
             let is_served = |name: &&String| bridge.reaches(name) && !bridge.losses(nodes).any(|lost| lost == *name);
             for name in self.missed.iter().filter(is_served) {
                 let (pair, now_ms) = ((bridge.name.clone(), name.clone()), report.facts.uptime_ms);
-                let first = now_ms + patience_ms + if missed_before.contains(name) { LATE_MS } else { 0 };
-                let due_ms = due_before.get(&pair).copied().unwrap_or(first);
-                ripe.extend((can_lead && now_ms >= due_ms).then(|| (bridge.behind, pair.clone())));
-                self.due.insert(pair, due_ms);
+                let first = (now_ms + patience_ms, if missed_before.contains(name) { LATE_MS } else { 0 });
+                let (due_ms, late_ms) = due_before.get(&pair).copied().unwrap_or(first);
+                let is_due = now_ms >= due_ms + if wins_majority { 0 } else { late_ms };
+                ripe.extend((can_lead && is_due).then(|| (bridge.behind, pair.clone())));
+                self.due.insert(pair, (due_ms, late_ms));
             }
         }
         let served = |bridge: &str| self.due.keys().filter(|(name, _)| name == bridge).count();
@@ -177,6 +180,13 @@ mod tests {
         ] {
             assert_eq!(chosen_with(&seconds, two, two), expected, "{seconds:?}");
         }
+        let alone = |node: &mut _| part(node, "a");
+        assert_eq!(chosen_with(&["Ba c", "Bac c", "Bac c", "Bac c"], alone, alone), "...b");
+        let drained = |node: &mut ClusterNode| {
+            part(node, "ab");
+            node.report.iter_mut().for_each(|report| report.service.drained = node.name == "e");
+        };
+        assert_eq!(chosen_with(&[whole; 3], drained, two), "...");
         assert_eq!(chosen_with(&[whole; 3], three, three), "...");
         assert_eq!(chosen_with(&["Bacde Cabde Dabce e"; 3], three, three), "...");
     }
