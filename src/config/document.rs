@@ -8,7 +8,7 @@ use super::rabbitmq::names_of;
 use super::schema::{Config, KEYS, Key, SECTIONS};
 
 /// See [`Loaded::leading_values`]. No secrets, and no paths or addresses, which may differ from machine to machine.
-const LEADING: [&str; 31] = [
+const LEADING: [&str; 39] = [
     "cluster.replicate_transient",
     "amqp.mechanisms",
     "amqp.max_message_size",
@@ -17,17 +17,25 @@ const LEADING: [&str; 31] = [
     "management.hsts",
     "management.disable_replica_operations",
     "management.oauth_disable_basic_auth",
+    "limits.connections_per_user",
+    "limits.channels_per_user",
     "limits.queues",
     "limits.queues_per_vhost",
     "limits.exchanges",
     "limits.exchanges_per_vhost",
     "limits.vhosts",
     "queues.default_type",
+    "queues.relaxed_redeclaration",
     "queues.consumer_timeout",
+    "queues.expire",
     "compatibility.transient_nonexclusive_queues",
     "defaults.user",
     "defaults.loopback_only",
+    "defaults.operator_policies",
+    "defaults.vhost_limits",
+    "defaults.users",
     "auth.backends",
+    "auth.cache_ttl",
     "auth.password_min_length",
     "auth.password_pattern",
     "oauth2.resource_server_id",
