@@ -92,7 +92,7 @@ def test_nodes_say_which_keys_would_change_with_the_leader():
         assert not any("configured otherwise" in cluster.says(name) for name in "abc")
         node = one_that(cluster, "follows")
         node.end()
-        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "oauth2.verify_aud=false", "queues.expire=1h", "amqp.heartbeat=7s"
+        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "oauth2.verify_aud=false", "queues.expire=head", "amqp.heartbeat=7s"
         node.options = [word for key in keys for word in ("--set", key)]
         cluster.start(node.name)
         differing = "auth.password_min_length", "defaults.loopback_only", "oauth2.verify_aud", "queues.expire"
