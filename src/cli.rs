@@ -278,7 +278,6 @@ impl Settings {
 }
 
 /// Prints errors to standard error, one on each line; the exit code is [`USAGE`].
-#[must_use]
 pub fn refuse(errors: &[ConfigError]) -> ExitCode {
     for error in errors {
         eprintln!("{error}");
@@ -301,7 +300,6 @@ pub fn read(sources: &Sources, look: Look) -> (Loaded, Vec<ConfigError>) {
 }
 
 /// Runs `warren config ...`.
-#[must_use]
 pub fn run_config(command: ConfigCommand, environment: Vec<(String, String)>, look: Look) -> ExitCode {
     match command {
         ConfigCommand::Check { files } => check(files, environment, look),
@@ -345,7 +343,6 @@ fn print(text: &str) -> ExitCode {
 }
 
 /// Runs `warren log ...`.
-#[must_use]
 pub fn run_log(command: &LogCommand) -> ExitCode {
     let (LogCommand::Verify(DataDirectory { data_dir }) | LogCommand::Dump(DataDirectory { data_dir })) = command;
     match look(command, data_dir) {
@@ -385,7 +382,7 @@ fn look(command: &LogCommand, data_dir: &Path) -> Result<ExitCode, String> {
     }
     if matches!(command, LogCommand::Verify(_)) {
         let Verified { segments, segment_entries, wal_records, .. } = verified;
-        print(&format!(
+        let _ = print(&format!(
             "{}: {segments} segments with {segment_entries} entries, {wal_records} records in the write-ahead log: {}\n",
             data_dir.display(),
             if healthy { "ok" } else { "damaged" }
@@ -395,7 +392,6 @@ fn look(command: &LogCommand, data_dir: &Path) -> Result<ExitCode, String> {
 }
 
 /// Runs `warren perf ...`.
-#[must_use]
 pub fn run_perf(options: &perf::Options) -> ExitCode {
     if let Err(text) = options.check() {
         eprintln!("error: {text}");
@@ -405,25 +401,21 @@ pub fn run_perf(options: &perf::Options) -> ExitCode {
 }
 
 /// Runs `warren ctl ...`.
-#[must_use]
 pub fn run_ctl(words: &Words, environment: Vec<(String, String)>) -> ExitCode {
     ctl::run(Tool::Warren, &words.words, &surroundings(environment))
 }
 
 /// Runs the program under the name of one of RabbitMQ's tools.
-#[must_use]
 pub fn run_tool(tool: Tool, words: &[String], environment: Vec<(String, String)>) -> ExitCode {
     ctl::run(tool, words, &surroundings(environment))
 }
 
 /// Runs `warren top`.
-#[must_use]
 pub fn run_top(words: &Words, environment: Vec<(String, String)>) -> ExitCode {
     ctl::run_own(Own::Top, &words.words, &surroundings(environment))
 }
 
 /// Runs `warren definitions ...`.
-#[must_use]
 pub fn run_definitions(definitions: &Definitions, environment: Vec<(String, String)>) -> ExitCode {
     let (own, words) = match &definitions.command {
         DefinitionsCommand::Export(words) => (Own::Export, words),
@@ -452,7 +444,6 @@ fn surroundings(environment: Vec<(String, String)>) -> Surroundings {
 }
 
 /// Prints a completion script.
-#[must_use]
 pub fn run_completions(shell: Shell, program: &str) -> ExitCode {
     let mut command = match Tool::from_program(program) {
         Some(tool) => {

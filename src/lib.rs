@@ -11,6 +11,7 @@
 //! | --- | --- | --- |
 //! | 0 | [`model`] | the nouns: names, messages, tables, definitions, requests and events |
 //! | 0 | [`printable`] | text that others chose, made safe for lines of the log and terminals |
+//! | 0 | [`allocator`] | mimalloc, and when it gives memory back |
 //! | 1 | [`routing`] | which queues receive a message |
 //! | 1 | [`queue`] | what a queue does |
 //! | 1 | [`oauth2`] | what a JSON web token lets its bearer do |
@@ -30,6 +31,7 @@
 //!
 //! ARCHITECTURE.md beside `Cargo.toml` has the whole map, who owns what, and the life of a message by function names.
 
+pub mod allocator;
 pub mod broker;
 pub mod cli;
 pub mod config;
@@ -52,4 +54,4 @@ pub mod server;
 /// With the system's, the simulations spend a quarter of their time allocating.
 #[cfg(test)]
 #[global_allocator]
-static ALLOCATOR: warren_allocator::Allocator = warren_allocator::Allocator;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;

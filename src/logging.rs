@@ -261,7 +261,7 @@ fn weight(line: &[u8]) -> usize {
 impl Queue {
     fn push(&mut self, line: &[u8]) {
         let with_line = |waiting: usize| Some(waiting + weight(line)).filter(|all| *all <= WAITING_LINES);
-        if self.counts.waiting.fetch_update(Relaxed, Relaxed, with_line).is_ok() {
+        if self.counts.waiting.try_update(Relaxed, Relaxed, with_line).is_ok() {
             // It has room for that, and fails only when the log has ended.
             let _ = self.lines.write(line);
         } else {

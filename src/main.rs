@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::Parser;
+use warren::allocator::{self, Allocator};
 use warren::cli::{self, Command, CommandLine, Settings};
 use warren::config::Config;
 use warren::ctl::Tool;
@@ -13,15 +14,15 @@ use warren::logging::Logging;
 use warren::server::{Adjustments, Ended, Signals};
 
 #[global_allocator]
-static ALLOCATOR: warren_allocator::Allocator = warren_allocator::Allocator;
-/// How long freed memory is kept for what comes next, in milliseconds. With mimalloc's 10 a third of the time of a busy broker went
+static ALLOCATOR: Allocator = Allocator;
+/// How long freed memory is kept for what comes next, in milliseconds. With 10 a third of the time of a busy broker went
 /// into giving memory back and getting it again; more than this makes it hardly faster, and larger.
 const KEEP_FREED_MS: u16 = 50;
 /// The variable by which a process knows that it begins anew, and has what it goes on with on its standard input.
 const ANEW: &str = "_WARREN_ANEW";
 
 fn main() -> ExitCode {
-    warren_allocator::keep_freed_memory(KEEP_FREED_MS);
+    allocator::keep_freed_memory(KEEP_FREED_MS);
     // A variable or an argument that is not UTF-8 is none of ours.
     let variables = std::env::vars_os();
     let environment = variables.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));

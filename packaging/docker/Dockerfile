@@ -4,7 +4,7 @@
 #   docker build --file packaging/docker/Dockerfile --tag warren .
 #   docker run --publish 5672:5672 --publish 15672:15672 --volume warren:/var/lib/rabbitmq warren
 
-FROM rust:1.90-slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 WORKDIR /src
 COPY . .
 # Names of functions stay, for the messages of a panic.

@@ -167,7 +167,6 @@ impl Identity {
     }
 
     /// Whether the user may work in the vhost; None if whoever has to say gives no answer.
-    #[must_use]
     pub fn may_enter(&self, vhost: &VhostName, peer: IpAddr) -> Eventually<Option<bool>> {
         let known = match &self.authority {
             Authority::Internal => self.user.permissions.contains_key(vhost),
@@ -207,7 +206,6 @@ impl Broker {
     }
 
     /// Finds out who presents the credentials, and counts the attempt for the protocol. `now` is the present.
-    #[must_use]
     pub fn authenticate(
         self: &Arc<Self>,
         occasion: Occasion,

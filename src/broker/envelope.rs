@@ -250,7 +250,7 @@ pub(super) enum Recipients {
 }
 
 /// Shards, and the recipients in each; no shard twice.
-pub(super) type ByShard = SmallVec<[(u16, Recipients); 1]>;
+pub(super) type ByShard = SmallVec<(u16, Recipients), 1>;
 
 impl Recipients {
     /// How many they are.
@@ -289,7 +289,7 @@ impl Recipients {
 /// The queues by their shards, those of a shard in the order they came.
 pub(super) fn by_shard(targets: &[QueueTarget]) -> ByShard {
     if let [target] = targets {
-        return SmallVec::from_elem((target.shard, Recipients::One(target.id)), 1);
+        return SmallVec::from([(target.shard, Recipients::One(target.id))]);
     }
     let mut sorted = targets.to_vec();
     sorted.sort_by_key(|target| target.shard);

@@ -92,7 +92,7 @@ impl Headroom {
     pub(super) fn try_earmark(self: &Arc<Self>, bytes: u64, earmark: &mut Option<Earmark>) -> bool {
         let ceiling = self.ceiling.load(Relaxed);
         let add = |spent: u64| spent.checked_add(bytes).filter(|spent| *spent <= ceiling);
-        let Ok(before) = self.spent.fetch_update(Relaxed, Relaxed, add) else { return false };
+        let Ok(before) = self.spent.try_update(Relaxed, Relaxed, add) else { return false };
         self.note_spent(before, bytes);
         earmark.get_or_insert_with(|| Earmark(Arc::clone(self), 0)).1 += bytes;
         true

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{FairMutex, FairMutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// After so long another thread takes over the other tasks of one that waits.
@@ -12,17 +12,18 @@ const PATIENCE: Duration = Duration::from_millis(10);
 
 /// See the module's documentation.
 pub(super) struct LongMutex<T> {
-    mutex: Mutex<T>,
+    /// Fair: an import takes it again at once, for one change after the other.
+    mutex: FairMutex<T>,
     /// Somebody has lost patience with who holds it: the next ones need not find that out again.
     is_held_long: AtomicBool,
 }
 
 impl<T> LongMutex<T> {
     pub(super) fn new(value: T) -> Self {
-        Self { mutex: Mutex::new(value), is_held_long: AtomicBool::new(false) }
+        Self { mutex: FairMutex::new(value), is_held_long: AtomicBool::new(false) }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, T> {
+    pub(super) fn lock(&self) -> FairMutexGuard<'_, T> {
         let patience = if self.is_held_long.load(Ordering::Relaxed) { PATIENCE / 20 } else { PATIENCE };
         let guard = self.mutex.try_lock_for(patience).unwrap_or_else(|| {
             self.is_held_long.store(true, Ordering::Relaxed);
@@ -60,6 +61,24 @@ mod tests {
                 drop(mutex.lock());
             });
             begun.recv_timeout(Duration::from_secs(30)).unwrap();
+        }
+    }
+
+    #[test]
+    fn who_takes_it_again_at_once_lets_those_who_wait_go_first() {
+        const TURNS_MAX: u32 = 200;
+        for _ in 0..10 {
+            let (is_served, mut turns) = (LongMutex::new(false), 0);
+            std::thread::scope(|scope| {
+                let mut held = is_served.lock();
+                scope.spawn(|| *is_served.lock() = true);
+                while !*held && turns < TURNS_MAX {
+                    std::thread::sleep(PATIENCE);
+                    drop(held);
+                    (held, turns) = (is_served.lock(), turns + 1);
+                }
+            });
+            assert!(turns < TURNS_MAX);
         }
     }
 }

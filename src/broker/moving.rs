@@ -111,7 +111,9 @@ impl Broker {
     #[must_use]
     pub fn begin_moving(&self) -> Option<Mover<'_>> {
         self.movers.fetch_add(1, Ordering::SeqCst);
-        Some(Mover(&self.movers)).filter(|_| !self.winds_down())
+        // Dropped, it is counted off again.
+        let mover = Mover(&self.movers);
+        (!self.winds_down()).then_some(mover)
     }
 
     /// Whether somebody holds that.

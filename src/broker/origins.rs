@@ -171,15 +171,17 @@ impl Origins {
 
     /// Adds an entry for the messages of a batch to it, and ends old ones.
     pub(super) fn append(&mut self, batch: &mut Batch, runs: &mut Vec<Run>, now: Timestamp) {
-        let payload = postcard::to_extend(&*runs, vec![RUNS]).expect("numbers can always be written");
+        let mut payload = vec![RUNS];
+        postcard::to_extend(&*runs, &mut payload).expect("numbers can always be written");
         runs.clear();
         self.put(batch, &payload, now);
     }
 
     /// Notes that a node leads. What clients have of others from before is void once this is committed, unless it is named here.
     pub(super) fn begin(&mut self, batch: &mut Batch, term: u64, taken: &Taken, now: Timestamp) {
-        let payload = postcard::to_extend(taken, [&[BEGINS][..], &term.to_le_bytes()].concat());
-        self.put(batch, &payload.expect("numbers can always be written"), now);
+        let mut payload = [&[BEGINS][..], &term.to_le_bytes()].concat();
+        postcard::to_extend(taken, &mut payload).expect("numbers can always be written");
+        self.put(batch, &payload, now);
     }
 
     fn put(&mut self, batch: &mut Batch, payload: &[u8], now: Timestamp) {

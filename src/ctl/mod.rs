@@ -68,7 +68,6 @@ pub use target::Surroundings;
 pub use verb::Tool;
 
 /// Runs one verb: `words` are the command line behind the program's name, or behind `warren ctl`.
-#[must_use]
 pub fn run(tool: Tool, words: &[String], surroundings: &Surroundings) -> ExitCode {
     let Some(at) = Arguments::verb(words) else { return without_verb(tool, words) };
     let Some(verb) = verb::find(tool, &words[at]) else {
@@ -79,7 +78,6 @@ pub fn run(tool: Tool, words: &[String], surroundings: &Surroundings) -> ExitCod
 }
 
 /// `warren definitions export|import|diff` and `warren top`: verbs outside of the table.
-#[must_use]
 pub fn run_own(own: Own, words: &[String], surroundings: &Surroundings) -> ExitCode {
     let verb = match own {
         Own::Top => &top::VERB,

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 
 use super::batch::Range;
 use super::entry::{LogId, RecordKind, Stored};
 use super::flush::FlushSource;
 use super::index::{Extent, LogState};
 use super::segment::{self, Reference};
-use super::state::{Full, Maintenance, Shared, State, WalFiles};
+use super::state::{Full, LOGS_AT_ONCE, Maintenance, Shared, State, WalFiles};
 use super::storage::Storage;
 use super::stream::{Cache, Files};
 use super::tail;
@@ -25,8 +26,6 @@ use crate::model::statistics::WalStatistics;
 
 /// Bytes that are read at once, where a chunk is not longer.
 const READ_BYTES: u64 = 8 << 20;
-/// Logs looked at while the lock is held.
-const LOGS_AT_ONCE: usize = 256;
 /// How often a read looks again for entries that were moved meanwhile.
 const READ_ATTEMPTS: usize = 100;
 /// WAL files kept ready to be written.
@@ -551,6 +550,7 @@ impl Shared {
             let groups = some.iter().filter_map(|log| Some((*log, state.index.group(*log)?)));
             let groups = groups.filter(|(_, group)| group.is_waiting_in(full.file.sequence));
             waiting.extend(groups.map(|(log, _)| log));
+            MutexGuard::unlock_fair(state);
         }
         let is_waiting = !waiting.is_empty();
         let mut state = self.state.lock();

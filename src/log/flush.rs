@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use parking_lot::MutexGuard;
 use roaring::RoaringTreemap;
 
 use super::abridged;
@@ -14,14 +15,11 @@ use super::index::Survivors;
 use super::mending;
 use super::repair::unreadable;
 use super::segment::{self, Entries, Fate, Footer, Identity, Layout, Reading, SegmentWriter, Written};
-use super::state::{Appended, Full, Shared};
+use super::state::{Appended, Full, LOGS_AT_ONCE, Shared};
 use super::storage::is_shortage;
 use super::wal::{self, Record, WalFile};
 use super::{CommitError, Keeping, LogError, Report, Severity};
 use crate::model::hash::IdMap;
-
-/// Logs looked at while the lock is held.
-const LOGS_AT_ONCE: usize = 256;
 
 /// Logs, ascending, each with the highest index appended.
 type Touched = Vec<(LogId, u64)>;
@@ -234,6 +232,7 @@ fn checkpoints(shared: &Shared, touched: &[(LogId, u64)], flushed: u64) -> (Vec<
                 None => Written::Gone(*log),
             });
         }
+        MutexGuard::unlock_fair(state);
     }
     (logs, noted)
 }
@@ -260,6 +259,7 @@ fn look_at_groups(
             let behind = Position { term: u64::MAX, index: group.known.last + 1 };
             terms.insert(log, group.known.terms.iter().copied().chain([behind]).collect::<Vec<_>>());
         }
+        MutexGuard::unlock_fair(state);
     }
     for (log, last) in touched {
         let highest = proposed.entry(*log).or_default();
@@ -288,6 +288,7 @@ fn survivors(shared: &Shared, touched: &[(LogId, u64)]) -> IdMap<LogId, Survivor
         for (log, last) in some.iter().filter(|(_, last)| *last > 0) {
             survivors.extend(state.index.unflushed(*log, *last).map(|alive| (*log, alive)));
         }
+        MutexGuard::unlock_fair(state);
     }
     survivors
 }

@@ -4,13 +4,14 @@ use std::ops;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 
 use super::abridged;
 use super::entry::{Header, LogId, RecordKind, put_record};
 use super::index::{Candidate, Extent, Survivors};
 use super::repair::{has_loss, rewritten};
 use super::segment::{self, ChunkPlace, Damage, Identity, Part, Reference, SegmentWriter, Written};
-use super::state::Shared;
+use super::state::{LOGS_AT_ONCE, Shared};
 use super::storage::File;
 use super::{CommitError, LogError, Report, Severity};
 use crate::model::hash::IdMap;
@@ -30,8 +31,6 @@ const CRUMBS_MAX: u64 = 64 * 1024;
 const CRUMBS_SEGMENTS: u64 = 8;
 /// So many have to become one.
 const CRUMBS_GAIN: u64 = 4;
-/// Logs looked at while the lock is held.
-const LOGS_AT_ONCE: usize = 256;
 /// Bytes read at once of each segment.
 const WINDOW: usize = 256 * 1024;
 
@@ -202,6 +201,7 @@ fn checkpoints(
                 written.extend(checkpoint.map(|checkpoint| Written::Checkpoint(*log, checkpoint)));
             }
         }
+        MutexGuard::unlock_fair(state);
     }
     written
 }

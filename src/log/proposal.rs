@@ -216,7 +216,7 @@ pub(super) fn add_change(changes: &mut Vec<LogChange>, start: usize, header: &He
 
 /// The ranges in the payload of a record of kind Settled.
 pub(super) fn ranges(payload: &[u8]) -> impl Iterator<Item = Range> {
-    payload.chunks_exact(16).map(|pair| {
+    payload.as_chunks::<16>().0.iter().map(|pair| {
         let number = |half: &[u8]| half.try_into().map_or(0, u64::from_le_bytes);
         let (first, last) = pair.split_at(8);
         Range { first: number(first), last: number(last) }

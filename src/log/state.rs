@@ -21,6 +21,9 @@ use super::{CommitError, Copies, LogError, Options, Report, SyncMode};
 use crate::model::hash::IdMap;
 use crate::model::statistics::WalStatistics;
 
+/// Logs looked at while the lock is held. Then it is unlocked fairly, or the same thread would have it again before one that waits wakes up.
+pub(super) const LOGS_AT_ONCE: usize = 256;
+
 /// Segments of this many bytes are left in the system's cache, for those who will read them soon.
 const READ_SOON: u64 = 64 << 20;
 

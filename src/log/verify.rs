@@ -162,7 +162,7 @@ fn settle(contents: &mut BTreeMap<LogId, Contents>, header: &Header, payload: &[
         }
         RecordKind::Settled => {
             let Some(log) = contents.get_mut(&header.head.log) else { return };
-            for pair in payload.chunks_exact(16) {
+            for pair in payload.as_chunks::<16>().0 {
                 let number = |half: &[u8]| half.try_into().map_or(0, u64::from_le_bytes);
                 let (first, last) = pair.split_at(8);
                 log.expected.remove_range(number(first)..=number(last));

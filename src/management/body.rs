@@ -7,6 +7,7 @@ use std::sync::Arc;
 use axum::body::{Body, Bytes, HttpBody as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::allocator;
 use crate::model::names::UserName;
 
 use super::answer::Failure;
@@ -57,7 +58,7 @@ impl Bodies {
                 let share = turn.share.insert(self.share_of(user));
                 turn.bytes = Some(take(&share.bytes, most, TOGETHER_MAX).await);
                 // It takes the place of one whose turn is over. A buffer that grows would leave each of its sizes behind.
-                warren_allocator::reclaim();
+                allocator::reclaim();
                 bytes.reserve_exact(most.min(TOGETHER_MAX as usize).saturating_sub(bytes.len()));
             }
             bytes.extend_from_slice(&data);

@@ -138,7 +138,7 @@ mod tests {
             let query = format!("where={}", words.replace('%', "%25").replace(' ', "+"));
             let conditions = Conditions::of(&Query::parse(&query));
             let whole = conditions.fit("Jobs.created", |_| None, || item.clone());
-            let one = |path: &str| Some(item.get(path).cloned().unwrap_or_default()).filter(|_| !path.contains('.'));
+            let one = |path: &str| (!path.contains('.')).then(|| item.get(path).cloned().unwrap_or_default());
             assert_eq!(conditions.fit("Jobs.created", one, || item.clone()), whole, "{words}");
             whole
         };

@@ -36,7 +36,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{FairMutex, Mutex};
 
 use disk::{Disk, DiskError};
 use memory::Memory;
@@ -60,7 +60,8 @@ pub struct Rate {
 /// The past of all statistics.
 #[derive(Debug)]
 pub struct History {
-    memory: Mutex<Memory>,
+    // Fair, so that those who wait get their turn between two batches.
+    memory: FairMutex<Memory>,
     /// Held during a round, and while the disk is written: it is to get no half of one.
     recording: Mutex<()>,
     was_cleared: AtomicBool,
@@ -145,7 +146,7 @@ impl History {
 
     fn from_parts(memory: Memory, disk: Option<Disk>) -> Self {
         Self {
-            memory: Mutex::new(memory),
+            memory: FairMutex::new(memory),
             recording: Mutex::new(()),
             was_cleared: AtomicBool::new(false),
             before: Before::Zero,

@@ -293,7 +293,7 @@ pub fn find_string<'a>(content: &'a [u8], key: &str) -> Option<&'a [u8]> {
     while reader.key().ok()? != key {
         reader.pass_over().ok()?;
     }
-    (reader.array().ok()? == [b'S']).then(|| reader.long().ok())?
+    (reader.array().ok()? == *b"S").then(|| reader.long().ok())?
 }
 
 /// The number of values, nested ones included.
@@ -498,7 +498,7 @@ mod tests {
 
     #[test]
     fn nesting_is_bounded_alike_for_tables_and_arrays() {
-        for tag in [b'F', b'A'] {
+        for tag in *b"FA" {
             for depth in [DEPTH_MAX - 1, DEPTH_MAX, DEPTH_MAX + 1, 5000] {
                 let mut inner: Vec<u8> = Vec::new();
                 for _ in 0..depth {

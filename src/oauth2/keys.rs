@@ -90,7 +90,8 @@ impl KeySet {
         if secret.len() < SECRET_MIN {
             return Err(KeyError::ShortSecret);
         }
-        let key = Key { decoding: DecodingKey::from_secret(secret), algorithms: HMAC.to_vec() };
+        let decoding = DecodingKey::from_secret(secret).expect("it is not empty");
+        let key = Key { decoding, algorithms: HMAC.to_vec() };
         self.keys.insert(name.to_owned(), key);
         Ok(())
     }
@@ -168,7 +169,7 @@ fn json_key(value: &Value, origin: KeyOrigin) -> Result<Key, &'static str> {
             if secret.len() < SECRET_MIN {
                 return Err("a shared secret has at least 32 bytes");
             }
-            (DecodingKey::from_secret(&secret), HMAC.to_vec())
+            (DecodingKey::from_secret(&secret).expect("it is not empty"), HMAC.to_vec())
         }
         _ => return Err("its type is none of RSA, EC, OKP and oct"),
     };

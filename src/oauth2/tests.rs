@@ -18,7 +18,7 @@ fn signing_key(algorithm: Algorithm) -> EncodingKey {
     match algorithm {
         Algorithm::ES256 => EncodingKey::from_ec_pem(include_bytes!("tests/ec.pem")),
         Algorithm::EdDSA => EncodingKey::from_ed_pem(include_bytes!("tests/ed.pem")),
-        Algorithm::HS256 => Ok(EncodingKey::from_secret(SECRET)),
+        Algorithm::HS256 => EncodingKey::from_secret(SECRET),
         _ => EncodingKey::from_rsa_pem(include_bytes!("tests/rsa.pem")),
     }
     .unwrap()
@@ -156,7 +156,7 @@ fn algorithms_and_keys_are_not_mixed_up() {
     // The public key as if it were a shared secret.
     let mut header = Header::new(Algorithm::HS256);
     header.kid = Some("RS256".into());
-    let public = EncodingKey::from_secret(include_bytes!("tests/rsa.pub.pem"));
+    let public = EncodingKey::from_secret(include_bytes!("tests/rsa.pub.pem")).unwrap();
     assert_eq!(verify(&header, &public), TokenError::Algorithm);
     header.kid = Some("nobody".into());
     assert_eq!(verify(&header, &public), TokenError::UnknownKey("nobody".into(), KeyOwner::Shared));

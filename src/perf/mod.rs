@@ -29,7 +29,6 @@ pub use options::{Argument, Exchange, Options};
 pub use uri::Uri;
 
 /// Runs `warren perf`. The options have been checked.
-#[must_use]
 pub fn run(options: &Options) -> ExitCode {
     match run::run(options) {
         Ok(()) => ExitCode::SUCCESS,

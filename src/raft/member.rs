@@ -191,7 +191,8 @@ impl Members {
             let Some((label, rest)) = bytes.split_at_checked(length) else { break };
             bytes = rest;
             if number == 0 {
-                members.leaders = label.chunks_exact(16).map(|mut it| (it.get_u64_le(), it.get_u64_le())).collect();
+                let pairs = label.as_chunks::<16>().0.iter().map(|pair| &pair[..]);
+                members.leaders = pairs.map(|mut it| (it.get_u64_le(), it.get_u64_le())).collect();
                 continue;
             }
             let role = match role {

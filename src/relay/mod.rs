@@ -219,7 +219,7 @@ fn append(output: &mut Output, what: &impl Serialize, body: Option<&[Bytes]>) {
         let start = out.len();
         out.extend_from_slice(&[0; FRONT]);
         // Not `to_extend`, which copies a body byte by byte.
-        postcard::to_io(what, &mut *out).expect("all that is told can be written");
+        postcard::serialize_with_flavor(what, &mut *out).expect("all that is told can be written");
         let length: u32 = narrow(out.len() - start - FRONT, "a message is far below 4 GiB");
         out[start..start + 4].copy_from_slice(&length.to_le_bytes());
         out[start + 4..start + FRONT].copy_from_slice(&body_length.to_le_bytes());

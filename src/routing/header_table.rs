@@ -23,7 +23,7 @@ pub(super) enum Value<'a> {
 }
 
 /// The top-level pairs of a table: in wire order while they are few, else by name and each name once.
-pub(super) type Pairs<'a> = SmallVec<[(&'a [u8], Value<'a>); 12]>;
+pub(super) type Pairs<'a> = SmallVec<(&'a [u8], Value<'a>), 12>;
 
 /// Reads the pairs of a table's content. Tables are checked before messages are routed; of a malformed one the pairs
 /// before the fault are used.

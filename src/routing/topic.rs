@@ -29,7 +29,7 @@ struct Node {
     destinations: Destinations,
 }
 
-type Words<'a> = SmallVec<[&'a [u8]; 16]>;
+type Words<'a> = SmallVec<&'a [u8], 16>;
 
 fn words_of(key: &[u8]) -> Words<'_> {
     if key.is_empty() {

@@ -50,7 +50,7 @@ pub(super) struct Visit<'t, 'm> {
     targets: &'m mut Targets,
     headers: Option<Pairs<'m>>,
     /// Every exchange entered, in that order; those from `done` on are still to be routed through.
-    entered: SmallVec<[&'t ExchangeEntry; 8]>,
+    entered: SmallVec<&'t ExchangeEntry, 8>,
     done: usize,
     seen: Seen,
     /// Whether the exchange being routed through led anywhere, be it to something that no longer exists.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::task::JoinHandle;
 
+use crate::allocator;
 use crate::config::Config;
 use crate::log::{CommitError, LogError};
 
@@ -124,7 +125,7 @@ fn maintain(shared: &Arc<Shared>) -> Result<(), LogError> {
 
 /// What others have freed of this thread's memory; during an alarm it goes to the system.
 fn take_back_memory(shared: &Shared) {
-    if shared.alarms.holds(Cause::Memory) { warren_allocator::release() } else { warren_allocator::reclaim() }
+    if shared.alarms.holds(Cause::Memory) { allocator::release() } else { allocator::reclaim() }
 }
 
 fn read(shared: &Arc<Shared>) -> Result<(), LogError> {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tokio::task::spawn_blocking;
 
+use crate::allocator;
 use crate::broker::Eventually;
 use crate::config::{Config, Loaded, machine_memory};
 use crate::disk::free_space;
@@ -298,7 +299,7 @@ pub(super) fn fetch(
 pub(super) fn work(work: Box<dyn FnOnce() + Send>) -> Eventually<Result<(), String>> {
     let work = || {
         // It may read messages for others, as did the work before it on this thread.
-        warren_allocator::reclaim();
+        allocator::reclaim();
         work();
     };
     Box::pin(async { spawn_blocking(work).await.map_err(|error| error.to_string()) })

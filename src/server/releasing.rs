@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use super::alarms::resident;
 use super::clock::Clock;
 use super::runtimes::Runtimes;
+use crate::allocator;
 
 /// Between two looks at how busy and how large the process is.
 const LOOK: Duration = Duration::from_secs(1);
@@ -28,10 +29,10 @@ static WANTED_OF_MAIN: Notify = Notify::const_new();
 pub(super) fn release(runtime: &Handle) {
     WANTED_OF_MAIN.notify_one();
     // The threads for what blocks take turns, and those that get none end.
-    runtime.spawn_blocking(warren_allocator::release);
+    runtime.spawn_blocking(allocator::release);
     for _ in 0..runtime.metrics().num_workers() {
         runtime.spawn(async {
-            warren_allocator::release();
+            allocator::release();
             // The next task is for another thread.
             std::thread::sleep(Duration::from_millis(1));
         });
@@ -45,7 +46,7 @@ pub(super) async fn beside<T>(work: impl Future<Output = T>, runtimes: &Runtimes
     loop {
         tokio::select! {
             outcome = &mut work => return outcome,
-            () = WANTED_OF_MAIN.notified() => warren_allocator::release(),
+            () = WANTED_OF_MAIN.notified() => allocator::release(),
             () = clock.next_multiple(LOOK) => {
                 if schedule.is_due(processor_time(), resident().map_or(0, |(bytes, _)| bytes)) {
                     [&runtimes.clients, &runtimes.http, &runtimes.cluster].into_iter().for_each(|it| release(it.handle()));

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use crate::allocator;
 use crate::log::LogError;
 use crate::management::Management;
 
@@ -79,7 +80,7 @@ impl Retirement {
         };
         spawn_blocking(move || {
             drop(broker);
-            warren_allocator::release();
+            allocator::release();
         });
         failure.try_recv().map_or(Ok(()), Err)
     }
@@ -90,7 +91,7 @@ impl Retirement {
 pub(super) async fn release_memory(http: &Handle) {
     for _ in 0..RELEASES {
         tokio::time::sleep(RELEASE_PAUSE).await;
-        warren_allocator::release();
+        allocator::release();
         [&Handle::current(), http].into_iter().for_each(releasing::release);
     }
 }

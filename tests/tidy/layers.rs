@@ -17,9 +17,10 @@ const fn narrow(name: &'static str, rank: u8, only: &'static [&'static str]) -> 
     Layer { name, rank, only: Some(only) }
 }
 
-const LAYERS: [Layer; 19] = [
+const LAYERS: [Layer; 20] = [
     layer("model", 0),
     layer("printable", 0),
+    layer("allocator", 0),
     narrow("routing", 1, &["model"]),
     narrow("queue", 1, &["model"]),
     narrow("log", 1, &["model"]),
@@ -32,7 +33,7 @@ const LAYERS: [Layer; 19] = [
     narrow("protocol", 3, &["model"]),
     narrow("config", 3, &["model"]),
     narrow("logging", 4, &["config", "model", "printable"]),
-    narrow("management", 4, &["broker", "model"]),
+    narrow("management", 4, &["allocator", "broker", "model"]),
     // The command line checks and prints configurations.
     narrow("cli", 4, &["broker", "config", "ctl", "disk", "log", "model", "perf"]),
     layer("server", 5),

@@ -4,7 +4,7 @@
 use std::sync::{Arc, OnceLock};
 use std::vec::Drain;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::model::entity::{EXPIRY_MAX_MS, Exchange, ExchangeKind};
 use crate::model::exception::{Exception, ReplyCode};
@@ -307,7 +307,7 @@ impl Session {
     ) -> Result<Routed, Exception> {
         let mut targets = std::mem::take(&mut self.targets);
         targets.clear_for(1 + more_keys.len());
-        let mut keys: SmallVec<[&[u8]; 4]> = smallvec![message.routing_key()];
+        let mut keys: SmallVec<&[u8], 4> = SmallVec::from([message.routing_key()]);
         keys.extend(more_keys.iter().map(Vec::as_slice));
         let properties = message.properties();
         let facts = Facts { node: self.connection.node(), ..Facts::new(&properties, lot) };

@@ -73,7 +73,7 @@ pub(super) fn own_records(bytes: &[u8], log: LogId, place: &ChunkPlace, visit: &
     let mut least = place.first;
     match table {
         Some(table) => {
-            for known in table.chunks_exact(TABLE_ENTRY) {
+            for known in table.as_chunks::<TABLE_ENTRY>().0 {
                 let record = bytes.get(at..).filter(|record| record.starts_with(known)).map(entry::read);
                 match record {
                     Some(Ok(header)) if is_ours(&header, least) && is_readable(&header, &bytes[at..]) => {

@@ -133,7 +133,7 @@ fn read_short_records(
         return Ok(None);
     }
     let (mut at, mut short) = (found.offset + (BATCH_HEADER + table_length) as u64, Vec::new());
-    for known in table.chunks_exact(TABLE_ENTRY) {
+    for known in table.as_chunks::<TABLE_ENTRY>().0 {
         let length = length_of(known);
         short.extend((length as u64 <= length_max).then_some((at, length, known)));
         at += length as u64;
@@ -359,7 +359,7 @@ pub(super) fn read_batch(reader: &mut Reader<'_>, found: &Found) -> Result<Body,
         RecordError::Short | RecordError::Length | RecordError::Checksum | RecordError::Kind(_) => Ok(()),
     };
     if is_table_good {
-        for known in table.chunks_exact(TABLE_ENTRY) {
+        for known in table.as_chunks::<TABLE_ENTRY>().0 {
             if bytes.get(at..).is_some_and(|record| record.starts_with(known)) {
                 match body.take(&bytes, at, found.offset) {
                     Ok(header) => (good, taken) = (good + header.length as u64, taken + 1),

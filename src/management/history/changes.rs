@@ -44,7 +44,7 @@ impl Round {
             }
             next += 1;
         }
-        postcard::to_stdvec(&changes).expect("numbers and bytes can be written")
+        postcard::to_vec(&changes).expect("numbers and bytes can be written")
     }
 
     /// The round that follows this one with these changes. None if they are none of this round.

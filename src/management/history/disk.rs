@@ -7,8 +7,8 @@ use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use parking_lot::Mutex;
-use redb::{Builder, Database, ReadOnlyTable, ReadableDatabase, Table, TableDefinition};
+use parking_lot::FairMutex;
+use redb::{Builder, Database, ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition};
 
 use super::memory::Memory;
 use super::stored::{self, Chunks, Damage, Extent, Gathered, Restoring};
@@ -108,7 +108,7 @@ impl Disk {
     }
 
     /// Writes what is new in memory, which is locked for some subjects at a time.
-    pub(super) fn persist(&mut self, memory: &Mutex<Memory>) -> Result<Written, DiskError> {
+    pub(super) fn persist(&mut self, memory: &FairMutex<Memory>) -> Result<Written, DiskError> {
         let bytes = self.bytes_on_disk();
         let may_go_on = |store: &Store| bytes <= self.store_bytes_max || bytes <= 2 * store.new_bytes;
         // Until it is written nobody knows what is on the disk.
@@ -124,7 +124,7 @@ impl Disk {
     }
 
     /// Writes everything to a new store.
-    fn replace(&mut self, memory: &Mutex<Memory>) -> Result<Written, DiskError> {
+    fn replace(&mut self, memory: &FairMutex<Memory>) -> Result<Written, DiskError> {
         let path = self.folder.join(NEW);
         let mut store = Store::create(&path)?;
         let written = store.write(memory, Extent::Everything)?;
@@ -164,7 +164,7 @@ impl Store {
     }
 
     /// Writes in one transaction: all of it or nothing is there after a crash.
-    fn write(&mut self, memory: &Mutex<Memory>, extent: Extent) -> Result<Written, DiskError> {
+    fn write(&mut self, memory: &FairMutex<Memory>, extent: Extent) -> Result<Written, DiskError> {
         let gathered = gather(memory, self.last, extent);
         let last = gathered.meta.last;
         let mut written = Written::default();
@@ -243,7 +243,7 @@ fn read(
 }
 
 /// Copies what is new out of memory.
-fn gather(memory: &Mutex<Memory>, since: [u32; TIERS], extent: Extent) -> Gathered {
+fn gather(memory: &FairMutex<Memory>, since: [u32; TIERS], extent: Extent) -> Gathered {
     let mut gathered = Gathered::begin(&mut memory.lock(), since, extent);
     let mut begin = 0;
     loop {

@@ -46,7 +46,7 @@ impl ReadAhead {
 
     /// None if all are out.
     pub(super) fn permit(&self) -> Option<Permit> {
-        self.permits_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).ok().map(|_| Permit(self.clone()))
+        self.permits_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).ok().map(|_| Permit(self.clone()))
     }
 }
 

@@ -223,7 +223,7 @@ impl Clients {
         let until = Instant::now() + PARTING;
         while self.state.lock().linked > 0 && tokio::time::timeout_at(until, self.parted.notified()).await.is_ok() {}
         let connections: Vec<Claim> = self.state.lock().claims.values().flatten().cloned().collect();
-        let claims = hearing::encode(&Claims { continues, connections }).map_err(io::Error::other)?;
+        let claims = hearing::encode(&Claims { continues, connections });
         stream.write_all(&(claims.len() as u64).to_le_bytes()).await?;
         stream.write_all(&claims).await?;
         tokio::io::AsyncWriteExt::flush(&mut stream).await?;

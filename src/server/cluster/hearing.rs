@@ -53,17 +53,17 @@ impl Hearing {
 }
 
 /// Claims as a node says them.
-pub(super) fn encode(claims: &Claims) -> postcard::Result<Vec<u8>> {
+pub(super) fn encode(claims: &Claims) -> Vec<u8> {
     let returned: Vec<&[Returned]> = claims.connections.iter().map(|claim| &claim.returned[..]).collect();
-    postcard::to_stdvec(&(claims, returned))
+    postcard::to_vec(&(claims, returned)).expect("all that is claimed can be written")
 }
 
-fn decode(text: &[u8]) -> postcard::Result<Claims> {
-    let (mut claims, rest): (Claims, _) = postcard::take_from_bytes(text)?;
+fn decode(text: &[u8]) -> Option<Claims> {
+    let (mut claims, rest): (Claims, _) = postcard::take_from_bytes(text).ok()?;
     // An earlier release says no more.
-    let returned: Vec<Vec<Returned>> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest)? };
+    let returned: Vec<Vec<Returned>> = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).ok()? };
     claims.connections.iter_mut().zip(returned).for_each(|(claim, returned)| claim.returned = returned);
-    Ok(claims)
+    Some(claims)
 }
 
 impl Cluster {
@@ -100,7 +100,7 @@ impl Cluster {
             let in_time =
                 self.hearing.taken.lock().get(&node).map(|heard| heard.shared_with(&digest)).unwrap_or_default();
             let known: Vec<ConnectionId> = known.into_iter().filter(|known| in_time.contains(known)).collect();
-            let answer = postcard::to_stdvec(&(term, known)).map_err(std::io::Error::other)?;
+            let answer = postcard::to_vec(&(term, known)).map_err(std::io::Error::other)?;
             stream.write_u64_le(answer.len() as u64).await?;
             stream.write_all(&answer).await?;
             tokio::io::AsyncWriteExt::flush(&mut stream).await
@@ -166,9 +166,9 @@ mod tests {
             connections: vec![Claim { connection, term: 7, held: Vec::new(), returned }],
         };
         let later = claims(vec![Returned { queue, index, has_failed: true, deliveries: Deliveries::FIRST }]);
-        let (earlier, text) = (claims(Vec::new()), encode(&later).unwrap());
-        assert_eq!(decode(&text), Ok(later));
+        let (earlier, text) = (claims(Vec::new()), encode(&later));
+        assert_eq!(decode(&text), Some(later));
         assert_eq!(postcard::from_bytes(&text).as_ref(), Ok(&earlier));
-        assert_eq!(decode(&postcard::to_stdvec(&earlier).unwrap()), Ok(earlier));
+        assert_eq!(decode(&postcard::to_vec(&earlier).unwrap()), Some(earlier));
     }
 }

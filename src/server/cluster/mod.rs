@@ -74,6 +74,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
+use crate::allocator;
 use crate::broker::{Journal, Letter};
 use crate::config::{Config, Listening};
 use crate::disk::Disk;
@@ -308,7 +309,7 @@ impl Cluster {
 
     /// Reads the log for another node.
     fn answer(&self, question: Question) {
-        warren_allocator::reclaim();
+        allocator::reclaim();
         let begun = Instant::now();
         match question.clone().ask(&self.log) {
             Ok(answer) => {

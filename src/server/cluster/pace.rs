@@ -17,7 +17,7 @@ impl Pace {
     /// Whether it may give way once more, which is counted then.
     pub(super) fn allows(&self, now_ms: u64) -> bool {
         let next = |rested_ms: u64| Some(rested_ms.max(now_ms) + REST_MS).filter(|it| *it <= now_ms + BURST * REST_MS);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next).is_ok()
     }
 
     /// The reason is over for which it has given way.

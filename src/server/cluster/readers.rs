@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::allocator;
 use crate::broker::{Chunk, read_chunks};
 use crate::model::ids::QueueId;
 use crate::model::stream::{Progress, Referral};
@@ -162,7 +163,7 @@ impl Readers {
         let share = (left / NODE_SHARE).min(CONNECTION_MAX / 2 / (self.ahead.len() as u64 + 1));
         let (cluster, bytes_max) = (Arc::clone(&self.cluster), wanted.min(share).clamp(READ_MIN, READ_MAX));
         let read = tokio::task::spawn_blocking(move || {
-            warren_allocator::reclaim();
+            allocator::reclaim();
             // The node that leads sends it instead: no reader is a reason to give up this one's data.
             let read = read_chunks(&cluster.log, stream, from, bytes_max)
                 .inspect_err(|error| tracing::error!(%error, "the replica of a stream cannot be read"));

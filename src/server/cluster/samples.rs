@@ -53,7 +53,7 @@ impl Cluster {
         }
         let cleared = self.samples.cleared.load(Ordering::Relaxed);
         let tell = |follows, before: &Round| {
-            let head = postcard::to_stdvec(&Head { serial, follows, cleared }).expect("numbers can be written");
+            let head = postcard::to_vec(&Head { serial, follows, cleared }).expect("numbers can be written");
             Bytes::from([head, round.changes_since(before)].concat())
         };
         let mut latest = self.samples.latest.lock();
