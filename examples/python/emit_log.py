@@ -9,7 +9,7 @@ import pika
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 line = " ".join(sys.argv[1:]) or "info: Hello World!"
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url)) as connection:
     channel = connection.channel()
     channel.exchange_declare("logs", exchange_type="fanout")
     # A fanout exchange copies the message to all its queues and ignores the routing key.

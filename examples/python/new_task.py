@@ -9,7 +9,7 @@ import pika
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 task = " ".join(sys.argv[1:]) or "A task..."
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url)) as connection:
     channel = connection.channel()
     # A durable queue and persistent messages: tasks outlive a restart of the broker that stores them.
     channel.queue_declare("task_queue", durable=True)

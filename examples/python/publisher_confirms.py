@@ -6,6 +6,7 @@ publisher_confirms.py [NUMBER OF MESSAGES]"""
 import os
 import sys
 import time
+from queue import SimpleQueue
 
 import pika
 from pika import spec
@@ -15,80 +16,35 @@ parameters = pika.URLParameters(url)
 message_count = int(sys.argv[1]) if len(sys.argv) > 1 else 1000
 
 
-def publish_one_by_one():
-    """Waits for every confirm: simple and slow."""
-    with pika.BlockingConnection(parameters) as connection:
+def publish(window):
+    """Keeps at most `window` messages unconfirmed. Gives the time until the last confirm, in seconds."""
+    with pika.Connection(parameters) as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
-        channel.confirm_delivery()
+        confirms, outstanding = SimpleQueue(), {}
+        channel.confirm_delivery(confirms.put)
         started = time.monotonic()
-        for number in range(message_count):
-            # Returns when the message is confirmed and raises an exception when it is refused.
-            channel.basic_publish("", queue, str(number))
+        # The broker counts the messages of a channel; it confirms by that number.
+        for number in range(1, message_count + 1):
+            outstanding[number] = str(number)
+            channel.basic_publish("", queue, outstanding[number])
+            while len(outstanding) >= window:
+                settle(outstanding, confirms.get(timeout=30).method)
+        while outstanding:
+            settle(outstanding, confirms.get(timeout=30).method)
         return time.monotonic() - started
 
 
-class StreamingPublisher:
-    """Publishes on an asynchronous connection and keeps at most `window` messages unconfirmed.
-
-    A window of the whole number means: publish everything and handle the confirms as they come."""
-
-    def __init__(self, window):
-        self._window = window
-        self._published = 0
-        self._outstanding = {}
-        self._started = self._seconds = None
-        self._connection = pika.SelectConnection(parameters, on_open_callback=self._on_connected)
-
-    def run(self):
-        """Gives the time until the last confirm, in seconds."""
-        self._connection.ioloop.start()
-        self._connection.ioloop.close()
-        return self._seconds
-
-    def _on_connected(self, connection):
-        connection.add_on_close_callback(lambda connection, _reason: connection.ioloop.stop())
-        connection.channel(on_open_callback=self._on_channel)
-
-    def _on_channel(self, channel):
-        self._channel = channel
-        channel.queue_declare("", exclusive=True, callback=self._on_queue)
-
-    def _on_queue(self, frame):
-        self._queue = frame.method.queue
-        self._channel.confirm_delivery(ack_nack_callback=self._on_confirm, callback=self._on_ready)
-
-    def _on_ready(self, _frame):
-        self._started = time.monotonic()
-        self._publish_more()
-
-    def _publish_more(self):
-        while self._published < message_count and len(self._outstanding) < self._window:
-            # The broker counts the messages of a channel; it confirms by that number.
-            self._published += 1
-            body = str(self._published)
-            self._outstanding[self._published] = body
-            self._channel.basic_publish("", self._queue, body)
-
-    def _on_confirm(self, frame):
-        confirm = frame.method
-        numbers = [confirm.delivery_tag]
-        if confirm.multiple:
-            numbers = [number for number in self._outstanding if number <= confirm.delivery_tag]
-        for number in numbers:
-            body = self._outstanding.pop(number)
-            if isinstance(confirm, spec.Basic.Nack):
-                print(f"Message {body} was refused; a real program publishes it again")
-        if self._outstanding or self._published < message_count:
-            self._publish_more()
-        else:
-            self._seconds = time.monotonic() - self._started
-            self._connection.close()
+def settle(outstanding, confirm):
+    """Takes out the messages that a confirm is about."""
+    numbers = [confirm.delivery_tag]
+    if confirm.multiple:
+        numbers = [number for number in outstanding if number <= confirm.delivery_tag]
+    for number in numbers:
+        body = outstanding.pop(number)
+        if isinstance(confirm, spec.Basic.Nack):
+            print(f"Message {body} was refused; a real program publishes it again")
 
 
-for name, seconds in (
-    ("one by one", publish_one_by_one()),
-    ("in windows of 100", StreamingPublisher(100).run()),
-    ("all at once", StreamingPublisher(message_count).run()),
-):
-    print(f"Published and confirmed {message_count} messages {name} in {seconds:.3f} s")
+for name, window in (("one by one", 1), ("in windows of 100", 100), ("all at once", message_count)):
+    print(f"Published and confirmed {message_count} messages {name} in {publish(window):.3f} s")

@@ -3,6 +3,8 @@
 
 import argparse
 import os
+import sys
+from queue import SimpleQueue
 
 import pika
 
@@ -11,6 +13,8 @@ parser.add_argument("--count", type=int, help="stop after so many messages (defa
 count = parser.parse_args().count
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
+# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+end = SimpleQueue()
 
 
 def on_message(channel, method, properties, body):
@@ -18,16 +22,16 @@ def on_message(channel, method, properties, body):
     received += 1
     print(f"Received {body.decode()!r}", flush=True)
     if received == count:
-        channel.stop_consuming()
+        end.put(None)
 
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: end.put(why)) as connection:
     channel = connection.channel()
     # Both sides declare the queue, so it does not matter which one starts first.
     channel.queue_declare("hello", durable=True)
-    channel.basic_consume("hello", on_message, auto_ack=True)
     print("Waiting for messages. To exit press CTRL+C", flush=True)
+    channel.basic_consume("hello", on_message, auto_ack=True)
     try:
-        channel.start_consuming()
+        sys.exit(end.get())
     except KeyboardInterrupt:
         pass

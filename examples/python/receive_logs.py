@@ -3,6 +3,8 @@
 
 import argparse
 import os
+import sys
+from queue import SimpleQueue
 
 import pika
 
@@ -11,6 +13,8 @@ parser.add_argument("--count", type=int, help="stop after so many lines (default
 count = parser.parse_args().count
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
+# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+end = SimpleQueue()
 
 
 def on_line(channel, method, properties, body):
@@ -18,18 +22,18 @@ def on_line(channel, method, properties, body):
     received += 1
     print(body.decode(), flush=True)
     if received == count:
-        channel.stop_consuming()
+        end.put(None)
 
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: end.put(why)) as connection:
     channel = connection.channel()
     channel.exchange_declare("logs", exchange_type="fanout")
     # A queue for this subscriber alone: the broker invents its name and removes it with the connection.
     queue = channel.queue_declare("", exclusive=True).method.queue
     channel.queue_bind(queue, "logs")
-    channel.basic_consume(queue, on_line, auto_ack=True)
     print("Waiting for logs. To exit press CTRL+C", flush=True)
+    channel.basic_consume(queue, on_line, auto_ack=True)
     try:
-        channel.start_consuming()
+        sys.exit(end.get())
     except KeyboardInterrupt:
         pass

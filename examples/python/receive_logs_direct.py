@@ -3,6 +3,8 @@
 
 import argparse
 import os
+import sys
+from queue import SimpleQueue
 
 import pika
 
@@ -12,6 +14,8 @@ parser.add_argument("severities", nargs="+", metavar="SEVERITY", help="such as i
 options = parser.parse_args()
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
+# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+end = SimpleQueue()
 
 
 def on_line(channel, method, properties, body):
@@ -19,19 +23,19 @@ def on_line(channel, method, properties, body):
     received += 1
     print(f"{method.routing_key}: {body.decode()}", flush=True)
     if received == options.count:
-        channel.stop_consuming()
+        end.put(None)
 
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: end.put(why)) as connection:
     channel = connection.channel()
     channel.exchange_declare("direct_logs", exchange_type="direct")
     queue = channel.queue_declare("", exclusive=True).method.queue
     # One binding for each severity; a direct exchange compares the keys exactly.
     for severity in options.severities:
         channel.queue_bind(queue, "direct_logs", routing_key=severity)
-    channel.basic_consume(queue, on_line, auto_ack=True)
     print("Waiting for logs. To exit press CTRL+C", flush=True)
+    channel.basic_consume(queue, on_line, auto_ack=True)
     try:
-        channel.start_consuming()
+        sys.exit(end.get())
     except KeyboardInterrupt:
         pass

@@ -6,45 +6,38 @@ rpc_client.py [NUMBER]"""
 import os
 import sys
 import uuid
+from queue import SimpleQueue
 
 import pika
 
 # Direct reply-to: answers come back on this channel without a queue for them.
 REPLY_TO = "amq.rabbitmq.reply-to"
 
-
-class FibonacciClient:
-    """Calls the server; one call at a time."""
-
-    def __init__(self, connection):
-        self._connection = connection
-        self._channel = connection.channel()
-        # Declared here too: a call made before the server starts waits in the queue.
-        self._channel.queue_declare("rpc_queue", durable=True)
-        self._channel.basic_consume(REPLY_TO, self._on_answer, auto_ack=True)
-        self._correlation_id = None
-        self._answer = None
-
-    def _on_answer(self, channel, method, properties, body):
-        if properties.correlation_id == self._correlation_id:
-            self._answer = int(body)
-
-    def call(self, number):
-        self._correlation_id, self._answer = str(uuid.uuid4()), None
-        self._channel.basic_publish(
-            exchange="",
-            routing_key="rpc_queue",
-            body=str(number),
-            properties=pika.BasicProperties(reply_to=REPLY_TO, correlation_id=self._correlation_id),
-        )
-        while self._answer is None:
-            self._connection.process_data_events(time_limit=None)
-        return self._answer
-
-
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 number = int(sys.argv[1]) if len(sys.argv) > 1 else 30
+correlation_id = str(uuid.uuid4())
+# From a thread of pika: the answer, or why the connection was closed.
+outcome = SimpleQueue()
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+
+def on_answer(channel, method, properties, body):
+    if properties.correlation_id == correlation_id:
+        outcome.put(int(body))
+
+
+with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: outcome.put(why)) as connection:
+    channel = connection.channel()
+    # Declared here too: a call made before the server starts waits in the queue.
+    channel.queue_declare("rpc_queue", durable=True)
+    channel.basic_consume(REPLY_TO, on_answer, auto_ack=True)
     print(f"Requesting fibonacci({number})", flush=True)
-    print(f"Got {FibonacciClient(connection).call(number)}")
+    channel.basic_publish(
+        exchange="",
+        routing_key="rpc_queue",
+        body=str(number),
+        properties=pika.BasicProperties(reply_to=REPLY_TO, correlation_id=correlation_id),
+    )
+    answer = outcome.get()
+    if isinstance(answer, Exception):
+        raise answer
+    print(f"Got {answer}")

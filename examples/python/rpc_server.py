@@ -3,6 +3,8 @@
 
 import argparse
 import os
+import sys
+from queue import SimpleQueue
 
 import pika
 
@@ -11,6 +13,8 @@ parser.add_argument("--count", type=int, help="stop after so many calls (default
 count = parser.parse_args().count
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 answered = 0
+# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+end = SimpleQueue()
 
 
 def fibonacci(number):
@@ -34,16 +38,16 @@ def on_request(channel, method, properties, body):
     channel.basic_ack(method.delivery_tag)
     answered += 1
     if answered == count:
-        channel.stop_consuming()
+        end.put(None)
 
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: end.put(why)) as connection:
     channel = connection.channel()
     channel.queue_declare("rpc_queue", durable=True)
     channel.basic_qos(prefetch_count=1)
-    channel.basic_consume("rpc_queue", on_request)
     print("Waiting for calls. To exit press CTRL+C", flush=True)
+    channel.basic_consume("rpc_queue", on_request)
     try:
-        channel.start_consuming()
+        sys.exit(end.get())
     except KeyboardInterrupt:
         pass

@@ -7,7 +7,7 @@ import pika
 
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url)) as connection:
     channel = connection.channel()
     channel.queue_declare("hello", durable=True)
     # The default exchange, named "", routes by the name of the queue.

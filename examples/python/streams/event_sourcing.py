@@ -11,6 +11,7 @@ import os
 from pathlib import Path
 
 import pika
+from waiting import confirmed_publisher, read
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 actions = parser.add_subparsers(dest="action", required=True)
@@ -27,30 +28,26 @@ def rebuild(channel, snapshot):
     """The balances, the offset that follows, and how many movements had to be read."""
     state = json.loads(snapshot.read_text()) if snapshot.exists() else {"next": 0, "balances": {}}
     balances, first = state["balances"], state["next"]
-    channel.basic_qos(prefetch_count=1000)
-    read = 0
-    for method, properties, body in channel.consume("movements", arguments={"x-stream-offset": first}, inactivity_timeout=1):
-        if method is None:
-            break
+    count = 0
+    for offset, body in read(channel, "movements", first):
         movement = json.loads(body)
         balances[movement["account"]] = balances.get(movement["account"], 0) + movement["amount"]
-        state["next"] = properties.headers["x-stream-offset"] + 1
-        read += 1
-        channel.basic_ack(method.delivery_tag)
-    return state, read
+        state["next"] = offset + 1
+        count += 1
+    return state, count
 
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url)) as connection:
     channel = connection.channel()
     channel.queue_declare("movements", durable=True, arguments={"x-queue-type": "stream"})
     if arguments.action == "move":
-        channel.confirm_delivery()
+        publish = confirmed_publisher(channel, "movements")
         movement = {"account": arguments.account, "amount": arguments.amount}
-        channel.basic_publish("", "movements", json.dumps(movement).encode())
+        publish(json.dumps(movement).encode())
         print(f"Moved {arguments.amount} to {arguments.account}")
     else:
-        state, read = rebuild(channel, arguments.snapshot)
-        print(f"Read {read} movements: {state['balances']}")
+        state, count = rebuild(channel, arguments.snapshot)
+        print(f"Read {count} movements: {state['balances']}")
         # Offset and balances in one file that is there as a whole or not at all: nothing counts twice.
         new = arguments.snapshot.with_suffix(".new")
         new.write_text(json.dumps(state))

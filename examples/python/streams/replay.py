@@ -11,6 +11,7 @@ import argparse
 import os
 
 import pika
+from waiting import confirmed_publisher, read
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
 parser.add_argument("action", choices=["write", "read"])
@@ -18,22 +19,15 @@ parser.add_argument("what", help="how many to write; where to begin to read: fir
 arguments = parser.parse_args()
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url)) as connection:
     channel = connection.channel()
     channel.queue_declare("measurements", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "7D"})
     if arguments.action == "write":
-        # From now on a publish returns when the message is on the disk.
-        channel.confirm_delivery()
+        publish = confirmed_publisher(channel, "measurements")
         for number in range(int(arguments.what)):
-            channel.basic_publish("", "measurements", f"{20 + number} degrees".encode())
+            publish(f"{20 + number} degrees".encode())
         print(f"Wrote {arguments.what} measurements")
     else:
-        # Readers of a stream say how much may be under way, and acknowledge; nothing is removed by that.
-        channel.basic_qos(prefetch_count=100)
-        offset = int(arguments.what) if arguments.what.isdigit() else arguments.what
-        start = {"x-stream-offset": offset}
-        for method, properties, body in channel.consume("measurements", arguments=start, inactivity_timeout=1):
-            if method is None:
-                break
-            print(f"{properties.headers['x-stream-offset']}: {body.decode()}")
-            channel.basic_ack(method.delivery_tag)
+        start = int(arguments.what) if arguments.what.isdigit() else arguments.what
+        for offset, body in read(channel, "measurements", start):
+            print(f"{offset}: {body.decode()}")

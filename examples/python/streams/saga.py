@@ -12,6 +12,7 @@ import os
 import uuid
 
 import pika
+from waiting import confirmed_publisher, read
 
 STEPS = ["flight", "hotel", "car"]
 
@@ -35,15 +36,14 @@ def next_command(events):
     return ("book", missing[0]) if missing else None
 
 
-with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+with pika.Connection(pika.URLParameters(url)) as connection:
     channel = connection.channel()
-    channel.confirm_delivery()
-    channel.basic_qos(prefetch_count=100)
+    publish = confirmed_publisher(channel, "trips")
     channel.queue_declare("trips", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "30D"})
 
     def record(happened, step=None):
         event = {"trip": trip, "happened": happened, "step": step}
-        channel.basic_publish("", "trips", json.dumps(event).encode())
+        publish(json.dumps(event).encode())
 
     def serve(command, step):
         """The service that books: elsewhere, in a real trip, with a queue of its own."""
@@ -58,8 +58,7 @@ with pika.BlockingConnection(pika.URLParameters(url)) as connection:
 
     record("begun")
     events = []
-    for method, properties, body in channel.consume("trips", arguments={"x-stream-offset": "first"}):
-        channel.basic_ack(method.delivery_tag)
+    for _, body in read(channel, "trips", "first", patience=30):
         event = json.loads(body)
         if event["trip"] != trip:
             continue
@@ -67,4 +66,6 @@ with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         print(event["happened"], event["step"] or arguments.place)
         if not decide(events):
             break
+    else:
+        raise TimeoutError("what was recorded has not come back")
     print("Not to be had, and everything given back" if arguments.without else "Have a good trip")
