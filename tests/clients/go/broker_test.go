@@ -96,7 +96,7 @@ func (b *broker) launch() error {
 }
 
 func (b *broker) readPort(line string) error {
-	for _, word := range strings.Fields(line) {
+	for word := range strings.FieldsSeq(line) {
 		if address, found := strings.CutPrefix(word, "amqp="); found {
 			_, port, err := net.SplitHostPort(address)
 			if err != nil {

@@ -82,12 +82,12 @@ func TestConcurrentPublishersLoseNothingAndKeepOrder(t *testing.T) {
 	deliveries := s.consume(consumer, queue, "", nil)
 
 	connections := []*amqp.Connection{}
-	for count := 0; count < 10; count++ {
+	for range 10 {
 		connections = append(connections, s.connect(amqp.Config{}))
 	}
 	failures := make(chan error, concurrentPublishers)
 	var publishers sync.WaitGroup
-	for publisher := 0; publisher < concurrentPublishers; publisher++ {
+	for publisher := range concurrentPublishers {
 		publishers.Add(1)
 		go func(publisher int) {
 			defer publishers.Done()
@@ -98,7 +98,7 @@ func TestConcurrentPublishersLoseNothingAndKeepOrder(t *testing.T) {
 	}
 
 	var next [concurrentPublishers]int
-	for count := 0; count < concurrentPublishers*messagesPerPublisher; count++ {
+	for count := range concurrentPublishers * messagesPerPublisher {
 		delivery := s.take(deliveries)
 		publisher := delivery.Headers["publisher"].(int32)
 		next[publisher]++

@@ -32,7 +32,7 @@ func TestNegotiationTakesTheLowerLimit(t *testing.T) {
 	equal(t, []any{lower.Config.FrameSize, lower.Config.ChannelMax, lower.Config.Heartbeat}, []any{8192, uint16(10), 5 * time.Second})
 	standard := s.main.Config
 	equal(t, []any{standard.FrameSize, standard.ChannelMax}, []any{131072, uint16(2047)})
-	for count := 0; count < 10; count++ {
+	for range 10 {
 		s.channelOn(lower)
 	}
 	if _, err := lower.Channel(); !errors.Is(err, amqp.ErrChannelMax) {
@@ -90,7 +90,7 @@ func TestASilentClientIsDisconnected(t *testing.T) {
 func TestTwoHundredChannels(t *testing.T) {
 	s := newSession(t)
 	channels := []*amqp.Channel{}
-	for count := 0; count < 200; count++ {
+	for range 200 {
 		channels = append(channels, s.confirmChannel())
 	}
 	failures := make(chan error, len(channels))
@@ -122,7 +122,7 @@ func useChannel(channel *amqp.Channel, body string) error {
 
 func TestChannelsCanBeOpenedAndClosedAgainAndAgain(t *testing.T) {
 	s := newSession(t)
-	for count := 0; count < 200; count++ {
+	for range 200 {
 		s.must(s.channel().Close())
 	}
 }

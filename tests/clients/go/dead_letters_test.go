@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"maps"
 	"testing"
 	"time"
 
@@ -22,9 +23,7 @@ func newGraveyard(t *testing.T, arguments amqp.Table) *graveyard {
 	exchange, dead := s.exchange("dlx", "fanout", nil), s.queue("dead", nil)
 	s.bind(dead, "", exchange, nil)
 	all := amqp.Table{"x-dead-letter-exchange": exchange}
-	for key, value := range arguments {
-		all[key] = value
-	}
+	maps.Copy(all, arguments)
 	return &graveyard{
 		session:    s,
 		channel:    s.confirmChannel(),

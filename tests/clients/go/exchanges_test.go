@@ -12,7 +12,7 @@ func TestPublishSubscribe(t *testing.T) {
 	s := newSession(t)
 	channel, exchange := s.confirmChannel(), s.exchange("news", "fanout", nil)
 	subscribers := []<-chan amqp.Delivery{}
-	for count := 0; count < 3; count++ {
+	for range 3 {
 		queue, err := channel.QueueDeclare("", false, false, true, false, nil)
 		s.must(err)
 		s.must(channel.QueueBind(queue.Name, "", exchange, false, nil))

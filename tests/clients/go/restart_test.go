@@ -61,7 +61,7 @@ func TestAStoppingBrokerClosesItsConnections(t *testing.T) {
 	p := newPlace(t)
 	s := sessionOn(t, p.broker.url())
 	closes := []<-chan *amqp.Error{}
-	for count := 0; count < 5; count++ {
+	for range 5 {
 		connection := s.connect(amqp.Config{})
 		closes = append(closes, connection.NotifyClose(make(chan *amqp.Error, 1)))
 		channel := s.channelOn(connection)

@@ -38,7 +38,7 @@ func TestMessagesAreDealtOutInTurn(t *testing.T) {
 	first, second := s.consumeAutoAck(s.channel(), queue), s.consumeAutoAck(s.channel(), queue)
 	s.fill(publisher, queue, numbers(20)...)
 	for _, deliveries := range []<-chan amqp.Delivery{first, second} {
-		for count := 0; count < 10; count++ {
+		for range 10 {
 			s.take(deliveries)
 		}
 		idle(t, deliveries)

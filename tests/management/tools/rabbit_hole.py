@@ -18,7 +18,7 @@ from pathlib import Path
 from checks import AMQP_URL, Api, Report, declares, quote
 
 MODULE = "github.com/michaelklishin/rabbit-hole/v3"
-VERSION = "v3.5.0"
+VERSION = "v3.6.0"
 FOLDER = Path(os.environ["TOOLS_DIR"], "rabbit-hole")
 # Patterns of tests with the plugin they need. Those of runtime parameters make one of federation's.
 PLUGINS = [

@@ -1,5 +1,5 @@
 module warren-exporter-test
 
-go 1.24
+go 1.27
 
 require github.com/kbudde/rabbitmq_exporter v1.0.0
