@@ -4,7 +4,7 @@
 //! formed and bounded in depth, which the library's own recursive parser does not check.
 
 use amq_protocol::frame::WriteContext;
-use amq_protocol::protocol::{AMQPClass, gen_class, parse_class};
+use amq_protocol::protocol::{AMQPClass, basic, channel, connection, gen_class, parse_class, queue};
 
 use super::codec::{FRAME_END, HEADER_SIZE, METHOD, METHOD_IDS_SIZE};
 use crate::model::exception::{Exception, ReplyCode};
@@ -61,18 +61,51 @@ pub(super) fn encode(out: &mut Vec<u8>, channel: u16, class: &AMQPClass) {
     out.push(METHOD);
     out.extend_from_slice(&channel.to_be_bytes());
     out.extend_from_slice(&[0; 4]);
-    let payload = out.len();
-    // The library writes into slices of fixed size only; no answer of the broker is larger than this.
-    for room in [256, 4096, 256 * 1024] {
-        out.resize(payload + room, 0);
-        let cursor = std::io::Cursor::new(&mut out[payload..]);
-        let length = gen_class(class)(WriteContext::from(cursor)).map(|written| written.into_inner().1);
-        if let Ok(length) = length {
-            out.truncate(payload + usize::try_from(length).unwrap_or(room));
-            break;
+    match text_of(class) {
+        Some((before, text, behind)) => {
+            out.extend(before.into_iter().flatten().flat_map(u16::to_be_bytes));
+            out.push(narrow(text.len(), "a short string has at most 255 bytes"));
+            out.extend_from_slice(text.as_bytes());
+            out.extend(behind);
         }
+        None => generate(out, class),
     }
     end_frame(out, start);
+}
+
+/// Of a method with a text that others have chosen: the numbers before it, the text, and the octets behind it. The library does not write
+/// one with a NUL, which names and tags may have.
+fn text_of(class: &AMQPClass) -> Option<([Option<u16>; 3], &str, Vec<u8>)> {
+    let (code, text, behind) = match class {
+        AMQPClass::Connection(connection::AMQPMethod::Close(it)) => {
+            (Some(it.reply_code), &it.reply_text, [it.class_id, it.method_id].map(u16::to_be_bytes).concat())
+        }
+        AMQPClass::Channel(channel::AMQPMethod::Close(it)) => {
+            (Some(it.reply_code), &it.reply_text, [it.class_id, it.method_id].map(u16::to_be_bytes).concat())
+        }
+        AMQPClass::Queue(queue::AMQPMethod::DeclareOk(it)) => {
+            (None, &it.queue, [it.message_count, it.consumer_count].map(u32::to_be_bytes).concat())
+        }
+        AMQPClass::Connection(connection::AMQPMethod::Blocked(it)) => (None, &it.reason, Vec::new()),
+        AMQPClass::Basic(basic::AMQPMethod::ConsumeOk(it)) => (None, &it.consumer_tag, Vec::new()),
+        AMQPClass::Basic(basic::AMQPMethod::Cancel(it)) => (None, &it.consumer_tag, vec![u8::from(it.nowait)]),
+        AMQPClass::Basic(basic::AMQPMethod::CancelOk(it)) => (None, &it.consumer_tag, Vec::new()),
+        _ => return None,
+    };
+    Some(([Some(class.get_amqp_class_id()), Some(class.get_amqp_method_id()), code], text.as_str(), behind))
+}
+
+/// Appends the payload as the library writes it.
+fn generate(out: &mut Vec<u8>, class: &AMQPClass) {
+    let payload = out.len();
+    // The library writes into slices of fixed size only; no answer of the broker is larger than this.
+    let length = [256, 4096, 256 * 1024].into_iter().find_map(|room| {
+        out.resize(payload + room, 0);
+        let cursor = std::io::Cursor::new(&mut out[payload..]);
+        gen_class(class)(WriteContext::from(cursor)).map(|written| written.into_inner().1).ok()
+    });
+    let length: usize = narrow(length.expect("what the broker says by itself can be written"), "it fits the room");
+    out.truncate(payload + length);
 }
 
 /// Writes the size into the frame header at `start` and appends the end octet.
@@ -155,6 +188,34 @@ fn walk(fields: &[u8], layout: &[u8]) -> Result<FieldTable, Exception> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_library_parses_tables_as_deep_as_they_may_be() {
+        let mut table = vec![0; 4];
+        for _ in 0..80 {
+            let declare = [b"\0\x32\0\x0a\0\0\x01q\0", &table[..]].concat();
+            assert_eq!(decode(&declare).is_ok(), check(&declare).is_ok());
+            table = [&u32::try_from(table.len() + 3).unwrap().to_be_bytes()[..], b"\x01kF", &table].concat();
+        }
+    }
+
+    #[test]
+    fn texts_with_a_nul_are_sent_as_they_are() {
+        let payloads: [&[u8]; 7] = [
+            b"\0\x0a\0\x32\x02\x12\x03a\0b\0\x3c\0\x14",
+            b"\0\x14\0\x28\x01\x94\x03a\0b\0\x32\0\x0a",
+            b"\0\x32\0\x0b\x03a\0b\0\0\0\x05\0\0\0\x02",
+            b"\0\x0a\0\x3c\x03a\0b",
+            b"\0\x3c\0\x15\x03a\0b",
+            b"\0\x3c\0\x1e\x03a\0b\x01",
+            b"\0\x3c\0\x1f\x03a\0b",
+        ];
+        for payload in payloads {
+            let mut frame = Vec::new();
+            encode(&mut frame, 1, &parse_class(payload).unwrap().1);
+            assert!(frame[HEADER_SIZE..frame.len() - 1] == *payload, "{:?}", ids(payload));
+        }
+    }
 
     #[test]
     fn every_method_of_the_library_has_its_fields_here() {
