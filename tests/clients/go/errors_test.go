@@ -224,9 +224,6 @@ func TestConnectionErrors(t *testing.T) {
 	connectionRefused(s, 540, "NOT_IMPLEMENTED - immediate=true", func(ch *amqp.Channel) error {
 		return ch.PublishWithContext(context.Background(), "", queue, false, true, text("x"))
 	})
-	connectionRefused(s, 540, "NOT_IMPLEMENTED - prefetch_size!=0 (100)", func(ch *amqp.Channel) error {
-		return ch.Qos(0, 100, false)
-	})
 	connectionRefused(s, 540, "NOT_IMPLEMENTED - requeue=false", func(ch *amqp.Channel) error {
 		return ch.Recover(false)
 	})

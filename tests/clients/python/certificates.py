@@ -9,6 +9,18 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+SIGNS_CERTIFICATES = x509.KeyUsage(
+    digital_signature=True,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=True,
+    encipher_only=False,
+    decipher_only=False,
+)
+
 
 def name(common_name: str, organization: str = "Warren Tests") -> x509.Name:
     return x509.Name(
@@ -29,6 +41,7 @@ class Authority:
         certificate = (
             self._builder(self._name, self._key, 365)
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+            .add_extension(SIGNS_CERTIFICATES, critical=True)
             .sign(self._key, hashes.SHA256())
         )
         self.file = directory / f"{common_name}.pem"
@@ -46,6 +59,9 @@ class Authority:
             .serial_number(x509.random_serial_number())
             .not_valid_before(min(now, end) - timedelta(days=30))
             .not_valid_after(end)
+            # Python checks strictly by RFC 5280, which asks for these.
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
 
     def issue(self, file: str, common_name: str, names=(), *, usage=None, days: int = 365, with_rsa=False):

@@ -47,7 +47,7 @@ class Issuer:
             "sub": user,
             "scope": " ".join(f"{RESOURCE_SERVER}.{scope}" for scope in scopes),
         } | claims
-        return jwt.encode(claims, key, kind, {"kid": kid})
+        return jwt.encode(claims, jwt.Key.load(key, kind), kind, {"kid": kid})
 
 
 def certificates(directory):

@@ -164,14 +164,14 @@ def test_field_types_of_the_death_headers(channel, name, monkeypatch):
     source, dead = dead_letter_pair(channel, name)
     channel.basic_publish("", source, b"", pika.BasicProperties(expiration="1"))
     wait_until(lambda: message_count(channel, dead) == 1, "the death")
-    decode_value, kinds = data.decode_value, []
+    decode_value, kinds = data._decode_value, []
 
-    def watch(encoded, offset):
-        value, end = decode_value(encoded, offset)
+    def watch(encoded, offset, depth):
+        value, end = decode_value(encoded, offset, depth)
         kinds.append((encoded[offset : offset + 1], value))
         return value, end
 
-    monkeypatch.setattr(data, "decode_value", watch)
+    monkeypatch.setattr(data, "_decode_value", watch)
     headers = take(channel, dead)[1].headers
     (death,) = headers["x-death"]
     expected = {

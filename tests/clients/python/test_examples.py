@@ -21,7 +21,8 @@ class Program:
         self._log = log
         with open(log, "wb") as output:
             self.process = subprocess.Popen(
-                [sys.executable, "-W", "error", EXAMPLES / script, *arguments],
+                # pika's Connection leaves the sockets of its loop to the end of the process.
+                [sys.executable, "-W", "error", "-W", "ignore::ResourceWarning", EXAMPLES / script, *arguments],
                 env=os.environ | {"AMQP_URL": url},
                 stdin=subprocess.DEVNULL,
                 stdout=output,

@@ -53,14 +53,14 @@ FIELDS = {
 @pytest.fixture
 def raw_tables(monkeypatch):
     """Makes pika encode `Raw` values as they are and remember the bytes of decoded values."""
-    encode_value, decode_value = data.encode_value, data.decode_value
+    encode_value, decode_value = data._encode_value, data.decode_value
     decoded = {}
 
-    def encode(pieces, value):
+    def encode(pieces, value, depth):
         if isinstance(value, Raw):
             pieces.append(value.encoded)
             return len(value.encoded)
-        return encode_value(pieces, value)
+        return encode_value(pieces, value, depth)
 
     def decode_table(encoded, offset):
         (size,) = struct.unpack_from(">I", encoded, offset)
@@ -72,7 +72,7 @@ def raw_tables(monkeypatch):
             decoded[key] = encoded[start:offset]
         return result, offset
 
-    monkeypatch.setattr(data, "encode_value", encode)
+    monkeypatch.setattr(data, "_encode_value", encode)
     monkeypatch.setattr(data, "decode_table", decode_table)
     return decoded
 

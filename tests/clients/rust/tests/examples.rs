@@ -1,7 +1,6 @@
 //! Runs the programs of examples/rust against the broker and checks what they print.
 
 use std::{
-    env,
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -18,9 +17,7 @@ use warren_client_tests::{
 fn executables() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| {
-        // This test is in target/<profile>/deps.
-        let test = env::current_exe().unwrap();
-        let profile = test.ancestors().nth(2).unwrap();
+        let profile = Path::new(env!("CARGO_BIN_EXE_link")).parent().unwrap();
         let package = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/rust");
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--quiet", "--locked", "--bins", "--manifest-path"]).arg(package.join("Cargo.toml"));

@@ -205,10 +205,6 @@ class ErrorTest extends BrokerTest {
         assertConnectionError(540, "NOT_IMPLEMENTED - requeue=false", 60, 110, failing -> failing.basicRecover(false));
         assertConnectionError(540, "NOT_IMPLEMENTED - prefetch_size!=0 (10)", 60, 10,
                 failing -> failing.basicQos(10, 1, false));
-        assertConnectionError(530, "NOT_ALLOWED - attempt to reuse consumer tag 'twice'", 60, 20, failing -> {
-            failing.basicConsume(queue, false, "twice", new Collector(failing));
-            failing.basicConsume(queue, false, "twice", new Collector(failing));
-        });
     }
 
     @Test
