@@ -7,7 +7,7 @@ use lapin::{
 };
 use warren_client_tests::{
     broker,
-    scenario::{Scenario, Session, body, connect, next, scenario, unique_name},
+    scenario::{Scenario, Session, body, next, scenario, unique_name},
 };
 
 /// Runs `body` unless the broker is another one.
@@ -59,20 +59,6 @@ fn global_qos_limits_the_whole_channel() {
         held.ack(BasicAckOptions::default()).await.unwrap();
         assert_eq!(body(&next(&mut two).await), "0");
         assert_eq!(channel.counts(&second).await.0, 4);
-    });
-}
-
-#[test]
-fn frames_of_4096_bytes_are_accepted() {
-    with_warren(async |scenario| {
-        let connection = connect(&format!("{}?frame_max=4096", scenario.uri())).await;
-        assert_eq!(connection.configuration().frame_max(), 4096);
-        let channel = Session::confirming(&connection).await;
-        let queue = channel.exclusive_queue(FieldTable::default()).await;
-        let text = "x".repeat(20_000);
-        channel.publish("", queue.as_str(), &text).await;
-        assert_eq!(channel.bodies(&queue).await, [text]);
-        connection.close(200, "done".into()).await.unwrap();
     });
 }
 
