@@ -62,8 +62,9 @@ pub(super) fn encode(out: &mut Vec<u8>, channel: u16, class: &AMQPClass) {
     out.extend_from_slice(&channel.to_be_bytes());
     out.extend_from_slice(&[0; 4]);
     match text_of(class) {
-        Some((before, text, behind)) => {
-            out.extend(before.into_iter().flatten().flat_map(u16::to_be_bytes));
+        Some((code, text, behind)) => {
+            let ids = [class.get_amqp_class_id(), class.get_amqp_method_id()];
+            out.extend(ids.into_iter().chain(code).flat_map(u16::to_be_bytes));
             out.push(narrow(text.len(), "a short string has at most 255 bytes"));
             out.extend_from_slice(text.as_bytes());
             out.extend(behind);
@@ -73,9 +74,9 @@ pub(super) fn encode(out: &mut Vec<u8>, channel: u16, class: &AMQPClass) {
     end_frame(out, start);
 }
 
-/// Of a method with a text that others have chosen: the numbers before it, the text, and the octets behind it. The library does not write
+/// Of a method with a text that others have chosen: the reply code before it, the text, and the octets behind it. The library does not write
 /// one with a NUL, which names and tags may have.
-fn text_of(class: &AMQPClass) -> Option<([Option<u16>; 3], &str, Vec<u8>)> {
+fn text_of(class: &AMQPClass) -> Option<(Option<u16>, &str, Vec<u8>)> {
     let (code, text, behind) = match class {
         AMQPClass::Connection(connection::AMQPMethod::Close(it)) => {
             (Some(it.reply_code), &it.reply_text, [it.class_id, it.method_id].map(u16::to_be_bytes).concat())
@@ -92,7 +93,7 @@ fn text_of(class: &AMQPClass) -> Option<([Option<u16>; 3], &str, Vec<u8>)> {
         AMQPClass::Basic(basic::AMQPMethod::CancelOk(it)) => (None, &it.consumer_tag, Vec::new()),
         _ => return None,
     };
-    Some(([Some(class.get_amqp_class_id()), Some(class.get_amqp_method_id()), code], text.as_str(), behind))
+    Some((code, text.as_str(), behind))
 }
 
 /// Appends the payload as the library writes it.
