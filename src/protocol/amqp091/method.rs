@@ -1,7 +1,10 @@
 //! Methods: payloads to amq-protocol's types and back. Content methods on the hot path have their own code in `content`.
 //!
 //! Before amq-protocol parses a payload, its fields are walked once: short strings must be UTF-8 and tables must be well
-//! formed and bounded in depth, which the library's own recursive parser does not check.
+//! formed and bounded in depth. The library never sees a table's content: it has bounds of its own, and what it made of it is not used.
+
+use std::borrow::Cow;
+use std::ops::Range;
 
 use amq_protocol::frame::WriteContext;
 use amq_protocol::protocol::{AMQPClass, basic, channel, connection, gen_class, parse_class, queue};
@@ -30,8 +33,12 @@ pub(super) fn ids(payload: &[u8]) -> (u16, u16) {
 
 /// Decodes a method a client may send.
 pub(super) fn decode(payload: &[u8]) -> Result<Method, Exception> {
-    let arguments = check(payload)?;
-    match parse_class(payload) {
+    let (arguments, table) = walk(payload)?;
+    let without_table = match table.filter(|table| !table.is_empty()) {
+        Some(table) => Cow::Owned([&payload[..table.start - 4], &[0; 4], &payload[table.end..]].concat()),
+        None => Cow::Borrowed(payload),
+    };
+    match parse_class(&*without_table) {
         Ok((_, class)) => Ok(Method { class, arguments }),
         Err(_) => Err(unknown(ids(payload))),
     }
@@ -39,9 +46,7 @@ pub(super) fn decode(payload: &[u8]) -> Result<Method, Exception> {
 
 /// Checks the fields of a method: each must be whole, and nothing may follow the last one. Its table, if it has one.
 pub(super) fn check(payload: &[u8]) -> Result<FieldTable, Exception> {
-    let ids = ids(payload);
-    let layout = layout(ids).ok_or_else(|| unknown(ids))?;
-    walk(payload.get(METHOD_IDS_SIZE..).unwrap_or_default(), layout)
+    walk(payload).map(|(table, _)| table)
 }
 
 /// The fields of a method are cut off, or something follows them.
@@ -153,7 +158,11 @@ fn layout(ids: (u16, u16)) -> Option<&'static [u8]> {
     })
 }
 
-fn walk(fields: &[u8], layout: &[u8]) -> Result<FieldTable, Exception> {
+/// The table of a method, and where in the payload its content is.
+fn walk(payload: &[u8]) -> Result<(FieldTable, Option<Range<usize>>), Exception> {
+    let ids = ids(payload);
+    let layout = layout(ids).ok_or_else(|| unknown(ids))?;
+    let fields = payload.get(METHOD_IDS_SIZE..).unwrap_or_default();
     let mut rest = fields;
     let (mut is_text, mut table) = (true, None);
     for field in layout {
@@ -168,7 +177,8 @@ fn walk(fields: &[u8], layout: &[u8]) -> Result<FieldTable, Exception> {
         rest = tail;
         is_text &= *field != b's' || std::str::from_utf8(content).is_ok();
         if *field == b't' {
-            table = Some(content);
+            let end = payload.len() - rest.len();
+            table = Some(end - content.len()..end);
         }
     }
     if !rest.is_empty() {
@@ -177,13 +187,10 @@ fn walk(fields: &[u8], layout: &[u8]) -> Result<FieldTable, Exception> {
     if !is_text {
         return Err(Exception::new(ReplyCode::FrameError, MALFORMED_TEXT));
     }
-    table.map_or_else(
-        || Ok(FieldTable::default()),
-        |table| {
-            FieldTable::decode_arguments(table)
-                .map_err(|error| Exception::new(ReplyCode::SyntaxError, format!("malformed field table: {error}")))
-        },
-    )
+    let Some(table) = table else { return Ok((FieldTable::default(), None)) };
+    let arguments = FieldTable::decode_arguments(&payload[table.clone()])
+        .map_err(|error| Exception::new(ReplyCode::SyntaxError, format!("malformed field table: {error}")))?;
+    Ok((arguments, Some(table)))
 }
 
 #[cfg(test)]
@@ -191,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_library_parses_tables_as_deep_as_they_may_be() {
+    fn tables_are_decoded_as_deep_as_they_may_be() {
         let mut table = vec![0; 4];
         for _ in 0..80 {
             let declare = [b"\0\x32\0\x0a\0\0\x01q\0", &table[..]].concat();
