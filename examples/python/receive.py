@@ -13,7 +13,7 @@ parser.add_argument("--count", type=int, help="stop after so many messages (defa
 count = parser.parse_args().count
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
-# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+# Messages are handled in a thread of pika. This one waits for the end: None, or why no more will come.
 end = SimpleQueue()
 
 
@@ -29,6 +29,7 @@ with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: e
     channel = connection.channel()
     # Both sides declare the queue, so it does not matter which one starts first.
     channel.queue_declare("hello", durable=True)
+    channel.add_on_cancel_callback(lambda _: end.put("The broker has cancelled the consumer"))
     print("Waiting for messages. To exit press CTRL+C", flush=True)
     channel.basic_consume("hello", on_message, auto_ack=True)
     try:

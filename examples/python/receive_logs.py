@@ -13,7 +13,7 @@ parser.add_argument("--count", type=int, help="stop after so many lines (default
 count = parser.parse_args().count
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
-# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+# Messages are handled in a thread of pika. This one waits for the end: None, or why no more will come.
 end = SimpleQueue()
 
 
@@ -31,6 +31,7 @@ with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: e
     # A queue for this subscriber alone: the broker invents its name and removes it with the connection.
     queue = channel.queue_declare("", exclusive=True).method.queue
     channel.queue_bind(queue, "logs")
+    channel.add_on_cancel_callback(lambda _: end.put("The broker has cancelled the consumer"))
     print("Waiting for logs. To exit press CTRL+C", flush=True)
     channel.basic_consume(queue, on_line, auto_ack=True)
     try:

@@ -14,7 +14,7 @@ parser.add_argument("severities", nargs="+", metavar="SEVERITY", help="such as i
 options = parser.parse_args()
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
-# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+# Messages are handled in a thread of pika. This one waits for the end: None, or why no more will come.
 end = SimpleQueue()
 
 
@@ -33,6 +33,7 @@ with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: e
     # One binding for each severity; a direct exchange compares the keys exactly.
     for severity in options.severities:
         channel.queue_bind(queue, "direct_logs", routing_key=severity)
+    channel.add_on_cancel_callback(lambda _: end.put("The broker has cancelled the consumer"))
     print("Waiting for logs. To exit press CTRL+C", flush=True)
     channel.basic_consume(queue, on_line, auto_ack=True)
     try:

@@ -16,7 +16,7 @@ parser.add_argument("patterns", nargs="+", metavar="PATTERN", help="such as 'ker
 options = parser.parse_args()
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 received = 0
-# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+# Messages are handled in a thread of pika. This one waits for the end: None, or why no more will come.
 end = SimpleQueue()
 
 
@@ -34,6 +34,7 @@ with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: e
     queue = channel.queue_declare("", exclusive=True).method.queue
     for pattern in options.patterns:
         channel.queue_bind(queue, "topic_logs", routing_key=pattern)
+    channel.add_on_cancel_callback(lambda _: end.put("The broker has cancelled the consumer"))
     print("Waiting for logs. To exit press CTRL+C", flush=True)
     channel.basic_consume(queue, on_line, auto_ack=True)
     try:

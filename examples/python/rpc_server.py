@@ -13,7 +13,7 @@ parser.add_argument("--count", type=int, help="stop after so many calls (default
 count = parser.parse_args().count
 url = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/")
 answered = 0
-# Messages are handled in a thread of pika. This one waits for the end: None, or why the connection was closed.
+# Messages are handled in a thread of pika. This one waits for the end: None, or why no more will come.
 end = SimpleQueue()
 
 
@@ -45,6 +45,7 @@ with pika.Connection(pika.URLParameters(url), on_close_callback=lambda _, why: e
     channel = connection.channel()
     channel.queue_declare("rpc_queue", durable=True)
     channel.basic_qos(prefetch_count=1)
+    channel.add_on_cancel_callback(lambda _: end.put("The broker has cancelled the consumer"))
     print("Waiting for calls. To exit press CTRL+C", flush=True)
     channel.basic_consume("rpc_queue", on_request)
     try:

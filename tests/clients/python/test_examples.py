@@ -72,6 +72,17 @@ def test_hello_world(start):
     assert receiver.finish()[1:] == ["Received 'Hello World!'"] * 2
 
 
+@pytest.mark.parametrize(
+    ("script", "queue"), [("receive.py", "hello"), ("worker.py", "task_queue"), ("rpc_server.py", "rpc_queue")]
+)
+def test_a_receiver_whose_queue_is_deleted_says_so(start, channel, script, queue):
+    receiver = start(script).wait_ready()
+    wait_until(lambda: channel.queue_declare(queue, passive=True).method.consumer_count == 1, "its consumer")
+    channel.queue_delete(queue)
+    assert receiver.process.wait(10) == 1
+    assert receiver.lines()[1:] == ["The broker has cancelled the consumer"]
+
+
 def test_work_queue(start):
     workers = [start("worker.py", "--count", "2").wait_ready() for _ in range(2)]
     tasks = [f"task {number}" for number in range(4)]
