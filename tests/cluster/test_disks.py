@@ -378,13 +378,15 @@ def test_a_slow_round_goes_on_after_a_restart_and_leaves_nothing_out():
         node = checks_slowly(cluster)
         eventually(lambda: scrub(node)["bytes"] > 9 << 20, True, seconds=30)
         node.end()
-        behind, ahead = rot(node, 1), rot(node, 65)
+        # One behind the round, and one ahead of it. Their files may have been merged.
+        rot(node, 1)
+        rot(node, 65)
         node.environment["WARREN_STORAGE__SCRUB_RATE"] = "1GiB"
         node.environment["WARREN_STORAGE__SCRUB_INTERVAL"] = "7d"
         node.start(None)
         eventually(lambda: scrub(node).get("rounds"), 1)
         (damage,) = scrub(node)["damage"]
-        assert ahead.stem in damage and behind.stem not in damage
+        assert "the entries 66 to 66 " in damage
 
 
 def test_nothing_is_lost_when_every_disk_has_rotten_somewhere_else():
