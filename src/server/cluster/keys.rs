@@ -122,7 +122,7 @@ impl Keys {
     }
 
     /// Why this node would not let itself in now.
-    fn fault(&self) -> Option<Error> {
+    pub(super) fn fault(&self) -> Option<Error> {
         self.fault_in(Duration::ZERO)
     }
 
@@ -216,7 +216,10 @@ pub(super) async fn renew(cluster: Arc<Cluster>, settings: config::Cluster) {
             let read = Keys::of(&settings, Reading::Again, demand).await;
             failed_at = read.is_err().then(Instant::now);
             match read {
-                Ok(keys) => cluster.keys.store(Arc::new(keys)),
+                Ok(keys) => {
+                    cluster.keys.store(Arc::new(keys));
+                    cluster.links.doubt_certificates();
+                }
                 Err(error) => tracing::error!("{error}: the certificates in use stay"),
             }
         }

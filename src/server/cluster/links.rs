@@ -204,6 +204,16 @@ impl Links {
         }
     }
 
+    /// See [`Steadiness::begin_probe`].
+    fn begin_probe(&self, node: u16, now_ms: u64) -> bool {
+        self.0.lock().get_mut(&node).is_some_and(|link| link.steadiness.begin_probe(now_ms))
+    }
+
+    /// Has the next probe of each node try the certificates.
+    pub(super) fn doubt_certificates(&self) {
+        self.0.lock().values_mut().for_each(|link| link.steadiness.doubt());
+    }
+
     fn note_probe(&self, node: u16, has_connected: bool) {
         if let Some(link) = self.0.lock().get_mut(&node) {
             link.steadiness.note_probe(has_connected);
@@ -383,9 +393,12 @@ async fn probe(cluster: &Cluster, node: u16) {
 }
 
 /// Certificates end and are replaced while a connection lasts. A secret stays as it is until a process ends, and its connections with it.
+/// The node at which something has changed knows that first, and tries; its handshakes that fail make the other one try too.
 async fn are_certificates_taken(cluster: &Cluster, node: u16, socket: TcpStream) -> bool {
+    // Before the keys are loaded: the doubt of newer ones is not to be used up with these.
+    let is_due = cluster.links.begin_probe(node, cluster.now_ms());
     let keys = cluster.keys.load_full();
-    if keys.certificate.is_none() {
+    if keys.certificate.is_none() || (!is_due && keys.fault().is_none()) {
         return true;
     }
     prepare(&socket);
@@ -511,6 +524,9 @@ pub(super) async fn accept(cluster: Arc<Cluster>, listener: TcpListener) {
                 Err(HelloError::Io(_)) => {}
                 Err(HelloError::TimedOut) => told.warn_of(address, SILENT, cluster.now_ms()),
                 Err(error) => {
+                    if matches!(error, HelloError::Certificate(_)) {
+                        cluster.links.doubt_certificates();
+                    }
                     if told.is_news(format!("{} {error}", address.ip()), cluster.now_ms()) {
                         tracing::error!(%address, "a connection from another node was refused: {error}");
                     }

@@ -10,6 +10,8 @@ const SAME_MS: u64 = 2_000;
 const HOLD_MS: u64 = 6_000;
 /// Probes in a row that find no way, from which on there is none.
 const FAILED_PROBES: u8 = 2;
+/// Between two probes that try certificates of which there is no doubt. Each costs both sides a signature: 5 to 10 ms with RSA of 4,096 bits.
+const HANDSHAKE_MS: u64 = 60_000;
 
 /// Of the way to one node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +24,8 @@ pub(super) struct Steadiness {
     lost_at: Option<u64>,
     flaps: bool,
     failed_probes: u8,
+    /// Until when probes need not try the certificates, in milliseconds.
+    trusted_until: u64,
 }
 
 impl Steadiness {
@@ -42,6 +46,20 @@ impl Steadiness {
     /// Whether a new connection could be made.
     pub(super) fn note_probe(&mut self, has_connected: bool) {
         self.failed_probes = if has_connected { 0 } else { self.failed_probes.saturating_add(1) };
+    }
+
+    /// Whether the probe that begins now is to try the certificates. A doubt that comes while it does so is for the next one.
+    pub(super) fn begin_probe(&mut self, now_ms: u64) -> bool {
+        let is_due = self.failed_probes > 0 || now_ms >= self.trusted_until;
+        if is_due {
+            self.trusted_until = now_ms + HANDSHAKE_MS;
+        }
+        is_due
+    }
+
+    /// Has the next probe try the certificates.
+    pub(super) fn doubt(&mut self) {
+        self.trusted_until = 0;
     }
 
     pub(super) fn flaps(&self) -> bool {
@@ -87,5 +105,20 @@ mod tests {
         let mut way = Steadiness::default();
         [(Some(1), 0), (None, 1000), (Some(1), 1100), (None, 1500)].into_iter().for_each(|(it, ms)| way.look(it, ms));
         assert!(!way.flaps(), "that is how a leader finds that it is cut off");
+    }
+
+    #[test]
+    fn certificates_are_tried_once_a_minute_and_whenever_there_is_a_doubt() {
+        let mut way = Steadiness::default();
+        assert_eq!(
+            [0, 1, HANDSHAKE_MS - 1, HANDSHAKE_MS].map(|now_ms| way.begin_probe(now_ms)),
+            [true, false, false, true]
+        );
+        let twice = |way: &mut Steadiness| [(); 2].map(|()| way.begin_probe(HANDSHAKE_MS));
+        way.doubt();
+        way.note_probe(true);
+        assert_eq!(twice(&mut way), [true, false]);
+        way.note_probe(false);
+        assert_eq!(twice(&mut way), [true, true]);
     }
 }
