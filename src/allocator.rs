@@ -11,8 +11,8 @@ pub fn keep_freed_memory(ms: u16) {
     }
 }
 
-/// Takes back what this thread has allocated and others have freed. By itself mimalloc does that later: a thread that makes blocks of 8 MiB
-/// for another went through 11 places without this, and 3 to 10 with it.
+/// Takes back what this thread has allocated and others have freed. By itself mimalloc does that later: with 43 requests of 9 MB at
+/// once the broker peaks at 94 to 103 MiB without this, and at 73 to 81 with it (`test_bounds.py` of the management API's cases).
 pub(crate) fn reclaim() {
     mimalloc::collect(false);
 }
