@@ -53,7 +53,7 @@ pub async fn import_texts(management: &Management, files: &[(&str, &[u8])]) -> R
     for &(name, text) in files {
         let mut plan = plan_of(management, text).map_err(|error| (name.to_owned(), error))?;
         let postponed = plan.items.extract_if(.., |item| files.len() > 1 && matches!(item, Item::Policy(..)));
-        policies.extend(postponed.map(|item| (item.name(), item)));
+        policies.extend(postponed.map(|item| (item.key(), item)));
         // Whatever room there is: clients that have taken all of it are not to keep the broker from starting.
         let before = View::of(management, &plan.vhosts_of_bindings());
         note(carry_out(management, plan, before).await, name);

@@ -107,6 +107,10 @@ fn binding_key(source: &ExchangeName, destination: &Destination, key: &[u8], arg
     json!([source.as_str(), kind, name, String::from_utf8_lossy(key), arguments]).to_string()
 }
 
+fn key_of_request(request: &BindingRequest) -> String {
+    binding_key(&request.source, &request.destination, request.key.as_bytes(), &request.arguments)
+}
+
 /// What a binding leads to: its kind and name.
 pub(super) fn end_of(destination: &Destination) -> (&'static str, &str) {
     match destination {
@@ -158,6 +162,23 @@ impl Item {
             Self::Queue(..) => "queues",
             Self::Binding(..) => "bindings",
         }
+    }
+
+    /// What tells it from all others of its kind. Its [name](Self::name) does not: the names within that may have quotes.
+    pub(super) fn key(&self) -> String {
+        let parts: &[&str] = match self {
+            Self::Vhost(vhost, ..) => &[vhost.as_str()],
+            Self::User(user, _) => &[user.as_str()],
+            Self::Permission(user, vhost, _) => &[vhost.as_str(), user.as_str()],
+            Self::TopicPermission(user, vhost, exchange, _) => &[vhost.as_str(), user.as_str(), exchange.as_str()],
+            Self::Global(name, _) => &[name],
+            Self::Policy(vhost, kind, policy) => &[vhost.as_str(), kind.component(), &policy.name],
+            Self::Parameter(vhost, component, name, _) => &[vhost.as_str(), component, name],
+            Self::Exchange(vhost, declare) => &[vhost.as_str(), declare.exchange.as_str()],
+            Self::Queue(vhost, declare) => &[vhost.as_str(), declare.queue.as_str()],
+            Self::Binding(vhost, request) => &[vhost.as_str(), &key_of_request(request)],
+        };
+        json!(parts).to_string()
     }
 
     /// As reports name it.
@@ -224,9 +245,7 @@ impl Item {
                 view.vhost(vhost)?.queues.get(&declare.queue).map(|queue| described_queue(queue))
             }
             Self::Binding(vhost, request) => {
-                let key =
-                    binding_key(&request.source, &request.destination, request.key.as_bytes(), &request.arguments);
-                view.bindings.get(vhost)?.contains(&key).then_some(Value::Bool(true))
+                view.bindings.get(vhost)?.contains(&key_of_request(request)).then_some(Value::Bool(true))
             }
         }
     }
@@ -358,7 +377,11 @@ fn binding_name(vhost: &VhostName, request: &BindingRequest) -> String {
     let (kind, name) = end_of(&request.destination);
     let key = shown(&String::from_utf8_lossy(request.key.as_bytes()));
     let source = shown(request.source.as_str());
-    in_vhost(&format!("binding from exchange '{source}' to {kind} '{}' with key '{key}'", shown(name)), vhost)
+    let mut text = format!("binding from exchange '{source}' to {kind} '{}' with key '{key}'", shown(name));
+    if !request.arguments.0.is_empty() {
+        text += &format!(" and arguments {}", table_to_json(&request.arguments));
+    }
+    in_vhost(&text, vhost)
 }
 
 /// Sessions of an import: one at a time, for one vhost after the other.

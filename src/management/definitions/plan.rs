@@ -71,7 +71,7 @@ pub(super) struct Plan {
     pub(super) settled: Vec<(&'static str, String, Outcome)>,
     /// Parts of definitions that are left out.
     pub(super) parts: Vec<(&'static str, Remark)>,
-    /// By kind and name.
+    /// By kind and [`Item::key`].
     seen: BTreeMap<(&'static str, String), Seen>,
     /// The exchanges that are to be there, and of which kind.
     exchanges: BTreeMap<(VhostName, ExchangeName), ExchangeKind>,
@@ -259,14 +259,15 @@ impl Plan {
 
     /// Adds a definition. Of topology that is there twice the first counts, since what is there is kept; of the rest the last.
     fn push(&mut self, item: Item, object: &Map<String, Value>) {
-        let key = (item.kind(), item.name());
+        let key = (item.kind(), item.key());
         let Some((at, earlier)) = self.seen.get_mut(&key) else {
             self.seen.insert(key, (self.items.len(), object.clone()));
             self.items.push(item);
             return;
         };
-        let (kind, name) = key;
-        let outcome = if earlier == object {
+        let (kind, name) = (item.kind(), item.name());
+        // A binding is no more than its key, however that is written.
+        let outcome = if earlier == object || matches!(item, Item::Binding(..)) {
             Outcome::Unchanged
         } else if item.is_kept() {
             Outcome::Skipped("it stands in the file before, otherwise, and the first one counts".to_owned())

@@ -4,6 +4,7 @@ import base64
 import hashlib
 import json
 import time
+import urllib.parse
 
 import pika
 from warren import EVERYTHING, Answer, Case, Warren
@@ -244,6 +245,28 @@ class Import(Case):
         kept = "it is there already and stays as it is: arguments.x-max-length is 5, in the file 6"
         self.assertEqual(reasons, [kept, "it stands in the file before, otherwise, and the first one counts"])
         self.assertEqual(answer.body["unchanged"], 1, "the same again")
+
+    def test_bindings_that_differ_in_their_arguments_alone_are_all_made(self) -> None:
+        ends = {"source": "amq.headers", "destination": "q", "destination_type": "queue", "routing_key": ""}
+        pdf, zip_ = ({**ends, "arguments": {"x-match": "all", "type": kind}} for kind in ("pdf", "zip"))
+        again = {**pdf, "destination_type": "q", "arguments": {"type": "pdf", "x-match": "all"}}
+        document = {"queues": [{"name": "q", "durable": True}], "bindings": [pdf, zip_, again]}
+        report = self.post(f"definitions/{self.vhost}?report=true", document).body["kinds"]["bindings"]
+        self.assertEqual((len(set(report["made"])), report["unchanged"], report["skipped"]), (2, 1, []))
+        for kind in "pdf", "zip", "png":
+            message = {"routing_key": "", "payload": "", "payload_encoding": "string", "properties": {"headers": {"type": kind}}}
+            self.assertEqual(self.post(f"exchanges/{self.vhost}/amq.headers/publish", message).body, {"routed": kind != "png"})
+
+    def test_definitions_that_a_report_would_name_alike_are_all_made(self) -> None:
+        glue = "' in vhost '"
+        places = [(self.vhost, f"q{glue}{self.vhost}"), (f"{self.vhost}{glue}{self.vhost}", "q")]
+        document = {
+            "vhosts": [{"name": vhost} for vhost, _ in places],
+            "queues": [{"vhost": vhost, "name": name, "durable": True} for vhost, name in places],
+        }
+        self.addCleanup(self.delete, f"vhosts/{urllib.parse.quote(places[1][0])}")
+        report = self.post("definitions?report=true", document).body["kinds"]["queues"]
+        self.assertEqual((len(report["made"]), report["skipped"]), (2, []))
 
     def test_refusals_have_rabbitmqs_texts(self) -> None:
         self.put(f"vhost-limits/{self.vhost}/max-queues", {"value": 1})
