@@ -213,6 +213,8 @@ async fn dispatch(
     let identity =
         if is_stranger { Identity::Anonymous } else { management.identify(&parts.headers, origin, &topology).await? };
     guard.check(&identity, &names, &topology)?;
+    // Whoever is slow with its body is not to keep definitions in memory that are gone by then.
+    drop(topology);
     if !is_acceptable(&parts.headers, route) {
         return Err(Failure::not_acceptable());
     }

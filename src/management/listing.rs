@@ -26,8 +26,7 @@ const KEY_MAX: usize = 255;
 /// Work for filters and orders after which others get their turn; to look at a thing is 1, to render it [`RENDERING`].
 const WORK_MAX: usize = 2048;
 const RENDERING: usize = 64;
-/// Bytes of memory above which regular expressions take turns, those of all users: each is kept while other requests go on.
-const SMALL_FILTER_MAX: u64 = 256 << 10;
+/// Large regular expressions take turns, those of all users: each is kept while other requests go on.
 static LARGE_FILTERS: Semaphore = Semaphore::const_new(2);
 
 /// A page that was asked for.
@@ -108,9 +107,7 @@ impl Things<'_> {
     async fn choose(&self, query: &Query, page: Option<Page>) -> Result<Vec<usize>, Failure> {
         let name = query.get("name").filter(|name| page.is_some() && !name.is_empty());
         let pattern = name.filter(|_| query.is_true("use_regex"));
-        let is_large = pattern.is_some_and(|pattern| {
-            expression::memory_of(pattern, SMALL_FILTER_MAX).is_err_and(|fault| fault.is_of_cost())
-        });
+        let is_large = pattern.is_some_and(expression::is_large);
         let _turn = if is_large { LARGE_FILTERS.acquire().await.ok() } else { None };
         let filter = name.map(|name| Filter::of(name, query)).transpose()?;
         let conditions = query.get("where").and(page).map(|_| Conditions::of(query));

@@ -1,5 +1,5 @@
-//! How many lists are made at once. Each keeps a note of all that it is to show, and the definitions of its moment, until its client has
-//! taken it.
+//! How many costly requests are worked on at once. A list keeps a note of all that it is to show, and the definitions of its moment, until its
+//! client has taken it.
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -31,12 +31,32 @@ pub(super) enum Extent {
     Payloads,
     /// Metrics of single objects, for this address: who scrapes need not log in.
     Scrape(Option<IpAddr>),
+    /// A policy whose pattern is large when it is compiled.
+    Pattern,
 }
 
 impl Extent {
     /// For each user: whoever reads slowly holds up nobody else.
     fn at_once(self) -> usize {
-        if self == Self::Payloads { 2 } else { 8 }
+        match self {
+            Self::Pattern => 1,
+            Self::Payloads => 2,
+            Self::Part | Self::Whole | Self::Followed | Self::Messages | Self::Scrape(_) => 8,
+        }
+    }
+
+    /// Why a request has got no turn.
+    fn refusal(self, user: &UserName) -> String {
+        let (count, seconds) = (self.at_once(), PATIENCE_MS / 1000);
+        if self == Self::Pattern {
+            return format!(
+                "{user} sets one policy with a large pattern at a time, and this one has waited {seconds} s"
+            );
+        }
+        let who = if matches!(self, Self::Scrape(_)) { "an address" } else { user.as_str() };
+        format!(
+            "{who} is sent {count} such answers at a time, and this one has waited {seconds} s for earlier ones to be read"
+        )
     }
 }
 
@@ -90,7 +110,11 @@ impl Call {
     ///
     /// 503 if that takes too long; 401 if the caller may not ask that any more.
     pub(super) async fn take_turn(&mut self, extent: Extent) -> Result<(), Failure> {
-        self.wait_for_turn(extent).await?;
+        if !self.take_free_turn(extent) {
+            // Each in the line would keep those of another moment.
+            self.topology = Arc::default();
+            self.wait_for_turn(extent).await?;
+        }
         self.topology = self.management.broker.topology();
         self.identity =
             self.identity.as_of_now(&self.topology, self.management.now()).ok_or_else(Failure::wrong_credentials)?;
@@ -106,12 +130,7 @@ impl Call {
                 self.turns.0.lock().push(turn.expect("it is never closed"));
                 Ok(())
             }
-            () = self.management.node.pause(PATIENCE_MS) => Err(Failure::unavailable(format!(
-                "{} is sent {} such answers at a time, and this one has waited {} s for earlier ones to be read",
-                if matches!(extent, Extent::Scrape(_)) { "an address" } else { user.as_str() },
-                extent.at_once(),
-                PATIENCE_MS / 1000
-            ))),
+            () = self.management.node.pause(PATIENCE_MS) => Err(Failure::unavailable(extent.refusal(&user))),
         }
     }
 }

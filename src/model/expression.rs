@@ -11,6 +11,8 @@ use fancy_regex::{CompileError, Error, Expr, Regex, RegexBuilder};
 const TEXT_MAX: usize = 64 << 10;
 /// Bytes of memory for the pattern of a policy, and for the filters of one request together.
 pub const MEMORY_MAX: u64 = 16 << 20;
+/// Bytes of memory above which a pattern [is large](is_large).
+const SMALL_MAX: u64 = 256 << 10;
 /// Steps back that a filter may take before a name counts as no match.
 const BACKTRACKS_MAX: usize = 10_000;
 /// Parts that counted repetitions may add to a pattern. It may run through all of them between two steps back.
@@ -48,6 +50,12 @@ pub fn memory_of(pattern: &str, memory_max: u64) -> Result<u64, PatternFault> {
     // While it runs, each state has places for each group.
     let memory = AUTOMATON + unrolled(&tree.expr, memory_of_part) / 4 * (4 + groups_of(&tree.expr));
     if memory > memory_max { Err(refuse(TOO_LARGE)) } else { Ok(memory) }
+}
+
+/// Whether a pattern takes so much memory that those who compile such have to take turns.
+#[must_use]
+pub fn is_large(pattern: &str) -> bool {
+    memory_of(pattern, SMALL_MAX).is_err_and(|fault| fault.is_of_cost())
 }
 
 const TOO_LARGE: &str = "regular expression is too large";

@@ -61,7 +61,7 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
     Ok(listing::one(render(&name, call.name(0), call.name(2), value), &call.query))
 }
 
-pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
+pub(crate) async fn put(mut call: Call) -> Result<Answer, Failure> {
     let vhost = call.vhost_name(1);
     if call.topology.vhost(&vhost).is_none() {
         return Err(Failure::missing("vhost_not_found"));
@@ -69,6 +69,7 @@ pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     may_change(&call.identity, call.name(0), "set")?;
     let mut object = call.object_with(&["value"])?;
     let value = object.shift_remove("value").unwrap_or_default();
+    policies::take_turn_for(&mut call, &value["pattern"]).await?;
     check(call.name(0), call.name(2), &value)?;
     if let (OPERATOR_POLICY, Value::Object(object)) = (call.name(0), &value) {
         policies::try_pattern(&call, &vhost, &policies::read(PolicyKind::Operator, call.name(2), object)?).await?;

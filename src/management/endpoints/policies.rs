@@ -3,12 +3,14 @@
 use serde_json::{Map, Value, json};
 
 use crate::broker::policy::{Policy, PolicyKind, Target};
+use crate::model::expression;
 use crate::model::names::VhostName;
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::definitions::policy_remark;
 use super::super::listing;
+use super::super::turns::Extent;
 
 /// Milliseconds that the pattern of a new policy may take for all names of its vhost, and after which others have a turn meanwhile.
 const MATCHING_MS: u64 = 2000;
@@ -74,28 +76,34 @@ fn get_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
-    put_of(&call, PolicyKind::Regular).await
+    put_of(call, PolicyKind::Regular).await
 }
 
 pub(crate) async fn put_operator(call: Call) -> Result<Answer, Failure> {
-    put_of(&call, PolicyKind::Operator).await
+    put_of(call, PolicyKind::Operator).await
 }
 
-async fn put_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
+async fn put_of(mut call: Call, kind: PolicyKind) -> Result<Answer, Failure> {
     let vhost = call.vhost_name(0);
     if call.topology.vhost(&vhost).is_none() {
         return Err(Failure::missing("vhost_not_found"));
     }
     let object = call.object_with(&["pattern", "definition"])?;
+    take_turn_for(&mut call, &object["pattern"]).await?;
     let policy = read(kind, call.name(1), &object)?;
-    try_pattern(call, &vhost, &policy).await?;
-    let answer = super::parameters::set(call, Some(&vhost), kind.component(), &policy.name, policy.value()).await?;
+    try_pattern(&call, &vhost, &policy).await?;
+    let answer = super::parameters::set(&call, Some(&vhost), kind.component(), &policy.name, policy.value()).await?;
     let topology = call.management.broker.topology();
     let there = topology.vhost(&vhost).map(|vhost| &**vhost);
     if let Some(remark) = policy_remark(&policy, there, std::iter::empty()) {
         tracing::warn!("policy '{}' in vhost '{vhost}': {remark}", policy.name);
     }
     Ok(answer)
+}
+
+/// Waits before a large pattern is compiled: until it is stored it counts for no limit, and neither does the one that it replaces afterwards.
+pub(super) async fn take_turn_for(call: &mut Call, pattern: &Value) -> Result<(), Failure> {
+    if pattern.as_str().is_some_and(expression::is_large) { call.take_turn(Extent::Pattern).await } else { Ok(()) }
 }
 
 /// Refuses a pattern that is slow with the names that there are. Once it is set, it takes that time while no definition can change, and

@@ -365,6 +365,39 @@ class LittleInput(Case):
         self.assertIn(f"the header a is {'é' * 100}…, not 7", [it["why"][:200] for it in told["exchanges"][0]["missed"]])
 
 
+class LargePatterns(Case):
+    """Each takes some 5 MiB."""
+
+    def tearDown(self):
+        self.assertLess(self.broker.memory("VmHWM"), 200 << 20)
+
+    def policy(self, number: int) -> dict:
+        return {"pattern": rf"^(\w{{1,80}}|{number})$", "definition": {"max-length": 1}}
+
+    def begin(self, path: str, body: bytes) -> http.client.HTTPConnection:
+        """A request that lacks its last byte."""
+        connection = http.client.HTTPConnection(self.broker.client.host, self.broker.client.port, timeout=30)
+        self.addCleanup(connection.close)
+        headers = {"authorization": "Basic " + base64.b64encode(b"guest:guest").decode(), "content-length": len(body)}
+        connection.request("PUT", f"/api/{path}", body[:-1], headers | {"content-type": "application/json"})
+        return connection
+
+    def test_requests_that_wait_keep_none_that_was_replaced(self):
+        for number in range(60):
+            self.put(f"policies/{self.vhost}/p", self.policy(number))
+            self.begin(f"queues/{self.vhost}/q", b"{}")
+
+    def test_they_are_set_one_after_the_other(self):
+        bodies = [json.dumps({**self.policy(number), "value": self.policy(number)}).encode() for number in range(60)]
+        for path in "policies", "parameters/operator_policy":
+            connections = [self.begin(f"{path}/{self.vhost}/p", body) for body in bodies]
+            for connection in connections:
+                connection.send(b"}")
+            # A busy machine does not get to the last ones in time.
+            self.assertLessEqual({connection.getresponse().status for connection in connections} - {503}, {201, 204})
+            self.get(f"{path}/{self.vhost}/p")
+
+
 class Nesting(Case):
     def test_what_is_taken_is_read_at_the_next_start(self):
         for depth, status in ((64, 201), (65, 400)):
