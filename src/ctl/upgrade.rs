@@ -62,7 +62,7 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
         let asked = call.client.get("/api/nodes");
         // The node has waited for an election before it says that.
         if asked.as_ref().is_err_and(leaderless::is_why) {
-            eprintln!("Warning: the node is under maintenance, and no node leads");
+            eprintln!("Warning: the node is under maintenance, and no node leads that it can reach");
             return Ok(());
         }
         let is_silent = matches!(asked, Err(CtlError::Unreachable { .. }));
@@ -78,8 +78,8 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
             Some(node) if node["being_drained"] == true && !(has_heir && node["cluster_part"] == "leader") => {
                 if node["cluster_part"] == "leader" && running().count() > 1 {
                     eprintln!(
-                        "Warning: the node goes on leading, as no other voter is in service and has disk space: ask \
-                         check_if_node_is_quorum_critical before you stop it"
+                        "Warning: the node goes on leading, as no other voter is in service, reached by it and has disk \
+                         space: ask check_if_node_is_quorum_critical before you stop it"
                     );
                 }
                 let takes_clients = |node: &Value| node["cluster_part"] != "outside" && node["closed_by"] == json!([]);

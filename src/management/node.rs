@@ -422,12 +422,13 @@ impl ClusterNode {
             node.name == self.name || has_way && !self.is_lost_to(node)
         };
         let (now, then) = (voters().filter(|node| node.is_running && !is_shut_out(node)), voters().filter(is_served));
-        // One that is drained has no clients to gain by it.
+        // One that is drained has no clients to gain by it. As many are enough: the leader counts as open even if it is drained, and its side
+        // depends on connections that cannot be made again.
         let is_open = |node: &&Self| !node.is_running || node.report.as_ref().is_none_or(|it| !it.service.is_closed());
         voters().any(is_shut_out)
             && !is_majority(now.clone().count())
             && is_majority(then.clone().count())
-            && then.filter(is_open).count() > now.filter(is_open).count()
+            && then.filter(is_open).count() >= now.filter(is_open).count()
     }
 
     /// Whether the other is lost to this one, as far as that speaks against this one as the leader: one that is locked in is lost to any other as well.

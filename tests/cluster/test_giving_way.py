@@ -9,6 +9,7 @@ import time
 import pytest
 
 from nodes import BINARY, Cluster, Node, get
+from test_cluster import patiently
 from test_operation import Authority, check, ctl, eventually, one_that
 from traffic import connect
 
@@ -155,6 +156,25 @@ def test_a_node_whose_certificate_the_others_refuse_does_not_keep_them_from_serv
         for node in leader, other:
             eventually(lambda: ctl(node, "check_virtual_hosts").returncode, 0, seconds=45)
             connect(node.amqp).channel().queue_declare(node.name, durable=True)
+
+
+@pytest.mark.parametrize("is_leader_drained", [False, True], ids=["in service", "drained"])
+def test_a_refused_leader_gives_way_through_a_drained_node_if_it_reaches_no_other(is_leader_drained: bool):
+    with Cluster(begins=False) as cluster:
+        authority = start_with_certificates(cluster)
+        leader = cluster.leader()
+        drained, other = (node for node in cluster.running() if node is not leader)
+        assert ctl(drained, "drain").returncode == 0
+        other.end()
+        if is_leader_drained:
+            assert "goes on leading" in ctl(leader, "drain").stderr
+        renew_too_early(cluster, authority, leader)
+        eventually(lambda: "takes no new connections: the certificate" in cluster.says(drained.name), True)
+        other.start(cluster.peers, secret="")
+        eventually(lambda: ctl(other, "check_virtual_hosts").returncode, 0, seconds=45)
+        eventually(lambda: "this node is under maintenance: another node is to lead" in cluster.says(drained.name), True)
+        with patiently(other) as connection:
+            connection.channel().queue_declare("q", durable=True)
 
 
 def test_all_certificates_of_a_file_have_to_last():

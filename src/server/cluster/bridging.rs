@@ -2,8 +2,9 @@
 //! its clients and get nothing more of the log, for as long as it lasts. So the third, the bridge, comes to lead.
 //!
 //! A bridge reaches all that the leader does and more, or serves a majority where the leader does not: on a network that stays as it is, the
-//! lead comes to rest.
+//! lead comes to rest. For a majority it may be a node that is drained or slow: that gives way in its turn, to one that the leader did not reach.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use crate::management::{ClusterNode, Part};
 
 use super::pace::Pace;
-use super::relief::{most_certificates_last, objection};
+use super::relief::{most_certificates_last, objection, obstacle};
 use super::{Cluster, OVERSIGHT};
 
 /// How much longer it takes for a node that the bridge had lost as well. Its clients have not waited for this, and one that comes back
@@ -47,7 +48,13 @@ impl Bridges {
             let Some(report) = &bridge.report else { continue };
             let wins_majority = bridge.would_win_majority(nodes);
             let is_better = wins_majority || bridge.reaches_all(nodes);
-            let can_lead = objection(bridge).is_none() && !report.is_catching_up && is_better;
+            if !is_better && self.missed.contains(&bridge.name) {
+                // Its time begins when it is let in again: whom it reached before, it may not any more.
+                continue;
+            }
+            let is_well = objection(bridge).is_none();
+            let is_able = is_well || wins_majority && obstacle(bridge).is_none();
+            let can_lead = is_able && !report.is_catching_up && is_better;
             // A connection that is left over is no way: the time would run out, and hold for a moment when that node ends.
             let is_served = |name: &&String| bridge.reaches(name) && !bridge.losses(nodes).any(|lost| lost == *name);
             for name in self.missed.iter().filter(is_served) {
@@ -55,12 +62,14 @@ impl Bridges {
                 let first = (now_ms + patience_ms, if missed_before.contains(name) { LATE_MS } else { 0 });
                 let (due_ms, late_ms) = due_before.get(&pair).copied().unwrap_or(first);
                 let is_due = now_ms >= due_ms + if wins_majority { 0 } else { late_ms };
-                ripe.extend((can_lead && is_due).then(|| (bridge.behind, pair.clone())));
+                ripe.extend((can_lead && is_due).then(|| (!is_well, bridge.behind, pair.clone())));
                 self.due.insert(pair, (due_ms, late_ms));
             }
         }
         let served = |bridge: &str| self.due.keys().filter(|(name, _)| name == bridge).count();
-        ripe.into_iter().min_by_key(|(behind, pair)| (std::cmp::Reverse(served(&pair.0)), *behind)).map(|it| it.1)
+        let best =
+            ripe.into_iter().min_by_key(|(is_unwell, behind, pair)| (*is_unwell, Reverse(served(&pair.0)), *behind));
+        best.map(|(.., pair)| pair)
     }
 }
 
@@ -97,6 +106,7 @@ fn milliseconds(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::management::NodeReport;
 
     /// Who is chosen in each second, with a dot for nobody. `a` leads. A second has a word for each other node: its name, in upper case if
     /// `a` reaches it, and whom it reaches.
@@ -182,13 +192,48 @@ mod tests {
         }
         let alone = |node: &mut _| part(node, "a");
         assert_eq!(chosen_with(&["Ba c", "Bac c", "Bac c", "Bac c"], alone, alone), "...b");
-        let drained = |node: &mut ClusterNode| {
+        fn drained(node: &mut ClusterNode, names: &str) {
             part(node, "ab");
-            node.report.iter_mut().for_each(|report| report.service.drained = node.name == "e");
-        };
-        assert_eq!(chosen_with(&[whole; 3], drained, two), "...");
+            node.report.iter_mut().for_each(|report| report.service.drained = names.contains(&node.name));
+        }
+        assert_eq!(chosen_with(&[whole; 3], |node| drained(node, "c"), two), "..d");
+        assert_eq!(chosen_with(&[whole; 3], |node| drained(node, "de"), two), "...");
         assert_eq!(chosen_with(&[whole; 3], three, three), "...");
         assert_eq!(chosen_with(&["Bacde Cabde Dabce e"; 3], three, three), "...");
+    }
+
+    #[test]
+    fn for_a_majority_it_goes_to_any_node_that_can_lead_at_all() {
+        fn refusing(node: &mut ClusterNode, change: fn(&mut NodeReport)) {
+            node.unsteady.shut = vec!["a".to_owned()];
+            node.report.iter_mut().for_each(change);
+        }
+        let changes: [fn(&mut ClusterNode); 6] = [
+            |node| refusing(node, |report| report.service.drained = true),
+            |node| refusing(node, |report| report.service.stopped = true),
+            |node| refusing(node, |report| report.slow_ms = Some(u64::MAX)),
+            |node| refusing(node, |report| report.facts.memory_alarm = true),
+            |node| refusing(node, |report| report.facts.disk_alarm = true),
+            |node| refusing(node, |report| report.facts.is_stopping = true),
+        ];
+        assert_eq!(changes.map(|change| chosen(&["Bac c"; 3], change)), ["..b", "..b", "..b", "..b", "...", "..."]);
+    }
+
+    #[test]
+    fn one_that_is_let_in_again_is_no_bridge_to_those_with_which_it_was_refused() {
+        // `d` is let in, and finds a few seconds later that `e` refuses it now.
+        fn renewed(node: &mut ClusterNode) {
+            let second = node.report.as_ref().map_or(0, |report| report.facts.uptime_ms / 1000);
+            let shut = match (&*node.name, second) {
+                ("d", ..4) | ("e", ..8) => "abc",
+                ("d", ..8) => "",
+                ("e", _) => "abcd",
+                (_, ..4) => "de",
+                _ => "e",
+            };
+            node.unsteady.shut = shut.chars().map(String::from).collect();
+        }
+        assert_eq!(chosen(&["Bacde Cabde Dabce Eabcd"; 10], renewed), "..........");
     }
 
     #[test]

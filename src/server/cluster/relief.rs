@@ -287,10 +287,11 @@ impl Cluster {
     pub(in crate::server) async fn transfer(self: Arc<Self>, name: &str, why: &str) -> Result<(), String> {
         let (heir, nodes) = (number_of(short_name(name)), self.nodes());
         let found = nodes.iter().find(|node| node.name == name);
-        if let Some(objection) = found.map_or(Some("is not known"), objection) {
-            return Err(format!("{name} cannot lead, it {objection}"));
-        }
         let wins_majority = found.is_some_and(|node| node.would_win_majority(&nodes));
+        let against = if wins_majority { obstacle } else { objection };
+        if let Some(reason) = found.map_or(Some("is not known"), against) {
+            return Err(format!("{name} cannot lead, it {reason}"));
+        }
         if !wins_majority && let Some(other) = found.and_then(|node| node.losses(&nodes).next()) {
             return Err(format!("{name} cannot lead, it is cut off from {other}"));
         }
@@ -313,7 +314,7 @@ impl Cluster {
         Arc::clone(&house.shared).tasks.spawn(async move {
             tokio::time::sleep(OVERSIGHT).await;
             // Who has drained it meanwhile was told that it does not lead.
-            let is_wanted = || self.nodes().iter().any(|node| node.name == name && objection(node).is_none());
+            let is_wanted = || self.nodes().iter().any(|node| node.name == name && against(node).is_none());
             if !self.give_way(Node(heir), is_wanted).await {
                 tracing::warn!(node = house.chosen.lock().take(), "the node that was chosen has not taken over");
             }
@@ -324,6 +325,22 @@ impl Cluster {
 
 /// Why a node that was chosen is not to lead.
 pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
+    obstacle(node).or_else(|| {
+        let report = node.report.as_ref()?;
+        if report.service.is_closed() {
+            Some("takes no clients: it is drained, stopped or suspended")
+        } else if report.facts.memory_alarm {
+            Some(SHORT)
+        } else if report.slow_ms >= Some(SLOW_MS) {
+            Some("has a disk whose syncs take seconds")
+        } else {
+            None
+        }
+    })
+}
+
+/// Those of the reasons that hold even if a majority waits for it: it may be the only one of them that the leader still reaches.
+pub(super) fn obstacle(node: &ClusterNode) -> Option<&'static str> {
     let Some(report) = node.report.as_ref().filter(|_| node.is_running) else { return Some("is away") };
     if report.facts.is_stopping {
         Some("is stopping")
@@ -331,12 +348,8 @@ pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
         Some("is a non-voter: grow has it vote again")
     } else if node.part != Part::Votes {
         Some("does not vote: it is catching up, or one more than an odd number")
-    } else if report.service.is_closed() {
-        Some("takes no clients: it is drained, stopped or suspended")
-    } else if report.facts.disk_alarm || report.facts.memory_alarm {
-        Some("is short of disk space or memory")
-    } else if report.slow_ms >= Some(SLOW_MS) {
-        Some("has a disk whose syncs take seconds")
+    } else if report.facts.disk_alarm {
+        Some(SHORT)
     } else if report.awaits_repair {
         Some("waits for the repair of a damaged file")
     } else if report.certificate_ends {
@@ -345,6 +358,8 @@ pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
         None
     }
 }
+
+const SHORT: &str = "is short of disk space or memory";
 
 fn heard(nodes: &[ClusterNode]) -> impl Iterator<Item = (&ClusterNode, &NodeReport)> {
     let there = nodes.iter().filter(|node| node.is_running && node.part != Part::Outside);
