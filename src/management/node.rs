@@ -422,9 +422,10 @@ impl ClusterNode {
             node.name == self.name || has_way && !self.is_lost_to(node)
         };
         let (now, then) = (voters().filter(|node| node.is_running && !is_shut_out(node)), voters().filter(is_served));
-        // One that is drained has no clients to gain by it. As many are enough: the leader counts as open even if it is drained, and its side
-        // depends on connections that cannot be made again.
-        let is_open = |node: &&Self| !node.is_running || node.report.as_ref().is_none_or(|it| !it.service.is_closed());
+        // One that is drained has no clients to gain by it, and one whose disk hangs would not hear of the next leader. As many are enough: the
+        // leader counts as open even if it is drained, and its side depends on connections that cannot be made again.
+        let serves = |report: &NodeReport| !report.service.is_closed() && !report.has_stalled;
+        let is_open = |node: &&Self| !node.is_running || node.report.as_ref().is_none_or(serves);
         voters().any(is_shut_out)
             && !is_majority(now.clone().count())
             && is_majority(then.clone().count())

@@ -217,6 +217,11 @@ mod tests {
             |node| refusing(node, |report| report.facts.is_stopping = true),
         ];
         assert_eq!(changes.map(|change| chosen(&["Bac c"; 3], change)), ["..b", "..b", "..b", "..b", "...", "..."]);
+        let nobody_gains = |node: &mut ClusterNode| match &*node.name {
+            "b" => refusing(node, |report| (report.has_stalled, report.facts.disk_alarm) = (true, true)),
+            _ => refusing(node, |report| report.service.drained = true),
+        };
+        assert_eq!(chosen(&["Bac Cab"; 3], nobody_gains), "...");
     }
 
     #[test]
