@@ -180,10 +180,10 @@ fn run(call: &Call<'_>) -> Done {
 
 /// What differs. Kinds that the file does not mention are left alone; `vhost` is that of objects that name none.
 pub(crate) fn compare(running: &Value, file: &Value, vhost: Option<&str>, own: &Own) -> Vec<Difference> {
-    let mut changes = Vec::new();
+    let mut changes = Vec::from_iter(vhost.and_then(|vhost| default_type_of(vhost, running, file)));
     for kind in KINDS.iter().filter(|kind| file[kind.field].is_array()) {
         let (ours, theirs) = (by_name(running, kind, vhost), by_name(file, kind, vhost));
-        let change = |mark, name: &String, fields| Difference { mark, kind: kind.name, name: name.clone(), fields };
+        let change = |mark, name: &Name, fields| Difference { mark, kind: kind.name, name: name.shown.clone(), fields };
         for (name, wanted) in &theirs {
             let Some(existing) = ours.get(name) else {
                 changes.push(change(Mark::Added, name, Vec::new()));
@@ -213,6 +213,14 @@ pub(crate) fn compare(running: &Value, file: &Value, vhost: Option<&str>, own: &
         changes.extend(only_ours.map(|(name, _)| change(Mark::Removed, name, Vec::new())));
     }
     changes
+}
+
+/// The export of one vhost has no list of vhosts, but says this of its own.
+fn default_type_of(vhost: &str, running: &Value, file: &Value) -> Option<Difference> {
+    const FIELD: &str = "default_queue_type";
+    let [from, to] = [running, file].map(|it| it["metadata"][FIELD].as_str().filter(|kind| *kind != "undefined"));
+    let fields = vec![(FIELD.to_owned(), from?.into(), to?.into())];
+    (from != to).then(|| Difference { mark: Mark::Changed, kind: "vhost", name: vhost.to_owned(), fields })
 }
 
 /// What a hash without an algorithm was made with: MD5 in files of RabbitMQ before 3.6.
@@ -252,8 +260,16 @@ fn digest_of(algorithm: &str, salt: &[u8], password: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Of a definition.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Name {
+    shown: String,
+    /// The texts that it is made of. `a/b` in vhost `c` is shown like `b` in `c/a`.
+    parts: Vec<String>,
+}
+
 /// The definitions of a kind, normalised, by their names.
-fn by_name(document: &Value, kind: &DefinitionKind, vhost: Option<&str>) -> BTreeMap<String, Map<String, Value>> {
+fn by_name(document: &Value, kind: &DefinitionKind, vhost: Option<&str>) -> BTreeMap<Name, Map<String, Value>> {
     let items = document[kind.field].as_array().into_iter().flatten();
     let items = items.filter_map(|item| {
         let object = normalised(kind, item.as_object()?.clone())?;
@@ -263,7 +279,10 @@ fn by_name(document: &Value, kind: &DefinitionKind, vhost: Option<&str>) -> BTre
             words = vec![binding_name(&object)];
         }
         let name = words.join(" ");
-        Some((owner.map_or_else(|| name.clone(), |owner| format!("{owner}/{name}")), object))
+        let shown = owner.map_or_else(|| name.clone(), |owner| format!("{owner}/{name}"));
+        let texts = kind.key.iter().map(|key| object.get(*key).and_then(Value::as_str));
+        let parts = texts.chain([owner]).map(|text| text.unwrap_or_default().to_owned()).collect();
+        Some((Name { shown, parts }, object))
     });
     items.collect()
 }
@@ -422,6 +441,25 @@ mod tests {
                         ~ policy orders/ttl: definition.max-length 10 -> 20, definition.ttl 1 -> (none)\n\
                         + queue orders/new\n- queue //old\n";
         assert_eq!(lines(&running, &file), expected);
+    }
+
+    #[test]
+    fn what_is_shown_alike_is_told_apart() {
+        let binding = |queue: &str, key: &str| json!({"vhost": "v", "source": "x", "destination_type": "queue", "destination": queue, "routing_key": key});
+        let (queue, other) = (json!({"vhost": "a/b", "name": "c"}), json!({"vhost": "a", "name": "b/c"}));
+        let running = json!({"queues": [queue], "bindings": [binding("q (k)", "")]});
+        let file = json!({"queues": [other, queue], "bindings": [binding("q", "k"), binding("q (k)", "")]});
+        assert_eq!(lines(&running, &file), "+ queue a/b/c\n+ binding v/x -> queue q (k)\n");
+    }
+
+    #[test]
+    fn the_export_of_one_vhost_has_its_default_type() {
+        let export = |kind: &str| json!({"metadata": {"default_queue_type": kind}});
+        let lines = |kind: &str| -> String {
+            compare(&export("classic"), &export(kind), Some("v"), &own()).iter().map(Difference::line).collect()
+        };
+        let expected = ["", "", "~ vhost v: default_queue_type \"classic\" -> \"quorum\"\n"];
+        assert_eq!(["classic", "undefined", "quorum"].map(lines), expected);
     }
 
     #[test]

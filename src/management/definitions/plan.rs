@@ -162,7 +162,9 @@ impl Plan {
         for (_, name) in plan.named.iter().filter(|(kind, _)| *kind == "vhosts") {
             scope.announced.entry(VhostName::new(name)).or_default();
         }
-        if only.is_none() {
+        if let Some(vhost) = only {
+            plan.note_default_type(document, vhost, &scope);
+        } else {
             plan.read_permissions(document, &scope);
             plan.read_globals(document);
         }
@@ -301,6 +303,20 @@ impl Plan {
             plan.push(Item::Vhost(name, metadata, limits), vhost);
             Ok(())
         });
+    }
+
+    /// An import into one vhost leaves that as it is, as RabbitMQ's does. With another default, clients that declare their queues are refused.
+    fn note_default_type(&mut self, document: &Map<String, Value>, vhost: &VhostName, scope: &Scope<'_>) {
+        let said = document.get("metadata").and_then(|it| QueueType::from_name(it["default_queue_type"].as_str()?));
+        let own = scope.default_queue_type(vhost);
+        if let Some(said) = said.filter(|said| *said != own) {
+            let reason = format!(
+                "it is {} and stays so, in the file {}: update_vhost_metadata changes it",
+                own.name(),
+                said.name()
+            );
+            self.skip("vhosts", format!("default queue type of vhost '{}'", shown(vhost.as_str())), reason);
+        }
     }
 
     fn read_users(&mut self, ground: &Ground<'_>, document: &Map<String, Value>) {

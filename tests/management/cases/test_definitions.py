@@ -268,6 +268,12 @@ class Import(Case):
         report = self.post("definitions?report=true", document).body["kinds"]["queues"]
         self.assertEqual((len(report["made"]), report["skipped"]), (2, []))
 
+    def test_an_import_into_one_vhost_tells_of_another_default_type(self) -> None:
+        def skipped(kind: str) -> int:
+            return self.post(f"definitions/{self.vhost}?report=true", {"metadata": {"default_queue_type": kind}}).body["skipped"]
+
+        self.assertEqual([skipped(kind) for kind in ("classic", "undefined", "quorum")], [0, 0, 1])
+
     def test_refusals_have_rabbitmqs_texts(self) -> None:
         self.put(f"vhost-limits/{self.vhost}/max-queues", {"value": 1})
         self.put(f"queues/{self.vhost}/q")
