@@ -221,7 +221,8 @@ mod tests {
             "b" => refusing(node, |report| (report.has_stalled, report.facts.disk_alarm) = (true, true)),
             _ => refusing(node, |report| report.service.drained = true),
         };
-        assert_eq!(chosen(&["Bac Cab"; 3], nobody_gains), "...");
+        let refused = |leader: &mut ClusterNode| leader.unsteady.shut = ["b", "c"].map(str::to_owned).into();
+        assert_eq!(chosen_with(&["Bac Cab"; 3], nobody_gains, refused), "...");
     }
 
     #[test]
