@@ -78,7 +78,7 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
             Some(node) if node["being_drained"] == true && !(has_heir && node["cluster_part"] == "leader") => {
                 if node["cluster_part"] == "leader" && running().count() > 1 {
                     eprintln!(
-                        "Warning: the node goes on leading, as no other voter is in service, reached by it and has disk \
+                        "Warning: the node goes on leading, as it reaches no other voter that is in service and has disk \
                          space: ask check_if_node_is_quorum_critical before you stop it"
                     );
                 }

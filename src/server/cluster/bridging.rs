@@ -2,7 +2,7 @@
 //! its clients and get nothing more of the log, for as long as it lasts. So the third, the bridge, comes to lead.
 //!
 //! A bridge reaches all that the leader does and more, or serves a majority where the leader does not: on a network that stays as it is, the
-//! lead comes to rest. For a majority it may be a node that is drained or slow: that gives way in its turn, to one that the leader did not reach.
+//! lead comes to rest. For a majority it may be a node that is drained or slow: that may then give way to one that the leader did not reach.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ const SAME_MS: u64 = 2_000;
 const HOLD_MS: u64 = 6_000;
 /// Probes in a row that find no way, from which on there is none.
 const FAILED_PROBES: u8 = 2;
-/// Between two probes that try certificates of which there is no doubt. Each costs both sides a signature: 5 to 10 ms with RSA of 4,096 bits.
+/// Between two probes that try certificates of which there is no doubt. Each costs both sides a signature: milliseconds, with RSA of 4,096 bits.
 const HANDSHAKE_MS: u64 = 60_000;
 
 /// Of the way to one node.
