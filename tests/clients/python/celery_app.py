@@ -6,14 +6,41 @@ CELERY_SUITE_RESULTS  the URL of the result backend
 CELERY_SUITE_NOTES    a directory for what the tasks leave behind
 CELERY_SUITE_QUORUM   set: the queue of tasks is a quorum queue, as Celery declares it by itself"""
 
+import contextlib
+import fcntl
 import os
 import time
 from pathlib import Path
 
 from celery import Celery, shared_task
+from celery.backends.filesystem import FilesystemBackend
 from kombu import Exchange, Queue
 
 WAIT_SECONDS = 30
+
+
+class Results(FilesystemBackend):
+    """Celery's results in files, for one process at a time.
+
+    A retry may run before the attempt that sent it has stored its state. Celery looks whether the task has succeeded and then
+    writes, without a lock: RETRY could replace SUCCESS for good, and two states could be mixed in one file."""
+
+    def _store_result(self, *arguments, **options):
+        with self._alone():
+            return super()._store_result(*arguments, **options)
+
+    def get_task_meta(self, *arguments, **options):
+        with self._alone():
+            return super().get_task_meta(*arguments, **options)
+
+    @contextlib.contextmanager
+    def _alone(self):
+        directory = os.open(self.path, os.O_RDONLY)
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            yield
+        finally:
+            os.close(directory)
 
 
 def make_app(broker: str, stem: str, results: str, *, quorum: bool = False) -> Celery:

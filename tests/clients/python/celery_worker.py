@@ -20,8 +20,9 @@ class Worker:
     def __init__(self, url, stem, directory, *, pool, concurrency, queues, results=None, quorum=False):
         self.stem = stem
         self.notes = directory
-        self.app = make_app(url, stem, results or directory.joinpath("results").as_uri(), quorum=quorum)
-        directory.joinpath("results").mkdir(exist_ok=True)
+        files = directory / "results"
+        files.mkdir(exist_ok=True)
+        self.app = make_app(url, stem, results or f"celery_app:Results+{files.as_uri()}", quorum=quorum)
         self.node = f"{pool}-{stem}@localhost"
         self._log = directory / f"worker-{os.urandom(4).hex()}.log"
         with open(self._log, "wb") as log:
