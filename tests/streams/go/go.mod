@@ -2,7 +2,7 @@ module warren/streams
 
 go 1.27
 
-require github.com/rabbitmq/rabbitmq-stream-go-client v1.8.3
+require github.com/rabbitmq/rabbitmq-stream-go-client v1.10.1
 
 require (
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
