@@ -328,6 +328,13 @@ impl Gate for LinkGate<'_> {
         true
     }
 
+    fn admits_overdraft(&mut self, consumer: ConsumerId) -> bool {
+        self.links.get(&consumer.connection).is_some_and(|link| {
+            let is_asked = link.asked.is_some_and(|asked| asked.queue == self.queue);
+            link.outbox.admits_overdraft() && link.limits.get(&consumer.channel).is_none_or(|it| it.admits(is_asked))
+        })
+    }
+
     fn admits_load(&mut self, consumer: ConsumerId) -> bool {
         if !self.admits(consumer) {
             return false;
@@ -360,6 +367,11 @@ impl Gate for LinkGate<'_> {
         {
             limit.note_held(1);
         }
+    }
+
+    fn overdraw(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
+        self.links.get(&consumer.connection).expect("it is admitted").outbox.overdraw(cost);
+        self.spend(consumer, 0, mode);
     }
 
     fn settled(&mut self, consumer: ConsumerId, count: usize) {

@@ -32,6 +32,8 @@ const CROWDED_SHARE: i64 = 256 * 1024;
 /// As soon as a connection has written so many bytes of deliveries, their credit is to return: however small its share is by then, nobody
 /// waits for credit that nobody gives back.
 pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
+/// By so many times its delivery credit a connection may overdraw that, for messages that are lost otherwise.
+const OVERDRAFT_TIMES: i64 = 8;
 /// Envelopes that shards made themselves and have not handled above which each connection has one publish on the way: what
 /// comes of it is done before the next.
 const OWN_MAX: i64 = 8 * 1024;
@@ -61,6 +63,7 @@ pub struct CreditPool {
     own: AtomicI64,
     is_memory_short: AtomicBool,
     replies: Budget,
+    overdrafts: Budget,
     pub(super) headroom: Arc<Headroom>,
 }
 
@@ -76,6 +79,7 @@ impl Default for CreditPool {
             own: AtomicI64::new(0),
             is_memory_short: AtomicBool::new(false),
             replies: Budget::default(),
+            overdrafts: Budget::default(),
             headroom: Arc::default(),
         }
     }
@@ -90,6 +94,11 @@ impl CreditPool {
     /// While so many bytes of direct replies wait for their requesters, each of those has room for few.
     pub fn limit_replies(&self, bytes_max: u64) {
         self.replies.limit(bytes_max);
+    }
+
+    /// By so many bytes all connections together may overdraw their delivery credit.
+    pub fn limit_overdrafts(&self, bytes_max: u64) {
+        self.overdrafts.limit(bytes_max);
     }
 
     /// The process uses so many bytes. Deliveries may take it an eighth beyond its watermark, by what is measured: a body that many get
@@ -177,6 +186,8 @@ pub struct Outbox {
     is_held_back: AtomicBool,
     /// Bytes of deliveries that the connection has not sent; may exceed its share by two portions and messages a shard, and one for each read of the log that began within it.
     delivering: AtomicI64,
+    /// Bytes of deliveries beyond those. An account of its own: in one, a queue that stays full would leave no credit for any other.
+    overdrawn: AtomicI64,
     /// The most credit to publish, in bytes, whatever the share is.
     publish_max: i64,
     /// The same for deliveries.
@@ -220,6 +231,7 @@ impl Outbox {
             pool: Arc::default(),
             is_held_back: AtomicBool::new(false),
             delivering: AtomicI64::new(0),
+            overdrawn: AtomicI64::new(0),
             publish_max,
             delivery_max,
             is_suspended: AtomicBool::new(false),
@@ -327,7 +339,8 @@ impl Outbox {
     /// Publish and delivery credit left, in bytes.
     #[cfg(test)]
     pub(super) fn credits(&self) -> (i64, i64) {
-        let delivery = self.delivery_max - self.delivering.load(Ordering::SeqCst);
+        let delivery =
+            self.delivery_max - self.delivering.load(Ordering::SeqCst) - self.overdrawn.load(Ordering::SeqCst);
         (self.publish_credit.load(Ordering::SeqCst), delivery)
     }
 
@@ -453,9 +466,36 @@ impl Outbox {
         self.pool.note_delivering(before, before + bytes);
     }
 
+    /// Whether a delivery may be added although there is no credit; by each shard one more than fits.
+    pub(super) fn admits_overdraft(&self) -> bool {
+        let all = &self.pool.overdrafts;
+        let fits = self.overdrawn.load(Ordering::SeqCst) < self.delivery_max.saturating_mul(OVERDRAFT_TIMES);
+        fits && all.bytes() < all.bytes_max() && self.takes_deliveries() && !self.is_memory_short()
+    }
+
+    pub(super) fn overdraw(&self, bytes: usize) {
+        self.pool.overdrafts.take(bytes as u64);
+        self.overdrawn.fetch_add(signed(bytes), Ordering::SeqCst);
+    }
+
+    /// Of bytes that were sent, those that count as the overdraft's. Deliveries do not say how they were paid: each account gets its
+    /// part by what it has spent, so neither waits for the other. Shards only add to both meanwhile.
+    fn repay_overdraft(&self, sent: i64) -> i64 {
+        let overdrawn = self.overdrawn.load(Ordering::SeqCst);
+        if overdrawn == 0 {
+            return 0;
+        }
+        let spent = overdrawn + self.delivering.load(Ordering::SeqCst);
+        assert!(sent <= spent, "no more delivery credit comes back than was spent");
+        let part: i64 = narrow(i128::from(sent) * i128::from(overdrawn) / i128::from(spent), "it is a part");
+        self.overdrawn.fetch_sub(part, Ordering::SeqCst);
+        self.pool.overdrafts.give_back(part.unsigned_abs());
+        part
+    }
+
     /// Whether shards must be told: some have waited, and there is credit for more than a few.
     pub(super) fn return_delivery_credit(&self, bytes: usize) -> bool {
-        let bytes = signed(bytes);
+        let bytes = signed(bytes) - self.repay_overdraft(signed(bytes));
         let left = self.delivering.fetch_sub(bytes, Ordering::SeqCst) - bytes;
         assert!(left >= 0, "no more delivery credit comes back than was spent");
         self.pool.note_delivering(left + bytes, left);
@@ -489,6 +529,7 @@ impl Drop for Outbox {
     fn drop(&mut self) {
         while self.replies.get_mut().pop(&self.pool.replies).is_some() {}
         self.pool.note_delivering(*self.delivering.get_mut(), 0);
+        self.pool.overdrafts.give_back(self.overdrawn.get_mut().unsigned_abs());
     }
 }
 
@@ -522,5 +563,40 @@ mod tests {
         large.return_delivery_credit(201 * MIB);
         drop(gone);
         assert_eq!(room(), Some(100));
+    }
+
+    /// How many MiB it is granted.
+    fn overdraw_fully(outbox: &Outbox) -> usize {
+        std::iter::from_fn(|| outbox.admits_overdraft().then(|| outbox.overdraw(MIB))).count()
+    }
+
+    #[test]
+    fn overdrafts_are_limited_for_one_and_for_all() {
+        let pool = Arc::new(CreditPool::default());
+        pool.limit_overdrafts(11 << 20);
+        let [first, second, third] = [(); 3].map(|()| Outbox::new(0, 1 << 20).sharing(&pool));
+        assert_eq!([&first, &second, &third].map(overdraw_fully), [8, 3, 0]);
+        drop(first);
+        second.return_delivery_credit(3 * MIB);
+        pool.set_memory_short(true);
+        assert_eq!(overdraw_fully(&third), 0);
+        pool.set_memory_short(false);
+        third.suspend_deliveries();
+        assert_eq!(overdraw_fully(&third), 0);
+        third.resume_deliveries();
+        assert_eq!([&third, &second].map(overdraw_fully), [8, 3]);
+    }
+
+    #[test]
+    fn credit_returns_although_the_overdraft_is_used_up_again_and_again() {
+        let outbox = Outbox::new(0, 1 << 20);
+        outbox.spend_delivery_credit(MIB);
+        assert!(!outbox.admits_delivery());
+        let is_refilled = |_: &usize| {
+            overdraw_fully(&outbox);
+            outbox.return_delivery_credit(MIB)
+        };
+        assert_eq!((1..100).find(is_refilled), Some(3));
+        assert!(outbox.admits_delivery());
     }
 }

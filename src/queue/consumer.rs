@@ -4,7 +4,7 @@
 //! ```text
 //!              ┌── at its prefetch limit ──► Full ──── settles ───┐
 //! Ready ───────┤                                                  ├──► Ready, last in its ring
-//! (in a ring)  └── gate refuses ───────────► Blocked ── Resume ───┘
+//! (in a ring)  └── gate refuses ───────────► Blocked ── Resume ───┘ (or an overdraft)
 //! Waiting: behind the single active consumer.     Yielding: the active one, about to make way for a higher priority.
 //! Left: takes no messages any more, settles what it holds.
 //! ```
@@ -13,6 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::blocked::Blocked;
 use super::rings::Rings;
 use super::{Gate, Refusal, Subscription};
 use crate::model::consumer::ConsumerView;
@@ -55,8 +56,7 @@ pub(super) struct Consumers {
     free: Vec<u32>,
     by_id: IdMap<ConsumerId, u32>,
     rings: Rings,
-    /// Consumers the gate refused, in that order.
-    blocked: Vec<u32>,
+    blocked: Blocked,
     /// Some of those only because nothing could be read for them.
     are_passed_over: bool,
     /// All but those that left.
@@ -123,7 +123,7 @@ impl Consumers {
             free: Vec::new(),
             by_id: IdMap::default(),
             rings: Rings::default(),
-            blocked: Vec::new(),
+            blocked: Blocked::default(),
             are_passed_over: false,
             consumers: 0,
             serving,
@@ -397,16 +397,33 @@ impl Consumers {
 
     /// The same for a message that has to be read first.
     pub(super) fn pick_for_load(&mut self, gate: &mut impl Gate) -> Option<ConsumerId> {
-        let before = self.blocked.len();
+        let before = self.blocked.iter().len();
         let turn = self.first_that(|consumer| gate.admits_load(consumer));
-        self.are_passed_over |= self.blocked.len() > before;
+        self.are_passed_over |= self.blocked.iter().len() > before;
         self.holder(turn?.slot).map(|holder| holder.id)
+    }
+
+    /// Whether [`Self::pick_overdrawing`] may find one.
+    #[inline]
+    pub(super) fn may_overdraw(&self) -> bool {
+        self.blocked.may_overdraw()
+    }
+
+    /// Where none waits: the consumer that has been blocked longest, of those whom the gate grants an overdraft.
+    pub(super) fn pick_overdrawing(&mut self, gate: &mut impl Gate) -> Option<Turn> {
+        if self.is_waiting() {
+            return None;
+        }
+        let id = |slot: u32| self.slots[slot as usize].as_ref().expect(HELD).id;
+        let slot = self.blocked.take_granted(|slot| gate.admits_overdraft(id(slot)))?;
+        self.make_ready(slot);
+        Some(Turn { slot })
     }
 
     /// Something was read: who gets it does not depend on for whom that was done.
     pub(super) fn reconsider(&mut self) {
         if std::mem::take(&mut self.are_passed_over) {
-            std::mem::take(&mut self.blocked).into_iter().for_each(|slot| self.make_ready(slot));
+            self.blocked.take_all().into_iter().for_each(|slot| self.make_ready(slot));
         }
     }
 
@@ -457,13 +474,12 @@ impl Consumers {
 
     /// The connection of each blocked consumer.
     pub(super) fn blocked(&self) -> impl ExactSizeIterator<Item = ConnectionId> {
-        self.blocked.iter().map(|slot| self.holder(*slot).expect(HELD).id.connection)
+        self.blocked.iter().map(|slot| self.holder(slot).expect(HELD).id.connection)
     }
 
     /// Makes the connection's blocked consumers ready, in the order they were blocked.
     pub(super) fn resume(&mut self, connection: ConnectionId) {
-        let blocked = std::mem::take(&mut self.blocked);
-        for slot in blocked {
+        for slot in self.blocked.take_all() {
             match self.holder(slot) {
                 Some(holder) if holder.id.connection == connection => self.make_ready(slot),
                 _ => self.blocked.push(slot),
@@ -520,7 +536,8 @@ impl Consumers {
             assert_eq!(self.find(holder.id), Some(slot));
             let ready = self.rings.iter().any(|ready| ready == (holder.priority, slot));
             assert_eq!(ready, holder.state == State::Ready, "ready consumers are in their ring");
-            assert_eq!(self.blocked.contains(&slot), holder.state == State::Blocked, "blocked consumers are listed");
+            let is_listed = self.blocked.iter().any(|blocked| blocked == slot);
+            assert_eq!(is_listed, holder.state == State::Blocked, "blocked consumers are listed");
             match holder.state {
                 State::Ready | State::Blocked => assert!(holder.has_room(self.ration)),
                 State::Full => assert!(!holder.has_room(self.ration)),

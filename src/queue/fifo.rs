@@ -1,6 +1,6 @@
 //! A queue of messages, classic or quorum: ready messages in order, deliveries to consumers, limits, expiry, and its own end.
 //!
-//! `checkout` hands messages to consumers, and `Command::Get` to those who ask; nothing else does. After every command
+//! `hand_out` gives messages to consumers, and `Command::Get` to those who ask; nothing else does. After every command
 //! either no message is ready or no consumer is, except for consumers that the gate refused and that wait for `Resume`.
 
 mod browse;
@@ -8,6 +8,7 @@ mod deaths;
 mod excess;
 mod look;
 mod moving;
+mod overdraft;
 mod paging;
 mod rationing;
 mod returns;
@@ -381,6 +382,9 @@ impl Fifo {
             self.consumers.end_gathering();
             self.checkout(now, gate, effects);
         }
+        if self.consumers.may_overdraw() && self.is_full_for(&message) {
+            self.make_room(now, |queue| queue.is_full_for(&message), gate, effects);
+        }
         if self.options.overflow != Overflow::DropHead
             && self.is_full_for(&message)
             && !self.takes_anyway(deaths.as_deref())
@@ -445,10 +449,15 @@ impl Fifo {
     /// Hands a new message to a consumer or puts it behind the others.
     #[inline]
     fn place(&mut self, now: Timestamp, taken: Taken, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
-        if self.ready.is_empty()
-            && let Some(turn) = self.consumers.pick(gate)
-        {
-            return self.hand_out(now, turn, taken, gate, effects);
+        if self.ready.is_empty() {
+            if let Some(turn) = self.consumers.pick(gate) {
+                return self.hand_out(now, turn, taken, gate, effects);
+            }
+            if self.consumers.may_overdraw()
+                && let Some(turn) = self.pick_for_fleeting(now, &taken, gate)
+            {
+                return self.hand_out_overdrawing(now, turn, taken, gate, effects);
+            }
         }
         let Taken { index, entry, .. } = taken;
         if entry.expires <= now && !self.options.expire_at_head_only && !self.keeps_letters() {

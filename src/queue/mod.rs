@@ -7,6 +7,7 @@
 //! ```
 
 mod backlog;
+mod blocked;
 mod census;
 mod cold;
 mod consumer;
@@ -347,6 +348,7 @@ pub enum AckMode {
 ///
 /// What is called when:
 /// - `admits`, then `spend`, once for each delivery to a consumer, whatever its acknowledgement mode.
+/// - `admits_overdraft`, then `overdraw`, in their place for a consumer that was refused, if the message is lost otherwise.
 /// - `spend` alone for each message handed out by `Get`, which no limit holds back.
 /// - `settled` once per command and consumer whose `AckMode::Manual` deliveries ended: by `Settle` with any outcome,
 ///   with the number that were really held; by `ChannelDown` and `ConnectionDown`; and when the queue is deleted or
@@ -355,6 +357,10 @@ pub enum AckMode {
 pub trait Gate {
     /// Whether a delivery to this consumer may be made now.
     fn admits(&mut self, consumer: ConsumerId) -> bool;
+    /// Whether a consumer that was refused may have a delivery all the same, beyond the credit of its connection. Nothing is noted.
+    fn admits_overdraft(&mut self, _consumer: ConsumerId) -> bool {
+        false
+    }
     /// Whether the log may be read for this consumer now. One that is refused waits as it does for a delivery.
     fn admits_load(&mut self, _consumer: ConsumerId) -> bool {
         true
@@ -373,6 +379,10 @@ pub trait Gate {
     }
     /// A delivery of `cost` bytes (`Message::cost`) was made to this consumer or get holder.
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode);
+    /// The same of one that was admitted as an overdraft.
+    fn overdraw(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
+        self.spend(consumer, cost, mode);
+    }
     /// `count` manual deliveries of this consumer or get holder are unacknowledged no more; never 0.
     fn settled(&mut self, consumer: ConsumerId, count: usize);
 }

@@ -50,6 +50,11 @@ enum Step {
         connection: u64,
         deliveries: usize,
     },
+    /// Leaves it no credit but an overdraft, and resumes it.
+    Overdraft {
+        connection: u64,
+        deliveries: usize,
+    },
     Touch,
     /// A policy changes what the queue does.
     Configure {
@@ -190,6 +195,7 @@ impl Harness {
                 }
                 Command::Resume(ConnectionId(connection))
             }
+            Step::Overdraft { connection, deliveries } => self.leave_overdraft(connection, deliveries),
             Step::Touch => Command::Touch,
             Step::Configure { max_length, message_ttl_ms, overflow, dead_letter } => {
                 self.ledger.configured = true;
@@ -207,6 +213,13 @@ impl Harness {
                 unreachable!("not a command")
             }
         }
+    }
+
+    fn leave_overdraft(&mut self, connection: u64, deliveries: usize) -> Command {
+        for gate in &mut self.gates {
+            gate.overdraft.insert(connection, deliveries);
+        }
+        self.command(Step::Credit { connection, deliveries: 0 })
     }
 
     fn step(&mut self, elapsed: u64, step: Step) {
@@ -494,6 +507,15 @@ fn overflow() -> impl Strategy<Value = Overflow> {
     prop_oneof![Just(Overflow::DropHead), Just(Overflow::RejectPublish), Just(Overflow::RejectPublishDlx)]
 }
 
+/// What happens to a queue whose consumers are short of credit.
+fn overdrawn_step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        10 => step(),
+        1 => (1u64..3, 0usize..9).prop_map(|(connection, deliveries)| Step::Overdraft { connection, deliveries }),
+        1 => Just(Step::Publish { priority: 0, size: 1, expiration_ms: Some(0), tracked: true, persistent: true }),
+    ]
+}
+
 /// Steps that end things, which most sequences do without.
 fn last_step() -> impl Strategy<Value = Step> {
     prop_oneof![
@@ -562,6 +584,15 @@ proptest! {
         last in prop::collection::vec((elapsed(), step()), 0..30),
     ) {
         run(options, durability, first.into_iter().chain([middle]).chain(last).collect());
+    }
+
+    #[test]
+    fn a_queue_with_overdrafts_does_what_the_model_does(
+        options in options(),
+        durability in durability(),
+        steps in prop::collection::vec((elapsed(), overdrawn_step()), 1..150),
+    ) {
+        run(options, durability, steps);
     }
 
     #[test]

@@ -10,6 +10,8 @@ use crate::model::ids::Timestamp;
 #[derive(Clone, Debug, Default)]
 pub(super) struct CreditGate {
     pub(super) credit: BTreeMap<u64, usize>,
+    /// Deliveries beyond that.
+    pub(super) overdraft: BTreeMap<u64, usize>,
     pub(super) calls: Vec<String>,
 }
 
@@ -18,6 +20,15 @@ impl Gate for CreditGate {
         let admitted = self.credit.get(&consumer.connection.0).is_none_or(|credit| *credit > 0);
         self.calls.push(format!("admits {consumer:?} {admitted}"));
         admitted
+    }
+
+    fn admits_overdraft(&mut self, consumer: ConsumerId) -> bool {
+        self.overdraft.get(&consumer.connection.0).is_some_and(|overdraft| *overdraft > 0)
+    }
+
+    fn overdraw(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
+        *self.overdraft.get_mut(&consumer.connection.0).unwrap() -= 1;
+        self.calls.push(format!("overdraw {consumer:?} {cost} {mode:?}"));
     }
 
     fn spend(&mut self, consumer: ConsumerId, cost: usize, mode: AckMode) {
@@ -187,19 +198,31 @@ impl Model {
         }
     }
 
+    fn pick_overdrawing(&mut self, gate: &mut CreditGate) -> Option<ConsumerId> {
+        let at = self.blocked.iter().position(|id| gate.admits_overdraft(*id))?;
+        Some(self.blocked.remove(at))
+    }
+
     fn checkout(&mut self, now: u64, gate: &mut CreditGate, effects: &mut Vec<Effect>) {
         loop {
             self.expire(now, effects);
             let Some(head) = self.head() else { return };
             let Some(consumer) = self.pick(gate) else { return };
-            self.deliver(now, head, consumer, gate, effects);
+            self.deliver(now, head, consumer, &mut |cost, mode| gate.spend(consumer, cost, mode), effects);
         }
     }
 
-    fn deliver(&mut self, now: u64, at: usize, consumer: ConsumerId, gate: &mut CreditGate, effects: &mut Vec<Effect>) {
+    fn deliver(
+        &mut self,
+        now: u64,
+        at: usize,
+        consumer: ConsumerId,
+        pay: &mut dyn FnMut(usize, AckMode),
+        effects: &mut Vec<Effect>,
+    ) {
         let no_ack = self.subscription(consumer).is_some_and(|subscription| subscription.no_ack);
         let ModelMessage { index, requeued, message, .. } = self.messages[at].clone();
-        gate.spend(consumer, message.cost(), if no_ack { AckMode::Automatic } else { AckMode::Manual });
+        pay(message.cost(), if no_ack { AckMode::Automatic } else { AckMode::Manual });
         if no_ack {
             self.messages.remove(at);
         } else {
@@ -282,8 +305,16 @@ impl Model {
 
     fn enqueue(&mut self, now: u64, publish: Publish, gate: &mut CreditGate, effects: &mut Vec<Effect>) -> Reply {
         let message = publish.message;
-        let rejected = self.options.overflow != Overflow::DropHead && self.is_over(1, message.body_length() as u64);
-        if rejected {
+        let bytes = message.body_length() as u64;
+        while self.is_over(1, bytes)
+            && let Some(head) = self.head()
+            && let Some(consumer) = self.pick_overdrawing(gate)
+        {
+            self.deliver(now, head, consumer, &mut |cost, mode| gate.overdraw(consumer, cost, mode), effects);
+            self.checkout(now, gate, effects);
+        }
+        let is_full = self.is_over(1, bytes);
+        if is_full && self.options.overflow != Overflow::DropHead {
             if self.options.overflow == Overflow::RejectPublishDlx {
                 let rejected = ModelMessage {
                     index: 0,
@@ -310,7 +341,12 @@ impl Model {
         let at = self.messages.len() - 1;
         let consumer = if was_empty { self.pick(gate) } else { None };
         if let Some(consumer) = consumer {
-            self.deliver(now, at, consumer, gate, effects);
+            self.deliver(now, at, consumer, &mut |cost, mode| gate.spend(consumer, cost, mode), effects);
+        } else if was_empty
+            && (is_full || expires == Some(now))
+            && let Some(consumer) = self.pick_overdrawing(gate)
+        {
+            self.deliver(now, at, consumer, &mut |cost, mode| gate.overdraw(consumer, cost, mode), effects);
         } else if !self.options.expire_at_head_only && expires.is_some_and(|expires| expires <= now) {
             let message = self.messages.remove(at);
             self.dead_letter(message, Reason::Expired, effects);

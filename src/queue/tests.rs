@@ -57,13 +57,24 @@ fn place(text: &str) -> (u64, u16) {
     (connection.parse().unwrap(), channel.parse().unwrap())
 }
 
-/// A gate with closed connections.
+/// A gate with closed connections, which may overdraw by so many deliveries together.
 #[derive(Default)]
-struct Valve(Vec<u64>);
+struct Valve {
+    closed: Vec<u64>,
+    overdraft: usize,
+}
 
 impl Gate for Valve {
     fn admits(&mut self, consumer: ConsumerId) -> bool {
-        !self.0.contains(&consumer.connection.0)
+        !self.closed.contains(&consumer.connection.0)
+    }
+
+    fn admits_overdraft(&mut self, _consumer: ConsumerId) -> bool {
+        self.overdraft > 0
+    }
+
+    fn overdraw(&mut self, _consumer: ConsumerId, _cost: usize, _mode: AckMode) {
+        self.overdraft -= 1;
     }
 
     fn spend(&mut self, _consumer: ConsumerId, _cost: usize, _mode: AckMode) {}
@@ -119,11 +130,12 @@ impl Player {
                 Command::Tick
             }
             "close" => {
-                self.gate.0.push(argument.parse().unwrap());
+                self.gate.closed.push(argument.parse().unwrap());
+                self.gate.overdraft += usize::from(small("overdraft"));
                 return String::new();
             }
             "open" => {
-                self.gate.0.clear();
+                self.gate.closed.clear();
                 Command::Resume(ConnectionId(argument.parse().unwrap()))
             }
             "publish" => {
@@ -865,5 +877,38 @@ fn who_waited_for_many_to_expire_is_served_whichever_command_lets_the_last_go() 
         assert!(fifo.next_deadline().is_some_and(|due| due <= late));
         fifo.apply(late, Command::Tick, &mut Valve::default(), &mut effects);
         assert_eq!((effects.len(), fifo.next_deadline()), (usize::from(!is_get), None));
+    }
+}
+
+#[test]
+fn what_cannot_wait_goes_to_consumers_that_lack_nothing_but_credit() {
+    Player::play(
+        traced(),
+        "consume x prefetch=1
+         consume y@2.1
+         close 1 overdraft=3
+         close 2
+         publish a ttl=0 -> a to x
+         publish b ttl=0 -> b to y@2.1
+         publish c ttl=0 -> c to y@2.1
+         publish d ttl=0 -> d dead expired
+         close 2 overdraft=1
+         publish e
+         open 2          -> e to y@2.1",
+    );
+}
+
+#[test]
+fn a_full_queue_makes_room_with_consumers_that_lack_nothing_but_credit() {
+    let script = "consume x
+                  close 1 overdraft=2
+                  publish a
+                  publish b
+                  publish c -> a to x
+                  publish d -> b to x
+                  publish e confirm -> ";
+    for (overflow, end) in [(Overflow::DropHead, "confirmed 5; c dead maxlen"), (Overflow::RejectPublish, "rejected 5")]
+    {
+        Player::play(QueueOptions { max_length: Some(2), overflow, ..traced() }, &format!("{script}{end}"));
     }
 }

@@ -250,6 +250,7 @@ fn check_memory(shared: &Shared) {
     // The node of a relayed client has its publishes as well, and may be this one.
     shared.broker.limit_transactions(limit / if shared.is_of_cluster { 4 } else { 2 });
     shared.broker.credit_pool().limit_replies(limit / 8);
+    shared.broker.credit_pool().limit_overdrafts(limit / 8);
     shared.broker.limit_deliveries(used, limit);
     shared.broker.limit_letters(used, limit, shared.alarms.holds(Cause::OtherMemory));
     if shared.alarms.holds(Cause::Memory) == alarm {

@@ -11,6 +11,7 @@
 mod alarms;
 mod amplifiers;
 mod argument_errors;
+mod bursts;
 mod cases;
 mod channel_errors;
 mod client;

@@ -57,6 +57,18 @@ def test_a_reply_has_its_copies(cluster):
         receives(client, got, 1)
 
 
+@pytest.mark.parametrize("part", ["leads", "follows"])
+def test_a_burst_does_not_expire_for_want_of_credit(cluster, part: str):
+    consumer, publisher, got = channel_at(one_that(cluster, part)), channel_at(cluster.leader()), []
+    queue = publisher.queue_declare(f"at-once-{part}", durable=True, arguments={"x-queue-type": "quorum", "x-message-ttl": 0}).method.queue
+    consumer.basic_consume(queue, lambda *delivery: got.append(delivery[-1].strip()))
+    sent = [b"%d" % number for number in range(80)]
+    for body in sent:
+        publisher.basic_publish("", queue, body.ljust(100_000))
+    receives(consumer, got, len(sent))
+    assert got == sent
+
+
 def test_a_commit_returns_what_has_lost_its_queue(cluster):
     channel, other, returned = connect(one_that(cluster, "follows").amqp).channel(), channel_at(cluster.leader()), []
     channel.add_on_return_callback(lambda *message: returned.append(message[1].routing_key))

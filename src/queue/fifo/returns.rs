@@ -62,6 +62,7 @@ impl Fifo {
         // What was too much before is not for them.
         if self.options.quorum.is_some() && self.excess.is_none() && self.is_over() {
             self.checkout(now, gate, effects);
+            self.make_room(now, Self::is_over, gate, effects);
             self.owes_checkout |= self.is_head_awaited() || self.consumers.are_gathering();
         }
         self.trim(now, effects);
