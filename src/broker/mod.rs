@@ -117,7 +117,6 @@ use login_attempts::LoginAttempts;
 use mailbox::Mailbox;
 use metadata::{Bounds, Metadata, Operation};
 use origins::Origins;
-use replies::ReplyRegistry;
 use resumption::Resumption;
 use shard::{Removed, Shard, TurnOutput};
 pub use stand_in::NO_LEADER;
@@ -254,7 +253,6 @@ pub struct Broker {
     common: shard::Common,
     /// Bytes of publishes that open transactions hold.
     transactions: Arc<budget::Transactions>,
-    replies: ReplyRegistry,
     /// The connections that front ends have made known.
     pub registry: Registry,
     /// Written by whoever writes and reads the log.

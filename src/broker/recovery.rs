@@ -36,7 +36,6 @@ use super::origins::{Known, ORIGINS, Origins, Taken};
 use super::orphans;
 use super::recall::Recalled;
 use super::registry::Registry;
-use super::replies::ReplyRegistry;
 use super::resumption::{Resumption, Unused};
 use super::shard::{Common, Shard};
 use super::stand_in::Replicas;
@@ -241,7 +240,6 @@ impl Broker {
             bodies: SharedBodies::default(),
             common: Common { known: common.known.as_ref().map(|known| Arc::new(known.cancellations())), ..common },
             transactions: Arc::default(),
-            replies: ReplyRegistry::default(),
             registry: Registry::default(),
             log_statistics: LogStatistics::default(),
             per_node: DashMap::new(),

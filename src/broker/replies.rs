@@ -1,4 +1,4 @@
-//! Direct reply-to: where replies go without a queue, from the replier's session straight into the requester's outbox.
+//! Direct reply-to: where replies go without a queue, from the replier's session, or the shard of a dead letter, straight into the requester's outbox.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -91,6 +91,17 @@ impl ReplyRegistry {
 /// The token in the name of an instance of the pseudo queue.
 pub(super) fn token_of(name: &[u8]) -> Option<&str> {
     std::str::from_utf8(name).ok()?.strip_prefix(REPLY_TO)?.strip_prefix('.')
+}
+
+/// The tokens among the keys of a message for that exchange, each once. Only the default exchange knows of them.
+pub(super) fn requesters_of(exchange: &[u8], keys: &[&[u8]]) -> Vec<String> {
+    if !exchange.is_empty() {
+        return Vec::new();
+    }
+    let mut tokens: Vec<String> = keys.iter().filter_map(|key| token_of(key)).map(str::to_owned).collect();
+    tokens.sort_unstable();
+    tokens.dedup();
+    tokens
 }
 
 #[cfg(test)]

@@ -317,3 +317,35 @@ fn a_deleted_queue_confirms_what_it_held() {
     }
     assert_eq!(returned.unwrap().text(), "late");
 }
+
+#[test]
+fn a_reply_may_come_as_a_dead_letter() {
+    let at_least_once = [("x-dead-letter-strategy", "at-least-once".into()), ("x-overflow", "reject-publish".into())];
+    for (kind, more) in [("classic", none()), ("quorum", none()), ("quorum", table(at_least_once))] {
+        let (mut names, mut client) = (Names::new(), broker().connect());
+        let (service, delay) = (client.exclusive_queue(1, &none()), names.queue("delay"));
+        reply_consumer(&mut client);
+        client.publish_with(
+            1,
+            &basic::publish("", &service, 0),
+            &Properties::with_reply_to("amq.rabbitmq.reply-to"),
+            b"",
+        );
+        let address = client.wait_for_message(1, &service, 1).properties().reply_to.unwrap();
+        let mut arguments = table([
+            ("x-queue-type", kind.into()),
+            ("x-max-length", 1.into()),
+            ("x-message-ttl", 10.into()),
+            ("x-dead-letter-exchange", "".into()),
+            ("x-dead-letter-routing-key", address.as_str().into()),
+        ]);
+        arguments.extend(more);
+        client.declare_queue(1, &delay, queue::DURABLE, &arguments);
+        // A letter that stayed would come again, and leave no room for the next.
+        for text in ["first", "second"] {
+            client.publish(1, "", &delay, text);
+            assert_eq!(client.expect_delivery(1).text(), text, "{arguments:?}");
+            client.expect_silence(1);
+        }
+    }
+}

@@ -57,6 +57,15 @@ def test_a_reply_has_its_copies(cluster):
         receives(client, got, 1)
 
 
+def test_a_dead_letter_is_a_reply(cluster):
+    (client, address, got), server = requester(one_that(cluster, "follows")), channel_at(cluster.leader())
+    arguments = {"x-message-ttl": 10, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": address}
+    server.queue_declare("delay", durable=True, arguments=arguments)
+    server.basic_publish("", "delay", b"late", PERSISTENT)
+    receives(client, got, 1)
+    assert got == [b"late"]
+
+
 @pytest.mark.parametrize("part", ["leads", "follows"])
 def test_a_burst_does_not_expire_for_want_of_credit(cluster, part: str):
     consumer, publisher, got = channel_at(one_that(cluster, part)), channel_at(cluster.leader()), []

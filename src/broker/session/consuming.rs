@@ -162,7 +162,7 @@ impl Session {
         // The same when the connection goes on with another node: requests under way name it.
         let token = Random::new(self.seed.wrapping_add(u64::from(channel.serial))).name("g1");
         state.reply = Some((token.clone(), request.consumer));
-        self.broker.replies.add(token, Arc::clone(&self.outbox), request.consumer);
+        self.broker.common.replies.add(token, Arc::clone(&self.outbox), request.consumer);
         Ok(Some(Answer::Done))
     }
 
@@ -170,7 +170,7 @@ impl Session {
         if let Some(state) = self.channels.get_mut(&channel.serial)
             && let Some((token, _)) = state.reply.take_if(|(_, replies)| *replies == consumer)
         {
-            self.broker.replies.remove(&token);
+            self.broker.common.replies.remove(&token);
             state.former_reply = self.is_returning.then_some(token);
             return Ok(Some(Answer::Done));
         }

@@ -604,7 +604,7 @@ impl Session {
         state.closing = true;
         state.transaction = None;
         if let Some((token, _)) = state.reply.take() {
-            self.broker.replies.remove(&token);
+            self.broker.common.replies.remove(&token);
         }
         self.broker.uncount_channels(self.connection.node(), self.user.as_ref().map(|user| &user.name), 1);
         self.announce_channel("channel.closed", channel.number);
@@ -634,7 +634,7 @@ impl Session {
                 self.announce_channel("channel.closed", state.number);
             }
             if let Some((token, _)) = state.reply.take() {
-                self.broker.replies.remove(&token);
+                self.broker.common.replies.remove(&token);
             }
         }
         if self.resumes {

@@ -23,7 +23,7 @@ use super::super::auth::{Access, ResourceKind};
 use super::super::authority::Authority;
 use super::super::envelope::{Envelope, Recipients, by_shard};
 use super::super::firehose::{self, TracePlace};
-use super::super::replies::token_of;
+use super::super::replies::{requesters_of, token_of};
 use super::routes::{Found, Route, Routed};
 use super::transaction::{Commit, Transaction};
 use super::{Session, SessionChannel};
@@ -331,7 +331,7 @@ impl Session {
             copies: OnceLock::new(),
             streams: OnceLock::new(),
             queues: queues.len(),
-            requesters: if message.exchange().is_empty() { requesters_of(&keys) } else { Vec::new() },
+            requesters: requesters_of(message.exchange(), &keys),
             exchange,
         };
         let is_kept = targets.cacheable && more_keys.is_empty() && token_of(message.routing_key()).is_none();
@@ -386,7 +386,7 @@ impl Session {
         events: &mut Vec<Event>,
     ) {
         let Found { recipients, queues, requesters, exchange, .. } = route;
-        requesters.iter().for_each(|token| self.broker.replies.deliver(token, &publish.message));
+        requesters.iter().for_each(|token| self.broker.common.replies.deliver(token, &publish.message));
         if recipients.is_empty() && !requesters.is_empty() {
             // A reply counts as routed, whether or not somebody waits.
             if let PublishOrigin::Channel { sequence, .. } = publish.origin {
@@ -567,14 +567,6 @@ impl Session {
             events.push(Event::Answer { channel, answer });
         }
     }
-}
-
-/// The tokens among the keys of a publish to the default exchange, each once.
-fn requesters_of(keys: &[&[u8]]) -> Vec<String> {
-    let mut tokens: Vec<String> = keys.iter().filter_map(|key| token_of(key)).map(str::to_owned).collect();
-    tokens.sort_unstable();
-    tokens.dedup();
-    tokens
 }
 
 /// Only bindings lead to an internal exchange.

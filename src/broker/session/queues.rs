@@ -75,7 +75,7 @@ impl Session {
         if name != REPLY_TO && instance.is_none() {
             return Ok(None);
         }
-        if instance.is_none_or(|token| self.broker.replies.contains(token)) {
+        if instance.is_none_or(|token| self.broker.common.replies.contains(token)) {
             let consumers = u64::from(instance.is_some());
             return Ok(Some(Answer::QueueDeclared { queue: declare.queue.clone(), ready: 0, consumers }));
         }

@@ -10,6 +10,7 @@ use crate::queue::PublishOrigin;
 use super::super::Replicated;
 use super::super::origins::Known;
 use super::super::outbox::CreditPool;
+use super::super::replies::ReplyRegistry;
 use super::super::stirred::StirredFlags;
 use super::super::uncommitted::Uncommitted;
 use super::rationing::UnackedPool;
@@ -24,6 +25,7 @@ pub(in crate::broker) struct Common {
     pub(in crate::broker) memory_ceiling: Arc<AtomicU64>,
     /// What connections that publish share, and what shards make of that themselves.
     pub(in crate::broker) credit_pool: Arc<CreditPool>,
+    pub(in crate::broker) replies: Arc<ReplyRegistry>,
     pub(in crate::broker) unacked: Arc<UnackedPool>,
     pub(in crate::broker) tracking: Arc<TrackingBudget>,
     pub(in crate::broker) wide_letters: Arc<WideLetters>,
@@ -83,6 +85,7 @@ impl Default for Common {
         Self {
             memory_ceiling: Arc::new(AtomicU64::new(u64::MAX)),
             credit_pool: Arc::default(),
+            replies: Arc::default(),
             unacked: Arc::default(),
             tracking: Arc::default(),
             wide_letters: Arc::default(),

@@ -19,8 +19,9 @@ use crate::model::message::Message;
 use crate::queue::{DeathHistory, Fifo, Publish, PublishOrigin, Reason, Recorded, Verdict, dead_letter};
 use crate::routing::{Facts, Targets};
 
-use super::super::envelope::{Arrival, ByShard, Ticket, by_shard};
+use super::super::envelope::{Arrival, ByShard, Envelope, Ticket, by_shard};
 use super::super::origins;
+use super::super::replies::requesters_of;
 use super::super::topology::{Topology, VhostTopology};
 use super::tickets::{Open, Owed, Waits};
 use super::{Leaving, OwnedQueue, Shard};
@@ -81,6 +82,8 @@ struct Addressed {
     recipients: ByShard,
     /// Queues that do not get it yet, and count as having refused it: earlier letters wait until they have room.
     held_back: Vec<QueueId>,
+    /// Tokens of those who get it as a direct reply.
+    requesters: Vec<String>,
 }
 
 /// A letter [has to wait for memory](super::wide_letters), or for the next broker. Nothing was done but to find that out.
@@ -183,6 +186,9 @@ impl Shard {
         };
         let is_routed = route(&keys, &mut targets)
             || targets.is_given_up() && self.queues[&queue].does_without_copies() && route(&keys[..1], &mut targets);
+        let mut requesters = requesters_of(target.exchange.as_str().as_bytes(), &keys);
+        // They have had it with the first attempt.
+        requesters.retain(|_| refused_by.is_empty());
         let mut held_back = Vec::new();
         let recipients = is_routed.then(|| {
             targets.retain(|target| {
@@ -219,7 +225,7 @@ impl Shard {
         self.targets = targets;
         let origin = PublishOrigin::Untracked;
         let publish = Publish { message: letter.message, expiration_ms: None, origin, deaths: Some(letter.deaths) };
-        Ok(recipients.map(|recipients| Addressed { publish, recipients, held_back }))
+        Ok(recipients.map(|recipients| Addressed { publish, recipients, held_back, requesters }))
     }
 
     /// Takes those out of the queues for a letter that are to get earlier ones first.
@@ -242,9 +248,12 @@ impl Shard {
         mut letters: Option<Addressed>,
         now: Timestamp,
     ) {
-        let count = letters.as_ref().map_or(0, |letters| letters.recipients.len());
+        // As for a publish, a reply has arrived whether or not somebody waits: an empty letter says so to a record.
+        let is_reply =
+            matches!(record, Recorded::As(_)) && letters.as_ref().is_some_and(|it| !it.requesters.is_empty());
+        let count = letters.as_ref().map_or(0, |letters| letters.recipients.len()) + usize::from(is_reply);
         let held_back = letters.as_mut().map(|letters| mem::take(&mut letters.held_back)).unwrap_or_default();
-        let count = u32::try_from(count).expect("a letter for each shard at most");
+        let count = u32::try_from(count).expect("a letter for each shard at most, and an empty one");
         let ticket = match record {
             Recorded::No => None,
             Recorded::As(index) => self.ticket_of_record(queue, (index, held_back), count, now),
@@ -253,7 +262,11 @@ impl Shard {
                 self.ticket_of_arrival(waits, count)
             }
         };
-        if let Some(Addressed { publish, recipients, .. }) = letters {
+        if let Some(ticket) = ticket.filter(|_| is_reply) {
+            self.forward(self.index, Envelope::Barrier(ticket));
+        }
+        if let Some(Addressed { publish, recipients, requesters, .. }) = letters {
+            requesters.iter().for_each(|token| self.common.replies.deliver(token, &publish.message));
             for (shard, recipients) in recipients {
                 self.forward(shard, recipients.envelope(publish.clone(), ticket));
             }
