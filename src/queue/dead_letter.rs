@@ -23,6 +23,10 @@ pub use record::RecordError;
 /// The header that tells of all deaths.
 const DEATHS: &str = "x-death";
 
+/// Bytes of a history from which on further deaths name the routing key alone. Each would have all keys of the CC header again: a
+/// hundred kilobytes of those are tens of megabytes at the end of a chain of queues, copied at each of them.
+const COPIES_TOLD_BELOW: usize = 64 * 1024;
+
 /// All deaths of a message since a client published it, and what else must be known of its publication when it dies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeathHistory {
@@ -63,7 +67,7 @@ struct Death {
     time_seconds: u64,
     /// The exchange it was published to before the first.
     exchange: Bytes,
-    /// The keys it was published with before the first.
+    /// The keys it was published with before the first; see [`COPIES_TOLD_BELOW`].
     routing_keys: Vec<RoutingKey>,
     /// The expiration property it had at the first.
     original_expiration: Option<Bytes>,
@@ -103,13 +107,14 @@ pub fn rewrite(
         routing_keys(message.routing_key(), &headers)
     };
     let exchange = Bytes::copy_from_slice(message.exchange());
+    let is_long = deaths.is_some_and(|history| history.encoded_length() >= COPIES_TOLD_BELOW);
     let death = Death {
         queue: source.clone(),
         reason,
         count: 1,
         time_seconds: now.0 / 1000,
         exchange: exchange.clone(),
-        routing_keys: current_keys.clone(),
+        routing_keys: if is_long { current_keys[..1].to_vec() } else { current_keys.clone() },
         original_expiration: properties.expiration.map(canonical_expiration),
         encoded: Box::default(),
     };
@@ -191,6 +196,11 @@ impl DeathHistory {
         (size_of::<Self>() + deaths + keys(&self.blind_keys)) as u64
     }
 
+    /// Bytes of its deaths in the headers.
+    fn encoded_length(&self) -> usize {
+        self.deaths.iter().map(|death| death.encoded.len()).sum()
+    }
+
     /// The history with one more death, which is counted under the entry of its queue and reason if there is one.
     fn with(before: Option<&Self>, death: Death) -> Self {
         let mut history = before.cloned().unwrap_or_default();
@@ -235,7 +245,7 @@ impl DeathHistory {
         headers.0.sort_by(|(a, _), (b, _)| a.cmp(b));
         headers.0.dedup_by(|(later, _), (earlier, _)| later == earlier);
         let behind = headers.0.partition_point(|(key, _)| **key < *DEATHS);
-        let length: usize = self.deaths.iter().map(|death| death.encoded.len()).sum();
+        let length = self.encoded_length();
         out.reserve(length + 256);
         headers.0[..behind].iter().for_each(|(key, value)| put_pair(key, value, out));
         put_key(DEATHS, out);

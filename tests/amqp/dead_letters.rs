@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::{
     client::{Client, Message},
-    harness::{Names, broker},
+    harness::{Names, broker, own_broker},
     methods::{basic, exchange, queue},
     wire::{Properties, Table, Value, field, table},
 };
@@ -313,4 +313,27 @@ fn a_publishers_x_death_header_is_not_believed() {
     let entries = deaths(&client.wait_for_message(1, &dead, 1));
     assert_eq!(entries.len(), 1);
     assert_death(&entries[0], None, 1, "rejected", &alive, "", &[&alive]);
+}
+
+#[test]
+fn a_chain_of_queues_does_not_repeat_a_large_cc_header_in_each_death() {
+    // RabbitMQ does.
+    let Some(broker) = own_broker("") else { return };
+    let mut client = broker.connect();
+    for number in 0..=30 {
+        let (name, next) = (number.to_string(), (number + 1).to_string());
+        let passing = table([("x-message-ttl", 0.into()), ("x-dead-letter-exchange", next.as_str().into())]);
+        client.call(1, &exchange::declare(&name, "fanout", 0, &none()));
+        client.declare_queue(1, &name, queue::EXCLUSIVE, &if number < 30 { passing } else { none() });
+        client.call(1, &queue::bind(&name, &name, "", 0, &none()));
+    }
+    let copies = Value::Array(vec![Value::from("k".repeat(245).as_str()); 100]);
+    client.publish_with(1, &basic::publish("0", "key", 0), &Properties::with_headers([("CC", copies.clone())]), b"");
+    let letter = client.wait_for_message(1, "30", 1);
+    let keys = |death: &Table| match field(death, "routing-keys") {
+        Some(Value::Array(keys)) if keys[0] == "key".into() => keys.len(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(deaths(&letter).iter().map(keys).collect::<Vec<_>>(), [&[1; 27][..], &[101; 3]].concat());
+    assert_eq!(field(&letter.headers(), "CC"), Some(&copies));
 }
