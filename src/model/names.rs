@@ -9,6 +9,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The pseudo queue's name, and with a dot and a token behind it the names of its instances.
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
+/// RabbitMQ strips carriage returns and line feeds from the names of queues and exchanges that are declared, bound or deleted.
+#[must_use]
+pub fn without_line_ends(name: &str) -> String {
+    name.replace(['\r', '\n'], "")
+}
+
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident) => {
         $(#[$doc])*

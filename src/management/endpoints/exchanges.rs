@@ -11,7 +11,7 @@ use crate::broker::policy::Target;
 use crate::model::entity::Exchange;
 use crate::model::exception::{Exception, ReplyCode};
 use crate::model::message::{Envelope, Message, Properties};
-use crate::model::names::{ExchangeName, VhostName};
+use crate::model::names::{ExchangeName, VhostName, without_line_ends};
 use crate::model::request::{Ask, DeclareExchange};
 
 use super::super::answer::{Answer, Failure};
@@ -104,7 +104,7 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
-    let (vhost, name) = (call.vhost_name(0), exchange_name(call.name(1)));
+    let (vhost, name) = (call.vhost_name(0), exchange_name(&without_line_ends(call.name(1))));
     let Some(found) = call.topology.vhost(&vhost) else { return Err(Failure::missing("vhost_not_found")) };
     let existed = found.exchanges.contains_key(&name);
     let declare = read_declaration(&call.object()?, name)?;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use crate::broker::VhostTopology;
 use crate::model::entity::{Queue, QueueType};
 use crate::model::message::{Body, Message};
-use crate::model::names::{QueueName, VhostName};
+use crate::model::names::{QueueName, VhostName, without_line_ends};
 use crate::model::request::{Ask, DeclareQueue, SettleOutcome};
 use crate::model::statistics::{QueueNumber, QueueStatistics};
 
@@ -304,7 +304,7 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
 }
 
 pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
-    let (vhost, queue) = (call.vhost_name(0), QueueName::new(call.name(1)));
+    let (vhost, queue) = (call.vhost_name(0), QueueName::new(&without_line_ends(call.name(1))));
     let Some(found) = call.topology.vhost(&vhost) else { return Err(Failure::missing("vhost_not_found")) };
     let existed = found.queues.contains_key(&queue);
     let object = call.object()?;

@@ -6,7 +6,7 @@ use super::channel::{Channel, Pending, Turn, exchange_reply, queue_reply};
 use super::method::{Method, cannot_decode};
 use crate::model::entity::Destination;
 use crate::model::exception::{Exception, ReplyCode};
-use crate::model::names::{ConsumerTag, ExchangeName, QueueName, RoutingKey};
+use crate::model::names::{ConsumerTag, ExchangeName, QueueName, RoutingKey, without_line_ends};
 use crate::model::request::{Ask, BindingRequest, ConsumeRequest, DeclareExchange, DeclareQueue};
 use crate::model::table::FieldTable;
 
@@ -286,11 +286,6 @@ fn between_exchanges(
         key: RoutingKey::new(key.as_str().as_bytes()),
         arguments,
     }
-}
-
-/// RabbitMQ strips carriage returns and line feeds from the names of what is declared, bound or deleted.
-fn without_line_ends(name: &str) -> String {
-    name.replace(['\r', '\n'], "")
 }
 
 fn unimplemented_method() -> Exception {

@@ -11,7 +11,7 @@ use super::{StreamSettings, publish};
 use crate::model::exception::ReplyCode;
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
-use crate::model::names::{ExchangeName, QueueName, RoutingKey, UserName, VhostName};
+use crate::model::names::{ExchangeName, QueueName, RoutingKey, UserName, VhostName, without_line_ends};
 use crate::model::output::Output;
 use crate::model::request::{Event, Mechanism, Request};
 use crate::model::statistics::{ConnectionRecord, ConnectionState, StreamReader, StreamTotal};
@@ -593,8 +593,7 @@ impl Connection {
                 question(stream, StreamQuestion::Resolve(fields.offset()?))
             }
             key::CREATE => {
-                // As RabbitMQ does, without line ends.
-                let stream = fields.string()?.replace(['\r', '\n'], "");
+                let stream = without_line_ends(fields.string()?);
                 let Some(arguments) = arguments(&fields.map()?) else {
                     self.respond(command, code::PRECONDITION_FAILED, |_| {});
                     return Some(None);

@@ -153,6 +153,15 @@ class LargestMessage(Case):
         self.assertEqual(self.take("q"), ["x" * 1024])
 
 
+class LineEnds(Case):
+    def test_names_are_declared_without_them(self) -> None:
+        """Clients of AMQP could neither bind nor delete what had one."""
+        for kind in ("queues", "exchanges"):
+            self.put(f"{kind}/{self.vhost}/a%0D%0Ab")
+            self.assertEqual(self.get(f"{kind}/{self.vhost}/ab")["name"], "ab")
+            self.assertEqual(self.call("PUT", f"{kind}/{self.vhost}/%0Aamq.x", {}).status, 401)
+
+
 class Browsers(Case):
     OPTIONS = (
         "--set",
