@@ -56,8 +56,9 @@ pub use identity::RequestOrigin;
 pub use leaderless::Leaderless;
 pub use logins::{Form, Logins, TokenLogin};
 pub use node::{
-    AdvertisedAddress, Certificate, ClientFacts, ClusterNode, Flow, LeadingValues, LinkFacts, Listener, LogFacts, Node,
-    NodeFacts, NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState, Target, TargetNode, Unsteady,
+    AdvertisedAddress, Certificate, ClientFacts, ClusterNode, Flow, LeadingValues, LinkFacts, Listener, LogFacts,
+    MessageLimits, Node, NodeFacts, NodeReport, Order, Part, Reloaded, ScrubFacts, ServiceState, Target, TargetNode,
+    Unsteady,
 };
 pub use passwords::PasswordRules;
 pub use sampler::Sampler;

@@ -597,6 +597,15 @@ pub struct Target {
     pub node: Arc<dyn TargetNode>,
 }
 
+/// What a client of AMQP may publish.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageLimits {
+    /// Of the largest body.
+    pub body_bytes: u64,
+    /// Of the largest frame, in which the properties have to fit.
+    pub frame_bytes: u32,
+}
+
 /// The process around the API.
 pub trait Node: TargetNode {
     /// Milliseconds since the epoch.
@@ -635,8 +644,8 @@ pub trait Node: TargetNode {
     /// Has another node lead, a moment after the answer. Why that one cannot, else.
     fn transfer(&self, node: &str) -> Eventually<Result<(), String>>;
 
-    /// Bytes of the largest body that may be published, as of the last reload.
-    fn max_message_size(&self) -> u64;
+    /// As of the last reload.
+    fn message_limits(&self) -> MessageLimits;
 
     /// Four random bytes.
     fn salt(&self) -> [u8; 4];

@@ -16,8 +16,8 @@ use crate::disk::free_space;
 use crate::log::Log;
 use crate::logging::Logging;
 use crate::management::{
-    Certificate, ClientFacts, ClusterNode, Form, LeadingValues, Listener, LogFacts, Management, Node, NodeFacts, Order,
-    ServiceState, Target, TargetNode,
+    Certificate, ClientFacts, ClusterNode, Form, LeadingValues, Listener, LogFacts, Management, MessageLimits, Node,
+    NodeFacts, Order, ServiceState, Target, TargetNode,
 };
 use crate::model::ids::Timestamp;
 use crate::model::statistics::WalNumber;
@@ -231,8 +231,8 @@ impl Node for Process {
         Box::pin(async move { cluster.ok_or(ALONE)?.transfer(&node, "an operator wants another node to lead").await })
     }
 
-    fn max_message_size(&self) -> u64 {
-        self.loaded.lock().config.amqp.max_message_size
+    fn message_limits(&self) -> MessageLimits {
+        settings::message_limits(&self.loaded.lock().config)
     }
 
     fn salt(&self) -> [u8; 4] {

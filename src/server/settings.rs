@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use crate::broker::{self, PasswordHash, Permission};
 use crate::config::{Config, DefaultQueueType, Expiry, Mechanism, Replicated, Secret, Sync};
 use crate::log::{self, Keeping, SyncMode};
+use crate::management::MessageLimits;
 use crate::model::entity::QueueType;
 use crate::model::ids::ConnectionNumbers;
 use crate::model::names::UserName;
@@ -144,6 +145,10 @@ pub(super) fn watermark(config: &Config) -> u64 {
 /// So small a part of the watermark, in bytes. One that is next to nothing is meant to block publishers, not everybody.
 fn share_of_watermark(config: &Config, parts: u64) -> u64 {
     (watermark(config) / parts).max(32 << 20)
+}
+
+pub(super) fn message_limits(config: &Config) -> MessageLimits {
+    MessageLimits { body_bytes: config.amqp.max_message_size, frame_bytes: config.amqp.frame_max }
 }
 
 pub(super) fn intakes(config: &Config) -> Arc<Intakes> {

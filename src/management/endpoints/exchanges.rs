@@ -19,6 +19,7 @@ use super::super::call::{Call, boolean, map_of};
 use super::super::fields::{arguments_of, json_to_properties, table_to_json};
 use super::super::history::Subject;
 use super::super::listing::{self, Listing};
+use super::super::node::MessageLimits;
 use super::super::operation::{Operation, Published};
 use super::super::rates::{EXCHANGE, Rates, exchange_row};
 use super::super::turns::{Extent, InTurn};
@@ -177,11 +178,13 @@ pub(crate) async fn publish(call: Call) -> Result<Answer, Failure> {
         "base64" => STANDARD.decode(payload).map_err(|_| pair("not_base64", payload))?,
         other => return Err(pair("unsupported_encoding", other)),
     };
-    let (size, max) = (body.len() as u64, call.management.node.max_message_size());
+    let MessageLimits { body_bytes: max, frame_bytes } = call.management.node.message_limits();
+    let size = body.len() as u64;
     if size > max {
         return Err(Failure::bad_request(with_code(&Exception::message_too_large(size, max))));
     }
     let raw = json_to_properties(&map_of(object.get("properties")))?;
+    check_properties_fit(raw.len() as u64, frame_bytes)?;
     let properties = Properties::parse(&raw).map_err(|error| Failure::bad_request(error.to_string()))?;
     let envelope = Envelope { exchange: exchange.as_str().as_bytes(), routing_key: routing_key.as_bytes() };
     let message = Message::new(&mut Vec::new(), envelope, &properties, &body);
@@ -198,6 +201,18 @@ pub(crate) async fn publish(call: Call) -> Result<Answer, Failure> {
         Ok(Published::Rejected) => Err(Failure::bad_request("rejected")),
         Err(exception) => Err(Failure::bad_request(with_code(&exception))),
     }
+}
+
+/// 400 of properties that no client of AMQP could have published: they are never split, and a consumer would get a frame that is too large.
+fn check_properties_fit(bytes: u64, frame_bytes: u32) -> Result<(), Failure> {
+    /// Bytes of a content header's frame besides the properties.
+    const FRAMING: u64 = 20;
+    let max = u64::from(frame_bytes).saturating_sub(FRAMING);
+    if bytes <= max {
+        return Ok(());
+    }
+    let text = format!("properties and headers have {bytes} bytes, and a frame (amqp.frame_max) has room for {max}");
+    Err(Failure::bad_request(text))
 }
 
 /// An exception as a channel's close has it.

@@ -11,8 +11,8 @@ use crate::broker::{Broker, Eventually};
 use crate::log::GroupState;
 use crate::management::history::History;
 use crate::management::{
-    Certificate, ClusterNode, Form, Leaderless, Listener, Management, Node, NodeFacts, Order, Part, Scope,
-    ServiceState, Target, TargetNode,
+    Certificate, ClusterNode, Form, Leaderless, Listener, Management, MessageLimits, Node, NodeFacts, Order, Part,
+    Scope, ServiceState, Target, TargetNode,
 };
 use crate::model::ids::Timestamp;
 use crate::raft::ALL;
@@ -219,8 +219,8 @@ impl Node for Waiting {
         self.refuse()
     }
 
-    fn max_message_size(&self) -> u64 {
-        self.cluster.observer.loaded.lock().config.amqp.max_message_size
+    fn message_limits(&self) -> MessageLimits {
+        settings::message_limits(&self.cluster.observer.loaded.lock().config)
     }
 
     fn salt(&self) -> [u8; 4] {

@@ -142,7 +142,7 @@ class Limits(Case):
 
 
 class LargestMessage(Case):
-    OPTIONS = ("--set", "amqp.max_message_size=1KiB")
+    OPTIONS = ("--set", "amqp.max_message_size=1KiB", "--set", "amqp.frame_max=8KiB")
 
     def test_it_holds_for_what_is_published_here(self) -> None:
         self.put(f"queues/{self.vhost}/q")
@@ -151,6 +151,16 @@ class LargestMessage(Case):
         reason = "406 PRECONDITION_FAILED - message size 1025 is larger than configured max size 1024"
         self.refused("POST", f"exchanges/{self.vhost}/amq.default/publish", body, 400, reason)
         self.assertEqual(self.take("q"), ["x" * 1024])
+
+    def test_properties_fit_into_a_frame(self) -> None:
+        def message(size: int) -> dict:
+            return {"properties": {"headers": {"h": "x" * size}}, "routing_key": "q", "payload": "", "payload_encoding": "string"}
+
+        self.put(f"queues/{self.vhost}/q")
+        path = f"exchanges/{self.vhost}/amq.default/publish"
+        reason = "properties and headers have 8173 bytes, and a frame (amqp.frame_max) has room for 8172"
+        self.refused("POST", path, message(8160), 400, reason)
+        self.assertEqual(self.post(path, message(8159)).body, {"routed": True})
 
 
 class LineEnds(Case):
