@@ -392,6 +392,9 @@ impl Harness {
         let after = self.model.counts();
         self.ledger.purged += before.ready + before.unacked - after.ready - after.unacked;
         self.fifo.check_invariants();
+        if self.fifo.is_over() {
+            assert_eq!(self.fifo.next_deadline(), Some(Timestamp(0)), "what is too much goes without a command");
+        }
         self.catch_up("a restart");
     }
 

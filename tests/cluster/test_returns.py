@@ -242,3 +242,20 @@ def test_a_quorum_queue_without_room_passes_messages_to_its_consumer(node):
     channel.basic_nack(1)
     receives(channel, got, 2)
     assert got[1][2].headers == {"x-delivery-count": 7, "x-acquired-count": 1}
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_what_a_dead_leader_gives_back_to_a_full_queue_is_dropped_without_a_client(kind: str):
+    with led_by_a() as cluster:
+        a, b, _ = cluster.nodes.values()
+        channel = channel_at(a)
+        channel.queue_declare("dead", durable=True)
+        arguments = {"x-queue-type": kind, "x-max-length": 10, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+        channel.queue_declare("q", durable=True, arguments=arguments)
+        for _ in range(40):
+            fill(channel, "q", 1)
+            assert channel.basic_get("q")[0]
+        fill(channel, "q", 10)
+        a.end()
+        cluster.leader()
+        eventually(lambda: count(channel_at(b), "dead"), 40)

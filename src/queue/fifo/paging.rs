@@ -48,6 +48,8 @@ impl Fifo {
         if let Some(reader) = queue.reader {
             fifo.consumers.await_active(reader);
         }
+        // What was held is ready again, or a policy had only just lowered the limit. No client may ever come to this queue.
+        fifo.untrimmed = fifo.is_over();
         fifo
     }
 
