@@ -9,7 +9,7 @@
 //! broker crashes in between it is moved again, and the first queues have it twice. A message that dies as it lands loses its old
 //! record when its letters are durable, as any other that dies: a crash in between doubles them. None is lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -122,7 +122,7 @@ impl Broker {
         self.movers.load(Ordering::SeqCst) > 0
     }
 
-    /// Moves messages, a few hundred at most, and waits until that is durable.
+    /// Moves messages, a few hundred at most, in this order, and waits until that is durable.
     pub async fn move_messages(&self, source: QueueId, chosen: Vec<Chosen>) -> Moved {
         let asked = chosen.len() as u64;
         let holder = ConsumerId { connection: self.new_connection_id(), serial: 1, channel: 1 };
@@ -130,10 +130,13 @@ impl Broker {
         let (lifted, fates) = (Mutex::default(), Mutex::default());
         let moved = Arc::new(Move { source, holder, outbox, awaited: AtomicUsize::new(0), lifted, fates });
         let home = self.shard_of(source);
+        let places: BTreeMap<u64, usize> = chosen.iter().map(|chosen| chosen.home.index).zip(0..).collect();
         let lifting = Lifting { wanted: chosen, moved: Arc::clone(&moved) };
         self.post(home, Envelope::Lift { queue: source, lifting });
         moved.told(1).await;
-        let lifted = std::mem::take(&mut *moved.lifted.lock());
+        let mut lifted = std::mem::take(&mut *moved.lifted.lock());
+        // Those that had to be read were lifted last.
+        lifted.sort_by_key(|(chosen, ..)| places[&chosen.home.index]);
         let mut homes: BTreeMap<u64, Home> =
             lifted.iter().map(|(chosen, ..)| (chosen.home.index, chosen.home)).collect();
         let found = homes.len() as u64;
@@ -167,9 +170,14 @@ impl Broker {
         }
         while !ahead.is_empty() {
             let mut steps: BTreeMap<u16, Vec<Landing>> = BTreeMap::new();
+            // Shards to which earlier messages have yet to come. The first of all is never among them.
+            let mut awaiting = BTreeSet::new();
             ahead.retain_mut(|(held, shards)| {
-                let Some((shard, queues)) = shards.pop_first() else { return false };
-                steps.entry(shard).or_default().push(landing(held, queues, shards.is_empty()));
+                let next = shards.first_entry().filter(|next| !awaiting.contains(next.key()));
+                if let Some((shard, queues)) = next.map(|next| next.remove_entry()) {
+                    steps.entry(shard).or_default().push(landing(held, queues, shards.is_empty()));
+                }
+                awaiting.extend(shards.keys().copied());
                 !shards.is_empty()
             });
             let count = steps.len();

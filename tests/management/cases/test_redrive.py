@@ -204,6 +204,33 @@ class BetweenShards(Redrive):
 
     OPTIONS = ("--set", "queues.shards=4")
 
+    def test_each_queue_gets_its_messages_in_their_order(self):
+        """Some go to one queue, and others to four."""
+        queues, channel = [f"q{number}" for number in range(4)], self.connect().channel()
+        for queue in queues:
+            self.put(f"queues/{self.vhost}/{queue}", {"durable": True})
+            for key in ("all", queue):
+                self.post(f"bindings/{self.vhost}/e/orders/q/{queue}", {"routing_key": key})
+        self.put(f"queues/{self.vhost}/mixed", {"durable": True})
+        self.post(f"bindings/{self.vhost}/e/amq.fanout/q/mixed", {})
+        keys = [("all", *queues)[number % 5] for number in range(2000)]
+        channel.tx_select()
+        for number, key in enumerate(keys):
+            channel.basic_publish("amq.fanout", key, b"%04d" % number + b" " * 2000, pika.BasicProperties(delivery_mode=2))
+        channel.tx_commit()
+        job = self.post(f"queues/{self.vhost}/mixed/redrive", {"to": {"exchange": "orders"}, "rate": 10_000}).body
+        self.assertEqual(self.ended(job)["moved"], len(keys))
+        for queue in queues:
+            wanted = [number for number, key in enumerate(keys) if key in ("all", queue)]
+            self.assertEqual(list(map(int, self.take(queue, 1000))), wanted, queue)
+
+    def test_what_is_in_memory_does_not_overtake_what_has_to_be_read(self):
+        self.kill_letters("jobs", 100)
+        self.broker.restart()
+        self.kill_letters("jobs", 100, first=100)
+        self.ended(self.redrive(rate=10_000))
+        self.assertEqual(self.take("jobs", 200), list(map(str, range(200))))
+
     def test_a_limit_holds_when_the_broker_is_killed(self):
         self.kill_letters("jobs", 400)
         job = self.redrive(rate=100, limit=200)
