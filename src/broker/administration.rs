@@ -274,22 +274,22 @@ impl Broker {
         self.apply(Operation::SetVhostLimit { vhost: vhost.clone(), name: name.to_owned(), limit })
     }
 
-    /// Closes the connections that `chosen` picks by user and vhost, with 320 and this text; how many.
+    /// Closes the connections that `chosen` picks by user and vhost, with 320 and this text; which.
     pub fn close_connections(
         &self,
         text: &str,
         chosen: impl Fn(Option<&UserName>, Option<&VhostName>) -> bool,
-    ) -> usize {
-        let mut count = 0;
+    ) -> Vec<ConnectionId> {
+        let mut closed = Vec::new();
         for connection in self.registry.all() {
             let facts = connection.record.facts.lock();
             let is_chosen = chosen(facts.user.as_ref(), facts.vhost.as_ref());
             drop(facts);
             if is_chosen {
                 connection.close(text);
-                count += 1;
+                closed.push(connection.id);
             }
         }
-        count
+        closed
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ pub struct Registered {
     pub record: Arc<ConnectionRecord>,
     outbox: Arc<Outbox>,
     unheard: Arc<Unheard>,
+    /// Its node has said that it ends, and says so no second time. Under the lock of `unheard`.
+    is_going: Arc<AtomicBool>,
 }
 
 /// Relayed connections that were closed, with the text, and whose nodes have not answered: that may have gone into a dead link.
@@ -64,14 +67,21 @@ impl Registered {
     /// Has the connection closed with 320 and this text.
     pub fn close(&self, text: &str) {
         if self.id.is_relayed() {
-            let mut unheard = self.unheard.lock();
-            if unheard.len() == UNHEARD_MAX {
-                unheard.pop_first();
-            }
-            let end = (0..=TEXT_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
-            unheard.insert(self.id, text[..end].into());
+            self.note_unheard(text);
         }
         self.give_up(text);
+    }
+
+    fn note_unheard(&self, text: &str) {
+        let mut unheard = self.unheard.lock();
+        if self.is_going.load(Ordering::Relaxed) {
+            return;
+        }
+        if unheard.len() == UNHEARD_MAX {
+            unheard.pop_first();
+        }
+        let end = (0..=TEXT_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or_default();
+        unheard.insert(self.id, text[..end].into());
     }
 
     /// The same because its node is not heard. It may come back.
@@ -90,14 +100,24 @@ impl Registry {
         if let Some(text) = unheard.lock().get(&id) {
             outbox.push_one(Event::ForceClose { text: text.to_string() });
         }
-        self.connections.insert(id, Registered { id, record: Arc::clone(&record), outbox, unheard });
+        let is_going = Arc::default();
+        self.connections.insert(id, Registered { id, record: Arc::clone(&record), outbox, unheard, is_going });
         record
     }
 
-    /// The client of a connection is gone, and so it does not come back.
+    /// Whether a connection was closed here and its node has not answered: it would go on with the next one that leads.
+    #[must_use]
+    pub fn is_unheard(&self, id: ConnectionId) -> bool {
+        self.unheard.lock().contains_key(&id)
+    }
+
+    /// The client of a connection is gone or going, and so it does not come back.
     pub fn note_gone(&self, id: ConnectionId) {
         if id.is_relayed() {
-            self.unheard.lock().remove(&id);
+            let connection = self.get(id);
+            let mut unheard = self.unheard.lock();
+            connection.inspect(|connection| connection.is_going.store(true, Ordering::Relaxed));
+            unheard.remove(&id);
         }
     }
 
@@ -201,6 +221,17 @@ impl Registry {
 mod tests {
     use super::*;
     use crate::model::ids::{ConnectionNumbers, Timestamp};
+
+    #[test]
+    fn no_answer_is_awaited_for_a_connection_that_is_ending_already() {
+        let (registry, id) = (Registry::default(), ConnectionNumbers::of_node(1, Timestamp(1)).next());
+        registry.add(id, ConnectionFacts::default(), &Arc::new(Outbox::new(0, 0)));
+        registry.get(id).unwrap().close("first");
+        assert!(registry.is_unheard(id));
+        registry.note_gone(id);
+        registry.get(id).unwrap().close("second");
+        assert!(!registry.is_unheard(id));
+    }
 
     #[test]
     fn closes_that_nobody_answers_take_no_more_room_than_they_have() {

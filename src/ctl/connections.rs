@@ -169,6 +169,11 @@ pub(super) fn close(call: &Call<'_>, name: &str, reason: &str) -> Done {
     let headers = [("x-reason", header_text(reason))];
     let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
     let reply = call.client.send(&Method::DELETE, &path, None, &headers)?;
+    if reply.status == 202 {
+        eprintln!(
+            "Warning: the node of {name} has not answered: that connection goes on if another node comes to lead first"
+        );
+    }
     if reply.status == 404 { Ok(()) } else { reply.success().map(drop) }
 }
 

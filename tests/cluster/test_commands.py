@@ -1,6 +1,7 @@
 """The commands with which scripts look at a cluster and wait for it, asked of each node."""
 
 import json
+import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -216,6 +217,25 @@ def test_an_order_that_waits_for_a_leader_reaches_the_clients_that_come_back_to_
         leader.freeze()
         time.sleep(0.5)
         eventually(lambda: send(follower, "DELETE", path)[0], 204)
+        for connection in connections:
+            with pytest.raises(ConnectionClosedByBroker):
+                connection.sleep(5)
+
+
+def test_a_connection_counts_as_closed_when_its_node_has_heard_so():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        follower, frozen = (node for node in cluster.running() if node is not leader)
+        connections = [connect(frozen.amqp)]
+        frozen.freeze()
+        assert send(leader, "DELETE", "connections/username/guest")[0] == 202
+        frozen.signal(signal.SIGCONT)
+        with pytest.raises(ConnectionClosedByBroker):
+            connections.pop().sleep(20)
+        connections += [connect(follower.amqp) for _ in range(40)]
+        eventually(lambda: send(leader, "DELETE", "connections/username/guest")[0], 204)
+        leader.end()
         for connection in connections:
             with pytest.raises(ConnectionClosedByBroker):
                 connection.sleep(5)

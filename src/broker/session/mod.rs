@@ -393,6 +393,7 @@ impl Session {
             Request::Ask { channel, ask } => self.ask(channel, ask, events),
             Request::CloseChannel(channel) => self.close_channel(channel, events),
             Request::CloseConnection => {
+                self.broker.registry.note_gone(self.connection);
                 self.delete_former_exclusive_queues();
                 self.close_connection(events);
             }

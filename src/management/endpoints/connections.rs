@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use serde_json::{Map, Value, json};
 
 use crate::broker::Registered;
+use crate::model::ids::ConnectionId;
 use crate::model::names::UserName;
 use crate::model::statistics::{ConnectionFacts, Protocol, StreamClients, TrafficNumber};
 
@@ -17,6 +19,10 @@ use super::super::identity::check_owner;
 use super::super::listing::{self, Listing};
 use super::super::rates::{CONNECTION, Rates, connection_row};
 use super::super::turns::{Extent, InTurn};
+
+/// How long the nodes of closed connections have to answer, and how often that is looked at, in milliseconds.
+const HEARD_WITHIN_MS: u64 = 1000;
+const LOOK_MS: u64 = 2;
 
 struct Shown {
     connection: Registered,
@@ -188,17 +194,34 @@ fn reason(call: &Call) -> String {
 }
 
 pub(crate) async fn close(call: Call) -> Result<Answer, Failure> {
-    close_one(&call, &find(&call, call.name(0))?)
+    close_one(&call, &find(&call, call.name(0))?).await
 }
 
 pub(crate) async fn close_of_stream(call: Call) -> Result<Answer, Failure> {
-    close_one(&call, &find_of_streams(&call)?)
+    close_one(&call, &find_of_streams(&call)?).await
 }
 
-fn close_one(call: &Call, connection: &Registered) -> Result<Answer, Failure> {
+async fn close_one(call: &Call, connection: &Registered) -> Result<Answer, Failure> {
     check_closer(call, connection.record.facts.lock().user.as_ref())?;
     connection.close(&reason(call));
-    Ok(Answer::done())
+    Ok(once_heard(call, vec![connection.id]).await)
+}
+
+/// 204 when the nodes of these connections have heard that they are closed. 202 if one has not in time: it does when it reaches this
+/// node again, but no other that leads knows of it.
+async fn once_heard(call: &Call, mut closed: Vec<ConnectionId>) -> Answer {
+    let (registry, node) = (&call.management.broker.registry, &call.management.node);
+    let deadline = node.now().plus(HEARD_WITHIN_MS);
+    while let Some(connection) = closed.last() {
+        if !registry.is_unheard(*connection) {
+            closed.pop();
+        } else if node.now() < deadline {
+            node.pause(LOOK_MS).await;
+        } else {
+            return Answer::status(StatusCode::ACCEPTED);
+        }
+    }
+    Answer::done()
 }
 
 /// Administrators close any connection, everybody else their own.
@@ -212,8 +235,8 @@ fn check_closer(call: &Call, owner: Option<&UserName>) -> Result<(), Failure> {
 pub(crate) async fn close_of_user(call: Call) -> Result<Answer, Failure> {
     let name = UserName::new(call.name(0));
     check_closer(&call, Some(&name))?;
-    call.management.broker.close_connections(&reason(&call), |user, _| user == Some(&name));
-    Ok(Answer::done())
+    let closed = call.management.broker.close_connections(&reason(&call), |user, _| user == Some(&name));
+    Ok(once_heard(&call, closed).await)
 }
 
 /// Sessions are AMQP 1.0's.
