@@ -19,6 +19,10 @@ use super::outbox::Outbox;
 use super::prefetch::{ChannelLimit, LimitShare};
 use super::shard::Turns;
 
+/// Bytes of the largest message with which a client of a cluster overdraws. Its node takes those of 1 MiB one at a time, as the client
+/// reads them, and would not hear meanwhile what is said behind them: that the connection is closed, for one.
+const RELAYED_OVERDRAFT_MAX: usize = 1000 * 1024;
+
 /// A queue that is asked whether it has something for the connection.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
@@ -328,10 +332,14 @@ impl Gate for LinkGate<'_> {
         true
     }
 
-    fn admits_overdraft(&mut self, consumer: ConsumerId) -> bool {
+    fn admits_overdraft(&mut self, consumer: ConsumerId, cost: usize) -> bool {
+        if consumer.connection.is_relayed() && cost > RELAYED_OVERDRAFT_MAX {
+            return false;
+        }
         self.links.get(&consumer.connection).is_some_and(|link| {
             let is_asked = link.asked.is_some_and(|asked| asked.queue == self.queue);
-            link.outbox.admits_overdraft() && link.limits.get(&consumer.channel).is_none_or(|it| it.admits(is_asked))
+            link.outbox.admits_overdraft(cost)
+                && link.limits.get(&consumer.channel).is_none_or(|it| it.admits(is_asked))
         })
     }
 

@@ -32,8 +32,9 @@ const CROWDED_SHARE: i64 = 256 * 1024;
 /// As soon as a connection has written so many bytes of deliveries, their credit is to return: however small its share is by then, nobody
 /// waits for credit that nobody gives back.
 pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
-/// By so many times its delivery credit a connection may overdraw that, for messages that are lost otherwise.
-const OVERDRAFT_TIMES: i64 = 8;
+/// Up to so many times its delivery credit may be on the way to a connection that overdraws, for messages that are lost otherwise.
+/// With the usual credit that is less than the 8 MiB that a node keeps for a client before it hears no more of the one that leads.
+const OVERDRAFT_TIMES: i64 = 7;
 /// Envelopes that shards made themselves and have not handled above which each connection has one publish on the way: what
 /// comes of it is done before the next.
 const OWN_MAX: i64 = 8 * 1024;
@@ -466,11 +467,12 @@ impl Outbox {
         self.pool.note_delivering(before, before + bytes);
     }
 
-    /// Whether a delivery may be added although there is no credit; by each shard one more than fits.
-    pub(super) fn admits_overdraft(&self) -> bool {
-        let all = &self.pool.overdrafts;
-        let fits = self.overdrawn.load(Ordering::SeqCst) < self.delivery_max.saturating_mul(OVERDRAFT_TIMES);
-        fits && all.bytes() < all.bytes_max() && self.takes_deliveries() && !self.is_memory_short()
+    /// Whether a delivery of so many bytes may be added although there is no credit. Shards that ask at the same time may each add one.
+    pub(super) fn admits_overdraft(&self, bytes: usize) -> bool {
+        let (all, spent) =
+            (&self.pool.overdrafts, self.delivering.load(Ordering::SeqCst) + self.overdrawn.load(Ordering::SeqCst));
+        let fits = spent + signed(bytes) <= self.delivery_max.saturating_mul(OVERDRAFT_TIMES);
+        fits && all.bytes() + bytes as u64 <= all.bytes_max() && self.takes_deliveries() && !self.is_memory_short()
     }
 
     pub(super) fn overdraw(&self, bytes: usize) {
@@ -567,15 +569,15 @@ mod tests {
 
     /// How many MiB it is granted.
     fn overdraw_fully(outbox: &Outbox) -> usize {
-        std::iter::from_fn(|| outbox.admits_overdraft().then(|| outbox.overdraw(MIB))).count()
+        std::iter::from_fn(|| outbox.admits_overdraft(MIB).then(|| outbox.overdraw(MIB))).count()
     }
 
     #[test]
     fn overdrafts_are_limited_for_one_and_for_all() {
         let pool = Arc::new(CreditPool::default());
-        pool.limit_overdrafts(11 << 20);
+        pool.limit_overdrafts(10 << 20);
         let [first, second, third] = [(); 3].map(|()| Outbox::new(0, 1 << 20).sharing(&pool));
-        assert_eq!([&first, &second, &third].map(overdraw_fully), [8, 3, 0]);
+        assert_eq!([&first, &second, &third].map(overdraw_fully), [7, 3, 0]);
         drop(first);
         second.return_delivery_credit(3 * MIB);
         pool.set_memory_short(true);
@@ -584,7 +586,7 @@ mod tests {
         third.suspend_deliveries();
         assert_eq!(overdraw_fully(&third), 0);
         third.resume_deliveries();
-        assert_eq!([&third, &second].map(overdraw_fully), [8, 3]);
+        assert_eq!([&third, &second].map(overdraw_fully), [7, 3]);
     }
 
     #[test]
@@ -596,7 +598,7 @@ mod tests {
             overdraw_fully(&outbox);
             outbox.return_delivery_credit(MIB)
         };
-        assert_eq!((1..100).find(is_refilled), Some(3));
+        assert_eq!((1..100).find(is_refilled), Some(2));
         assert!(outbox.admits_delivery());
     }
 }

@@ -409,13 +409,13 @@ impl Consumers {
         self.blocked.may_overdraw()
     }
 
-    /// Where none waits: the consumer that has been blocked longest, of those whom the gate grants an overdraft.
-    pub(super) fn pick_overdrawing(&mut self, gate: &mut impl Gate) -> Option<Turn> {
+    /// Where none waits: the consumer that has been blocked longest, of those whom the gate grants an overdraft of `cost` bytes.
+    pub(super) fn pick_overdrawing(&mut self, cost: usize, gate: &mut impl Gate) -> Option<Turn> {
         if self.is_waiting() {
             return None;
         }
         let id = |slot: u32| self.slots[slot as usize].as_ref().expect(HELD).id;
-        let slot = self.blocked.take_granted(|slot| gate.admits_overdraft(id(slot)))?;
+        let slot = self.blocked.take_granted(|slot| gate.admits_overdraft(id(slot), cost))?;
         self.make_ready(slot);
         Some(Turn { slot })
     }

@@ -357,8 +357,8 @@ pub enum AckMode {
 pub trait Gate {
     /// Whether a delivery to this consumer may be made now.
     fn admits(&mut self, consumer: ConsumerId) -> bool;
-    /// Whether a consumer that was refused may have a delivery all the same, beyond the credit of its connection. Nothing is noted.
-    fn admits_overdraft(&mut self, _consumer: ConsumerId) -> bool {
+    /// Whether a consumer that was refused may have a delivery of `cost` bytes all the same, beyond the credit of its connection. Nothing is noted.
+    fn admits_overdraft(&mut self, _consumer: ConsumerId, _cost: usize) -> bool {
         false
     }
     /// Whether the log may be read for this consumer now. One that is refused waits as it does for a delivery.

@@ -22,7 +22,7 @@ impl Gate for CreditGate {
         admitted
     }
 
-    fn admits_overdraft(&mut self, consumer: ConsumerId) -> bool {
+    fn admits_overdraft(&mut self, consumer: ConsumerId, _cost: usize) -> bool {
         self.overdraft.get(&consumer.connection.0).is_some_and(|overdraft| *overdraft > 0)
     }
 
@@ -199,7 +199,7 @@ impl Model {
     }
 
     fn pick_overdrawing(&mut self, gate: &mut CreditGate) -> Option<ConsumerId> {
-        let at = self.blocked.iter().position(|id| gate.admits_overdraft(*id))?;
+        let at = self.blocked.iter().position(|id| gate.admits_overdraft(*id, 0))?;
         Some(self.blocked.remove(at))
     }
 

@@ -69,7 +69,7 @@ impl Gate for Valve {
         !self.closed.contains(&consumer.connection.0)
     }
 
-    fn admits_overdraft(&mut self, _consumer: ConsumerId) -> bool {
+    fn admits_overdraft(&mut self, _consumer: ConsumerId, _cost: usize) -> bool {
         self.overdraft > 0
     }
 

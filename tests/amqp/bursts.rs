@@ -44,10 +44,10 @@ fn a_consumer_gets_as_much_of_a_burst_as_its_prefetch_allows() {
     let Some(broker) = own_broker("") else { return };
     for kind in ["classic", "quorum"] {
         for (argument, value) in [("x-message-ttl", 0), ("x-max-length", 0), ("x-max-length", 10)] {
-            let (mut publisher, mut consumer) = clients(&broker, (kind, argument, value), 1800);
-            burst(&mut publisher, 2000);
+            let (mut publisher, mut consumer) = clients(&broker, (kind, argument, value), 1600);
+            burst(&mut publisher, 1800);
             publisher.wait_for_count(1, "dead", 200 - value.unsigned_abs());
-            for number in 0..1800_u32 {
+            for number in 0..1600_u32 {
                 assert_eq!(consumer.expect_delivery(1).content.body[..4], number.to_be_bytes(), "{kind} {argument}");
             }
         }
@@ -55,10 +55,10 @@ fn a_consumer_gets_as_much_of_a_burst_as_its_prefetch_allows() {
 }
 
 #[test]
-fn one_that_does_not_read_gets_nine_times_its_credit_and_what_its_socket_takes() {
+fn one_that_does_not_read_gets_seven_times_its_credit_and_what_its_socket_takes() {
     let Some(broker) = own_broker("") else { return };
     let (mut publisher, _consumer) = clients(&broker, ("classic", "x-max-length", 1), 0);
     burst(&mut publisher, 20_000);
     let sent = (20_000 - publisher.message_count(1, "dead")) as usize * BYTES;
-    assert!((8 << 20..32 << 20).contains(&sent), "{sent} bytes");
+    assert!((6 << 20..32 << 20).contains(&sent), "{sent} bytes");
 }

@@ -1,9 +1,13 @@
 """Direct replies, and other things that RabbitMQ's clients rely on, through a node that follows and the one that leads."""
 
+import socket
+from urllib.parse import quote
+
 import pika
 import pytest
 from pika.frame import Body, Header, Method
 
+from nodes import get, send
 from readiness import is_readable
 from test_budgets import receives
 from test_operation import cluster, eventually, one_that  # noqa: F401
@@ -71,11 +75,26 @@ def test_a_burst_does_not_expire_for_want_of_credit(cluster, part: str):
     consumer, publisher, got = channel_at(one_that(cluster, part)), channel_at(cluster.leader()), []
     queue = publisher.queue_declare(f"at-once-{part}", durable=True, arguments={"x-queue-type": "quorum", "x-message-ttl": 0}).method.queue
     consumer.basic_consume(queue, lambda *delivery: got.append(delivery[-1].strip()))
-    sent = [b"%d" % number for number in range(80)]
+    sent = [b"%d" % number for number in range(60)]
     for body in sent:
         publisher.basic_publish("", queue, body.ljust(100_000))
     receives(consumer, got, len(sent))
     assert got == sent
+
+
+@pytest.mark.parametrize("size", [100_000, 2_000_000])
+def test_what_overdraws_does_not_keep_a_node_from_hearing_that_its_client_is_closed(cluster, size: int):
+    leader = cluster.leader()
+    consumer, publisher = channel_at(one_that(cluster, "follows")), channel_at(leader)
+    queue = publisher.queue_declare(f"unread-{size}", durable=True, arguments={"x-message-ttl": 0}).method.queue
+    consumer.basic_consume(queue, print)
+    raw = consumer.connection._impl._transport._sock
+    raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    for _ in range(30_000_000 // size):
+        publisher.basic_publish("", queue, bytes(size))
+    (name,) = (it["name"] for it in get(leader, "connections") if it["peer_port"] == raw.getsockname()[1])
+    # A busy machine may take longer than the API waits, once.
+    assert any(send(leader, "DELETE", f"connections/{quote(name)}")[0] in (204, 404) for _ in range(4))
 
 
 def test_a_commit_returns_what_has_lost_its_queue(cluster):

@@ -8,13 +8,14 @@ use super::super::ready::ForHead;
 use super::super::{AckMode, Effect, Gate};
 use super::Fifo;
 use crate::model::ids::{ConsumerId, Timestamp};
+use crate::model::message::Message;
 
 /// A gate at which deliveries are paid with the overdraft.
 struct Overdrawing<'a, G>(&'a mut G);
 
 impl<G: Gate> Gate for Overdrawing<'_, G> {
-    fn admits(&mut self, consumer: ConsumerId) -> bool {
-        self.0.admits_overdraft(consumer)
+    fn admits(&mut self, _: ConsumerId) -> bool {
+        unreachable!("who gets the message is decided")
     }
 
     fn sends_receipts(&self, consumer: ConsumerId) -> bool {
@@ -41,8 +42,8 @@ impl Fifo {
         effects: &mut Vec<Effect>,
     ) {
         while is_too_long(self)
-            && self.has_head_to_deliver(now)
-            && let Some(turn) = self.consumers.pick_overdrawing(gate)
+            && let Some(cost) = self.head_to_deliver(now).map(Message::cost)
+            && let Some(turn) = self.consumers.pick_overdrawing(cost, gate)
         {
             self.head_needed = ForHead::Needed;
             let taken = self.ready.pop().expect("the head is in memory");
@@ -53,16 +54,16 @@ impl Fifo {
     }
 
     /// What was too much before is not for them.
-    fn has_head_to_deliver(&self, now: Timestamp) -> bool {
-        let is_there = !self.ready.is_empty() && !self.ready.is_head_cold() && !self.has_expired(now);
-        is_there && self.excess.is_none() && !self.consumers.are_gathering()
+    fn head_to_deliver(&self, now: Timestamp) -> Option<&Message> {
+        let is_free = self.excess.is_none() && !self.consumers.are_gathering() && !self.has_expired(now);
+        self.ready.head_message().filter(|_| is_free && !self.ready.is_head_cold())
     }
 
     /// The blocked consumer that gets a message which has come to the empty queue, if it cannot wait there.
     #[cold]
     pub(super) fn pick_for_fleeting(&mut self, now: Timestamp, taken: &Taken, gate: &mut impl Gate) -> Option<Turn> {
         let is_fleeting = taken.entry.expires <= now || self.is_full_for(&taken.entry.message);
-        is_fleeting.then(|| self.consumers.pick_overdrawing(gate)).flatten()
+        is_fleeting.then(|| self.consumers.pick_overdrawing(taken.entry.message.cost(), gate)).flatten()
     }
 
     #[cold]
