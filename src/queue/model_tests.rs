@@ -337,7 +337,7 @@ impl Harness {
         let context = format!("{command:?} at {}", self.now);
 
         let mut expected = Vec::new();
-        let loads = self.loads;
+        let (loads, unlogged) = (self.loads, self.disk.transient());
         let (reply, mut effects) = self.apply(&command);
         let expected_reply = self.model.apply(self.now, command, &mut self.gates[1], &mut expected);
         if self.loads > loads {
@@ -352,7 +352,10 @@ impl Harness {
         // model knows nothing of.
         if !self.has_paged || !matches!(expected_reply, Reply::None) {
             assert_eq!(shown_reply(&reply), shown_reply(&expected_reply), "reply to {context}");
-            assert_eq!(left_to_letters(&effects), left_to_letters(&expected), "records of letters of {context}");
+            let mut records = left_to_letters(&effects);
+            // A stub is read from its record first, also if that is one for want of memory.
+            records.retain(|index| !unlogged.contains(index));
+            assert_eq!(records, left_to_letters(&expected), "records of letters of {context}");
         }
         let calls = self.gates[0].calls.split_off(0);
         assert_eq!(calls, self.gates[1].calls.split_off(0), "gate calls of {context}");
