@@ -382,8 +382,11 @@ impl Fifo {
             self.consumers.end_gathering();
             self.checkout(now, gate, effects);
         }
-        if self.consumers.may_overdraw() && self.is_full_for(&message) {
-            self.make_room(now, |queue| queue.is_full_for(&message), gate, effects);
+        self.make_room_for(now, &message, gate, effects);
+        let expires = limits::expiry(&self.options, now, expiration_ms);
+        if expires <= now {
+            // It can wait behind nothing.
+            self.make_room(now, |queue| !queue.ready.is_empty(), gate, effects);
         }
         if self.options.overflow != Overflow::DropHead
             && self.is_full_for(&message)
@@ -404,7 +407,6 @@ impl Fifo {
         self.tally.published += 1;
         let index = self.next_index;
         self.next_index += 1;
-        let expires = limits::expiry(&self.options, now, expiration_ms);
         self.records.arrive(index, &message);
         message.set_arrived(now);
         // It may come from another queue.
@@ -493,6 +495,9 @@ impl Fifo {
             if outcome == SettleOutcome::Ack && hold != Hold::InTransit {
                 self.tally.acked += 1;
                 self.tally.processing.add(now.0.saturating_sub(delivered.0));
+            }
+            if indexes.len() == 1 && matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail) {
+                self.make_room_for(now, &entry.message, gate, effects);
             }
             match outcome {
                 SettleOutcome::Ack => self.records.left(*index, &entry.message),

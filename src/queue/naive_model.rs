@@ -203,6 +203,22 @@ impl Model {
         Some(self.blocked.remove(at))
     }
 
+    fn make_room(
+        &mut self,
+        now: u64,
+        is_too_long: impl Fn(&Self) -> bool,
+        gate: &mut CreditGate,
+        effects: &mut Vec<Effect>,
+    ) {
+        while is_too_long(self)
+            && let Some(head) = self.head()
+            && let Some(consumer) = self.pick_overdrawing(gate)
+        {
+            self.deliver(now, head, consumer, &mut |cost, mode| gate.overdraw(consumer, cost, mode), effects);
+            self.checkout(now, gate, effects);
+        }
+    }
+
     fn checkout(&mut self, now: u64, gate: &mut CreditGate, effects: &mut Vec<Effect>) {
         loop {
             self.expire(now, effects);
@@ -306,13 +322,8 @@ impl Model {
     fn enqueue(&mut self, now: u64, publish: Publish, gate: &mut CreditGate, effects: &mut Vec<Effect>) -> Reply {
         let message = publish.message;
         let bytes = message.body_length() as u64;
-        while self.is_over(1, bytes)
-            && let Some(head) = self.head()
-            && let Some(consumer) = self.pick_overdrawing(gate)
-        {
-            self.deliver(now, head, consumer, &mut |cost, mode| gate.overdraw(consumer, cost, mode), effects);
-            self.checkout(now, gate, effects);
-        }
+        let is_fleeting = [self.options.message_ttl_ms, publish.expiration_ms].contains(&Some(0));
+        self.make_room(now, |model| is_fleeting || model.is_over(1, bytes), gate, effects);
         let is_full = self.is_over(1, bytes);
         if is_full && self.options.overflow != Overflow::DropHead {
             if self.options.overflow == Overflow::RejectPublishDlx {
@@ -343,7 +354,7 @@ impl Model {
         if let Some(consumer) = consumer {
             self.deliver(now, at, consumer, &mut |cost, mode| gate.spend(consumer, cost, mode), effects);
         } else if was_empty
-            && (is_full || expires == Some(now))
+            && (is_full || is_fleeting)
             && let Some(consumer) = self.pick_overdrawing(gate)
         {
             self.deliver(now, at, consumer, &mut |cost, mode| gate.overdraw(consumer, cost, mode), effects);
@@ -389,7 +400,13 @@ impl Model {
             let held = |message: &ModelMessage| {
                 message.index == index.0 && message.held.is_some_and(|(holder, _)| holder == consumer)
             };
-            let Some(at) = self.messages.iter().position(held) else { continue };
+            let Some(bytes) = self.messages.iter().find(|it| held(it)).map(|it| it.message.body_length()) else {
+                continue;
+            };
+            if indexes.len() == 1 && matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail) {
+                self.make_room(now, |model| model.is_over(1, bytes as u64), gate, effects);
+            }
+            let at = self.messages.iter().position(held).unwrap();
             count += 1;
             match outcome {
                 SettleOutcome::Ack => drop(self.messages.remove(at)),

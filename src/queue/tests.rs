@@ -894,7 +894,10 @@ fn what_cannot_wait_goes_to_consumers_that_lack_nothing_but_credit() {
          publish d ttl=0 -> d dead expired
          close 2 overdraft=1
          publish e
-         open 2          -> e to y@2.1",
+         open 2          -> e to y@2.1
+         close 2 overdraft=1
+         publish f
+         publish g ttl=0 -> f to y@2.1; g to y@2.1",
     );
 }
 

@@ -62,3 +62,18 @@ fn one_that_does_not_read_gets_seven_times_its_credit_and_what_its_socket_takes(
     let sent = (20_000 - publisher.message_count(1, "dead")) as usize * BYTES;
     assert!((6 << 20..32 << 20).contains(&sent), "{sent} bytes");
 }
+
+#[test]
+fn what_is_given_back_one_by_one_is_never_too_much() {
+    let Some(broker) = own_broker("") else { return };
+    for kind in ["classic", "quorum"] {
+        let (mut publisher, mut consumer) = clients(&broker, (kind, "x-max-length", 10), 1000);
+        burst(&mut publisher, 1000);
+        let nacks = (0..1000).map(|_| basic::nack(consumer.expect_delivery(1).tag, basic::NACK_REQUEUE).frame(1));
+        let nacks = nacks.collect::<Vec<_>>().concat();
+        consumer.send_bytes(&nacks);
+        for number in 0..1000_u32 {
+            assert_eq!(consumer.expect_delivery(1).content.body[..4], number.to_be_bytes(), "{kind}");
+        }
+    }
+}

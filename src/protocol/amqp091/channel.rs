@@ -421,17 +421,21 @@ impl Channel {
         }
         let requests = &mut *turn.requests;
         let before = self.unacked.outstanding();
-        let outcome_of_settling = self.unacked.settle(tag, multiple, |_, delivery| match requests.last_mut() {
-            Some(Request::Settle(last)) if last.outcome == outcome && joins(last, delivery) => {
-                last.indexes.push(delivery.index);
-            }
-            _ => requests.push(Request::Settle(Settlement {
-                queue: delivery.queue,
-                consumer: delivery.consumer,
-                indexes: vec![delivery.index],
-                outcome,
-            })),
-        });
+        // Limits apply to what comes back at once before a consumer has it again: one by one none would be too many.
+        let is_return = matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail);
+        let apart = if is_return { requests.len() } else { 0 };
+        let outcome_of_settling =
+            self.unacked.settle(tag, multiple, |_, delivery| match requests[apart..].last_mut() {
+                Some(Request::Settle(last)) if last.outcome == outcome && joins(last, delivery) => {
+                    last.indexes.push(delivery.index);
+                }
+                _ => requests.push(Request::Settle(Settlement {
+                    queue: delivery.queue,
+                    consumer: delivery.consumer,
+                    indexes: vec![delivery.index],
+                    outcome,
+                })),
+            });
         let left = self.unacked.outstanding();
         let statistics = &self.record.statistics;
         if outcome == SettleOutcome::Ack {

@@ -6,7 +6,7 @@ use super::super::backlog::Taken;
 use super::super::consumer::Turn;
 use super::super::ready::ForHead;
 use super::super::{AckMode, Effect, Gate};
-use super::Fifo;
+use super::{DROPS_MAX, Fifo};
 use crate::model::ids::{ConsumerId, Timestamp};
 use crate::model::message::Message;
 
@@ -32,6 +32,33 @@ impl<G: Gate> Gate for Overdrawing<'_, G> {
 }
 
 impl Fifo {
+    /// A message is about to come, or to come back: blocked consumers take what it would push out.
+    #[inline]
+    pub(super) fn make_room_for(
+        &mut self,
+        now: Timestamp,
+        message: &Message,
+        gate: &mut impl Gate,
+        effects: &mut Vec<Effect>,
+    ) {
+        if self.consumers.may_overdraw() && self.is_full_for(message) {
+            self.make_room(now, |queue| queue.is_full_for(message), gate, effects);
+        }
+    }
+
+    /// The same for one that an operator moves here, and that is to push nothing out. Whether there is room for it then.
+    pub fn finds_room_for(
+        &mut self,
+        now: Timestamp,
+        message: &Message,
+        gate: &mut impl Gate,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        self.drops_left = DROPS_MAX;
+        self.make_room_for(now, message, gate, effects);
+        !self.is_full_for(message)
+    }
+
     /// Hands ready messages to blocked consumers as long as the queue is too long.
     #[cold]
     pub(super) fn make_room(
