@@ -278,7 +278,7 @@ fn note_moved(job: &mut Job, moved: &Moved, copies: usize, now_ms: u64) {
         let why =
             format!("a full queue has rejected {doubled} messages that others took: they are where they were as well");
         job.end(State::Failed, now_ms, &why);
-    } else if let (To::Queue(name), 0, 1..) = (&job.to, arrived, refused) {
+    } else if let (To::Queue(name), 1..) = (&job.to, refused) {
         let why = format!("queue '{name}' is full or gone: what has not been moved is where it was");
         job.end(State::Failed, now_ms, &why);
     } else if refused > 0 || gone == 0 && moved.takers.len() < copies {

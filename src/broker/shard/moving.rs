@@ -17,6 +17,7 @@ use crate::model::request::{Event, Internal};
 use crate::queue::{Command, Lifted, Publish, PublishOrigin};
 
 use super::super::envelope::Arrival;
+use super::super::link::LinkGate;
 use super::super::moving::{Chosen, Fate, Landing, Move};
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
@@ -127,8 +128,12 @@ impl Shard {
         for &queue in &landing.queues {
             self.work += 1;
             // What is moved pushes nothing out.
-            if let Some(owned) = self.queues.get(&queue).filter(|owned| owned.machine.is_full_for(&landing.message)) {
+            let mut gate = LinkGate::new(&mut self.links, &mut self.resumed, queue);
+            if let Some(owned) = self.queues.get_mut(&queue)
+                && !owned.machine.finds_room_for(now, &landing.message, &mut gate, &mut self.effects)
+            {
                 fate.is_rejected |= owned.machine.options().overflow != Overflow::DropHead;
+                self.after(queue, now, topology);
                 continue;
             }
             if self.queues.get(&queue).is_some_and(|owned| owned.leaving.is_some()) {

@@ -120,6 +120,19 @@ class Redrive(Case):
             self.assertEqual(self.take(f"last-{kind}")[0], "own")
         self.assertEqual(self.depth("dead"), 4)
 
+    def test_a_short_queue_takes_what_its_consumer_has_room_for_and_nothing_behind_a_gap(self):
+        channel, got = self.connect().channel(), []
+        self.put(f"queues/{self.vhost}/short", {"durable": True, "arguments": {"x-max-length": 5}})
+        for number in range(400):
+            channel.basic_publish("", "dead", b"%03d" % number + b" " * 30_000, pika.BasicProperties(delivery_mode=2))
+        self.wait_until("all are there", lambda: self.depth("dead") == 400)
+        channel.basic_qos(prefetch_count=100)
+        channel.basic_consume("short", lambda *delivery: got.append(int(delivery[-1])))
+        job = self.ended(self.redrive(to={"queue": "short"}, rate=10_000))
+        self.assertEqual((job["moved"], job["state"]), (105, "failed"), job)
+        self.wait_until("they come", lambda: channel.connection.sleep(0.05) or len(got) == 100)
+        self.assertEqual(got, list(range(100)))
+
     def test_a_job_ends_with_the_rights_of_its_user(self):
         self.kill_letters("jobs", 200)
         for number, take in enumerate((self.revoke, lambda user: self.delete(f"users/{user}"))):
