@@ -306,6 +306,10 @@ pub(crate) async fn get(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn put(call: Call) -> Result<Answer, Failure> {
     let (vhost, queue) = (call.vhost_name(0), QueueName::new(&without_line_ends(call.name(1))));
     let Some(found) = call.topology.vhost(&vhost) else { return Err(Failure::missing("vhost_not_found")) };
+    if queue.as_str().is_empty() {
+        // The broker would choose a name, which no answer tells.
+        return Err(Failure::bad_request("the name of a queue needs more than line ends"));
+    }
     let existed = found.queues.contains_key(&queue);
     let object = call.object()?;
     let node = object.get("node").and_then(Value::as_str);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use crate::model::entity::{Queue, QueueType, check_queue_arguments};
-use crate::model::names::{ExchangeName, QueueName, RoutingKey, VhostName};
+use crate::model::names::{ExchangeName, QueueName, RoutingKey, VhostName, without_line_ends};
 use crate::model::request::Ask;
 use crate::model::statistics::{
     ConnectionFacts, QueueNumber, QueueRecord, StreamNumber, StreamPublisher, StreamReader,
@@ -293,7 +293,7 @@ fn read_partitions(object: &Map<String, Value>, name: &str) -> Result<Vec<(Queue
         return Err(Failure::bad_request(format!("A super stream has no more than {PARTITIONS_MAX} partitions")));
     }
     let partition = |key: &String| {
-        let stream = format!("{name}-{key}");
+        let stream = without_line_ends(&format!("{name}-{key}"));
         check_name("queue", &stream)?;
         Ok((QueueName::new(&stream), RoutingKey::new(key.as_bytes())))
     };
@@ -313,7 +313,7 @@ fn read_arguments(object: &Map<String, Value>) -> Result<FieldTable, Failure> {
 /// Makes a direct exchange with a stream behind each key.
 pub(crate) async fn put_super_stream(call: Call) -> Result<Answer, Failure> {
     let (vhost, _) = call.vhost(0)?;
-    let name = call.name(1);
+    let name = &without_line_ends(call.name(1));
     check_name("exchange", name)?;
     let object = call.object()?;
     let partitions = read_partitions(&object, name)?;

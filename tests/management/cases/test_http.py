@@ -171,6 +171,13 @@ class LineEnds(Case):
             self.assertEqual(self.get(f"{kind}/{self.vhost}/ab")["name"], "ab")
             self.assertEqual(self.call("PUT", f"{kind}/{self.vhost}/%0Aamq.x", {}).status, 401)
 
+    def test_so_are_those_of_super_streams(self) -> None:
+        self.put(f"stream/super-streams/{self.vhost}/a%0Ab", {"partitions": 1})
+        self.assertEqual([queue["name"] for queue in self.get(f"queues/{self.vhost}")], ["ab-0"])
+
+    def test_they_are_no_name(self) -> None:
+        self.refused("PUT", f"queues/{self.vhost}/%0A", {}, 400, "the name of a queue needs more than line ends")
+
 
 class Browsers(Case):
     OPTIONS = (
