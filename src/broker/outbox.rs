@@ -33,8 +33,9 @@ const CROWDED_SHARE: i64 = 256 * 1024;
 /// waits for credit that nobody gives back.
 pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
 /// Up to so many times its delivery credit may be on the way to a connection that overdraws, for messages that are lost otherwise.
-/// With the usual credit that is less than the 8 MiB that a node keeps for a client before it hears no more of the one that leads.
 const OVERDRAFT_TIMES: i64 = 7;
+/// Bytes of that at most, whatever credit is configured: with 8 MiB for a client its node hears no more of the one that leads.
+const OVERDRAFT_MAX: i64 = 7 << 20;
 /// Envelopes that shards made themselves and have not handled above which each connection has one publish on the way: what
 /// comes of it is done before the next.
 const OWN_MAX: i64 = 8 * 1024;
@@ -471,7 +472,7 @@ impl Outbox {
     pub(super) fn admits_overdraft(&self, bytes: usize) -> bool {
         let (all, spent) =
             (&self.pool.overdrafts, self.delivering.load(Ordering::SeqCst) + self.overdrawn.load(Ordering::SeqCst));
-        let fits = spent + signed(bytes) <= self.delivery_max.saturating_mul(OVERDRAFT_TIMES);
+        let fits = spent + signed(bytes) <= self.delivery_max.saturating_mul(OVERDRAFT_TIMES).min(OVERDRAFT_MAX);
         fits && all.bytes() + bytes as u64 <= all.bytes_max() && self.takes_deliveries() && !self.is_memory_short()
     }
 

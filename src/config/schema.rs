@@ -633,7 +633,7 @@ schema! {
 
         /// The bytes of deliveries that may wait for a connection's socket. At this mark queues
         /// stop delivering to the connection until some have been written, and then take turns.
-        /// Messages that would expire at once or be too many for their queue go on up to seven times as much.
+        /// Messages that would expire at once or be too many for their queue go on up to seven times as much, 7 MiB at most.
         connection_delivery_credit: u64 = "1MiB", CREDIT;
 
         /// The memory that all queues, exchanges and bindings may take, without messages; those of one of several virtual hosts

@@ -9,7 +9,7 @@ from pika.frame import Body, Header, Method
 
 from nodes import get, send
 from readiness import is_readable
-from test_budgets import receives
+from test_budgets import led_by_a, receives
 from test_operation import cluster, eventually, one_that  # noqa: F401
 from test_replays import REPLY_TO, REQUEST, count
 from test_standing_in import channel_at
@@ -84,14 +84,26 @@ def test_a_burst_does_not_expire_for_want_of_credit(cluster, part: str):
 
 @pytest.mark.parametrize("size", [100_000, 2_000_000])
 def test_what_overdraws_does_not_keep_a_node_from_hearing_that_its_client_is_closed(cluster, size: int):
+    close_one_that_does_not_read(cluster, size)
+
+
+def test_nor_does_it_with_more_credit():
+    with led_by_a(WARREN_MEMORY__CONNECTION_DELIVERY_CREDIT="4MiB") as own:
+        close_one_that_does_not_read(own, 100_000)
+
+
+def close_one_that_does_not_read(cluster, size: int) -> None:
     leader = cluster.leader()
-    consumer, publisher = channel_at(one_that(cluster, "follows")), channel_at(leader)
+    consumer, publisher = channel_at(one_that(cluster, "follows")), connect(leader.amqp).channel()
     queue = publisher.queue_declare(f"unread-{size}", durable=True, arguments={"x-message-ttl": 0}).method.queue
     consumer.basic_consume(queue, print)
     raw = consumer.connection._impl._transport._sock
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     for _ in range(30_000_000 // size):
         publisher.basic_publish("", queue, bytes(size))
+    count(publisher, queue)
+    # Until the node has read what it reads.
+    publisher.connection.sleep(1)
     (name,) = (it["name"] for it in get(leader, "connections") if it["peer_port"] == raw.getsockname()[1])
     # A busy machine may take longer than the API waits, once.
     assert any(send(leader, "DELETE", f"connections/{quote(name)}")[0] in (204, 404) for _ in range(4))
