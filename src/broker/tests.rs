@@ -4,6 +4,7 @@
 mod client;
 mod cluster;
 mod commits;
+mod deliveries;
 mod events;
 mod fan_out;
 mod simulation;

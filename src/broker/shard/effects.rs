@@ -38,7 +38,7 @@ impl Shard {
             return;
         }
         let mut effects = mem::take(&mut self.effects);
-        let mut loads_wait = false;
+        let (mut loads_wait, mut deliveries) = (false, 0_usize);
         for effect in effects.drain(..) {
             match effect {
                 Effect::Deliver(delivery) => {
@@ -46,6 +46,7 @@ impl Shard {
                         self.trace_delivery(queue, &delivery, now, topology);
                     }
                     self.deliver(queue, delivery);
+                    deliveries += 1;
                 }
                 Effect::DeadLetter { message, reason, deaths, record } => {
                     let owned = self.queues.get_mut(&queue).expect("a message dies in a queue that is there");
@@ -91,6 +92,8 @@ impl Shard {
             }
         }
         self.effects = effects;
+        // The first goes with what has caused it. A command can use up the credit of many connections.
+        self.work += deliveries.saturating_sub(1);
     }
 
     pub(super) fn deliver(&mut self, queue: QueueId, delivery: Delivery) {

@@ -29,7 +29,7 @@ impl Bench {
         Self::of(broker(shards, Limits::default()))
     }
 
-    fn of(broker: Arc<Broker>) -> Self {
+    pub(super) fn of(broker: Arc<Broker>) -> Self {
         let mut client = Client::new(&broker);
         client.open(1, Mode::Plain);
         let channel = client.channels[&1].reference;
