@@ -447,6 +447,11 @@ impl Consumers {
         self.rings.front().is_some()
     }
 
+    /// Whether one is below its prefetch limit, whatever the gate says; or may be, when all are back.
+    pub(super) fn have_room(&self) -> bool {
+        self.is_waiting() || self.blocked.iter().len() > 0 || self.are_gathering
+    }
+
     /// Moves the consumer that was served out of the way of the next.
     #[inline]
     pub(super) fn served(&mut self, turn: Turn) {

@@ -13,6 +13,7 @@ mod paging;
 mod rationing;
 mod returns;
 mod shedding;
+mod spared;
 mod timeouts;
 
 use std::iter;
@@ -87,6 +88,8 @@ pub struct Fifo {
     untrimmed: bool,
     /// The last trim had to leave some that are too many.
     excess: Option<Box<Excess>>,
+    /// Messages and body bytes by which the limits are higher, while consumers take what has come back.
+    spared: Option<(u64, u64)>,
     /// Messages wait only since the head is being loaded for a consumer: what that takes of them is not too many.
     owes_checkout: bool,
     /// Somebody was not served for messages that were to expire first. Another command may end that, and serves nobody.
@@ -122,6 +125,7 @@ impl Fifo {
             drops_left: 0,
             untrimmed: false,
             excess: None,
+            spared: None,
             owes_checkout: false,
             owes_tick: false,
             tally: Tally::default(),
@@ -147,7 +151,7 @@ impl Fifo {
         (self.head_needed, self.loads_for) = (ForHead::Idle, None);
         self.drops_left = DROPS_MAX;
         self.expire(now, effects);
-        if self.ready.has_cold() || self.owes_checkout {
+        if self.ready.has_cold() || self.owes_checkout || self.spared.is_some() {
             return self.apply_to_cold(now, command, gate, effects);
         }
         self.carry_out(now, command, gate, effects)
@@ -165,7 +169,7 @@ impl Fifo {
         Reply::Kept { index: MessageIndex(index), expires: (expires != NEVER).then_some(expires) }
     }
 
-    /// Carries out a command when some messages are not in memory; no command turns a block cold.
+    /// Carries out a command when some messages are not in memory, or are more than the limits say; no command turns a block cold.
     #[cold]
     fn apply_to_cold(
         &mut self,
@@ -181,6 +185,7 @@ impl Fifo {
             self.owes_checkout = self.is_head_awaited() || self.consumers.are_gathering();
             self.trim(now, effects);
         }
+        self.look_at_spared(now, effects);
         self.request_loads(effects);
         reply
     }
@@ -854,9 +859,7 @@ impl Fifo {
     #[inline]
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.options.overflow == Overflow::DropHead
-            && !self.ready.is_empty()
-            && limits::exceeds(&self.options, self.waiting())
+        self.options.overflow == Overflow::DropHead && !self.ready.is_empty() && self.exceeds(self.waiting())
     }
 
     /// Drops the next of them, unless that has to wait. Whether it did.

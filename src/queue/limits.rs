@@ -78,3 +78,9 @@ pub(super) fn expiry(options: &QueueOptions, now: Timestamp, expiration_ms: Opti
 pub(super) fn exceeds(options: &QueueOptions, (length, bytes): (u64, u64)) -> bool {
     options.max_length.is_some_and(|max| length > max) || options.max_length_bytes.is_some_and(|max| bytes > max)
 }
+
+/// By how many messages and body bytes so many are too much.
+pub(super) fn overshoot(options: &QueueOptions, (length, bytes): (u64, u64)) -> (u64, u64) {
+    let beyond = |max: Option<u64>, there: u64| max.map_or(0, |max| there.saturating_sub(max));
+    (beyond(options.max_length, length), beyond(options.max_length_bytes, bytes))
+}

@@ -116,6 +116,50 @@ fn what_came_back_is_the_oldest_of_its_priority() {
     );
 }
 
+/// `x` has held four messages of a queue for two, and is gone; `y` has no credit.
+fn play_return_beyond_the_limit(prefetch: u16, script: &str) {
+    let before = format!(
+        "consume x
+         publish a    -> a to x
+         publish b    -> b to x
+         publish c    -> c to x
+         publish d    -> d to x
+         close 2
+         consume y@2.1 prefetch={prefetch}
+         connection-down 1
+         {script}"
+    );
+    Player::play(QueueOptions { max_length: Some(2), ..quorum(None) }, &before);
+}
+
+#[test]
+fn what_comes_back_beyond_a_limit_waits_for_consumers_that_lack_nothing_but_credit() {
+    play_return_beyond_the_limit(
+        0,
+        "publish e
+         publish f
+         publish g    -> a dead maxlen
+         open 2       -> b to y@2.1 again; c to y@2.1 again; d to y@2.1 again; e to y@2.1; f to y@2.1; g to y@2.1
+         close 2
+         publish h
+         publish i
+         publish j    -> h dead maxlen",
+    );
+}
+
+#[test]
+fn it_is_too_much_once_they_are_full_or_gone() {
+    play_return_beyond_the_limit(1, "open 2 -> a to y@2.1 again; b dead maxlen");
+    play_return_beyond_the_limit(0, "cancel y@2.1 -> a dead maxlen; b dead maxlen");
+}
+
+#[test]
+fn messages_that_come_back_one_after_the_other_do_not_raise_a_limit_without_an_end() {
+    let rounds =
+        ["a", "b", "c", "d"].map(|name| format!("get z@3.1 -> got {name} again, 3 left\nrequeue z@3.1 {name}\n"));
+    play_return_beyond_the_limit(0, &format!("{} publish e\n publish f\n publish g -> a dead maxlen", rounds.concat()));
+}
+
 #[test]
 fn failed_messages_wait_before_they_are_delivered_again() {
     let retry = DelayedRetry {

@@ -184,6 +184,23 @@ def test_consumers_take_what_comes_back_before_a_limit_does():
         receives(*third, 10)
 
 
+@pytest.mark.parametrize("loss", ["its connection", "its node", "the leader"])
+def test_they_do_however_much_it_is(loss: str):
+    """It is far more than their credit, and after a change of the leader it has to be read first."""
+    with led_by_a() as cluster:
+        a, b, c = cluster.nodes.values()
+        channel_at(c).queue_declare("q", durable=True, arguments={**QUORUM, "x-max-length": 3})
+        home = a if loss == "the leader" else b
+        first, got = consumer(home)
+        for sent in range(100):
+            fill(first, "q", 1, 300_000)
+            while len(got) <= sent:
+                first.connection.process_data_events(1)
+        second = consumer(c)
+        first.connection.close() if loss == "its connection" else home.end()
+        receives(*second, 100)
+
+
 def test_nobody_claims_what_was_taken_from_it_long_ago():
     with led_by_a() as cluster:
         late, ended = channel_at(cluster.nodes["c"]), []

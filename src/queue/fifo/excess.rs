@@ -52,15 +52,15 @@ impl Fifo {
     #[inline]
     pub(super) fn pop_excess(&mut self) -> Option<Taken> {
         let (length, bytes) = self.waiting();
-        while let Some(excess) = &mut self.excess
+        while let Some(excess) = &self.excess
             && let Some(&(first_late, _)) = excess.late.front()
         {
             // A consumer may have taken late ones.
             let earlier = (length.saturating_sub(excess.late.len() as u64), bytes.saturating_sub(excess.bytes));
-            if limits::exceeds(&self.options, earlier) && self.ready.has_before(first_late) {
+            if self.exceeds(earlier) && self.ready.has_before(first_late) {
                 return self.ready.pop_least_before(first_late);
             }
-            excess.admit();
+            self.excess.as_mut().expect("it was looked at").admit();
         }
         self.ready.pop_least()
     }

@@ -81,6 +81,7 @@ impl Fifo {
     pub fn begin_gathering(&mut self) {
         self.consumers.begin_gathering();
         // What clients of a lost node have held is ready again, and not too much if others take it.
+        self.spare();
         self.owes_checkout |= self.is_over();
     }
 

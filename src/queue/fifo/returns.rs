@@ -59,11 +59,9 @@ impl Fifo {
     /// Applies the limits after messages have come back. As in RabbitMQ, consumers of a quorum queue first take what they can, and
     /// those of a classic one do not.
     pub(super) fn trim_returned(&mut self, now: Timestamp, gate: &mut impl Gate, effects: &mut Vec<Effect>) {
-        // What was too much before is not for them.
-        if self.options.quorum.is_some() && self.excess.is_none() && self.is_over() {
+        if self.has_some_to_spare() {
             self.checkout(now, gate, effects);
-            self.make_room(now, Self::is_over, gate, effects);
-            self.owes_checkout |= self.is_head_awaited() || self.consumers.are_gathering();
+            self.spare();
         }
         self.trim(now, effects);
     }
