@@ -21,7 +21,7 @@ use super::shard::Turns;
 
 /// Bytes of the largest message with which a client of a cluster overdraws. Its node takes those of 1 MiB one at a time, as the client
 /// reads them, and would not hear meanwhile what is said behind them: that the connection is closed, for one.
-const RELAYED_OVERDRAFT_MAX: usize = 1000 * 1024;
+pub const RELAYED_OVERDRAFT_MAX: usize = 1000 * 1024;
 
 /// A queue that is asked whether it has something for the connection.
 #[derive(Clone, Copy, Debug)]

@@ -78,8 +78,9 @@ pub use authority::{
 };
 pub use budget::room_in_transit;
 pub use chunks::{predecessor as chunk_before, read_from as read_chunks};
+pub use link::RELAYED_OVERDRAFT_MAX;
 pub use metadata::{Existed, Kept, Outcome, Refusal, cost, is_predeclared};
-pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, Outbox, Relay};
+pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, OVERDRAFT_MAX, Outbox, Relay};
 pub use recall::Recalled;
 pub use registry::{Registered, Registry};
 pub use session::{Pending, Session, Verdict};

@@ -34,8 +34,8 @@ const CROWDED_SHARE: i64 = 256 * 1024;
 pub const DELIVERY_CREDIT_WORTH: u64 = SHARE_MIN.unsigned_abs() / 4;
 /// Up to so many times its delivery credit may be on the way to a connection that overdraws, for messages that are lost otherwise.
 const OVERDRAFT_TIMES: i64 = 7;
-/// Bytes of that at most, whatever credit is configured: with 8 MiB for a client its node hears no more of the one that leads.
-const OVERDRAFT_MAX: i64 = 7 << 20;
+/// Bytes of that at most, whatever credit is configured: less than a client's node keeps for it before it hears no more of the one that leads.
+pub const OVERDRAFT_MAX: i64 = 7 << 20;
 /// Envelopes that shards made themselves and have not handled above which each connection has one publish on the way: what
 /// comes of it is done before the next.
 const OWN_MAX: i64 = 8 * 1024;

@@ -11,7 +11,7 @@ use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
-use crate::broker::NO_LEADER;
+use crate::broker::{NO_LEADER, OVERDRAFT_MAX};
 use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::names::UserName;
@@ -55,6 +55,7 @@ const NEWS_PAUSE: Duration = Duration::from_micros(5);
 const OUTPUT_LOW: usize = 64 * 1024;
 /// With so many the node that leads is not heard: what it has once for many channels would be here for each.
 const OUTPUT_MAX: usize = 8 * 1024 * 1024;
+const _: () = assert!(OVERDRAFT_MAX.unsigned_abs() < OUTPUT_MAX as u64, "a close is heard behind an overdraft");
 /// How long a broken link is reported for a client that has ended. By then the other node has found out by itself.
 const REPORTING_MAX: Duration = Duration::from_secs(30);
 /// A link on which nothing comes for so long is broken.

@@ -11,11 +11,13 @@ use std::time::Duration;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
+use crate::broker::RELAYED_OVERDRAFT_MAX;
 use crate::model::narrow::narrow;
 use crate::relay::Incoming;
 
 /// Bytes of a frame that needs room, and what room is counted in.
 const LARGE: usize = 1 << 20;
+const _: () = assert!(RELAYED_OVERDRAFT_MAX < LARGE, "what overdraws needs no room");
 /// Bytes of a frame that needs a turn, and how many of those come at once at most.
 const MEDIUM: usize = 128 * 1024;
 const TURNS_MAX: u32 = 64;
