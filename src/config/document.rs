@@ -8,7 +8,7 @@ use super::rabbitmq::names_of;
 use super::schema::{Config, KEYS, Key, SECTIONS};
 
 /// See [`Loaded::leading_values`]. No secrets, and no paths or addresses, which may differ from machine to machine.
-const LEADING: [&str; 39] = [
+const LEADING: [&str; 40] = [
     "cluster.replicate_transient",
     "amqp.mechanisms",
     "amqp.max_message_size",
@@ -41,6 +41,7 @@ const LEADING: [&str; 39] = [
     "oauth2.resource_server_id",
     "oauth2.resource_server_type",
     "oauth2.scope_prefix",
+    "oauth2.resource_servers",
     "oauth2.additional_scopes_keys",
     "oauth2.scope_aliases",
     "oauth2.username_claims",
@@ -144,8 +145,15 @@ impl Loaded {
     /// Checksums of the keys of which the node that leads applies its own values to the clients of all nodes.
     #[must_use]
     pub fn leading_values(&self) -> BTreeMap<String, u32> {
-        let sum = |key: &Key| crc32c::crc32c((key.write)(&self.config, Secrets::Masked).as_bytes());
-        KEYS.iter().filter(|key| LEADING.contains(&key.path)).map(|key| (key.path.to_owned(), sum(key))).collect()
+        let whole = KEYS.iter().filter(|key| LEADING.contains(&key.path));
+        let whole = whole.map(|key| (key.path, (key.write)(&self.config, Secrets::Masked)));
+        // Of files and addresses, what is the same wherever they are: a rotation of keys that has missed a node shows in their names.
+        let oauth2 = &self.config.oauth2;
+        let outlines = [
+            ("oauth2.signing_keys", oauth2.signing_keys.keys().map(|name| format!("{name}\n")).collect()),
+            ("oauth2.introspection_endpoint", oauth2.introspection_endpoint.is_empty().to_string()),
+        ];
+        whole.chain(outlines).map(|(path, text)| (path.to_owned(), crc32c::crc32c(text.as_bytes()))).collect()
     }
 
     /// Every key's path, its value as TOML with secrets masked, and where it comes from.

@@ -111,6 +111,22 @@ def test_nodes_say_which_keys_would_change_with_the_leader():
         eventually(items, [])
 
 
+def test_nodes_say_which_of_them_a_new_signing_key_has_missed(tmp_path):
+    """Where each has its files is its own affair."""
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        for name, keys in (("a", ["old", "new"]), ("b", ["old", "new"]), ("c", ["old"])):
+            file = Authority(tmp_path, name).file
+            cluster.nodes[name].end()
+            cluster.nodes[name].options = ["--set", "oauth2.signing_keys=" + ",".join(f"{key}={file}" for key in keys)]
+            cluster.start(name)
+            cluster.wait_for_voters(3)
+        items = lambda: [item for item in get(cluster.leader(), "attention")["items"] if item["kind"] == "node_other_configuration"]
+        expected = ["rabbit@a", "rabbit@b"] if cluster.leader().name == "c" else ["rabbit@c"]
+        eventually(lambda: sorted(item["target"]["name"] for item in items()), expected)
+        assert "oauth2.signing_keys" in items()[0]["why"]
+
+
 def test_an_anonymous_client_does_not_become_another_user():
     class Anonymous(pika.PlainCredentials):
         def response_for(self, start):
