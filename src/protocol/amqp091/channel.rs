@@ -412,20 +412,19 @@ impl Channel {
         multiple: bool,
         outcome: SettleOutcome,
     ) -> Result<(), Exception> {
-        if let Mode::Transaction(transaction) = &mut self.mode {
-            self.record.statistics.add(ChannelNumber::AcksUncommitted, 1);
-            return self.unacked.settle(tag, multiple, |tag, delivery| {
+        let before = self.unacked.outstanding();
+        let (acknowledged, outcome_of_settling) = if let Mode::Transaction(transaction) = &mut self.mode {
+            let settled = self.unacked.settle(tag, multiple, |tag, delivery| {
                 transaction.taken.push((tag, delivery));
                 gather(&mut transaction.settlements, delivery, outcome);
             });
-        }
-        let requests = &mut *turn.requests;
-        let before = self.unacked.outstanding();
-        // Limits apply to what comes back at once before a consumer has it again: one by one none would be too many.
-        let is_return = matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail);
-        let apart = if is_return { requests.len() } else { 0 };
-        let outcome_of_settling =
-            self.unacked.settle(tag, multiple, |_, delivery| match requests[apart..].last_mut() {
+            (ChannelNumber::AcksUncommitted, settled)
+        } else {
+            let requests = &mut *turn.requests;
+            // Limits apply to what comes back at once before a consumer has it again: one by one none would be too many.
+            let is_return = matches!(outcome, SettleOutcome::Requeue | SettleOutcome::Fail);
+            let apart = if is_return { requests.len() } else { 0 };
+            let settled = self.unacked.settle(tag, multiple, |_, delivery| match requests[apart..].last_mut() {
                 Some(Request::Settle(last)) if last.outcome == outcome && joins(last, delivery) => {
                     last.indexes.push(delivery.index);
                 }
@@ -436,10 +435,12 @@ impl Channel {
                     outcome,
                 })),
             });
+            (ChannelNumber::Acked, settled)
+        };
         let left = self.unacked.outstanding();
         let statistics = &self.record.statistics;
         if outcome == SettleOutcome::Ack {
-            statistics.add(ChannelNumber::Acked, (before - left) as u64);
+            statistics.add(acknowledged, (before - left) as u64);
         }
         statistics.set(ChannelNumber::Unacked, left as u64);
         outcome_of_settling
@@ -510,9 +511,9 @@ impl Channel {
     pub(super) fn commit(&mut self, turn: &mut Turn<'_>) -> Result<(), Exception> {
         let Mode::Transaction(transaction) = &mut self.mode else { return Err(not_transactional()) };
         transaction.taken.clear();
-        self.record.statistics.set(ChannelNumber::Uncommitted, 0);
-        self.record.statistics.set(ChannelNumber::AcksUncommitted, 0);
-        let settlements = std::mem::take(&mut transaction.settlements);
+        let (settlements, statistics) = (std::mem::take(&mut transaction.settlements), &self.record.statistics);
+        statistics.add(ChannelNumber::Acked, statistics.get(ChannelNumber::AcksUncommitted));
+        self.count_end_of_transaction();
         self.ask(turn, Ask::Commit { settlements }, Pending::Commit);
         Ok(())
     }
@@ -523,11 +524,19 @@ impl Channel {
         // No number is used again: by them it is known what is in the queues.
         transaction.publishes = publishes.restarted();
         self.unacked.restore(taken);
+        self.count_end_of_transaction();
         let reply = AMQPClass::Tx(amq_protocol::protocol::tx::AMQPMethod::RollbackOk(
             amq_protocol::protocol::tx::RollbackOk {},
         ));
         self.ask(turn, Ask::Rollback, Pending::Reply(Some(reply)));
         Ok(())
+    }
+
+    fn count_end_of_transaction(&self) {
+        let statistics = &self.record.statistics;
+        statistics.set(ChannelNumber::Uncommitted, 0);
+        statistics.set(ChannelNumber::AcksUncommitted, 0);
+        statistics.set(ChannelNumber::Unacked, self.unacked.outstanding() as u64);
     }
 
     pub(super) fn deliveries(&self) -> impl Iterator<Item = Unacked> {
@@ -655,6 +664,7 @@ impl Channel {
             self.unacked.pass()
         } else {
             statistics.add(ChannelNumber::Got, 1);
+            statistics.add(ChannelNumber::Unacked, 1);
             self.unacked.deliver(delivery)
         };
         content::get_ok(turn.output, self.number(), (tag, redelivered), ready, &message, turn.limit);

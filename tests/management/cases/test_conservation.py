@@ -209,6 +209,29 @@ class ForAMoment(WithQueues):
         self.assertEqual(self.redrive({"queue": "target"}, rate=4)["moved"], 20)
 
 
+class Counting(WithQueues):
+    def test_a_channel_counts_what_it_has_got_and_what_its_transaction_settles(self):
+        def counts() -> tuple:
+            (shown,) = (it for it in self.get(f"vhosts/{self.vhost}/channels") if it["transactional"])
+            keys = "messages_unacknowledged", "acks_uncommitted", "messages_uncommitted"
+            return *(shown[key] for key in keys), shown["message_stats"]["ack"]
+
+        self.queues(work={})
+        self.put_into("work", 4)
+        channel = self.connect().channel()
+        channel.tx_select()
+        for _ in range(4):
+            channel.basic_get("work")
+        self.assertEqual(counts(), (4, 0, 0, 0))
+        for end, after in (channel.tx_rollback, (4, 0, 0, 0)), (channel.tx_commit, (1, 0, 0, 2)):
+            channel.basic_ack(2, multiple=True)
+            channel.basic_nack(3, requeue=False)
+            channel.basic_publish("", "nowhere", b"")
+            self.wait_until("they are counted", lambda: counts() == (1, 2, 1, 0))
+            end()
+            self.assertEqual(counts(), after)
+
+
 class Safeguards(WithQueues):
     def test_they_hold_however_they_are_spelt(self):
         self.queues(dead={}, target={})
