@@ -45,6 +45,8 @@ const BEHIND_BYTES: usize = 2 * COMMIT_BYTES;
 const RECORD_BYTES: usize = 128;
 /// How often in a row the log may have no room before that is no matter of a moment: a second, as it is tried.
 const FULL_MAX: u32 = 1000;
+/// Submissions for which an empty line keeps room.
+const LINE_KEEP: usize = 1024;
 /// Emptied batches kept for reuse, and the largest worth keeping.
 const SPARE_MAX: usize = 4;
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -372,6 +374,7 @@ impl Journal {
         let mut any = self.write_taken(&mut writing, shards)?;
         self.take(&mut writing);
         any |= self.write_taken(&mut writing, shards)?;
+        give_room_back(&mut writing.taken);
         self.finish();
         Ok(any)
     }
@@ -418,6 +421,8 @@ impl Journal {
         let mut pending = self.pending.lock();
         pending.writing = worked.is_err();
         pending.proposed = proposed.len() + taken.len();
+        give_room_back(proposed);
+        [taken, &mut pending.submissions].into_iter().for_each(give_room_back);
         pending.is_idle = worked.is_ok() && pending.proposed == 0 && pending.letters.is_empty() && replica.is_idle();
         let is_ending = pending.stopping && matches!(replica.standing(), Standing::Leads(_));
         drop(pending);
@@ -655,6 +660,13 @@ impl Held {
         for (shard, numbers) in self.letters {
             shards.letters_kept(shard, numbers);
         }
+    }
+}
+
+/// A crowd of small submissions is not to keep a memory alarm going when it has passed.
+fn give_room_back<T>(line: &mut VecDeque<T>) {
+    if line.is_empty() {
+        line.shrink_to(LINE_KEEP);
     }
 }
 

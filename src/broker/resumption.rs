@@ -17,7 +17,7 @@ use crate::queue::{Command, Fifo};
 
 use super::Broker;
 use super::envelope::Envelope;
-use super::journal::Submission;
+use super::journal::{Held, Submission};
 use super::origins::{self, Run, Taken};
 use super::outbox::Outbox;
 use super::recovery::queues_of;
@@ -109,15 +109,15 @@ impl Broker {
     pub(super) fn note_evictions(&self, owners: impl Iterator<Item = ConnectionId>, now: Timestamp) {
         let mut runs = Vec::new();
         owners.filter(|owner| owner.is_relayed()).for_each(|owner| origins::note_evicted(&mut runs, owner));
-        self.note_origins(runs, now);
+        self.note_origins(runs, Held::default(), now);
     }
 
-    /// Has the log know of something that no shard has done, before whatever is done from now on.
-    pub(super) fn note_origins(&self, mut runs: Vec<Run>, now: Timestamp) {
+    /// Has the log know of something that no shard has done, before whatever is done from now on. `held` waits for that.
+    pub(super) fn note_origins(&self, mut runs: Vec<Run>, held: Held, now: Timestamp) {
         if !runs.is_empty() {
             let (mut origins, mut batch) = (self.origins.lock(), Batch::default());
             origins.append(&mut batch, &mut runs, now);
-            self.submit(Submission { batch, ..Submission::default() });
+            self.submit(Submission { batch, held });
         }
     }
 

@@ -17,6 +17,7 @@ import pytest
 
 from nodes import Cluster, get
 from test_operation import check, ctl, eventually, one_that
+from test_streams import served  # noqa: F401
 from test_uncommitted import ask_api
 from traffic import PERSISTENT, connect
 
@@ -389,3 +390,13 @@ def test_queues_are_local_to_one_node(cluster):
     ask_api(node, "PUT", "queues/%2F/somewhere", declared)
     listing = [node for node in cluster.running() if "somewhere" in ctl(node, "list_queues", "--local", "name").stdout]
     assert listing == [cluster.leader()]
+
+
+def test_offsets_that_are_ignored_are_no_entry_of_the_log_each(served):
+    cluster, client_of = served
+    leader, client = cluster.leader(), client_of(one_that(cluster, "follows"))
+    before = peak_mib(leader)
+    for offset in range(200_000):
+        client.send(0x0A, struct.pack(">h3sh1sQ", 3, b"app", 1, b"s", offset))
+    client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    assert peak_mib(leader) - before < 20

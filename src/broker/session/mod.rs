@@ -151,6 +151,7 @@ pub struct Session {
     earmark: Option<super::headroom::Earmark>,
     /// Bytes of orders for streams that have cost none yet.
     unpaid: usize,
+    ignored: streams::Ignored,
     /// Comparisons made to find out where publishes go, since others had a turn.
     comparisons: usize,
     /// About the most that one of the last publishes cost, in bytes of credit.
@@ -213,6 +214,7 @@ impl Session {
             gathered: 0,
             earmark: None,
             unpaid: 0,
+            ignored: streams::Ignored::default(),
             comparisons: 0,
             costliest: 0,
             has_gathered: false,
@@ -780,6 +782,7 @@ impl Session {
     /// Pushes what was gathered and lets the shards work on it. What is gathered later is still to be flushed.
     fn flush(&mut self, now: Timestamp) {
         self.run.flush();
+        self.note_ignored();
         let busy: Vec<u16> =
             (0u16..).zip(&self.batches).filter(|(_, batch)| !batch.is_empty()).map(|(shard, _)| shard).collect();
         self.push_batches();

@@ -16,8 +16,10 @@ use crate::model::table::{FieldTable, FieldValue};
 
 use super::super::auth::{Access, ResourceKind};
 use super::super::envelope::Envelope;
+use super::super::journal::Held;
 use super::super::metadata::{Existed, NewQueue, Operation, Refusal};
 use super::super::origins;
+use super::super::outbox::Spent;
 use super::super::topology::VhostTopology;
 use super::{Session, SessionChannel};
 
@@ -35,6 +37,14 @@ const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 /// The answer, if it is known now.
 type Outcome = Result<Option<StreamAnswer>, StreamRefusal>;
 
+/// Offsets that could not be stored. The log hears of those together that have come together, and under credit like all else.
+#[derive(Default)]
+pub(super) struct Ignored {
+    runs: Vec<origins::Run>,
+    /// Bytes of credit that they have not cost yet.
+    unpaid: usize,
+}
+
 impl Session {
     pub(super) fn ask_of_streams(&mut self, number: u32, ask: StreamAsk, events: &mut Vec<Event>) {
         let made_or_deleted = match &ask {
@@ -42,6 +52,9 @@ impl Session {
             StreamAsk::CreateSuper { name, .. } | StreamAsk::DeleteSuper { name } => Some(name.to_string()),
             _ => None,
         };
+        if made_or_deleted.is_some() {
+            self.note_ignored();
+        }
         let answer = match self.carry_out(number, ask, events) {
             Ok(None) => return,
             Ok(Some(answer)) => answer,
@@ -144,10 +157,23 @@ impl Session {
         if let Some(id) = self.stream(stream).ok().filter(|_| may).map(|stream| stream.id) {
             self.order_of_stream(id, Box::new(order));
         } else if !self.has_question() {
-            let mut runs = Vec::new();
-            origins::note_order(&mut runs, self.connection, QueueId::NONE, &order);
-            self.broker.note_origins(runs, self.now);
+            origins::note_order(&mut self.ignored.runs, self.connection, QueueId::NONE, &order);
+            self.ignored.unpaid += ORDER_COST;
         }
+    }
+
+    /// Has the log know of them, before whatever this connection does next that would make them count.
+    pub(super) fn note_ignored(&mut self) {
+        if self.ignored.runs.is_empty() {
+            return;
+        }
+        let mut held = Held::default();
+        if self.ignored.unpaid >= UNPAID_MAX {
+            let bytes = std::mem::take(&mut self.ignored.unpaid);
+            self.outbox.spend_publish_credit(bytes);
+            held.credit.push(Arc::new(Spent::new(Arc::clone(&self.outbox), bytes)));
+        }
+        self.broker.note_origins(std::mem::take(&mut self.ignored.runs), held, self.now);
     }
 
     /// Ends publishers and readers of a stream if the user may not have all of them any more. What the client is told then.
