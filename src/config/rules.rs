@@ -441,6 +441,12 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
         warnings
             .push(format!("cluster.balance_after has no effect unless cluster.replicate_transient is \"all\": {why}"));
     }
+    if config.cluster.size > 1 && config.cluster.listen.is_empty() {
+        let size = config.cluster.size;
+        warnings.push(format!(
+            "cluster.size is {size}, but nothing says how nodes find each other: this one is a broker of its own"
+        ));
+    }
     if config.amqp.addresses().is_empty() && config.amqps_addresses().is_empty() {
         warnings.push("amqp.port is -1: no client can connect".to_owned());
     }

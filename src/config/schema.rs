@@ -196,8 +196,9 @@ schema! {
         /// Instead of cluster.peers: a name that has the addresses of all nodes, this one among them. All listen on one port.
         dns: String = "", Text::ANY;
 
-        /// With cluster.dns: how many nodes there are. A cluster begins when so many are there for the first time.
-        size: u32 = "3", Number::between(1_u32, 64);
+        /// How many nodes there are to be; 0 leaves it open. With fewer, has_reached_target_cluster_size fails.
+        /// With cluster.dns a cluster begins when so many are there for the first time: three, if it is left open.
+        size: u32 = "0", Number::between(0_u32, 64);
 
         /// Where this node listens for the others: ["0.0.0.0:25672"]. Without cluster.peers and cluster.dns it is a cluster of one,
         /// which others join with `join_cluster`; they reach it there, or by its node.name if that is 0.0.0.0.

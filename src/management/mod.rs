@@ -77,6 +77,8 @@ pub struct ManagementSettings {
     /// The name of the cluster, unless a global parameter says otherwise.
     pub cluster_name: String,
     pub node_name: String,
+    /// Nodes that the cluster is to have at least; 0 if that is not said.
+    pub cluster_size: usize,
     /// Bytes that a request's body may have.
     pub body_max: usize,
     /// Bytes of messages behind which one request takes or shows no more, however many it asks for.

@@ -49,6 +49,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
             version: config.compatibility.version.clone(),
             cluster_name: config.cluster_name(),
             node_name: config.node_name(),
+            cluster_size: config.cluster.size as usize,
             messages_max: usize::try_from((super::settings::watermark(config) / 32).clamp(2 << 20, 64 << 20))
                 .unwrap_or(usize::MAX),
             body_max: usize::try_from(config.management.max_body_size).unwrap_or(usize::MAX),

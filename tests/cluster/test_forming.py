@@ -86,6 +86,16 @@ def test_nodes_know_each_other_by_certificates():
         connect(one_that(cluster, "follows").amqp).close()
 
 
+def test_a_cluster_has_not_reached_its_size_with_fewer_nodes():
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            node.options = ["--set", "cluster.size=5"]
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        told = ctl(cluster.leader(), "has_reached_target_cluster_size")
+        assert told.returncode != 0 and "is to have 5 nodes (cluster.size), and has 3" in told.stderr
+
+
 def test_nodes_say_which_keys_would_change_with_the_leader():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

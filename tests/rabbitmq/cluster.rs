@@ -27,6 +27,31 @@ fn nodes_are_found_by_a_name() {
 }
 
 #[test]
+fn the_backend_chooses_between_a_list_and_a_name() {
+    let both =
+        "cluster_formation.dns.hostname = nodes.example\ncluster_formation.classic_config.nodes.1 = rabbit@one\n";
+    for (backend, is_listed, unused) in [("dns", false, "nodes.1"), ("classic_config", true, "dns.hostname")] {
+        let text = format!("{both}cluster_formation.peer_discovery_backend = {backend}\n");
+        let loaded = load_with(&text, &[COOKIE, ("RABBITMQ_NODENAME", "rabbit@one")]).expect("it is a cluster");
+        let cluster = &loaded.config.cluster;
+        assert_eq!((!cluster.peers.is_empty(), cluster.dns.is_empty()), (is_listed, is_listed), "{backend}");
+        assert!(
+            matches!(&loaded.warnings[..], [only] if only.contains(&format!("{unused} has no effect"))),
+            "{backend}"
+        );
+    }
+}
+
+#[test]
+fn nodes_that_are_to_be_several_do_not_stay_alone_in_silence() {
+    let three = "cluster_formation.target_cluster_size_hint = 3\n";
+    let nameless = load_with(&format!("{three}cluster_formation.peer_discovery_backend = dns\n"), &[COOKIE]);
+    assert!(nameless.is_err_and(|errors| format!("{errors:?}").contains("cluster_formation.dns.hostname")));
+    let warnings = load_with(three, &[]).expect("it is alone").warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("a broker of its own")), "{warnings:?}");
+}
+
+#[test]
 fn pods_find_each_other_by_their_names() {
     let backend = "cluster_formation.peer_discovery_backend = rabbit_peer_discovery_k8s\n";
     let peers = |more: &str, node: &str| {

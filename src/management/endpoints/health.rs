@@ -123,12 +123,17 @@ fn cuts_that_matter(voters: &[&ClusterNode], all: usize) -> Vec<String> {
     cuts.map(|(one, other)| format!("{} is cut off from {}", one.name, other.name)).collect()
 }
 
-/// All nodes that are known belong to the cluster, whether they run or not.
+/// All nodes that are known belong to the cluster, whether they run or not, and they are as many as it is to have.
 pub(crate) async fn all_belong(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let nodes = call.management.node.cluster();
     let outside: Vec<&str> =
         nodes.iter().filter(|node| node.part == Part::Outside).map(|node| node.name.as_str()).collect();
+    let (members, target) = ((nodes.len() - outside.len()).max(1), call.management.settings.cluster_size);
+    if outside.is_empty() && members < target {
+        let text = format!("The cluster is to have {target} nodes (cluster.size), and has {members}");
+        return Ok(Answer::unhealthy(json!({"nodes": []}), &text));
+    }
     if outside.is_empty() {
         return ok();
     }

@@ -23,6 +23,8 @@ use super::{BEAT, Cluster, data, label, links, membership, number_of, short_name
 
 /// In what a node is told that has data of a cluster to which it belongs no more.
 pub(super) const TAKEN_OUT: &str = "was taken out of the cluster";
+/// Nodes behind `cluster.dns`, where `cluster.size` leaves that open.
+const USUAL_SIZE: usize = 3;
 /// Beats until a node that names no others begins alone.
 const ALONE_BEATS: u64 = 20;
 /// How long a node is given that is to be joined, and has just started or joined itself.
@@ -53,7 +55,11 @@ impl Acquaintances {
         }
         let names_nobody = seeds.len() == 1;
         Ok(Self {
-            founders: if seeds.is_empty() { cluster.size as usize } else { seeds.len() },
+            founders: match (seeds.len(), cluster.size) {
+                (0, 0) => USUAL_SIZE,
+                (0, size) => size as usize,
+                (named, _) => named,
+            },
             seeds,
             names_nobody,
             remembered: if names_nobody { data::remembered(&config.node.data_dir)? } else { BTreeMap::new() },

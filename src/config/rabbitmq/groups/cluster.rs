@@ -15,6 +15,8 @@ const SIZE: &str = "cluster_formation.target_cluster_size_hint";
 const INTERFACE: &str = "distribution.listener.interface";
 const FIRST_POD: &str = "cluster_formation.k8s.ordinal_start";
 const KUBERNETES: [&str; 3] = ["k8s", "kubernetes", "rabbit_peer_discovery_k8s"];
+const BY_NAME: [&str; 2] = ["dns", "rabbit_peer_discovery_dns"];
+const BY_LIST: [&str; 2] = ["classic_config", "rabbit_peer_discovery_classic_config"];
 /// What Erlang's nodes know and nobody else. Here it is the nodes' secret.
 const COOKIE: &str = "RABBITMQ_ERLANG_COOKIE";
 /// Where it is otherwise, in the user's home.
@@ -30,17 +32,15 @@ const NO_COOKIE: &str = "nodes are joined with cluster.peers, or by this where a
 const ONE_HOST: &str = "nodes of one host are joined with cluster.peers, which has a port for each";
 const NO_SIZE: &str = "without cluster_formation.target_cluster_size_hint the first pod knows of no other: if it loses its \
                        volume it may begin a second cluster";
+const NO_NAME: &str = "nodes are found by the name in cluster_formation.dns.hostname, which is not set";
+const OTHER_BACKEND: &str = "nodes are found in another way: see cluster_formation.peer_discovery_backend";
 const NO_POD: &str = "pods are found where RABBITMQ_NODENAME is that of a StatefulSet's: rabbit@NAME-0.SERVICE";
 
 pub(super) fn translate(translator: &mut Translator<'_>) {
     let (conf, environment) = (translator.conf, translator.environment);
     let variable = |name: &str| environment.iter().find(|(known, text)| known == name && !text.is_empty());
     let host = variable(NAME).and_then(|(_, name)| name.split_once('@')).map(|(_, host)| host);
-    let nodes = match conf.get(BACKEND).filter(|line| KUBERNETES.contains(&line.value.as_str())) {
-        Some(backend) => pods(translator, backend, host.unwrap_or_default()),
-        None => translator.list(NODES),
-    };
-    let dns = conf.get(DNS).and_then(|line| Some((line, translator.text(line)?)));
+    let (nodes, dns) = discovery(translator, host.unwrap_or_default());
     let Some(place) = nodes.iter().chain(&dns).next().map(|(line, _)| line.origin.clone()) else { return };
     let hosts: BTreeSet<&str> =
         nodes.iter().filter_map(|(_, node)| node.split_once('@')).map(|(_, host)| host).collect();
@@ -80,7 +80,32 @@ pub(super) fn translate(translator: &mut Translator<'_>) {
     translator.set_list("cluster.listen", place, vec![(origin, address)]);
 }
 
-/// A line that makes no cluster. Pods that are to be several would each be a broker, behind one service: they do not start.
+/// A line, and the name of a node or of all that it comes to.
+type Named<'a> = (&'a Line, String);
+
+/// The nodes, or the name of all: the backend chooses. Without one a list goes first, as in RabbitMQ.
+fn discovery<'a>(translator: &mut Translator<'a>, host: &str) -> (Vec<Named<'a>>, Option<Named<'a>>) {
+    let (conf, backend) = (translator.conf, translator.conf.get(BACKEND));
+    let (mut nodes, mut dns) =
+        (translator.list(NODES), conf.get(DNS).and_then(|line| Some((line, translator.text(line)?))));
+    let is = |names: &[&str]| backend.filter(|line| names.contains(&line.value.as_str()));
+    let mut unused = Vec::new();
+    if let Some(backend) = is(&KUBERNETES) {
+        unused.extend(nodes.into_iter().chain(dns.take()));
+        nodes = pods(translator, backend, host);
+    } else if let Some(backend) = is(&BY_NAME) {
+        unused.append(&mut nodes);
+        if dns.is_none() {
+            stays_alone(translator, backend, NO_NAME);
+        }
+    } else if is(&BY_LIST).is_some() || !nodes.is_empty() {
+        unused.extend(dns.take());
+    }
+    unused.into_iter().for_each(|(line, _)| translator.no_effect(line, OTHER_BACKEND));
+    (nodes, dns)
+}
+
+/// A line that makes no cluster. Pods or hosts that are to be several would each be a broker, behind one name: they do not start.
 fn stays_alone(translator: &mut Translator<'_>, line: &Line, reason: &'static str) {
     if line.name() == BACKEND && size(translator).is_some_and(|size| size > 1) {
         translator.refuse(line, reason);
@@ -102,7 +127,7 @@ fn read_cookie(home: &Path) -> Option<(Origin, String)> {
 }
 
 /// The nodes of a StatefulSet, of which `host` is one: as many as the cluster is to have, or else the first one and this one.
-fn pods<'a>(translator: &mut Translator<'a>, backend: &'a Line, host: &str) -> Vec<(&'a Line, String)> {
+fn pods<'a>(translator: &mut Translator<'a>, backend: &'a Line, host: &str) -> Vec<Named<'a>> {
     let (pod, domain) = host.split_at(host.find('.').unwrap_or(host.len()));
     let Some((set, own)) = pod.rsplit_once('-').and_then(|(set, own)| Some((set, own.parse::<u32>().ok()?))) else {
         stays_alone(translator, backend, NO_POD);
