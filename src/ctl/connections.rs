@@ -163,8 +163,8 @@ fn list_channels(call: &Call<'_>) -> Done {
     call.rows(&rows)
 }
 
-/// Closes one; one that has gone is closed.
-pub(super) fn close(call: &Call<'_>, name: &str, reason: &str) -> Done {
+/// Closes one; one that has gone is closed. Whether its node has heard of that.
+pub(super) fn close(call: &Call<'_>, name: &str, reason: &str) -> Result<bool, CtlError> {
     let path = path(&["connections", name]);
     let headers = [("x-reason", header_text(reason))];
     let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
@@ -174,7 +174,7 @@ pub(super) fn close(call: &Call<'_>, name: &str, reason: &str) -> Done {
             "Warning: the node of {name} has not answered: that connection goes on if another node comes to lead first"
         );
     }
-    if reply.status == 404 { Ok(()) } else { reply.success().map(drop) }
+    if reply.status == 404 { Ok(true) } else { reply.success().map(|reply| reply.status != 202) }
 }
 
 /// A header value holds printable ASCII only.
@@ -191,7 +191,7 @@ fn close_connection(call: &Call<'_>) -> Done {
         let text = format!("there is no connection '{name}'; `list_connections pid` names them");
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
-    close(call, name, reason)
+    close(call, name, reason).map(drop)
 }
 
 fn close_all_connections(call: &Call<'_>) -> Done {
@@ -213,8 +213,7 @@ fn close_all_connections(call: &Call<'_>) -> Done {
     let chosen = connections.as_array().into_iter().flatten().filter(is_meant);
     let mut closed = 0;
     for connection in chosen.take(limit.unwrap_or(usize::MAX)) {
-        close(call, connection["name"].as_str().unwrap_or_default(), reason)?;
-        closed += 1;
+        closed += usize::from(close(call, connection["name"].as_str().unwrap_or_default(), reason)?);
         if delay > 0 {
             call.client.pause(Duration::from_millis(delay));
         }

@@ -138,6 +138,9 @@ fn responses(route: &Route, endpoint: &Endpoint) -> Value {
             put("204", "Done", None);
         }
     }
+    if endpoint.method == "DELETE" && route.path.contains("/connections/") {
+        put("202", "The client's node has not heard of it yet", None);
+    }
     put("400", "The request is refused", Some(error.clone()));
     // Without a body when there is no login, which a description with one would forbid.
     put("401", "No login, then without a body; or not allowed, with an error as JSON", None);
@@ -169,5 +172,7 @@ mod tests {
         let queue = &document["paths"]["/api/queues/{vhost}/{queue}"];
         assert_eq!(queue["parameters"][1]["name"], "queue");
         assert_eq!(queue["put"]["responses"]["201"]["description"], "It is new");
+        assert!(queue["delete"]["responses"]["202"].is_null());
+        assert!(document["paths"]["/api/connections/{name}"]["delete"]["responses"]["202"].is_object());
     }
 }
