@@ -187,6 +187,12 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// A check has passed. Programs get the details too, and who wants silence nothing.
+    pub(crate) fn pass(&self, text: &str, details: Value) -> Done {
+        let is_silent = self.arguments.has("silent");
+        self.document(&verdict("ok", text, details), || if is_silent { String::new() } else { format!("{text}\n") })
+    }
+
     /// A check that has failed, for those who have asked for JSON. It goes to standard error, as with RabbitMQ.
     pub(crate) fn for_programs(&self, error: CtlError) -> CtlError {
         let is_json = matches!(self.formatter, Some(Formatter::Json | Formatter::JsonStream));
@@ -194,7 +200,10 @@ impl<'a> Call<'a> {
             CtlError::Failed { code, text } | CtlError::Plain { code, text }
                 if is_json && self.verb.group == Group::HealthChecks =>
             {
-                CtlError::plain(code, json!({"message": text, "result": "error"}).to_string())
+                CtlError::plain(code, verdict("error", &text, json!({})).to_string())
+            }
+            CtlError::Check { text, details } if is_json => {
+                CtlError::plain(code::UNAVAILABLE, verdict("error", &text, details).to_string())
             }
             other => other,
         }
@@ -275,6 +284,11 @@ impl<'a> Call<'a> {
         }
         Ok(text)
     }
+}
+
+fn verdict(result: &str, text: &str, mut details: Value) -> Value {
+    (details["message"], details["result"]) = (text.into(), result.into());
+    details
 }
 
 fn line_of_input() -> std::io::Result<String> {

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 /// Exit codes, those of RabbitMQ's tools (sysexits).
 pub(crate) mod code {
     /// The command line cannot be used, or there is no such thing.
@@ -34,6 +36,9 @@ pub(crate) enum CtlError {
     /// Printed below a line `Error:`.
     #[error("Error:\n{text}")]
     Failed { code: u8, text: String },
+    /// A check has failed. Printed like `Failed`; programs get the details too.
+    #[error("Error:\n{text}")]
+    Check { text: String, details: Value },
     /// The broker's refusal, which no verb gave a better text for.
     #[error("Error:\n{reason}")]
     Refused { status: u16, reason: String },
@@ -86,7 +91,7 @@ impl CtlError {
             Self::BadArgument(_) | Self::File { .. } => code::DATA,
             Self::Plain { code, .. } | Self::Failed { code, .. } | Self::Silent { code } => *code,
             Self::Refused { status: 401, .. } => code::DATA,
-            Self::Refused { .. } | Self::Unreachable { .. } => code::UNAVAILABLE,
+            Self::Check { .. } | Self::Refused { .. } | Self::Unreachable { .. } => code::UNAVAILABLE,
             Self::BadAnswer { .. } => code::SOFTWARE,
             Self::TimedOut { .. } => code::TEMPORARY,
         }

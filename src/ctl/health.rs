@@ -106,14 +106,14 @@ fn ask(call: &Call<'_>, path: &str) -> Result<Reply, CtlError> {
     if reply.status == 503 { Ok(reply) } else { reply.success() }
 }
 
-/// Why a check has failed, and what else its answer says: `reason (nodes: 3, running: 2)`.
+/// Why a check has failed, and what else its answer says: `reason (nodes: 3, running: 2)`. Not of which queues: that is of all.
 fn explanation(reply: &Reply) -> String {
     let answer = reply.json();
     let more = answer
         .as_object()
         .into_iter()
         .flatten()
-        .filter(|(key, _)| !["status", "error", "reason"].contains(&key.as_str()));
+        .filter(|(key, _)| !["status", "error", "reason", "queues"].contains(&key.as_str()));
     let more: Vec<String> = more.map(|(key, value)| format!("{key}: {value}")).collect();
     if more.is_empty() { reply.reason() } else { format!("{} ({})", reply.reason(), more.join(", ")) }
 }
@@ -135,36 +135,35 @@ fn needs_app(call: &Call<'_>) -> Done {
     reason.map_or(Ok(()), |reason| Err(failed(format!("Node {}: {reason}", call.node()))))
 }
 
-fn all_alarms(call: &Call<'_>) -> Result<Vec<String>, CtlError> {
-    let nodes = call.client.get("/api/nodes")?;
-    Ok(nodes.as_array().into_iter().flatten().flat_map(report::alarms).collect())
+/// The alarms of all nodes: in words, and for programs. None if there are none.
+fn all_alarms(call: &Call<'_>) -> Result<Option<(String, Value)>, CtlError> {
+    needs_app(call)?;
+    let (nodes, node) = (call.client.get("/api/nodes")?, call.node());
+    let raised = nodes.as_array().into_iter().flatten().flat_map(report::alarms);
+    let (local, global): (Vec<Value>, Vec<Value>) = raised.partition(|alarm| alarm["node"] == node);
+    let (local, global) = (report::alarm_lines(local), report::alarm_lines(global));
+    let lines = [&local[..], &global[..]].concat();
+    let text = format!("Node {node} reported alarms:\n\n{}", lines.join("\n"));
+    Ok((!lines.is_empty()).then(|| (text, json!({"node": node, "alarms": lines, "local": local, "global": global}))))
+}
+
+fn no_alarms(node: &str) -> (String, Value) {
+    (format!("Node {node} reported no alarms, local or clusterwide"), json!({"node": node, "alarms": []}))
 }
 
 fn alarms(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Asking node {node} to report any known resource alarms ..."));
-    needs_app(call)?;
-    let raised = all_alarms(call)?;
-    let node = call.node();
-    call.document(&json!({"node": node, "result": "ok", "alarms": raised}), || alarms_text(node, &raised))
-}
-
-fn alarms_text(node: &str, raised: &[String]) -> String {
-    if raised.is_empty() {
-        return format!("Node {node} reported no alarms, local or clusterwide\n");
-    }
-    format!("Node {node} reported alarms:\n\n{}\n", raised.join("\n"))
+    let (text, mut found) = all_alarms(call)?.unwrap_or_else(|| no_alarms(call.node()));
+    found["result"] = "ok".into();
+    call.document(&found, || format!("{text}\n"))
 }
 
 fn check_alarms(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Asking node {node} to report any local resource alarms ..."));
-    needs_app(call)?;
-    let raised = all_alarms(call)?;
-    let text = alarms_text(call.node(), &raised);
-    if raised.is_empty() {
-        call.line(text.trim_end());
-        return Ok(());
+    if let Some((text, details)) = all_alarms(call)? {
+        return Err(CtlError::Check { text, details });
     }
-    Err(failed(text.trim_end().to_owned()))
+    call.pass(&no_alarms(call.node()).0, json!({}))
 }
 
 fn check_local_alarms(call: &Call<'_>) -> Done {
@@ -172,10 +171,11 @@ fn check_local_alarms(call: &Call<'_>) -> Done {
     call.banner(&format!("Asking node {node} to report any local resource alarms ..."));
     let reply = ask(call, "/api/health/checks/local-alarms")?;
     if reply.status == 503 {
-        return Err(failed(format!("Node {node} reported local alarms: {}", reply.reason())));
+        let lines = report::alarm_lines(reply.json()["alarms"].as_array().cloned().unwrap_or_default());
+        let text = [format!("Node {node} reported local alarms: {}", reply.reason())].into_iter().chain(lines.clone());
+        return Err(CtlError::Check { text: text.collect::<Vec<_>>().join("\n"), details: json!({"alarms": lines}) });
     }
-    call.line(&format!("Node {node} reported no local alarms"));
-    Ok(())
+    call.pass(&format!("Node {node} reported no local alarms"), json!({}))
 }
 
 fn check_running(call: &Call<'_>) -> Done {
@@ -210,9 +210,11 @@ fn check_port_connectivity(call: &Call<'_>) -> Done {
     let mut ports: Vec<u16> = Vec::new();
     // The address of the API says nothing of where nodes reach each other, and only they have to.
     let is_local = matches!(call.client.target.place, TargetPlace::Unix(_));
-    for listener in listeners(call)?.into_iter().filter(|it| is_local || it["protocol"] != "clustering") {
+    let mut tried = listeners(call)?;
+    tried.retain(|listener| is_local || listener["protocol"] != "clustering");
+    for listener in &tried {
         let port = listener["port"].as_u64().and_then(|port| u16::try_from(port).ok()).unwrap_or_default();
-        let address = given.unwrap_or_else(|| address_of(call, &listener));
+        let address = given.unwrap_or_else(|| address_of(call, listener));
         call.banner(&format!("Will connect to {address}:{port}"));
         connect(address, port, call.client.timeout)
             .map_err(|error| failed(format!("Connection to {address}:{port} of node {node} failed: {error}")))?;
@@ -220,21 +222,19 @@ fn check_port_connectivity(call: &Call<'_>) -> Done {
     }
     ports.sort_unstable();
     let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-    call.line(&format!("Successfully connected to ports {} on node {node} ({used})", ports.join(", ")));
-    Ok(())
+    let text = format!("Successfully connected to ports {} on node {node} ({used})", ports.join(", "));
+    call.pass(&text, json!({"node": node, "listeners": tried}))
 }
 
 /// The sockets that the node itself listens on.
 fn listeners(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
-    let overview = call.client.get("/api/overview?columns=node,listeners")?;
-    let mut listeners = overview["listeners"].as_array().cloned().unwrap_or_default();
-    listeners.retain(|listener| listener["node"] == overview["node"]);
-    Ok(listeners)
+    Ok(report::own_listeners(&call.client.get("/api/overview?columns=node,listeners")?))
 }
 
 /// Where to find a listener: on this machine at the address it is bound to, elsewhere at the host that was named.
 fn address_of<'a>(call: &'a Call<'_>, listener: &'a Value) -> &'a str {
-    let bound = listener["ip_address"].as_str().filter(|address| !["", "0.0.0.0", "::"].contains(address));
+    let bound = listener["interface"].as_str().map(|address| address.trim_matches(['[', ']']));
+    let bound = bound.filter(|address| !["", "0.0.0.0", "::"].contains(address));
     match (&call.client.target.place, bound) {
         (TargetPlace::Unix(_), Some(bound)) => bound,
         _ => call.client.target.host(),
@@ -273,8 +273,7 @@ fn check_port_listener(call: &Call<'_>) -> Done {
         );
         return Err(CtlError::plain(code::UNAVAILABLE, text));
     }
-    call.line(&format!("A listener for port {port} is running on node {node}."));
-    Ok(())
+    call.pass(&format!("A listener for port {port} is running on node {node}."), json!({"node": node, "port": port}))
 }
 
 fn numbers(list: &Value) -> Vec<u64> {
@@ -296,13 +295,14 @@ fn check_protocol_listener(call: &Call<'_>) -> Done {
     found.dedup();
     if found.contains(&protocol) || found.contains(&asked) {
         needs_app(call)?;
-        call.line(&format!("A listener for protocol {protocol} is running on node {node}."));
-        return Ok(());
+        let text = format!("A listener for protocol {protocol} is running on node {node}.");
+        return call.pass(&text, json!({"node": node, "protocol": protocol}));
     }
-    Err(failed(format!(
+    let text = format!(
         "No listener for protocol {protocol} is active on node {node}. Found listeners for the following protocols: {}",
         found.join(", ")
-    )))
+    );
+    Err(CtlError::Check { text, details: json!({"missing": protocol, "protocols": found, "listeners": listeners}) })
 }
 
 fn check_virtual_hosts(call: &Call<'_>) -> Done {
@@ -312,8 +312,7 @@ fn check_virtual_hosts(call: &Call<'_>) -> Done {
     if reply.status == 503 {
         return Err(failed(format!("Some virtual hosts on node {node} are down: {}", explanation(&reply))));
     }
-    call.line(&format!("Node {node} reported all vhosts as running"));
-    Ok(())
+    call.pass(&format!("Node {node} reported all vhosts as running"), json!({}))
 }
 
 fn check_certificate_expiration(call: &Call<'_>) -> Done {
@@ -330,8 +329,7 @@ fn check_certificate_expiration(call: &Call<'_>) -> Done {
     if reply.status == 503 {
         return Err(failed(format!("Some certificates are expiring within {within} {unit}: {}", reply.body_text())));
     }
-    call.line(&format!("No certificates are expiring within {within} {unit}."));
-    Ok(())
+    call.pass(&format!("No certificates are expiring within {within} {unit}."), json!({}))
 }
 
 fn check_if_node_is_quorum_critical(call: &Call<'_>) -> Done {
@@ -339,14 +337,16 @@ fn check_if_node_is_quorum_critical(call: &Call<'_>) -> Done {
     call.banner(&format!("Checking if node {node} is critical for quorum of any queues/streams ..."));
     let reply = ask(call, "/api/health/checks/node-is-quorum-critical")?;
     if reply.status == 503 {
-        return Err(failed(format!("Node {node} is critical for the quorum of queues: {}", explanation(&reply))));
+        let text = format!("Node {node} is critical for the quorum of queues: {}", explanation(&reply));
+        let queues = reply.json()["queues"].as_array().cloned().unwrap_or_default();
+        return Err(CtlError::Check { text, details: json!({"queues": queues}) });
     }
     let text = if reply.json()["reason"] == "single node cluster" {
         format!("Node {node} seems to be the only one in a single node cluster, the check does not apply")
     } else {
         format!("Node {node} reported no queues/streams that are quorum critical")
     };
-    call.document(&json!({"message": text, "result": "ok"}), || format!("{text}\n"))
+    call.pass(&text, json!({}))
 }
 
 fn check_for_leaders(call: &Call<'_>) -> Done {
@@ -364,7 +364,7 @@ fn check_for_leaders(call: &Call<'_>) -> Done {
         return Err(failed(format!("Some quorum queues have no responsive leader replicas: {}", explanation(&reply))));
     }
     let text = format!("Node {} reported all quorum queue as having responsive leader replicas", call.node());
-    call.document(&json!({"message": text, "result": "ok"}), || format!("{text}\n"))
+    call.pass(&text, json!({}))
 }
 
 fn check_initial_sync(call: &Call<'_>) -> Done {
@@ -372,8 +372,8 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
     call.banner(&format!("Checking if node {node} runs promotable replicas of any queues ..."));
     let nodes = call.client.get("/api/nodes?columns=name,running,cluster_part,entries_behind")?;
     if is_spare(&nodes, node) {
-        call.line(&format!("Node {node} has everything, and is a spare: it votes when a voter stays away"));
-        return Ok(());
+        let text = format!("Node {node} has everything, and is a spare: it votes when a voter stays away");
+        return call.pass(&text, json!({}));
     }
     // All queues have the same members, classic ones and definitions too.
     let own = nodes.as_array().into_iter().flatten().find(|it| it["name"] == node);
@@ -392,8 +392,7 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
         }
         Some(_) | None => {}
     }
-    call.line(&format!("Node {node} reported no queues with promotable replicas"));
-    Ok(())
+    call.pass(&format!("Node {node} reported no queues with promotable replicas"), json!({}))
 }
 
 /// Whether a node is a learner with all entries, and stays one: the only one, beside three voters, or five.
@@ -414,8 +413,7 @@ fn no_mirrors(call: &Call<'_>) -> Done {
 
 fn no_mirroring_policy(call: &Call<'_>) -> Done {
     call.banner("Checking if cluster has any classic queue mirroring policy ...");
-    call.line("Cluster reported no policies that enable classic queue mirroring");
-    Ok(())
+    call.pass("Cluster reported no policies that enable classic queue mirroring", json!({}))
 }
 
 fn metadata_store(call: &Call<'_>) -> Done {
@@ -436,8 +434,7 @@ fn initialized(call: &Call<'_>, path: &str) -> Done {
             reply.reason()
         )));
     }
-    call.line(&format!("Metadata store on node {node} has completed its initialization"));
-    Ok(())
+    call.pass(&format!("Metadata store on node {node} has completed its initialization"), json!({}))
 }
 
 fn check_deprecated_features(call: &Call<'_>) -> Done {
@@ -448,8 +445,7 @@ fn check_deprecated_features(call: &Call<'_>) -> Done {
     if !used.is_empty() {
         return Err(failed(format!("Cluster reported the following deprecated features in use: {}", used.join(", "))));
     }
-    call.line("Cluster reported no deprecated features in use");
-    Ok(())
+    call.pass("Cluster reported no deprecated features in use", json!({}))
 }
 
 fn node_health_check(call: &Call<'_>) -> Done {

@@ -148,7 +148,7 @@ pub(crate) const VERBS: &[Verb] = &[
         Group::Cluster,
         "has_reached_target_cluster_size",
         "",
-        "Checks that the cluster has begun, and has taken in all nodes that it knows of",
+        "Checks that the cluster has begun, and has taken in all nodes that it knows of, cluster.size at least",
         has_reached_target_cluster_size,
     )
     .of(BOTH),
@@ -636,19 +636,18 @@ fn join_cluster(call: &Call<'_>) -> Done {
 
 fn discover_peers(call: &Call<'_>) -> Done {
     call.banner("Discovering peers nodes ...");
-    let nodes: Vec<String> = online_nodes(call)?.iter().map(|node| format!(":{node}")).collect();
-    call.line(&format!("[{}]", nodes.join(", ")));
-    Ok(())
+    let nodes = call.client.get("/api/nodes?columns=name")?;
+    let names: Vec<&str> = nodes.as_array().into_iter().flatten().filter_map(|node| node["name"].as_str()).collect();
+    call.document(&json!(names), || format!("[:{}]\n", names.join(", :")))
 }
 
 fn has_reached_target_cluster_size(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Checking if target cluster size has been reached on node {node} ..."));
     if let Some(why) = why_incomplete(call)? {
         let text = format!("Target cluster size has not been reached on node {}\n{why}", call.node());
-        return Err(CtlError::failed(code::UNAVAILABLE, text));
+        return Err(CtlError::Check { text, details: json!({}) });
     }
-    call.line(&format!("Target cluster size has been reached on node {}", call.node()));
-    Ok(())
+    call.pass(&format!("Target cluster size has been reached on node {}", call.node()), json!({}))
 }
 
 /// None if all nodes belong to the cluster that are to.
@@ -665,29 +664,27 @@ fn server_version(call: &Call<'_>) -> Done {
     } else {
         &overview["rabbitmq_version"]
     };
-    call.line(version.as_str().unwrap_or_default());
-    Ok(())
+    call.document(&json!({"result": "ok", "value": version}), || format!("{}\n", version.as_str().unwrap_or_default()))
 }
 
 fn is_running(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Asking node {node} for its status ..."));
     alive(call)?;
-    let state = match stopped(call)? {
-        None => "is fully booted and running",
-        Some(_) => "is not running or has not fully booted yet (check with is_booting)",
-    };
-    call.line(&format!("RabbitMQ on node {} {state}", call.node()));
-    Ok(())
+    match stopped(call)? {
+        None => tell_state(call, "is fully booted and running", true),
+        Some(_) => tell_state(call, "is not running or has not fully booted yet (check with is_booting)", false),
+    }
+}
+
+fn tell_state(call: &Call<'_>, state: &str, result: bool) -> Done {
+    let text = format!("RabbitMQ on node {} {state}", call.node());
+    call.document(&json!({"message": text, "result": result}), || format!("{text}\n"))
 }
 
 fn is_booting(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Asking node {node} for its boot status ..."));
     alive(call)?;
-    call.line(&format!(
-        "RabbitMQ on node {} is fully booted (check with is_running), stopped or has not started booting yet",
-        call.node()
-    ));
-    Ok(())
+    tell_state(call, "is fully booted (check with is_running), stopped or has not started booting yet", false)
 }
 
 fn consume_event_stream(call: &Call<'_>) -> Done {

@@ -94,12 +94,17 @@ impl Sections {
     }
 }
 
-/// The alarms of a node, as lines.
-pub(crate) fn alarms(node: &Value) -> Vec<String> {
-    let name = plain(&node["name"]);
-    let kinds = [("mem_alarm", "Memory"), ("disk_free_alarm", "Free disk space")];
+/// The alarms of a node, as programs get them.
+pub(crate) fn alarms(node: &Value) -> Vec<Value> {
+    let kinds = [("mem_alarm", "memory"), ("disk_free_alarm", "disk")];
     let raised = kinds.iter().filter(|(field, _)| node[*field] == true);
-    raised.map(|(_, kind)| format!("{kind} alarm on node {name}")).collect()
+    raised.map(|(_, resource)| json!({"node": node["name"], "type": "resource_limit", "resource": resource})).collect()
+}
+
+/// Alarms, each with its node and resource, as lines.
+pub(crate) fn alarm_lines(alarms: impl IntoIterator<Item = Value>) -> Vec<String> {
+    let kind = |alarm: &Value| if alarm["resource"] == "memory" { "Memory" } else { "Free disk space" };
+    alarms.into_iter().map(|alarm| format!("{} alarm on node {}", kind(&alarm), plain(&alarm["node"]))).collect()
 }
 
 /// Those of the node that was asked.
@@ -275,7 +280,7 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     page.begin("Maintenance status");
     page.list(&lines(&|name, node| format!("Node: {name}, status: {}", maintenance(node))));
     page.begin("Alarms");
-    page.list(&running.iter().flat_map(|node| alarms(node)).collect::<Vec<_>>());
+    page.list(&alarm_lines(running.iter().flat_map(|node| alarms(node))));
     page.begin("Network Partitions");
     // All say the same.
     let apart =

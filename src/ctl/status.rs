@@ -98,10 +98,6 @@ impl Node {
         Ok(Self { overview, node, memory: memory["memory"].clone(), vhosts })
     }
 
-    fn alarms(&self) -> Vec<String> {
-        report::alarms(&self.node)
-    }
-
     /// Of this node, if it is one of several and says so.
     fn connections(&self) -> &Value {
         if self.node["cluster_part"].is_null() {
@@ -148,7 +144,7 @@ fn status_json(status: &Node) -> Value {
         "data_directory": node["db_dir"],
         "config_files": node["config_files"],
         "log_files": node["log_files"],
-        "alarms": status.alarms(),
+        "alarms": report::alarms(&status.node),
         "tags": [],
         "memory": status.memory,
         "vm_memory_calculation_strategy": node["mem_calculation_strategy"],
@@ -197,7 +193,7 @@ fn status_text(status: &Node, unit: report::Unit) -> String {
     page.begin("Log file(s)");
     page.bullets(&node["log_files"]);
     page.begin("Alarms");
-    page.list(&status.alarms());
+    page.list(&report::alarm_lines(report::alarms(&status.node)));
     page.begin("Tags");
     page.list(&[]);
     page.begin("Memory");

@@ -119,7 +119,7 @@ fn await_quorum(call: &Call<'_>) -> Done {
         }
         if !call.client.timeout.is_zero() && began.elapsed() >= call.client.timeout {
             let text = format!("the node is critical for the majority of queues still: {}", reply.reason());
-            return Err(CtlError::failed(code::UNAVAILABLE, text));
+            return Err(CtlError::Check { text, details: json!({"node": call.node()}) });
         }
         call.client.pause(std::time::Duration::from_millis(500));
     }

@@ -1,6 +1,7 @@
 """What Prometheus and the API are told of each node is true of that one, whichever leads, and whether any does."""
 
 import contextlib
+import json
 import re
 import subprocess
 import time
@@ -123,6 +124,11 @@ def test_a_check_says_which_node_does_not_count_and_names_its_own_without_a_lead
     done(full, "set_disk_free_limit", "100TB")
     said = f'running: 3, not_counted: ["rabbit@{full.name} is low on disk"]'
     eventually(lambda: said in ctl(asked, "check_if_node_is_quorum_critical").stderr, True)
+    connect(leader.amqp).channel().queue_declare("critical", durable=True, arguments={"x-queue-type": "quorum"})
+    queues = json.loads(ctl(asked, "check_if_node_is_quorum_critical", "--json").stderr)["queues"]
+    queue = {"name": "critical", "virtual_host": "/", "readable_name": "queue 'critical' in vhost '/'", "type": "rabbit_quorum_queue"}
+    assert queue in queues and queues[-1]["name"] == "rabbitmq_metadata"
+    assert json.loads(ctl(asked, "await_online_quorum_plus_one", "--json", "-t", "1").stderr)["result"] == "error"
     options = urllib.request.Request(f"http://{asked.host}:{asked.metrics}/metrics", method="OPTIONS")
     assert urllib.request.urlopen(options, timeout=10).status == 200
     leave_alone(cluster, asked)

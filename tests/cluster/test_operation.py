@@ -2,6 +2,7 @@
 
 RabbitMQ answers for the node that is asked, and changes that one."""
 
+import json
 import pathlib
 import signal
 import socket
@@ -156,6 +157,19 @@ def test_every_node_tells_of_an_alarm_in_the_cluster(alarmed):
         assert check(each, "alarms") == 503
         told = ctl(each, "check_alarms")
         assert told.returncode == UNAVAILABLE and f"alarm on node rabbit@{node.name}" in told.stdout + told.stderr, told
+
+
+def test_programs_are_told_of_an_alarm_as_by_rabbitmq(alarmed):
+    cluster, node = alarmed
+    other = next(each for each in cluster.running() if each is not node)
+    resource, kind = ("memory", "Memory") if facts(cluster, "mem_alarm")[node.name] else ("disk", "Free disk space")
+    alarm = {"node": f"rabbit@{node.name}", "type": "resource_limit", "resource": resource}
+    assert [json.loads(ctl(*asked, "--json").stdout)["alarms"] for asked in ((other, "cluster_status"), (node, "status"))] == [[alarm]] * 2
+    lines = [f"{kind} alarm on node rabbit@{node.name}"]
+    for asked, local, elsewhere in ((node, lines, []), (other, [], lines)):
+        listed, checked = json.loads(ctl(asked, "alarms", "--json").stdout), json.loads(ctl(asked, "check_alarms", "--json").stderr)
+        assert [(it["result"], it["local"], it["global"]) for it in (listed, checked)] == [(result, local, elsewhere) for result in ("ok", "error")]
+    assert lines[0] in ctl(node, "check_local_alarms").stderr
 
 
 def test_attention_is_drawn_to_the_node_that_has_the_alarm(alarmed):

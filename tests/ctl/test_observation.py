@@ -317,6 +317,17 @@ class Node(CtlTest):
         self.works("is_booting", out=".*is fully booted .*\n")
         self.works("has_reached_target_cluster_size", out=".*Target cluster size has been reached on node .*\n")
 
+    def test_checks_that_pass_say_so_to_programs_and_can_be_silent(self):
+        port = urllib.parse.urlsplit(self.broker.amqp).port
+        for check in (["check_alarms"], ["check_local_alarms"], ["check_virtual_hosts"], ["check_certificate_expiration"],
+                      ["check_if_node_is_quorum_critical"], ["check_if_metadata_store_is_initialized"], ["has_reached_target_cluster_size"],
+                      ["check_if_new_quorum_queue_replicas_have_finished_initial_sync"], ["check_port_connectivity"],
+                      ["check_protocol_listener", "amqp"], ["check_port_listener", port]):
+            self.assertEqual(self.works(*check, "--formatter", "json").json()["result"], "ok", check)
+        self.works("check_alarms", "-s", out="")
+        told = [self.works(verb, "--formatter", "json").json() for verb in ("is_running", "is_booting", "server_version", "discover_peers")]
+        self.assertEqual([told[0]["result"], told[1]["result"], told[2]["value"][0], len(told[3])], [True, False, "4", 1])
+
     def test_health_checks(self):
         tool = "rabbitmq-diagnostics"
         self.works("check_running", tool=tool, out="Checking if RabbitMQ is running on node .*\nRabbitMQ on node .* is fully booted and running\n")

@@ -6,6 +6,7 @@ use super::super::call::Call;
 use super::super::client::encode;
 use super::super::error::CtlError;
 use super::super::format::plain;
+use super::super::report;
 use super::view::Tab;
 
 /// So many queues or connections are asked for at most, those with the most messages first.
@@ -154,7 +155,7 @@ impl Sample {
                 ("memory", format!("{} of {}", size(bytes("mem_used")), size(bytes("mem_limit")))),
                 ("disk free", size(bytes("disk_free"))),
             ],
-            alarms: nodes.as_array().into_iter().flatten().flat_map(super::super::report::alarms).collect(),
+            alarms: report::alarm_lines(nodes.as_array().into_iter().flatten().flat_map(report::alarms)),
             queues: queues.as_array().into_iter().flatten().map(Queue::read).collect(),
             connections: connections.as_array().into_iter().flatten().map(Connection::read).collect(),
         }

@@ -2,9 +2,14 @@
 
 use serde_json::{Value, json};
 
+use crate::model::names::VhostName;
+
 use super::super::answer::{Answer, Failure};
 use super::super::call::Call;
 use super::super::node::{ClusterNode, NodeFacts, NodeReport, Part};
+
+/// Queues that a failed check names. It is about all of them, and is asked twice a second by who waits for it.
+const CRITICAL_MAX: usize = 1000;
 
 fn ok() -> Result<Answer, Failure> {
     Ok(Answer::json(json!({"status": "ok"})))
@@ -110,7 +115,26 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
         });
     }
     let text = "There are queues that would lose their quorum if the target node is shut down";
-    Ok(Answer::unhealthy(json!({"nodes": all, "running": running, "not_counted": wants}), text))
+    let details = json!({"nodes": all, "running": running, "not_counted": wants, "queues": replicated(&call)});
+    Ok(Answer::unhealthy(details, text))
+}
+
+/// What needs a majority, as RabbitMQ lists it: the queues that the caller may see, [`CRITICAL_MAX`] at most, and the definitions.
+fn replicated(call: &Call) -> Vec<Value> {
+    let topology = call.management.broker.topology();
+    let is_visible = |vhost: &VhostName| call.identity.may_monitor() || call.identity.has_vhost(vhost);
+    let vhosts = topology.vhosts().into_iter().filter(|(name, _)| is_visible(name));
+    let queues = vhosts.flat_map(|(_, vhost)| vhost.queues.values()).take(CRITICAL_MAX).map(|queue| {
+        let (name, vhost) = (queue.name.as_str(), queue.vhost.as_str());
+        json!({
+            "name": name, "virtual_host": vhost, "readable_name": format!("queue '{name}' in vhost '{vhost}'"),
+            "type": format!("rabbit_{}_queue", queue.queue_type().name()),
+        })
+    });
+    let name = "rabbitmq_metadata";
+    let definitions =
+        json!({"name": name, "virtual_host": "(not applicable)", "readable_name": name, "type": "process"});
+    queues.chain([definitions]).collect()
 }
 
 /// Those of these voters that do not reach each other, in words, unless one of them reaches most of `all` voters.
