@@ -1,5 +1,7 @@
 //! One client of this node, as a task: it speaks its protocol here, and its requests and events cross a link to the broker that leads.
 
+mod sockets;
+
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -7,7 +9,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
@@ -16,7 +17,6 @@ use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::narrow::narrow;
-use crate::model::output::Output;
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ChurnNumber, ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
 use crate::queue::stream::{chunks_for, messages_for};
@@ -39,6 +39,7 @@ use super::insistence::Source;
 use super::large::Room;
 use super::readers::Readers;
 use super::relayed::Relayed;
+use sockets::{end_link, ready, unless_blocked};
 
 /// How often a client waits so long again for a node that leads and has not let it in: that may have much to read first.
 const RENEWALS: u8 = 5;
@@ -953,42 +954,6 @@ impl<P: Relayed> Client<P> {
     }
 }
 
-/// Sees to it that the node that leads gets what a client has said last. That ends the link when it has read all; if this one did
-/// before, its next answer would meet a reset, and it would read no more.
-async fn end_link(mut link: Stream, output: &mut Output) -> io::Result<()> {
-    let mut has_answers = true;
-    while !output.is_empty() {
-        // It takes no requests while too many answers wait.
-        if ready(Some(&link), has_answers, true).await? {
-            let read = with_read_buffer(false, |buffer| link.try_read(buffer));
-            unless_blocked(read.map(|length| has_answers = length > 0))?;
-        }
-        unless_blocked(link.send(output))?;
-    }
-    link.shutdown().await?;
-    tokio::io::copy(&mut link, &mut tokio::io::sink()).await.map(drop)
-}
-
-/// Waits until a socket can be read or written, as far as that is wanted. Whether it can be read.
-async fn ready(stream: Option<&Stream>, reading: bool, writing: bool) -> io::Result<bool> {
-    let interest = match (reading, writing) {
-        (true, true) => Interest::READABLE | Interest::WRITABLE,
-        (true, false) => Interest::READABLE,
-        (false, true) => Interest::WRITABLE,
-        (false, false) => return std::future::pending().await,
-    };
-    let Some(stream) = stream else { return std::future::pending().await };
-    let ready = stream.ready(interest).await?;
-    Ok(reading && (ready.is_readable() || ready.is_read_closed()))
-}
-
 fn is_memory_short(cluster: &Cluster) -> bool {
     cluster.clients.is_memory_short.load(Ordering::Relaxed)
-}
-
-fn unless_blocked(outcome: io::Result<()>) -> io::Result<()> {
-    match outcome {
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
-        outcome => outcome,
-    }
 }
