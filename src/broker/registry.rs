@@ -34,6 +34,8 @@ type Unheard = Mutex<BTreeMap<ConnectionId, Arc<str>>>;
 
 /// So many of those are remembered.
 const UNHEARD_MAX: usize = 64 * 1024;
+/// So many of one node are told beside their links at a time.
+const TOLD_MAX: usize = 1024;
 /// Bytes of such a text: AMQP has no room for more.
 const TEXT_MAX: usize = 255;
 
@@ -109,6 +111,14 @@ impl Registry {
     #[must_use]
     pub fn is_unheard(&self, id: ConnectionId) -> bool {
         self.unheard.lock().contains_key(&id)
+    }
+
+    /// Such connections of a node that are still here, with the texts; [`TOLD_MAX`] at most.
+    #[must_use]
+    pub fn unheard_of(&self, node: u16) -> BTreeMap<ConnectionId, String> {
+        let unheard = self.unheard.lock();
+        let of_node = unheard.iter().filter(|(id, _)| id.node() == node && self.connections.contains_key(id));
+        of_node.take(TOLD_MAX).map(|(id, text)| (*id, text.to_string())).collect()
     }
 
     /// The client of a connection is gone or going, and so it does not come back.
@@ -241,6 +251,12 @@ mod tests {
             registry.get(id).unwrap().close(&"ä".repeat(200));
             registry.remove(id);
         }
+        assert!(registry.unheard_of(1).is_empty(), "they are not here any more");
+        for id in std::iter::repeat_with(|| numbers.next()).take(TOLD_MAX + 1) {
+            registry.add(id, ConnectionFacts::default(), &Arc::new(Outbox::new(0, 0)));
+            registry.get(id).unwrap().close("");
+        }
+        assert_eq!([1, 2].map(|node| registry.unheard_of(node).len()), [TOLD_MAX, 0]);
         let unheard = registry.unheard.lock();
         assert!(unheard.len() == UNHEARD_MAX && unheard.values().all(|text| text.len() <= TEXT_MAX));
     }

@@ -24,6 +24,7 @@ pub const REPORT: u8 = 2;
 const PART: u8 = 3;
 pub const LOST: u8 = 4;
 pub const SAMPLES: u8 = 5;
+pub const CLOSED: u8 = 6;
 /// Bytes of a part: a twentieth of a second at 10 Mbit/s.
 pub const PART_BYTES: usize = 64 * 1024;
 /// Bytes of the frames of groups that may wait for a connection. A leader sends its window anew each time that a slow node is heard again.

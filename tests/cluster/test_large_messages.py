@@ -11,6 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pika
 import pytest
 
+from nodes import get
+from readiness import is_readable
 from test_operation import check, ctl, eventually
 from test_relaying import begin_message, cluster_with_one_that, peak_mib, send
 from traffic import PERSISTENT, connect
@@ -201,3 +203,23 @@ def test_a_stream_keeps_nothing_in_memory_that_waits_for_the_end_of_an_alarm(nod
     assert received == []
     assert ctl(node, "set_vm_memory_high_watermark", "absolute", f"{WATERMARK_MIB}MiB").returncode == 0
     eventually(lambda: channel.connection.process_data_events(0.1) or received, [PIECES * PIECE] * 4)
+
+
+@pytest.mark.parametrize("part", ["follows"])
+def test_a_client_that_is_closed_keeps_no_room_from_others(nodes):
+    _, node = nodes
+    other, deaf = connect(node.amqp).channel(), connect(node.amqp).channel()
+    for queue, size in (("unread", 15_000_000), ("wanted", 5_000_000)):
+        other.queue_declare(queue, durable=True)
+        other.basic_publish("", queue, bytes(size))
+    eventually(lambda: other.queue_declare("wanted", passive=True).method.message_count, 1)
+    raw = deaf.connection._impl._transport._sock
+    raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    send_method(deaf, pika.spec.Basic.Get(queue="unread"))
+    assert is_readable(raw, 20)
+    (name,) = (it["name"] for it in get(node, "connections") if it["peer_port"] == raw.getsockname()[1])
+    # A busy machine may take longer than the API waits, once.
+    assert any(ctl(node, "close_connection", name, "it does not read").stderr == "" for _ in range(3))
+    began = time.monotonic()
+    assert len(other.basic_get("wanted")[2]) == 5_000_000
+    assert time.monotonic() - began < 15

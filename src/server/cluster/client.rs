@@ -627,6 +627,11 @@ impl<P: Relayed> Client<P> {
             Outage::CutOff => self.part_for_good(),
             Outage::StandIn if self.is_with_stand_in => self.leave_if_shunned(),
             Outage::StandIn => _ = self.turn_to_stand_in(),
+            Outage::Closed(clients) => {
+                // One whose link is read hears it there, behind its last confirms.
+                let text = clients.get(&ConnectionId(self.guest.connection)).filter(|_| !self.look_for_room().0);
+                self.events.extend(text.map(|text| Event::ForceClose { text: text.clone() }));
+            }
             Outage::Lost(by, clients) => {
                 let is_linked = self.is_with_leader() && matches!(self.era, Era::Of(leader) if leader.process == *by);
                 if is_linked && clients.contains(&ConnectionId(self.guest.connection)) {
@@ -882,7 +887,11 @@ impl<P: Relayed> Client<P> {
         // What comes through a pipe is in memory already, and what is not read is to take no room from others.
         let needs_room = !matches!(self.link, Some(Stream::Pipe(_))) && waiting < OUTPUT_MAX;
         let incoming = incoming.filter(|_| needs_room);
-        (self.room.admits(incoming, waiting) && fits, incoming)
+        let is_admitted = self.room.admits(incoming, waiting);
+        if self.protocol.is_over() {
+            self.room.hurry();
+        }
+        (is_admitted && fits, incoming)
     }
 
     async fn wait(

@@ -84,6 +84,8 @@ pub(super) enum Outage {
     CutOff,
     /// Those of these clients to that process, by its word.
     Lost(u64, Arc<BTreeSet<ConnectionId>>),
+    /// These clients were closed, with these texts. On their links that may be behind what they do not read.
+    Closed(Arc<BTreeMap<ConnectionId, String>>),
     /// No more than before. But a stand-in has begun for clients that have none, or shuns some.
     StandIn,
     /// Likewise. This node was taken out of service while none leads.
@@ -247,6 +249,13 @@ impl Clients {
         let clients = BTreeSet::from_iter(clients);
         if !clients.is_empty() {
             self.outage.send_replace(Outage::Lost(process, Arc::new(clients)));
+        }
+    }
+
+    /// A node that leads has closed these clients, and has not heard that they know.
+    pub(super) fn note_closed(&self, clients: BTreeMap<ConnectionId, String>) {
+        if !clients.is_empty() {
+            self.outage.send_replace(Outage::Closed(Arc::new(clients)));
         }
     }
 

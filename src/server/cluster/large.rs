@@ -127,6 +127,11 @@ impl Room {
         matches!(turn, Turn::Had { .. })
     }
 
+    /// The connection is over, and nobody could close it any more: what waits for its client has little time.
+    pub(super) fn hurry(&mut self) {
+        self.due = self.due.map(|due| due.min(Instant::now() + PATIENCE_EACH));
+    }
+
     /// When [`Self::is_overdue`] is to be asked.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.due

@@ -5,6 +5,7 @@
 //!         highest bit if it leads; whom it follows u16; from version 5 on, u8, 1 while its clients have nothing to claim
 //! report: what the node says of itself, in JSON
 //! lost:   clients of the other node whose links have failed here, u64 each
+//! closed: clients of the other node that were closed here, each with the text, as postcard writes them
 //! ```
 
 use std::collections::BTreeMap;
@@ -30,7 +31,7 @@ use crate::broker::Letter;
 use crate::management::{LinkFacts, NodeReport, Unsteady};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
-use crate::raft::link::{BEAT, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES};
+use crate::raft::link::{BEAT, CLOSED, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES};
 use crate::raft::{Beat, Frame};
 
 use super::super::admission::Descriptors;
@@ -301,6 +302,12 @@ impl Links {
     pub(super) fn tell_lost(&self, node: u16, clients: &[ConnectionId]) {
         if !clients.is_empty() {
             self.put(node, LOST, clients.iter().flat_map(|client| client.0.to_le_bytes()).collect());
+        }
+    }
+
+    pub(super) fn tell_closed(&self, node: u16, clients: &BTreeMap<ConnectionId, String>) {
+        if !clients.is_empty() {
+            self.put(node, CLOSED, postcard::to_vec(clients).expect("numbers and texts can always be written"));
         }
     }
 
@@ -657,6 +664,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                 let clients = body.as_chunks().0.iter().map(|client| ConnectionId(u64::from_le_bytes(*client)));
                 cluster.clients.note_lost(other.process, clients);
             }
+            CLOSED => cluster.clients.note_closed(postcard::from_bytes(&body).unwrap_or_default()),
             REPORT => {
                 if hear_report(cluster, greeting, &body).is_break() {
                     break;

@@ -108,6 +108,8 @@ pub(super) use relief::OtherAlarms;
 const BEAT: Duration = Duration::from_millis(100);
 /// Beats between two reports of a node.
 const REPORT_BEATS: u64 = 10;
+/// Beats between two words about clients that are closed: the API waits a second for the answer.
+const CLOSED_BEATS: u64 = 5;
 /// Beats between two attempts to write a damaged file anew.
 const REPAIR_BEATS: u64 = 300;
 /// How often the node that leads looks at how all are.
@@ -632,7 +634,7 @@ impl Cluster {
         answering
     }
 
-    /// Ends clients whose process is gone, and tells nodes of links that have failed here, until they answer.
+    /// Ends clients whose process is gone, and tells nodes of links that have failed here and of clients that are closed, until they answer.
     fn look_after_guests(&self, beats: u64) {
         let Some(house) = self.house() else { return };
         let is_there =
@@ -640,6 +642,11 @@ impl Cluster {
         self.guests.abandoned(is_there).into_iter().for_each(|id| house.forget(id, "the node of the client is gone"));
         if beats.is_multiple_of(REPORT_BEATS) {
             self.links.nodes().into_iter().for_each(|node| self.links.tell_lost(node, &self.guests.lost(node)));
+        } else if beats % CLOSED_BEATS == 1 {
+            // Never in the same beat: a client hears only of the latest.
+            let registry = &house.shared.broker.registry;
+            self.links.nodes().into_iter().for_each(|node| self.links.tell_closed(node, &registry.unheard_of(node)));
+            self.clients.note_closed(registry.unheard_of(number_of(&self.own.0)));
         }
     }
 

@@ -44,6 +44,12 @@ impl Connection {
         channel.kept.front().map_or_else(|| channel.is_waiting() && !self.is_alarmed(), is_handled_soon)
     }
 
+    /// Whether it is closed but for the last words.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        matches!(self.state, State::Ended | State::Closing | State::Silent)
+    }
+
     /// The broker has ended it.
     pub(super) fn on_closed(&mut self, now: Timestamp) {
         if self.state == State::Ending {
