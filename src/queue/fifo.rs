@@ -368,6 +368,8 @@ impl Fifo {
         }
         self.delayed.iter().for_each(|delayed| delayed.check_invariants());
         self.letters.iter().for_each(|letters| letters.check_invariants());
+        let is_wanted = self.consumers.have_room() || self.owes_tick || self.finished;
+        assert!(self.spared.is_none() || is_wanted, "messages are spared for somebody");
         if !self.finished && self.is_over() {
             let awaits = self.ready.awaits_expired(Timestamp(NEVER.0 - 1));
             let is_loading = self.excess.is_some() && self.ready.is_loading();
