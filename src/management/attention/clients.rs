@@ -23,7 +23,7 @@ const WATCHED_MAX: usize = 65_536;
 
 #[derive(Default)]
 pub(super) struct Clients {
-    /// Full channels: what they had acknowledged, since when they are full without more of it, and the last look.
+    /// Full channels: what they had settled, since when they are full without more of it, and the last look.
     full: BTreeMap<(ConnectionId, u16), (u64, u64, u64)>,
     crowded: BTreeMap<ConnectionId, (u64, u64)>,
     blocked: Held,
@@ -33,7 +33,7 @@ pub(super) struct Clients {
 }
 
 /// After what time a channel that acknowledges nothing is stuck: soon when its consumers have as much as they may, each by its own
-/// prefetch, later when they have no limit; never when they have nothing, or could get more.
+/// prefetch, later when they have no limit or one of several may have that much; never when they have nothing, or all could get more.
 fn patience_with(channel: &ChannelStatistics) -> Option<u64> {
     let get = |number| channel.get(number);
     let own = get(ChannelNumber::Prefetch).saturating_mul(get(ChannelNumber::Consumers));
@@ -43,7 +43,15 @@ fn patience_with(channel: &ChannelStatistics) -> Option<u64> {
         return None;
     }
     let is_full = (own > 0 && unacked >= own) || (shared > 0 && unacked >= shared);
-    if is_full { Some(STUCK_MS) } else { (own == 0 && shared == 0).then_some(IDLE_MS) }
+    let may_be_full = if own > 0 { unacked >= get(ChannelNumber::Prefetch) } else { shared == 0 };
+    if is_full { Some(STUCK_MS) } else { may_be_full.then_some(IDLE_MS) }
+}
+
+/// Changes with each delivery that is settled, in whatever way.
+fn settled_by(channel: &ChannelStatistics) -> u64 {
+    let given = channel.get(ChannelNumber::Delivered) + channel.get(ChannelNumber::Got);
+    // A leader counts deliveries from its beginning on, and all that are held.
+    given.wrapping_sub(channel.get(ChannelNumber::Unacked))
 }
 
 impl Clients {
@@ -70,9 +78,9 @@ impl Clients {
             }
             for channel in &channels {
                 let Some(patience_ms) = patience_with(&channel.statistics) else { continue };
-                let acked = channel.statistics.get(ChannelNumber::Acked);
+                let settled = settled_by(&channel.statistics);
                 let key = (connection.id, channel.number);
-                if let Some(since_ms) = self.stuck_since(key, acked, patience_ms, now_ms) {
+                if let Some(since_ms) = self.stuck_since(key, settled, patience_ms, now_ms) {
                     let unacked = channel.statistics.get(ChannelNumber::Unacked);
                     let (name, user, vhost) = place();
                     let place = Place::Channel { name: format!("{name} ({})", channel.number), user, vhost };
@@ -98,15 +106,15 @@ impl Clients {
         }
     }
 
-    /// Since when a channel has acknowledged nothing, if that is long.
-    fn stuck_since(&mut self, key: (ConnectionId, u16), acked: u64, patience_ms: u64, now_ms: u64) -> Option<u64> {
+    /// Since when a channel has settled nothing, if that is long.
+    fn stuck_since(&mut self, key: (ConnectionId, u16), settled: u64, patience_ms: u64, now_ms: u64) -> Option<u64> {
         if self.full.len() >= WATCHED_MAX && !self.full.contains_key(&key) {
             return None;
         }
-        let (before, since_ms, seen_ms) = self.full.entry(key).or_insert((acked, now_ms, now_ms));
+        let (before, since_ms, seen_ms) = self.full.entry(key).or_insert((settled, now_ms, now_ms));
         *seen_ms = now_ms;
-        if *before != acked {
-            (*before, *since_ms) = (acked, now_ms);
+        if *before != settled {
+            (*before, *since_ms) = (settled, now_ms);
         }
         (now_ms.saturating_sub(*since_ms) >= patience_ms).then_some(*since_ms)
     }
@@ -127,6 +135,18 @@ mod tests {
     }
 
     #[test]
+    fn a_rejection_is_progress_and_a_delivery_is_none() {
+        let channel = ChannelStatistics::default();
+        let mut seen = Vec::new();
+        for (delivered, unacked) in [(1, 1), (2, 2), (3, 2)] {
+            channel.set(ChannelNumber::Delivered, delivered);
+            channel.set(ChannelNumber::Unacked, unacked);
+            seen.push(settled_by(&channel));
+        }
+        assert_eq!(seen, [0, 0, 1]);
+    }
+
+    #[test]
     fn a_channel_is_full_by_its_consumers_prefetch_or_by_the_shared_one() {
         let channel = |consumers, unacked, prefetch, shared| {
             let statistics = ChannelStatistics::default();
@@ -138,6 +158,7 @@ mod tests {
         };
         assert_eq!([channel(1, 10, 10, 0), channel(3, 10, 0, 10)], [Some(STUCK_MS); 2]);
         assert_eq!(channel(1, 10, 0, 0), Some(IDLE_MS), "nothing keeps it from getting more");
-        assert_eq!([channel(2, 10, 10, 0), channel(0, 10, 10, 0), channel(1, 0, 0, 0)], [None; 3]);
+        assert_eq!(channel(2, 10, 10, 0), Some(IDLE_MS), "the other one may have nothing to do");
+        assert_eq!([channel(2, 9, 10, 0), channel(0, 10, 10, 0), channel(1, 0, 0, 0)], [None; 3]);
     }
 }

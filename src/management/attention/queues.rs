@@ -41,6 +41,8 @@ struct QueueWatch {
     failing: Held,
     near_limit: Held,
     lonely: Held,
+    /// As of the last look.
+    passed: u64,
     unread: Held,
     ready: Rise,
 }
@@ -54,6 +56,8 @@ struct Facts {
     published: u64,
     delivered: u64,
     redelivered: u64,
+    /// Messages that have left as they are meant to without a consumer: by gets, or from a queue that only delays them.
+    passed: u64,
     refused: u64,
     dropped: u64,
     max_length: Option<u64>,
@@ -66,7 +70,10 @@ impl Facts {
     fn of(queue: &Queue, gets_letters: bool) -> Self {
         use QueueNumber as Number;
         let get = |number| queue.statistics.numbers.get(number);
+        let is_delay = get(Number::Delivered) + get(Number::DeliveredAutoAck) == 0;
+        let delayed = if is_delay { get(Number::ExpiredDeadLettered) } else { 0 };
         Self {
+            passed: get(Number::Got) + get(Number::GotAutoAck) + delayed,
             ready: get(Number::Ready),
             ready_bytes: get(Number::ReadyBytes),
             consumers: get(Number::Consumers),
@@ -116,7 +123,8 @@ impl QueueWatch {
             found(trouble, since);
         }
         let ready = facts.ready;
-        let lonely = self.lonely.see(ready > 0 && facts.consumers == 0, now_ms, LONG_MS);
+        let is_unused = std::mem::replace(&mut self.passed, facts.passed) == facts.passed && facts.consumers == 0;
+        let lonely = self.lonely.see(ready > 0 && is_unused, now_ms, LONG_MS);
         let rise = self.ready.see(ready, now_ms, LONG_MS);
         let unread = self.unread.see(ready > 0, now_ms, 0);
         let letters = self.letters.see(facts.published, now_ms, LONG_MS);
@@ -236,6 +244,8 @@ mod tests {
         assert_eq!(found[5], [(QueueTrouble::WithoutConsumer { ready: 7 }, 0)]);
         let consumed = watch(|_| Facts { ready: 7, consumers: 1, ..Facts::default() });
         assert!(consumed.iter().all(Vec::is_empty));
+        let polled = watch(|minute| Facts { ready: 7, passed: minute / 4, ..Facts::default() });
+        assert!(polled.iter().all(Vec::is_empty));
     }
 
     #[test]
