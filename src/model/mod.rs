@@ -1,6 +1,7 @@
 //! The nouns: plain data that every other module speaks of. Depends on nothing in the crate.
 
 pub mod browse;
+mod capacity;
 pub mod claim;
 pub mod consumer;
 pub mod durations;

@@ -103,10 +103,8 @@ numbers!(
         Used,
         /// 1 when some consumer could take a message.
         ConsumersReady,
-        /// Milliseconds for which consumers could take more, up to `Used`.
-        ConsumersReadyMs,
-        /// Milliseconds for which there were consumers, up to `Used`.
-        ConsumedMs,
+        /// The bits of `consumer_capacity` at `Used`.
+        Capacity,
         /// From here on, counters.
         Published,
         Delivered,

@@ -387,6 +387,7 @@ impl Session {
     ) {
         let Found { recipients, queues, requesters, exchange, .. } = route;
         requesters.iter().for_each(|token| self.broker.common.replies.deliver(token, &publish.message));
+        self.run.count(exchange, queues + requesters.len());
         if recipients.is_empty() && !requesters.is_empty() {
             // A reply counts as routed, whether or not somebody waits.
             if let PublishOrigin::Channel { sequence, .. } = publish.origin {
@@ -394,7 +395,6 @@ impl Session {
             }
             return;
         }
-        self.run.count(exchange, *queues);
         let Some((last, others)) = recipients.split_last() else {
             self.count_unroutable(channel, exchange, mandatory);
             return self.unroutable(channel, publish, mandatory, events);

@@ -17,14 +17,7 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
     let OwnedQueue { machine, definition, .. } = owned;
     let numbers = &definition.statistics.numbers;
     let (counts, tally) = (machine.counts(), machine.tally());
-    let before = numbers.get(Number::Used);
-    if before != 0 && numbers.get(Number::Consumers) > 0 {
-        let passed = now.0.saturating_sub(before);
-        numbers.add(Number::ConsumedMs, passed);
-        if numbers.get(Number::ConsumersReady) != 0 {
-            numbers.add(Number::ConsumersReadyMs, passed);
-        }
-    }
+    numbers.note_consumers_ready(machine.has_waiting_consumer(), now);
     let head_arrived = match (machine.head_arrival(), numbers.get(Number::HeadArrived)) {
         (Some(arrival), _) => now.0 - arrival.age_ms(now).min(now.0),
         (None, _) if counts.ready == 0 => 0,
@@ -35,7 +28,6 @@ pub(super) fn publish(owned: &OwnedQueue, now: Timestamp) {
     let head_timestamp = machine.head_timestamp(Some(numbers.get(Number::HeadTimestamp)).filter(|it| *it != 0));
     for (number, value) in [
         (Number::Used, now.0),
-        (Number::ConsumersReady, u64::from(machine.has_waiting_consumer())),
         (Number::Ready, counts.ready),
         (Number::Unacked, counts.unacked),
         (Number::Consumers, counts.consumers),

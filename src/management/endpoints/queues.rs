@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::broker::VhostTopology;
 use crate::model::entity::{Queue, QueueType};
+use crate::model::ids::Timestamp;
 use crate::model::message::{Body, Message};
 use crate::model::names::{QueueName, VhostName, without_line_ends};
 use crate::model::request::{Ask, DeclareQueue, SettleOutcome};
@@ -164,7 +165,7 @@ fn render(call: &Call, (rates, nodes): (&Rates, &[ClusterNode]), queue: &Queue, 
     if let Some(leaderless) = &call.management.leaderless {
         put_minority(&mut map, leaderless, queue);
     } else if !without_stats {
-        put_stats(&mut map, rates, queue);
+        put_stats(&mut map, rates, queue, call.management.now());
         match &queue.options.quorum {
             Some(options) => {
                 quorum::put_stats(&mut map, options, &queue.statistics, &call.management.settings.node_name)
@@ -212,7 +213,7 @@ fn put_policies(map: &mut Map<String, Value>, queue: &Queue, none: Option<Value>
     map.insert("effective_policy_definition".into(), Value::Object(definition));
 }
 
-fn put_stats(map: &mut Map<String, Value>, rates: &Rates, queue: &Queue) {
+fn put_stats(map: &mut Map<String, Value>, rates: &Rates, queue: &Queue, now: Timestamp) {
     use QueueNumber as Number;
     let numbers = &queue.statistics.numbers;
     let get = |number| numbers.get(number);
@@ -223,7 +224,7 @@ fn put_stats(map: &mut Map<String, Value>, rates: &Rates, queue: &Queue) {
     if !stats.is_empty() {
         map.insert("message_stats".into(), Value::Object(stats));
     }
-    let capacity = consumer_capacity(get(Number::ConsumedMs), get(Number::ConsumersReadyMs));
+    let capacity = numbers.consumer_capacity(now).unwrap_or_default();
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     put("consumers", get(Number::Consumers).into());
     put("consumer_capacity", capacity.into());
@@ -254,11 +255,6 @@ fn put_classic_stats(map: &mut Map<String, Value>, numbers: &QueueStatistics) {
     put("messages_ready_ram", (ready - cold.min(ready)).into());
     put("messages_unacknowledged_ram", unacked_ram.into());
     put("storage_version", 2.into());
-}
-
-/// The share of time in which consumers could have taken more.
-fn consumer_capacity(consumed_ms: u64, ready_ms: u64) -> f64 {
-    if consumed_ms == 0 { 0.0 } else { ready_ms as f64 / consumed_ms as f64 }
 }
 
 fn put_details(map: &mut Map<String, Value>, queue: &Queue, now_ms: u64) {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::model::ids::Timestamp;
 use crate::model::statistics::{QueueRecord, StreamNumber};
 
 use super::super::Management;
@@ -320,7 +321,9 @@ fn write(part: Part, scrape: &Scrape, from: usize, text: &mut Text) -> Option<us
         Part::Queues(family, [vhost, name]) => {
             let family = Of { family, summed: scrape.sums.queues };
             return family.write(scrape, &scrape.queues, from, text, |text, queue, value| {
-                let row = QueueRow { numbers: queue.statistics.numbers.snapshot(), now_ms: scrape.own.now_ms };
+                let (numbers, now_ms) = (&queue.statistics.numbers, scrape.own.now_ms);
+                let capacity = numbers.consumer_capacity(Timestamp(now_ms)).unwrap_or_default();
+                let row = QueueRow { numbers: numbers.snapshot(), capacity, now_ms };
                 if let Some(number) = value(&row) {
                     text.sample(&[(vhost, queue.vhost.as_str()), (name, queue.name.as_str())], number);
                 }

@@ -22,6 +22,8 @@ pub(super) struct Family<R> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueRow {
     pub(super) numbers: [u64; QueueStatistics::COUNT],
+    /// Of its consumers; of all, the mean of those that have some.
+    pub(super) capacity: f64,
     pub(super) now_ms: u64,
 }
 
@@ -58,12 +60,6 @@ impl QueueRow {
 
     fn unacked_in_memory(&self) -> u64 {
         self.get(QueueNumber::Unacked).saturating_sub(self.get(QueueNumber::ColdUnacked))
-    }
-
-    /// The share of time in which consumers could have taken more.
-    fn capacity(&self) -> f64 {
-        let consumed = self.get(QueueNumber::ConsumedMs);
-        if consumed == 0 { 0.0 } else { self.get(QueueNumber::ConsumersReadyMs) as f64 / consumed as f64 }
     }
 
     fn persistent(&self) -> u64 {
@@ -136,8 +132,8 @@ families!(QUEUE_CONSUMERS: QueueRow {
 });
 
 families!(QUEUE_METRICS: QueueRow {
-    Gauge "queue_consumer_capacity" "Consumer capacity" |row: &QueueRow| Some(row.capacity());
-    Gauge "queue_consumer_utilisation" "Same as consumer capacity" |row: &QueueRow| Some(row.capacity());
+    Gauge "queue_consumer_capacity" "Consumer capacity" |row: &QueueRow| Some(row.capacity);
+    Gauge "queue_consumer_utilisation" "Same as consumer capacity" |row: &QueueRow| Some(row.capacity);
     Gauge "queue_process_memory_bytes" "Memory in bytes used by the Erlang queue process" queue!(Memory);
     Gauge "queue_messages_ram" "Ready and unacknowledged messages stored in memory"
         |row: &QueueRow| Some(row.ready_in_memory() + row.unacked_in_memory());
@@ -264,7 +260,7 @@ mod tests {
     use super::*;
 
     fn row(numbers: &[(QueueNumber, u64)]) -> QueueRow {
-        let mut row = QueueRow { numbers: [0; QueueStatistics::COUNT], now_ms: 10_000 };
+        let mut row = QueueRow { numbers: [0; QueueStatistics::COUNT], capacity: 0.0, now_ms: 10_000 };
         numbers.iter().for_each(|(number, value)| row.numbers[*number as usize] = *value);
         row
     }

@@ -9,6 +9,7 @@ use fancy_regex::Regex;
 use crate::broker::Topology;
 use crate::model::entity::{ExchangeKind, Queue};
 use crate::model::expression::{self, MEMORY_MAX};
+use crate::model::ids::Timestamp;
 use crate::model::names::{ExchangeName, VhostName};
 use crate::model::statistics::{
     ChannelNumber, ChannelRecord, ConnectionRecord, ConnectionState, ExchangeStatistics, QueueNumber, QueueSum, add_all,
@@ -234,10 +235,14 @@ impl Sums {
         let mut exchanges = topology.removed.exchanges;
         let mut queue_count = 0;
         let mut head_arrived = u64::MAX;
+        let (mut capacities, mut consumed) = (0.0, 0.0_f64);
         for (_, vhost) in topology.vhosts() {
             for queue in vhost.queues.values() {
                 queue_count += 1;
                 of_queues.add(queue.queue_type(), &queue.statistics);
+                if let Some(capacity) = queue.statistics.numbers.consumer_capacity(Timestamp(now_ms)) {
+                    (capacities, consumed) = (capacities + capacity, consumed + 1.0);
+                }
                 let arrived = queue.statistics.numbers.get(QueueNumber::HeadArrived);
                 head_arrived = head_arrived.min(if arrived == 0 { u64::MAX } else { arrived });
             }
@@ -250,7 +255,7 @@ impl Sums {
         let (channels, channel_count) = registry.channel_totals();
         let (traffic, _) = registry.traffic_totals();
         let mut sums = Self {
-            queues: QueueRow { numbers: of_queues.numbers, now_ms },
+            queues: QueueRow { numbers: of_queues.numbers, capacity: capacities / consumed.max(1.0), now_ms },
             of_queues,
             queue_count,
             exchanges: ExchangeRow(exchanges),

@@ -736,9 +736,8 @@ impl Channel {
         let Mode::Confirm(confirms) = &mut self.mode else { return };
         confirms.flush(|a| content::acknowledge(output, number, a.sequence, a.multiple, a.confirmed));
         let statistics = &self.record.statistics;
-        let waiting = confirms.waiting() as u64;
-        statistics.set(ChannelNumber::Unconfirmed, waiting);
-        statistics.set(ChannelNumber::Confirmed, statistics.get(ChannelNumber::PublishedConfirm) - waiting);
+        statistics.set(ChannelNumber::Unconfirmed, confirms.waiting() as u64);
+        statistics.set(ChannelNumber::Confirmed, confirms.confirmed);
     }
 
     /// The broker is about to say that it is closed. Whether the client has closed it too.

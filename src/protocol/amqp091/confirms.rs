@@ -36,11 +36,13 @@ pub(super) struct Confirms {
     /// Sequences settled out of order since the last flush.
     settled: Vec<u64>,
     waiting: usize,
+    /// Publishes that all their queues have taken.
+    pub(super) confirmed: u64,
 }
 
 impl Default for Confirms {
     fn default() -> Self {
-        Self { next: 1, base: 1, window: VecDeque::new(), settled: Vec::new(), waiting: 0 }
+        Self { next: 1, base: 1, window: VecDeque::new(), settled: Vec::new(), waiting: 0, confirmed: 0 }
     }
 }
 
@@ -77,7 +79,9 @@ impl Confirms {
             *verdicts = verdicts.checked_sub(1).expect("no more verdicts come than were told of");
             *rejected |= !confirmed;
             if *verdicts == 0 {
-                *entry = PublishState::Settled { rejected: *rejected };
+                let rejected = *rejected;
+                *entry = PublishState::Settled { rejected };
+                self.confirmed += u64::from(!rejected);
                 self.waiting = self.waiting.checked_sub(1).expect("a publish that waits is settled once");
                 self.settled.push(sequence);
             }
@@ -183,6 +187,7 @@ mod tests {
         confirms.settle(3, 3, false);
         confirms.settle(4, 4, true);
         assert_eq!(flushed(&mut confirms), [(2, true, true), (3, false, false), (4, false, true)]);
+        assert_eq!(confirms.confirmed, 3);
     }
 
     #[test]

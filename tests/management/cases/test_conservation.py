@@ -231,6 +231,28 @@ class Counting(WithQueues):
             end()
             self.assertEqual(counts(), after)
 
+    def test_a_publish_that_is_refused_is_not_confirmed_and_a_reply_is_routed(self):
+        self.queues(short={"x-max-length": 1, "x-overflow": "reject-publish"})
+        self.put_into("short", 1)
+        self.assertRaises(pika.exceptions.NackError, self.put_into, "short", 1)
+        self.put_into("amq.rabbitmq.reply-to.nobody.there", 1)
+        (shown,) = self.get(f"vhosts/{self.vhost}/channels")
+        self.assertEqual([shown["message_stats"][key] for key in ("publish", "confirm")], [3, 2])
+        self.assertEqual(self.get(f"exchanges/{self.vhost}/amq.default")["message_stats"]["publish_in"], 3)
+
+    def test_the_capacity_of_consumers_is_that_of_the_last_seconds(self):
+        def capacity() -> float:
+            return self.get(f"queues/{self.vhost}/work")["consumer_capacity"]
+
+        self.queues(work={})
+        self.channel.basic_qos(prefetch_count=1)
+        tag = self.channel.basic_consume("work", lambda *_: None)
+        self.wait_until("an idle consumer has all", lambda: capacity() == 1)
+        self.put_into("work", 2)
+        self.wait_until("one that hangs has less and less", lambda: capacity() < 0.8)
+        self.channel.basic_cancel(tag)
+        self.wait_until("nobody has none", lambda: capacity() == 0)
+
 
 class Safeguards(WithQueues):
     def test_they_hold_however_they_are_spelt(self):
