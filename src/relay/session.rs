@@ -360,6 +360,8 @@ impl RemoteSession {
         let lists = self.channels.values_mut().flat_map(|channel| [&mut channel.publishes, &mut channel.unasked]);
         lists.for_each(|publishes| publishes.trim());
         self.settled.shrink_to(2 * self.settled.len());
+        self.steps.shrink_to(2 * self.steps.len());
+        self.referrals.shrink_to(2 * self.referrals.len());
         self.frames.trim();
     }
 

@@ -173,6 +173,8 @@ impl Streams {
     /// It has the first so many.
     pub(super) fn synced(&mut self, count: usize, kept: &mut Kept) {
         kept.remove(self.offsets.drain(..count).map(|sent| sent.cost).sum());
+        // Nothing counts the room that they leave.
+        self.offsets.shrink_to(2 * self.offsets.len());
     }
 
     /// When the oldest was sent of what the log may not have.

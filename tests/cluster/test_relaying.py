@@ -400,3 +400,16 @@ def test_offsets_that_are_ignored_are_no_entry_of_the_log_each(served):
         client.send(0x0A, struct.pack(">h3sh1sQ", 3, b"app", 1, b"s", offset))
     client.ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
     assert peak_mib(leader) - before < 20
+
+
+def test_clients_that_have_stored_many_offsets_keep_no_room_for_them(served):
+    cluster, client_of = served
+    node = one_that(cluster, "follows")
+    clients = [client_of(node) for _ in range(30)]
+    clients[0].ask(0x0D, struct.pack(">h1si", 1, b"s", 0))
+    used = lambda: get(node, f"nodes/rabbit@{node.name}")["mem_used"] >> 20  # noqa: E731
+    before, frame = used(), struct.pack(">IHHh1sh1sQ", 18, 0x0A, 1, 1, b"r", 1, b"s", 0)
+    for client in clients:
+        client.socket.sendall(frame * 40_000)
+        client.places()
+    eventually(lambda: used() - before < 25, True, 30)
