@@ -233,6 +233,16 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    /// Prints rows that JSON has in a field of an answer.
+    pub(crate) fn rows_in(&self, field: &str, rows: &Rows, default: Formatter) -> Done {
+        if self.formatter_or(default) != Formatter::Json {
+            return self.rows_as(rows, default);
+        }
+        let rows: Vec<Value> = rows.objects().collect();
+        self.print(&format!("{}\n", json!({"node": self.node(), "result": "ok", field: rows})));
+        Ok(())
+    }
+
     /// One object for programs, a text for people.
     pub(crate) fn document(&self, value: &Value, text: impl FnOnce() -> String) -> Done {
         match self.formatter() {

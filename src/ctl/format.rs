@@ -162,7 +162,8 @@ impl Rows {
         text
     }
 
-    fn objects(&self) -> impl Iterator<Item = Value> {
+    /// The rows as programs get them.
+    pub(crate) fn objects(&self) -> impl Iterator<Item = Value> {
         self.rows.iter().map(|row| {
             let fields = self.columns.iter().cloned().zip(row.iter().map(Cell::for_programs));
             Value::Object(fields.collect::<Map<_, _>>())

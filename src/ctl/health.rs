@@ -13,7 +13,7 @@ use super::leaderless;
 use super::quorum::NEAR;
 use super::report;
 use super::target::TargetPlace;
-use super::verb::{BOTH, DIAGNOSTICS, Done, Group, QUEUES, Tool, Verb};
+use super::verb::{BOTH, DIAGNOSTICS, Done, Group, Tool, Verb};
 
 const QUORUM: &[Tool] = &[Tool::Diagnostics, Tool::Queues];
 
@@ -76,7 +76,7 @@ pub(crate) const VERBS: &[Verb] = &[
         check_initial_sync,
     )
     .of(QUORUM),
-    check("check_if_node_is_mirror_sync_critical", "", "Accepted; there are no mirrored queues", no_mirrors).of(QUEUES),
+    check("check_if_node_is_mirror_sync_critical", "", "Accepted; there are no mirrored queues", no_mirrors).of(QUORUM),
     check(
         "check_if_cluster_has_classic_queue_mirroring_policy",
         "",
@@ -271,7 +271,7 @@ fn check_port_listener(call: &Call<'_>) -> Done {
             "No listener for port {port} is active on node {node}. Found listeners that use the following ports: {}",
             found.join(", ")
         );
-        return Err(CtlError::plain(code::UNAVAILABLE, text));
+        return Err(CtlError::Check { text, details: json!({"missing": port, "listeners": listeners(call)?}) });
     }
     call.pass(&format!("A listener for port {port} is running on node {node}."), json!({"node": node, "port": port}))
 }

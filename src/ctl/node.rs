@@ -15,7 +15,7 @@ use super::leaderless;
 use super::quorum::delete_as_follower;
 use super::target::TargetPlace;
 use super::upgrade::HAND_OVER;
-use super::verb::{ALL_TOOLS, BOTH, DIAGNOSTICS, Done, Group, Verb};
+use super::verb::{ALL_TOOLS, BOTH, DIAGNOSTICS, Done, Group, Tool, Verb};
 
 /// How long `await_startup` and its kin wait without `--timeout`.
 const STARTUP: Duration = Duration::from_secs(300);
@@ -151,7 +151,7 @@ pub(crate) const VERBS: &[Verb] = &[
         "Checks that the cluster has begun, and has taken in all nodes that it knows of, cluster.size at least",
         has_reached_target_cluster_size,
     )
-    .of(BOTH),
+    .of(&[Tool::Rabbitmqctl, Tool::Diagnostics, Tool::Upgrade]),
     Verb::new(Group::Monitoring, "server_version", "", "Prints the version of the broker", server_version)
         .of(DIAGNOSTICS),
     Verb::new(Group::Monitoring, "is_running", "", "Says whether the broker accepts connections", is_running)
@@ -517,7 +517,7 @@ fn list_node_auth_attempt_stats(call: &Call<'_>) -> Done {
         call.line(&format!("Node {node} reported no authentication attempt stats"));
         return Ok(());
     }
-    print_rows(call, &attempts, columns, Formatter::Table)
+    call.rows_in("attempts", &rows_of(&attempts, columns), Formatter::Table)
 }
 
 fn reset_node_auth_attempt_metrics(call: &Call<'_>) -> Done {
@@ -528,16 +528,16 @@ fn reset_node_auth_attempt_metrics(call: &Call<'_>) -> Done {
 
 /// A list of the API, whose fields are the columns.
 fn print_list(call: &Call<'_>, path: &str, columns: &[&str], default: Formatter) -> Done {
-    print_rows(call, &call.client.get(path)?, columns, default)
+    call.rows_as(&rows_of(&call.client.get(path)?, columns), default)
 }
 
-fn print_rows(call: &Call<'_>, list: &Value, columns: &[&str], default: Formatter) -> Done {
+fn rows_of(list: &Value, columns: &[&str]) -> Rows {
     let mut rows = Rows::new(columns);
     rows.empty = Empty::Line;
     for item in list.as_array().into_iter().flatten() {
         rows.push_fields(item);
     }
-    call.rows_as(&rows, default)
+    rows
 }
 
 fn list_feature_flags(call: &Call<'_>) -> Done {

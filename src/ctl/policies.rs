@@ -150,7 +150,7 @@ fn list_policies_that_match(call: &Call<'_>) -> Done {
     for policy in matching {
         push(&mut rows, policy, vhost);
     }
-    call.rows_as(&rows, Formatter::PrettyTable)
+    call.rows_in("policies", &rows, Formatter::PrettyTable)
 }
 
 /// The values of apply-to that take this object in.

@@ -213,7 +213,7 @@ fn by_node(nodes: &[&Value], value: impl Fn(&Value) -> Value) -> Value {
 }
 
 fn maintenance(node: &Value) -> &'static str {
-    if node["being_drained"] == true { "under maintenance" } else { "not under maintenance" }
+    if node["being_drained"] == true { "marked for maintenance" } else { "not under maintenance" }
 }
 
 /// Those that refuse other nodes for their data.

@@ -116,6 +116,12 @@ fn status(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Status of node {node} ..."));
     let unit = unit(call)?;
     let node = Node::ask(call)?;
+    // Probes and scripts go by the exit code.
+    if !report::runs_app(&node.node) {
+        let text = "this command requires the 'rabbit' app to be running on the target node. Start it with \
+                    'rabbitmqctl start_app'.";
+        return Err(CtlError::Usage(text.to_owned()));
+    }
     call.document(&status_json(&node), || status_text(&node, unit))
 }
 
@@ -363,8 +369,7 @@ fn log_location(call: &Call<'_>) -> Done {
     let node = call.client.get(&path(&["nodes", call.node()]))?;
     let files = node["log_files"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let count = if call.arguments.has("all") { usize::MAX } else { 1 };
-    for file in files.take(count) {
-        call.line(file);
-    }
-    Ok(())
+    let paths: Vec<&str> = files.take(count).collect();
+    let found = json!({"result": "ok", "node_name": call.node(), "paths": paths});
+    call.document(&found, || paths.iter().flat_map(|path| [*path, "\n"]).collect())
 }

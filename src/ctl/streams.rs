@@ -31,7 +31,8 @@ pub(crate) const VERBS: &[Verb] = &[
         "[--vhost <vhost>] [--tracking] <stream>",
         "Shows the replicas of a stream; with --tracking, the offsets and numbers that it keeps under names",
         stream_status,
-    ),
+    )
+    .of(&[Tool::Streams, Tool::Queues, Tool::Diagnostics]),
     verb("add_replica", "[--vhost <vhost>] <stream> <node>", "Adds a replica to a stream", add_replica),
     verb("delete_replica", "[--vhost <vhost>] <stream> <node>", "Removes a replica of a stream", delete_replica),
     verb(
@@ -64,7 +65,8 @@ pub(crate) const VERBS: &[Verb] = &[
         "",
         "Streams have no coordinator of their own: `cluster_status` shows which node leads all queues",
         refuse,
-    ),
+    )
+    .of(&[Tool::Streams, Tool::Diagnostics]),
     verb(
         "list_stream_connections",
         "[--no-table-headers] [<column> ...]",
@@ -236,8 +238,7 @@ fn restart_stream(call: &Call<'_>) -> Done {
         return Err(CtlError::failed(code::UNAVAILABLE, text));
     }
     call.banner(&format!("Stream {stream} runs, and needs no restart. Its leader is:"));
-    call.line(leader);
-    Ok(())
+    call.document(&json!({"node": call.node(), "value": leader, "result": "ok"}), || format!("{leader}\n"))
 }
 
 fn reset_offset(call: &Call<'_>) -> Done {

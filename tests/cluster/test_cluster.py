@@ -233,7 +233,7 @@ def test_every_node_has_a_member_of_a_quorum_queue():
             refused = queues("transfer_leadership", "q", named)
             assert refused.returncode != 0 and f"rabbit@{leader.name} leads all queues" in refused.stderr, refused
         next(node for node in cluster.running() if node is not leader).end()
-        while "nodedown" not in [member["Raft State"] for member in members()]:
+        while "noconnection" not in [member["Raft State"] for member in members()]:
             assert time.monotonic() < until + 10
             time.sleep(0.1)
 

@@ -609,7 +609,7 @@ def test_the_tools_reach_another_node_through_that_of_their_machine():
             assert f"OS PID: {node.process.pid}\n" in named(node, "status").stdout
         assert named(other, "drain").returncode == 0
         status = lambda: json.loads(does(here, "cluster_status", "--json"))
-        drained = lambda: [name for name, state in status()["maintenance_status"].items() if "not" not in state]
+        drained = lambda: [name for name, state in status()["maintenance_status"].items() if state == "marked for maintenance"]
         eventually(drained, [f"rabbit@{other.name}"])
         assert status()["cluster_part"][f"rabbit@{leader.name}"] == "leader"
         assert named(other, "force_boot").returncode != 0 and not (here.data / "force_boot").exists()

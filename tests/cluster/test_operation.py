@@ -170,6 +170,9 @@ def test_programs_are_told_of_an_alarm_as_by_rabbitmq(alarmed):
         listed, checked = json.loads(ctl(asked, "alarms", "--json").stdout), json.loads(ctl(asked, "check_alarms", "--json").stderr)
         assert [(it["result"], it["local"], it["global"]) for it in (listed, checked)] == [(result, local, elsewhere) for result in ("ok", "error")]
     assert lines[0] in ctl(node, "check_local_alarms").stderr
+    with pytest.raises(urllib.error.HTTPError) as failed:
+        get(other, "health/checks/alarms")
+    assert json.load(failed.value)["alarms"] == [{"node": alarm["node"], "resource": resource.replace("disk", "disk space")}]
 
 
 def test_attention_is_drawn_to_the_node_that_has_the_alarm(alarmed):

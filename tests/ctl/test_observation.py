@@ -66,7 +66,7 @@ class Lists(CtlTest):
     def test_policies_that_match(self):
         for name, priority, kind in (("low", "1", "queues"), ("high", "5", "all"), ("other", "9", "exchanges")):
             self.works("set_policy", "-p", self.vhost, name, "^q", '{"max-length":1}', "--priority", priority, "--apply-to", kind)
-        rows = self.rows("list_policies_that_match", "-p", self.vhost, "q1")
+        rows = self.rows("list_policies_that_match", "-p", self.vhost, "q1")["policies"]
         self.assertEqual([row["name"] for row in rows], ["high", "low"])
 
     def test_verbs_of_quorum_queues_are_for_no_others(self):
@@ -278,7 +278,7 @@ class Node(CtlTest):
         listeners = self.works("listeners", "--formatter", "json").json()
         self.assertEqual(listeners["result"], "ok")
         self.works("memory_breakdown", out="Reporting memory breakdown on node .*...\n.*: [\\d.]+ gb \\([\\d.]+%\\)\n.*")
-        self.works("log_location", "-q")
+        self.assertIsInstance(self.rows("log_location")["paths"], list)
         self.fails(69, "log.file is empty", "log_tail")
         self.works("server_version", out="Asking node .*\n[\\d.]+\n")
         self.works("version", out="\\d+\\.\\d+\\.\\d+\n")
@@ -286,7 +286,7 @@ class Node(CtlTest):
         self.works("list_deprecated_features", out="Listing deprecated features ...\n.*")
         self.works("list_deprecated_features", "--used", out="Listing deprecated features in use ...\n.*")
         self.works("list_node_auth_attempt_stats", out='Listing authentication\n attempts for node ".*" ...\n.*')
-        self.works("list_node_auth_attempt_stats", "--by-source")
+        self.assertIsInstance(self.rows("list_node_auth_attempt_stats", "--by-source")["attempts"], list)
         self.works("discover_peers", out="Discovering peers nodes ...\n\\[:.*\\]\n")
         self.works("force_gc")
 
@@ -315,7 +315,7 @@ class Node(CtlTest):
         self.works("wait", self.broker.path / "pid", out=f"Waiting for pid file .*\npid is {os.getpid()}\n.*")
         self.works("is_running", out=".*is fully booted and running\n")
         self.works("is_booting", out=".*is fully booted .*\n")
-        self.works("has_reached_target_cluster_size", out=".*Target cluster size has been reached on node .*\n")
+        self.works("has_reached_target_cluster_size", tool="rabbitmq-upgrade", out=".*Target cluster size has been reached on node .*\n")
 
     def test_checks_that_pass_say_so_to_programs_and_can_be_silent(self):
         port = urllib.parse.urlsplit(self.broker.amqp).port
@@ -347,7 +347,7 @@ class Node(CtlTest):
         self.works("check_port_listener", port, tool=tool, out=f".*A listener for port {port} is running on node .*\n")
         self.fails(69, "No listener for port 1 is active", "check_port_listener", "1", tool=tool)
         self.fails(65, "not an integer", "check_port_listener", "x", tool=tool)
-        self.fails(69, r'^{"message":"No listener.*","result":"error"}$', "check_port_listener", "1", "--formatter", "json", tool=tool)
+        self.fails(69, r'^{.*"missing":"1".*"result":"error"}$', "check_port_listener", "1", "--formatter", "json", tool=tool)
         self.assertEqual(self.rows("check_if_node_is_quorum_critical", tool=tool)["result"], "ok")
         self.works("check_for_quorum_queues_without_an_elected_leader", "--across-all-vhosts", ".*", tool=tool)
         self.works("check_for_quorum_queues_without_an_elected_leader", "-p", "/", ".*", tool=tool)
@@ -356,7 +356,8 @@ class Node(CtlTest):
         self.works("check_if_cluster_has_classic_queue_mirroring_policy", tool=tool)
         self.works("node_health_check", tool=tool, out="This command is DEPRECATED.*")
         self.works("check_if_new_quorum_queue_replicas_have_finished_initial_sync", tool="rabbitmq-queues")
-        self.works("check_if_node_is_mirror_sync_critical", tool="rabbitmq-queues")
+        for each in ("rabbitmq-queues", tool):
+            self.works("check_if_node_is_mirror_sync_critical", tool=each)
         used = self.ctl("check_if_any_deprecated_features_are_used", tool=tool)
         self.assertIn(used.code, (0, 69), used)
         self.works("reset_node_auth_attempt_metrics", tool=tool)

@@ -313,6 +313,7 @@ class Settings(CtlTest):
             self.fails(69, "stop_app", check, *words)
         management = self.broker.listeners["management"].rsplit(":", 1)[1]
         self.fails(69, "stop_app", "check_port_listener", management)
+        self.fails(64, "requires the 'rabbit' app to be running", "status")
         self.works("is_running", out=".*is not running or has not fully booted yet.*")
         self.works("ping")
         self.fails(75, "stop_app", "await_startup", "-t", "1")
@@ -346,6 +347,9 @@ class Settings(CtlTest):
         self.fails(69, "not a member of the cluster", "add_replica", *here, "s", "none", **tool)
         self.fails(69, "the last one", "delete_replica", *here, "s", node, **tool)
         self.works("restart_stream", *here, "s", out=f".*{node}\n", **tool)
+        self.assertEqual(self.rows("restart_stream", *here, "s", **tool)["value"], node)
+        for other in ("rabbitmq-queues", "rabbitmq-diagnostics"):
+            self.assertEqual(self.rows("stream_status", *here, "s", tool=other), [replica])
         self.fails(65, "no offset is kept under the name r", "reset_offset", *here, "--stream", "s", "--reference", "r", **tool)
         for verb in ("list_stream_group_consumers", "activate_stream_consumer"):
             self.fails(65, "The group does not exist", verb, *here, "--stream", "s", "--reference", "r", **tool)

@@ -49,7 +49,8 @@ fn own_alarms(call: &Call) -> Vec<Value> {
 }
 
 fn alarms_of(node: &str, facts: &NodeFacts) -> Vec<Value> {
-    let alarms = [("memory", facts.memory_alarm), ("disk", facts.disk_alarm)].into_iter().filter(|(_, holds)| *holds);
+    let alarms =
+        [("memory", facts.memory_alarm), ("disk space", facts.disk_alarm)].into_iter().filter(|(_, holds)| *holds);
     alarms.map(|(resource, _)| json!({"node": node, "resource": resource})).collect()
 }
 

@@ -99,7 +99,7 @@ fn render_other(call: &Call, node: &ClusterNode, nodes: &[ClusterNode]) -> Resul
         put_service(&mut map, *service);
     } else {
         // How it is now, nobody knows.
-        map.insert("closed_by".into(), json!([]));
+        put_service(&mut map, ServiceState::default());
         NODE.iter().for_each(|(name, _)| _ = map.shift_remove(*name));
     }
     map.insert("name".into(), node.name.as_str().into());

@@ -117,7 +117,7 @@ pub(crate) async fn status(call: Call) -> Result<Answer, Failure> {
             Part::Learns => "promotable",
             Part::Abstains | Part::Outside => "non_voter",
         };
-        let state = if node.is_running { "follower" } else { "nodedown" };
+        let state = if node.is_running { "follower" } else { "noconnection" };
         member(&node.name, state, membership, node.is_running && node.behind == 0, node.is_running)
     }));
     Ok(Answer::json(members.into()))
