@@ -23,7 +23,7 @@ impl QueueStatistics {
 
     /// For the owner, before it notes the time and the consumers of a turn: whether one `is_ready` for a message from now on.
     pub fn note_consumers_ready(&self, is_ready: bool, now: Timestamp) {
-        let capacity = self.consumer_capacity(now).unwrap_or(is_ready.into());
+        let capacity = self.consumer_capacity(now).unwrap_or_else(|| is_ready.into());
         self.set(QueueNumber::Capacity, capacity.to_bits());
         self.set(QueueNumber::ConsumersReady, is_ready.into());
     }
