@@ -120,7 +120,7 @@ fn status(call: &Call<'_>) -> Done {
     if !report::runs_app(&node.node) {
         let text = "this command requires the 'rabbit' app to be running on the target node. Start it with \
                     'rabbitmqctl start_app'.";
-        return Err(CtlError::Usage(text.to_owned()));
+        return Err(CtlError::plain(code::USAGE, format!("Error: {text}")));
     }
     call.document(&status_json(&node), || status_text(&node, unit))
 }

@@ -236,6 +236,7 @@ def test_every_node_has_a_member_of_a_quorum_queue():
         while "noconnection" not in [member["Raft State"] for member in members()]:
             assert time.monotonic() < until + 10
             time.sleep(0.1)
+        assert [node["being_drained"] for node in get(leader, "nodes") if not node["running"]] == [False]
 
 
 def test_a_broker_that_was_alone_grows_to_three():

@@ -313,7 +313,7 @@ class Settings(CtlTest):
             self.fails(69, "stop_app", check, *words)
         management = self.broker.listeners["management"].rsplit(":", 1)[1]
         self.fails(69, "stop_app", "check_port_listener", management)
-        self.fails(64, "requires the 'rabbit' app to be running", "status")
+        self.fails(64, "\\AError: this command requires the 'rabbit' app to be running", "status")
         self.works("is_running", out=".*is not running or has not fully booted yet.*")
         self.works("ping")
         self.fails(75, "stop_app", "await_startup", "-t", "1")

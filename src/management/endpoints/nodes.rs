@@ -99,7 +99,9 @@ fn render_other(call: &Call, node: &ClusterNode, nodes: &[ClusterNode]) -> Resul
         put_service(&mut map, *service);
     } else {
         // How it is now, nobody knows.
-        put_service(&mut map, ServiceState::default());
+        map.insert("closed_by".into(), json!([]));
+        // As in RabbitMQ: maintenance ends with the process. One that runs and has not reported may be under it.
+        map.extend((!node.is_running).then(|| ("being_drained".to_owned(), false.into())));
         NODE.iter().for_each(|(name, _)| _ = map.shift_remove(*name));
     }
     map.insert("name".into(), node.name.as_str().into());
