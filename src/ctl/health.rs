@@ -6,11 +6,12 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 
+use crate::model::statistics::NEAR_ENTRIES;
+
 use super::call::Call;
 use super::client::{Reply, path};
 use super::error::{CtlError, code};
 use super::leaderless;
-use super::quorum::NEAR;
 use super::report;
 use super::target::TargetPlace;
 use super::verb::{BOTH, DIAGNOSTICS, Done, Group, Tool, Verb};
@@ -387,7 +388,9 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
         Some(_) if own.is_some_and(|own| own["running"] == false) => {
             return Err(failed(format!("Node {node} does not take part yet")));
         }
-        Some("voter") if own.and_then(|own| own["entries_behind"].as_u64()).is_some_and(|behind| behind >= NEAR) => {
+        Some("voter")
+            if own.and_then(|own| own["entries_behind"].as_u64()).is_some_and(|behind| behind >= NEAR_ENTRIES) =>
+        {
             return Err(failed(format!("Node {node} is still catching up")));
         }
         Some(_) | None => {}
@@ -399,7 +402,7 @@ fn check_initial_sync(call: &Call<'_>) -> Done {
 fn is_spare(nodes: &Value, name: &str) -> bool {
     let having =
         |part: &'static str| nodes.as_array().into_iter().flatten().filter(move |node| node["cluster_part"] == part);
-    let has_all = |node: &Value| node["entries_behind"].as_u64().is_some_and(|behind| behind < NEAR);
+    let has_all = |node: &Value| node["entries_behind"].as_u64().is_some_and(|behind| behind < NEAR_ENTRIES);
     let voters = having("leader").count() + having("voter").count();
     let is_only = matches!(having("learner").collect::<Vec<_>>()[..], [only] if only["name"] == name && has_all(only));
     is_only && voters >= 3 && !voters.is_multiple_of(2)

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::model::statistics::NEAR_ENTRIES;
+
 use super::call::Call;
 use super::client::{Reply, path};
 use super::error::{CtlError, code};
@@ -16,8 +18,6 @@ const fn verb(name: &'static str, usage: &'static str, about: &'static str, run:
     Verb::new(Group::QuorumQueues, name, usage, about, run).of(QUEUES)
 }
 
-/// Entries of the log that a learner gets in a moment.
-pub(super) const NEAR: u64 = 100;
 const DIAGNOSTICS_TOO: &[Tool] = &[Tool::Queues, Tool::Diagnostics];
 
 pub(crate) const VERBS: &[Verb] = &[
@@ -383,7 +383,7 @@ fn counting(nodes: &[Value]) -> usize {
     let is_ready = |node: &Value| {
         node["running"] == true
             && node["disk_free_alarm"] != true
-            && node["entries_behind"].as_u64().is_some_and(|behind| behind < NEAR)
+            && node["entries_behind"].as_u64().is_some_and(|behind| behind < NEAR_ENTRIES)
     };
     let counts = |node: &&Value| match node["cluster_part"].as_str() {
         Some("leader" | "voter") => true,

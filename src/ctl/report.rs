@@ -4,6 +4,8 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value, json};
 
+use crate::model::statistics::NEAR_ENTRIES;
+
 use super::call::Call;
 use super::error::CtlError;
 use super::format::plain;
@@ -316,7 +318,7 @@ fn running_line(name: &str, node: &Value, leader: Option<&Value>) -> String {
         // That number does not fall before it has all messages.
         let megabytes = |node: &Value| node["log_live_bytes"].as_u64().map(|bytes| bytes / 1_000_000);
         let both = megabytes(node).zip(leader.and_then(megabytes));
-        if let Some((has, all)) = both.filter(|(has, all)| behind >= super::quorum::NEAR && has + UNCOUNTED_MB < *all) {
+        if let Some((has, all)) = both.filter(|(has, all)| behind >= NEAR_ENTRIES && has + UNCOUNTED_MB < *all) {
             let _ = write!(line, " (has about {has} of {all} MB)");
         }
     }

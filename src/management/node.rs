@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::broker::Eventually;
 use crate::model::ids::Timestamp;
-use crate::model::statistics::{ChurnNumber, ChurnStatistics};
+use crate::model::statistics::{ChurnNumber, ChurnStatistics, NEAR_ENTRIES};
 
 use super::Management;
 use super::logins::Form;
@@ -350,13 +350,10 @@ pub struct ClusterNode {
 }
 
 impl ClusterNode {
-    /// Entries that a node may lack in passing.
-    pub const NEAR: u64 = 100;
-
     /// Whether it would have to catch up before it could make a majority.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.behind >= Self::NEAR
+        self.behind >= NEAR_ENTRIES
     }
 
     /// Otherwise nobody knows who is [`Self::behind`]: the node that is asked would go by its own log, and lack nothing however old that is.

@@ -15,6 +15,9 @@ use super::names::{ConsumerTag, QueueName, UserName, VhostName};
 use super::table::FieldTable;
 use super::tls::TlsFacts;
 
+/// Entries of the common log that a node of a cluster may lack in passing. With so many it has to catch up.
+pub const NEAR_ENTRIES: u64 = 100;
+
 macro_rules! numbers {
     ($(#[$doc:meta])* $type:ident, $field:ident { $($(#[$field_doc:meta])* $name:ident),* $(,)? }) => {
         $(#[$doc])*

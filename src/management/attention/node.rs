@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn a_voter_that_stays_behind_is_told_and_not_counted_on() {
         use NodeTrouble::{Away, Behind};
-        let behind = |name| ClusterNode { behind: ClusterNode::NEAR, ..node(name, true) };
+        let behind = |name| ClusterNode { behind: crate::model::statistics::NEAR_ENTRIES, ..node(name, true) };
         let (a, b, away) = (|| node("a", true), || node("b", true), || node("b", false));
         for (nodes, expected) in [
             (vec![a(), b(), behind("c")], vec![Behind { spare: Some(0) }]),
