@@ -12,6 +12,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use crate::config::machine_tasks;
 
 use super::ServerError;
+use super::clock::Clock;
 
 /// Threads that serve the management API and metrics.
 const HTTP_WORKERS: usize = 2;
@@ -80,14 +81,23 @@ fn blocking_threads(limit: usize, workers: usize) -> Result<usize, ServerError> 
 /// Wakes a sleeping thread of each runtime now and then. One thread watches all sockets and timers, and when it goes to work on a single task
 /// it wakes no other to watch in its place: while that task is long, nobody would be heard.
 async fn rouse<const N: usize>(runtimes: [Handle; N]) {
-    const PAUSE: Duration = Duration::from_millis(250);
-    let mut tasks = runtimes.each_ref().map(|runtime| runtime.spawn(async {}));
+    // With every second beat, for which the thread of the cluster is awake anyway.
+    const PAUSE: Duration = Duration::from_millis(200);
+    let (clock, mut tasks) = (Clock::start(), runtimes.each_ref().map(|runtime| runtime.spawn(async {})));
     loop {
-        tokio::time::sleep(PAUSE).await;
-        for (runtime, task) in runtimes.iter().zip(&mut tasks).filter(|(_, task)| task.is_finished()) {
-            *task = runtime.spawn(async {});
+        clock.next_multiple(PAUSE).await;
+        for (runtime, task) in runtimes.iter().zip(&mut tasks) {
+            if task.is_finished() && is_at_work(runtime) {
+                *task = runtime.spawn(async {});
+            }
         }
     }
+}
+
+/// Whether some thread of a runtime is awake. While all sleep, one of them watches.
+fn is_at_work(runtime: &Handle) -> bool {
+    let metrics = runtime.metrics();
+    (0..metrics.num_workers()).any(|worker| metrics.worker_park_unpark_count(worker).is_multiple_of(2))
 }
 
 #[cfg(test)]
@@ -108,6 +118,20 @@ mod tests {
             sender.send(())
         });
         assert_eq!(runtime.block_on(long).unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn a_runtime_that_has_nothing_to_do_is_left_asleep() {
+        let build = || Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+        let (runtime, beside) = (build(), build());
+        beside.spawn(rouse([runtime.handle().clone()]));
+        let wakes = || (0..2).map(|worker| runtime.metrics().worker_park_unpark_count(worker)).sum::<u64>();
+        let is_quiet = |_| {
+            let before = wakes();
+            std::thread::sleep(Duration::from_millis(600));
+            wakes() == before
+        };
+        assert!((0..20).any(is_quiet));
     }
 
     #[test]
