@@ -664,7 +664,10 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                 let clients = body.as_chunks().0.iter().map(|client| ConnectionId(u64::from_le_bytes(*client)));
                 cluster.clients.note_lost(other.process, clients);
             }
-            CLOSED => cluster.clients.note_closed(postcard::from_bytes(&body).unwrap_or_default()),
+            CLOSED => match postcard::from_bytes(&body) {
+                Ok(closed) => cluster.clients.note_closed(closed),
+                Err(error) => tracing::error!(node = other.name, %error, "a list of closed clients cannot be read"),
+            },
             REPORT => {
                 if hear_report(cluster, greeting, &body).is_break() {
                     break;
