@@ -145,7 +145,7 @@ fn matching(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     Ok(queues)
 }
 
-fn quorum_queues(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
+pub(super) fn quorum_queues(call: &Call<'_>) -> Result<Vec<Value>, CtlError> {
     let Value::Array(mut queues) = call.client.get("/api/queues?columns=vhost,name,type,node,leader,members")? else {
         return Ok(Vec::new());
     };
@@ -455,7 +455,7 @@ fn rebalance(call: &Call<'_>) -> Done {
 }
 
 /// How many of these queues each node leads now.
-fn leaders(call: &Call<'_>, queues: &[Value]) -> Done {
+pub(super) fn leaders(call: &Call<'_>, queues: &[Value]) -> Done {
     let mut led: BTreeMap<&str, u64> = BTreeMap::new();
     for queue in queues {
         *led.entry(queue["leader"].as_str().unwrap_or_default()).or_default() += 1;

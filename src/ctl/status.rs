@@ -129,6 +129,15 @@ fn seconds(node: &Value) -> u64 {
     node["uptime"].as_u64().unwrap_or_default() / 1000
 }
 
+/// The share of a node's memory that its watermark is, if that is one of whole thousandths. A node keeps only the bytes.
+fn watermark_share(node: &Value) -> Option<f64> {
+    /// Bytes that are lost when percents are computed.
+    const ROUNDING: f64 = 100.0;
+    let (limit, total) = (node["mem_limit"].as_f64()?, node["mem_total"].as_f64()?);
+    let share = (limit / total * 1000.0).round() / 1000.0;
+    (share > 0.0 && (share * total - limit).abs() <= ROUNDING).then_some(share)
+}
+
 fn status_json(status: &Node) -> Value {
     let (node, overview) = (&status.node, &status.overview);
     let pid = &node["os_pid"];
@@ -154,6 +163,8 @@ fn status_json(status: &Node) -> Value {
         "tags": [],
         "memory": status.memory,
         "vm_memory_calculation_strategy": node["mem_calculation_strategy"],
+        "vm_memory_high_watermark_setting": watermark_share(node)
+            .map_or_else(|| json!({"absolute": node["mem_limit"]}), |share| json!({"relative": share})),
         "vm_memory_high_watermark_limit": node["mem_limit"],
         "disk_free_limit": node["disk_free_limit"],
         "disk_free": node["disk_free"],
@@ -207,7 +218,8 @@ fn status_text(status: &Node, unit: report::Unit) -> String {
     page.line(&format!("Total memory used: {}", unit.text(used)));
     page.field("Calculation strategy", &node["mem_calculation_strategy"]);
     let limit = node["mem_limit"].as_f64().unwrap_or_default();
-    page.line(&format!("Memory high watermark setting: computed to: {}", unit.text(limit)));
+    let share = watermark_share(node).map(|share| format!("{share} of available memory, computed to: "));
+    page.line(&format!("Memory high watermark setting: {}{}", share.unwrap_or_default(), unit.text(limit)));
     page.line("");
     for line in memory_lines(&status.memory, unit, " %") {
         page.line(&line);
@@ -242,7 +254,7 @@ fn cluster_status(call: &Call<'_>) -> Done {
 fn metadata_store_status(call: &Call<'_>) -> Done {
     call.node_banner(|node| format!("Status of metadata store on node {node} ..."));
     let nodes = call.client.get("/api/nodes")?;
-    let mut rows = Rows::new(&["Node Name", "Raft State", "Membership", "Entries Behind"]);
+    let mut rows = Rows::new(&["Node Name", "Raft State", "Membership", "Last Log Index", "Term", "Entries Behind"]);
     for node in nodes.as_array().into_iter().flatten() {
         // A broker that is alone has no part.
         let (state, membership) = match node["cluster_part"].as_str().unwrap_or("leader") {
@@ -251,10 +263,13 @@ fn metadata_store_status(call: &Call<'_>) -> Done {
             "learner" => ("follower", "promotable"),
             part => ("follower", part),
         };
+        let number = |key: &str| if node[key].is_u64() { node[key].clone() } else { "".into() };
         rows.push_fields(&json!({
             "Node Name": node["name"],
             "Raft State": if node["running"] == true { state } else { "nodedown" },
             "Membership": membership,
+            "Last Log Index": number("last_log_index"),
+            "Term": number("last_log_term"),
             "Entries Behind": node.get("entries_behind").map_or_else(|| 0.into(), Value::clone),
         }));
     }

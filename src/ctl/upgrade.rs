@@ -4,9 +4,10 @@ use serde_json::{Value, json};
 
 use super::call::Call;
 use super::error::{CtlError, code};
-use super::leaderless;
+use super::format::Formatter;
 use super::node::{NodeChange, set_state};
 use super::verb::{Done, Group, Tool, Verb};
+use super::{leaderless, quorum};
 
 /// How long `drain` waits until another node leads.
 pub(super) const HAND_OVER: std::time::Duration = std::time::Duration::from_secs(30);
@@ -132,5 +133,10 @@ fn await_mirror(call: &Call<'_>) -> Done {
 
 fn post_upgrade(call: &Call<'_>) -> Done {
     call.banner("Executing post upgrade checks and operations ...");
-    call.client.post("/api/rebalance/queues", &json!({}))?.success().map(drop)
+    call.client.post("/api/rebalance/queues", &json!({}))?.success()?;
+    if call.formatter_or(Formatter::Table) == Formatter::Json {
+        quorum::leaders(call, &quorum::quorum_queues(call)?)
+    } else {
+        Ok(())
+    }
 }

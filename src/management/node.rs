@@ -343,6 +343,8 @@ pub struct ClusterNode {
     pub has_other_data: bool,
     /// Entries of the common log that it lacks, as of its last report.
     pub behind: u64,
+    /// Term and index of the last entry that it has of that log, as of its last report; none before the first.
+    pub last_entry: Option<(u64, u64)>,
     /// None of the node that is asked, and as long as a node has not said anything.
     pub report: Option<NodeReport>,
     /// Also of the node that is asked.
@@ -471,6 +473,7 @@ impl ClusterNode {
             is_heard: true,
             has_other_data: false,
             behind: 0,
+            last_entry: None,
             report: Some(report),
             unsteady: Unsteady::default(),
         }

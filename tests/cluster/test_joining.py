@@ -617,6 +617,8 @@ def test_the_tools_reach_another_node_through_that_of_their_machine():
         assert leader.process.wait(5) == 0 and here.process.poll() is None and other.process.poll() is None
         members = json.loads(does(here, "metadata_store_status", "--json"))
         assert sorted(member["Raft State"] for member in members) == ["follower", "leader", "nodedown"]
+        by_state = {member["Raft State"]: (member["Term"], member["Last Log Index"]) for member in members}
+        assert by_state["leader"] >= by_state["nodedown"] > (0, 0)
         assert named(leader, "stop_app").returncode == UNAVAILABLE
         connect(here.amqp).close()
         # No node leads without it.

@@ -263,6 +263,12 @@ class Settings(CtlTest):
                 self.works(*words)
             else:
                 self.fails(69, "is not Warren", *words)
+        if self.is_warren():
+            for words, setting, text in ((["absolute", "2000000001"], {"absolute": 2000000001}, ""),
+                                         (["0.6"], {"relative": 0.6}, "0.6 of available memory, computed to: ")):
+                self.works("set_vm_memory_high_watermark", *words)
+                self.assertEqual(self.works("status", "--formatter", "json").json()["vm_memory_high_watermark_setting"], setting)
+                self.assertRegex(self.works("status").out, f"(?m)^Memory high watermark setting: {text}[\\d.]+ gb$")
         self.fails(69, "level bogus is not supported", "set_log_level", "bogus")
         self.fails(65, "fraction between 0.0 and 1.0", "set_vm_memory_high_watermark", "1.5")
         for words in (["set_vm_memory_high_watermark", "bogus"], ["set_disk_free_limit", "bogus"], ["set_disk_free_limit", "mem_relative", "x"]):
@@ -306,6 +312,7 @@ class Settings(CtlTest):
         self.works("await_online_quorum_plus_one", "-t", "5", tool="rabbitmq-upgrade")
         self.works("await_online_synchronized_mirror", tool="rabbitmq-upgrade")
         self.works("post_upgrade", tool="rabbitmq-upgrade")
+        self.assertIsInstance(self.works("post_upgrade", "--formatter", "json", tool="rabbitmq-upgrade").json()["value"], list)
         self.works("stop_app")
         for check, *words in (["check_local_alarms"], ["check_virtual_hosts"], ["check_if_node_is_quorum_critical"],
                               ["check_if_metadata_store_is_initialized"], ["check_certificate_expiration"], ["check_alarms"],

@@ -121,6 +121,9 @@ fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, nodes: &[ClusterNo
     map.insert("has_other_data".into(), node.has_other_data.into());
     map.insert("cut_from".into(), node.cuts(nodes).collect());
     map.insert("entries_behind".into(), ClusterNode::is_any_leading(nodes).then_some(node.behind).into());
+    let (term, index) = node.last_entry.unzip();
+    map.insert("last_log_term".into(), term.into());
+    map.insert("last_log_index".into(), index.into());
 }
 
 fn put_service(map: &mut Map<String, Value>, service: ServiceState) {
@@ -146,6 +149,7 @@ fn put_facts(map: &mut Map<String, Value>, call: &Call, facts: &NodeFacts) {
     put("fd_total", facts.open_files_max.into());
     put("sockets_total", facts.open_files_max.into());
     put("mem_limit", facts.memory_limit.into());
+    put("mem_total", facts.memory_total.into());
     put("mem_alarm", facts.memory_alarm.into());
     put("disk_free_limit", facts.disk_limit.into());
     put("disk_free_alarm", facts.disk_alarm.into());

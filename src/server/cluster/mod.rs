@@ -844,7 +844,7 @@ impl Cluster {
             (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
         };
         let (is_taken_out, own_ways) = (self.is_turned_out(), self.links.unsteady());
-        let (refusals, position) = (self.refusals.lock().clone(), self.position());
+        let (refusals, own_entry @ (_, position)) = (self.refusals.lock().clone(), self.last_entry());
         let reports = self.reports.lock();
         let of_leader = leader.and_then(|leader| reports.get(&leader.0)).map_or(0, |(report, _)| report.position);
         let mut places = self.claimants.places(self.now_ms());
@@ -880,8 +880,20 @@ impl Cluster {
                 unknown.contains(&name) || refusals.get(&node).is_some_and(|why| why.contains(divergence::WHOSE_DATA));
             let told = report.as_ref().map(|report| report.unsteady.clone());
             let unsteady = if is_own { own_ways.clone() } else { told.unwrap_or_default() };
+            let last_entry = if is_own { Some(own_entry) } else { report.as_ref().map(|it| (it.term, it.position)) };
             let name = format!("rabbit@{name}");
-            ClusterNode { name, address, part, is_running, is_heard, has_other_data, behind, report, unsteady }
+            ClusterNode {
+                name,
+                address,
+                part,
+                is_running,
+                is_heard,
+                has_other_data,
+                behind,
+                last_entry,
+                report,
+                unsteady,
+            }
         };
         places.into_iter().map(describe).collect()
     }

@@ -133,6 +133,7 @@ ALLOWED_EXTRA_PLACES = [
     (r"get/queue\.stream", r"\$", r"(first|committed|last_chunk)_offset|offset_lag", "for the management page"),
     (r"get/queues-detailed", r"\$\[.*\]", r"owner_pid_details", "as of one queue"),
     (r".*", r"\$(\[.*\])?", r"log_id", "the number by which lines about damage name a queue"),
+    (r"get/nodes?", r"\$(\[.*\])?", r"mem_total", "RabbitMQ's tools ask the node itself what its watermark is a share of"),
     (r"get/nodes?", r"\$(\[.*\])?", r"closed_by", "after stop_app RabbitMQ's API does not answer at all"),
     (r"get/queues\.totals", r"\$\[.*\]", r"internal|internal_owner", "as in any other list"),
 ]
