@@ -23,6 +23,7 @@ use crate::model::names::{ExchangeName, UserName, VhostName};
 
 use super::Management;
 use super::identity::Identity;
+use super::node::{ClusterNode, Part};
 use super::sampler::{ListedQueue, ListedVhost};
 use clients::Clients;
 use letters::LetterQueues;
@@ -88,6 +89,14 @@ pub(super) struct Finding {
 }
 
 impl Finding {
+    /// Whether it tells of a node as away that is back since the last look, or was taken out. Its own page would say so of it.
+    pub(super) fn is_over(&self, nodes: &[ClusterNode]) -> bool {
+        let (Trouble::Node(NodeTrouble::Away { .. }), Place::OtherNode(name)) = (&self.trouble, &self.place) else {
+            return false;
+        };
+        !nodes.iter().any(|node| node.name == *name && !node.is_running && node.part != Part::Outside)
+    }
+
     /// Whether a caller may know of it: as of listings of queues and connections; of the node who may monitor.
     pub(super) fn is_visible_to(&self, identity: &Identity) -> bool {
         match &self.place {

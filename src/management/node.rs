@@ -339,6 +339,8 @@ pub struct ClusterNode {
     pub is_running: bool,
     /// Whether anything is heard of it.
     pub is_heard: bool,
+    /// When the process that is asked has heard it last, if ever, in milliseconds since the epoch.
+    pub heard_ms: Option<u64>,
     /// It answers, with data that do not go with those of this node: it may serve clients as another broker.
     pub has_other_data: bool,
     /// Entries of the common log that it lacks, as of its last report.
@@ -471,6 +473,7 @@ impl ClusterNode {
             part: Part::Votes,
             is_running: true,
             is_heard: true,
+            heard_ms: None,
             has_other_data: false,
             behind: 0,
             last_entry: None,

@@ -225,6 +225,11 @@ impl Detector {
         leaders.find(|leader| ![0, self.own].contains(leader) && self.process_of(*leader).is_none())
     }
 
+    /// When each node was heard last, of those that ever were.
+    pub fn last_heard(&self) -> impl Iterator<Item = (u16, u64)> {
+        self.peers.iter().filter(|(_, peer)| peer.heard_ms != 0).map(|(node, peer)| (*node, peer.heard_ms))
+    }
+
     /// Who is there.
     pub fn alive(&self) -> impl Iterator<Item = u16> {
         self.peers.iter().filter(|(_, peer)| peer.is_there).map(|(node, _)| *node)

@@ -122,6 +122,8 @@ impl NodeWatch {
                 node.cuts(nodes).filter(|other| *node.name < **other).map(str::to_owned).collect();
             let cut_since = cut.see(!missed.is_empty(), now_ms, CUT_MS);
             let away_since = away.see(!node.is_running, now_ms, if node.is_heard { ARRIVING_MS } else { 0 });
+            // A broker that has just begun has not seen it go.
+            let away_since = away_since.map(|since_ms| node.heard_ms.map_or(since_ms, |it| it.min(since_ms)));
             let is_behind = node.is_running && node.part.is_voter() && lags(node);
             for (trouble, since) in [
                 (NodeTrouble::Behind { spare }, behind.see(is_behind, now_ms, BEHIND_MS)),
@@ -315,6 +317,16 @@ mod tests {
         assert!(found.is_empty(), "{found:?}");
         watch.look_at_others(&nodes, 1 + ARRIVING_MS, &mut found);
         assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { .. })), "{found:?}");
+    }
+
+    #[test]
+    fn a_node_is_away_since_it_was_heard_last_and_no_longer_than_it_is_missed() {
+        let (mut watch, mut found) = (NodeWatch::default(), Vec::new());
+        let nodes = [node("a", true), node("b", true), ClusterNode { heard_ms: Some(7), ..node("c", false) }];
+        watch.look_at_others(&nodes, MINUTE_MS, &mut found);
+        assert!(matches!(&found[..], [it @ Finding { since_ms: 7, .. }] if !it.is_over(&nodes)), "{found:?}");
+        assert!(found[0].is_over(&[node("a", true), node("b", true), node("c", true)]), "it is back");
+        assert!(found[0].is_over(&nodes[..2]), "it was taken out");
     }
 
     #[test]

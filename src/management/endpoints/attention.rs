@@ -36,12 +36,13 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     };
     let vhost = call.query.get("vhost").map(VhostName::new);
     let kind = call.query.get("kind");
-    let findings = call.management.attention.findings();
+    let (findings, nodes) = (call.management.attention.findings(), call.management.node.cluster());
     let is_wanted = |finding: &&Finding| {
         finding.trouble.severity() <= least
             && kind.is_none_or(|kind| finding.trouble.kind() == kind)
             && (vhost.is_none() || finding.vhost() == vhost.as_ref())
             && finding.is_visible_to(&call.identity)
+            && !finding.is_over(&nodes)
     };
     let wanted: Vec<&Finding> = findings.iter().filter(is_wanted).collect();
     let mut answer = Map::new();

@@ -839,9 +839,10 @@ impl Cluster {
     /// All nodes that are known, by name.
     pub(super) fn nodes(&self) -> Vec<ClusterNode> {
         let (members, leader) = (self.members(), self.leader());
-        let (alive, empty): (Vec<u16>, Vec<u16>) = {
+        let (alive, empty, heard): (Vec<u16>, Vec<u16>, BTreeMap<u16, u64>) = {
             let detector = self.detector.lock();
-            (detector.alive().collect(), detector.alive().filter(|node| detector.has_nothing(*node)).collect())
+            let empty = detector.alive().filter(|node| detector.has_nothing(*node));
+            (detector.alive().collect(), empty.collect(), detector.last_heard().collect())
         };
         let (is_taken_out, own_ways) = (self.is_turned_out(), self.links.unsteady());
         let (refusals, own_entry @ (_, position)) = (self.refusals.lock().clone(), self.last_entry());
@@ -888,6 +889,7 @@ impl Cluster {
                 part,
                 is_running,
                 is_heard,
+                heard_ms: heard.get(&node).copied(),
                 has_other_data,
                 behind,
                 last_entry,
