@@ -256,9 +256,10 @@ class Load:
         self.process.wait(60)
 
 
-def idle_cpu(brokers, seconds=10):
-    """Percent of a processor that each uses when it is left alone."""
-    time.sleep(seconds)
+def idle_cpu(brokers, seconds=60):
+    """Percent of a processor that each uses when it is left alone. The system counts in hundredths of a second, and charts are written
+    once a minute: a shorter look would be coarse, and have that or not by chance."""
+    time.sleep(10)
     before = [broker.cpu() for broker in brokers]
     time.sleep(seconds)
     return [(broker.cpu() - used) * 100 / seconds for broker, used in zip(brokers, before)]
