@@ -6,7 +6,7 @@ import { noLeader } from './lib/api';
 import { useAttention } from './lib/attention';
 import { clock, span } from './lib/format';
 import { connection, heardAt, isPaused, retryNow, useLive } from './lib/live';
-import { useNodes } from './lib/nodes';
+import { useAway, useNodes } from './lib/nodes';
 import { leave } from './lib/oauth';
 import { RANGES, range, type Theme, theme, vhost } from './lib/prefs';
 import { go, link, place } from './lib/router';
@@ -75,7 +75,7 @@ function Signed() {
 /** Pages about what is in virtual hosts alone. */
 const IN_VHOSTS = new Set(['queues', 'dead-letters', 'exchanges', 'topology', 'clients', 'policies']);
 /** Pages that need nothing but definitions, or the node that is asked. */
-const WITHOUT_LEADER = new Set(['policies', 'access', 'definitions', 'settings', 'api']);
+const WITHOUT_LEADER = new Set(['policies', 'access', 'definitions', 'logs', 'settings', 'api']);
 
 function Current() {
   const { page, names } = place.value;
@@ -174,7 +174,7 @@ function Side() {
 
 function Pages({ urgent, groups }: { urgent: number; groups: string[] }) {
   const pages = usePages();
-  const away = useNodes().data?.filter((node) => !node.running).length ?? 0;
+  const away = useAway().length;
   const lacks = (needs?: string) =>
     (needs === 'administrator' && !may.administrate.value) || (needs === 'monitoring' && !may.monitor.value);
   const close = (event: Event) => {

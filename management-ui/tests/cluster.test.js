@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import amqp from 'amqplib';
 import { api } from './shop.js';
 import { launch, seriousFindings, tooWide, visit } from './support/browser.js';
 import { Cluster } from './support/cluster.js';
@@ -111,6 +112,49 @@ test('a node is taken out of service and back, from the page of another one', as
     await rowOf(page, name).getByText('Running').waitFor();
     await visited.close();
   }
+});
+
+test('whatever keeps clients from a node is shown, and ended by one button', async () => {
+  const [leader, follower] = await parts();
+  const visited = await visit(browser, cluster.url(leader));
+  const { page } = visited;
+  await visited.to(`nodes/rabbit%40${follower}`);
+  for (const [state, ...paths] of [
+    ['No new clients', 'listeners/suspended'],
+    ['In maintenance', 'listeners/suspended', 'maintenance'],
+    ['Stopped', 'maintenance', 'app/stopped'],
+  ]) {
+    for (const path of paths) await api(cluster.nodes[leader].http, 'POST', `warren/${path}?node=rabbit%40${follower}`);
+    await rowOf(page, follower).getByText(state).waitFor();
+    await page.getByText(paths.length > 1 ? `rabbit@${follower} is out of service` : 'All 3 nodes are there').waitFor();
+    await page.getByRole('button', { name: 'Take it back into service' }).click();
+    await rowOf(page, follower).getByText('Running').waitFor();
+  }
+  await visited.close();
+});
+
+test('clients are shown with their node, and not as being at work while that is away', async (t) => {
+  const [leader, frozen] = await parts();
+  const { amqp: port, process } = cluster.nodes[frozen];
+  const client = await amqp.connect(`amqp://127.0.0.1:${port}`, { clientProperties: { connection_name: 'worker' } });
+  client.on('error', () => {});
+  await (await client.createChannel()).consume('jobs', () => {});
+  t.after(async () => {
+    process.kill('SIGCONT');
+    await client.close().catch(() => {});
+  });
+  const visited = await visit(browser, cluster.url(leader));
+  const { page } = visited;
+  await visited.to('clients');
+  await page.getByTitle('worker').click();
+  await page.getByText(`guest in /, on rabbit@${frozen}`).waitFor();
+  await page.getByRole('radio', { name: 'Node' }).click();
+  await page.getByText(`rabbit@${frozen}`, { exact: true }).waitFor();
+  process.kill('SIGSTOP');
+  await page.getByText('Its node is away').waitFor();
+  await visited.to('clients?view=slow');
+  await page.getByRole('row', { name: /^worker .* Its node is away/ }).waitFor();
+  await visited.close();
 });
 
 test('only the last node in service is taken out of it with a warning that nobody can connect', async (t) => {
@@ -311,6 +355,9 @@ test('the page goes on when another node leads, and says so when most are away',
   await late.page.getByRole('row', { name: 'jobs / quorum 0' }).waitFor();
   assert.deepEqual(await seriousFindings(late.page), []);
   assert.deepEqual(await tooWide(late.page), []);
+  assert.equal(await late.page.getByRole('cell', { name: 'Follows' }).count(), 0);
+  await late.to('logs');
+  await late.page.getByText('Nothing can be shown until log.file is set').waitFor();
   await late.to('access');
   await late.page.getByText('No messages go in or out').waitFor();
   await late.page.getByRole('row', { name: /^guest / }).waitFor();

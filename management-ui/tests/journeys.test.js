@@ -488,6 +488,45 @@ test('nothing moves under the pointer when rows are ticked', async () => {
   await visited.close();
 });
 
+test('a row that goes under the pointer is struck out, and hides no other one', async () => {
+  for (const name of ['held.1', 'held.2', 'held.3']) await channel.assertQueue(name);
+  const visited = await visit(browser, broker.url);
+  const { page } = visited;
+  await visited.to('queues?find=held.');
+  const link = (name) => page.getByRole('link', { name });
+  await link('held.2').hover();
+  await channel.deleteQueue('held.1');
+  await page.locator('tr.gone').filter({ hasText: 'held.1' }).waitFor();
+  assert.equal(await link('held.3').count(), 1);
+  await channel.assertQueue('held.0');
+  await link('held.0').waitFor();
+  assert.deepEqual(await page.locator('td.first a').allInnerTexts(), ['held.1', 'held.2', 'held.3', 'held.0']);
+  await page.mouse.move(0, 0);
+  await link('held.1').waitFor({ state: 'detached' });
+  await visited.close();
+});
+
+test('a chart has no values for a time of which there are no samples', async () => {
+  const visited = await visit(browser, broker.url, { isRefused: true });
+  const { page } = visited;
+  const now = Math.floor(Date.now() / 5_000) * 5_000;
+  const samples = [0, 5, 60, 65].map((age) => ({ sample: 7, timestamp: now - age * 1_000 }));
+  // Without a stream the page asks for each thing.
+  await page.route('**/api/events/stream*', (route) => route.fulfill({ status: 404 }));
+  await page.route(/api\/overview\?.*lengths_age/, async (route) => {
+    const json = await (await route.fetch()).json();
+    const details = { rate: 0, samples };
+    json.queue_totals = { messages_ready_details: details, messages_unacknowledged_details: details };
+    await route.fulfill({ json });
+  });
+  await page.reload();
+  const chart = page.getByRole('figure').filter({ hasText: 'Messages in queues' });
+  await chart.getByRole('button', { name: 'Table' }).click();
+  assert.deepEqual(await chart.locator('td[data-title=Ready]').allInnerTexts(), ['7', '7', '–', '7', '7']);
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  await visited.close();
+});
+
 test('a binding is made once, with a queue that is there, and named as a whole when it goes', async () => {
   await channel.assertExchange('shop', 'topic');
   await channel.assertQueue('shop.orders');

@@ -108,6 +108,25 @@ test('voters that are there and cannot help are not counted on', () => {
     [[{}, {}, { disk_free_alarm: true }], 'warn', 'c is short of disk', wait],
     [[{}, {}, behind, {}, {}], 'warn', 'c is catching up', 'The others could do without 1 more.'],
     [[{}, away, behind], 'bad', 'Publishers wait', 'Away: b. Too few voters can write now: c is catching up.'],
+    [[{}, drained, {}], 'warn', 'b is out of service', 'It still votes. Stop no other node before it is back.'],
+    [
+      [{}, drained, { closed_by: ['stop_app'] }],
+      'warn',
+      'b and c are out of service',
+      'They still vote. Without all of them nothing can be written or read.',
+    ],
+    [
+      [{}, drained, {}, {}, {}],
+      'warn',
+      'b is out of service',
+      'It still votes. Without it the others could do without 1 more.',
+    ],
+    [
+      [{}, { closed_by: ['suspend_listeners'] }, {}],
+      'good',
+      'All 3 nodes are there',
+      'If one goes away, the others go on.',
+    ],
     [[drained, drained, drained], 'bad', 'No node takes clients', 'Take one back into service.'],
     [
       [{}, { cut_from: ['c'] }, { cut_from: ['b'] }],

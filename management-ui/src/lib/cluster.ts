@@ -17,6 +17,36 @@ export const isCatchingUp = (node: NodeState): boolean => node.running && (node.
 
 export const takesClients = (node: NodeState): boolean => node.running && !node.closed_by?.length;
 
+/** What keeps clients from a node that runs, the gravest first, and what ends that with all below it. */
+const CLOSINGS = [
+  {
+    by: 'stop_app',
+    word: 'Stopped',
+    sentence: 'It takes no clients, by stop_app.',
+    path: 'warren/app/stopped',
+    cli: 'start_app',
+  },
+  {
+    by: 'drain',
+    word: 'In maintenance',
+    sentence: 'It takes no clients.',
+    path: 'warren/maintenance',
+    cli: 'revive',
+  },
+  {
+    by: 'suspend_listeners',
+    word: 'No new clients',
+    sentence: 'It takes no new clients, by suspend_listeners.',
+    path: 'warren/listeners/suspended',
+    cli: 'resume_listeners',
+  },
+] as const;
+
+export const closingOf = (node: NodeState) => CLOSINGS.find(({ by }) => node.closed_by?.includes(by));
+
+/** Whether a node is about to be stopped, for all that is known. The check `node-is-quorum-critical` does not count on it either. */
+const isLeaving = (node: NodeState) => node.closed_by?.some((by) => by !== 'suspend_listeners');
+
 /** Why a node that runs could not confirm a message now. */
 function hindrance(node: NodeState): string | undefined {
   if (isKnown(node) && node.disk_free_alarm) return 'is short of disk';
@@ -28,7 +58,7 @@ export const canLead = (node: NodeState): boolean =>
   node.cluster_part === 'voter' && takesClients(node) && !hindrance(node) && !node.cut_from?.length;
 
 /** What a node is: a word or two for lists, and a sentence. */
-export const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, string]> = {
+const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, string]> = {
   leader: ['Leads', 'It has the queues and answers all clients, also those that are connected to other nodes.'],
   voter: ['Follows', 'It has a copy of everything, and can lead when the node that leads is gone.'],
   learner: [
@@ -38,6 +68,12 @@ export const PARTS: Record<NonNullable<NodeState['cluster_part']>, [string, stri
   non_voter: ['Non-voter', 'It has a copy of everything and takes clients, and is not to count or to lead (shrink).'],
   outside: ['Not a member', 'It is there, and the cluster has not taken it in yet.'],
 };
+
+/** The word for what a node is among these. A voter follows only while it is there, and some node leads. */
+export function partWord(node: NodeState, nodes: NodeState[]): string {
+  const follows = node.running && nodes.some((other) => other.cluster_part === 'leader');
+  return node.cluster_part === 'voter' && !follows ? 'Voter' : PARTS[node.cluster_part ?? 'outside'][0];
+}
 
 /** The same of any node, be it there or not. */
 export function nodeSentence(node: NodeState): string {
@@ -73,6 +109,8 @@ export function clusterVerdict(nodes: NodeState[]): Verdict {
     const word =
       ['One node is left', 'Both nodes are there'][members.length - 1] ??
       `All ${count(members.length)} nodes are there`;
+    const leaving = voters.filter(isLeaving);
+    if (spare > 0 && leaving.length > 0) return withLeaving(leaving, spare - leaving.length);
     if (spare > 0) {
       const some = spare === 1 ? 'one goes' : `${count(spare)} go`;
       return { tone: 'good', word, sentence: `If ${some} away, the others go on.` };
@@ -93,6 +131,18 @@ export function clusterVerdict(nodes: NodeState[]): Verdict {
   const then = spare > 0 ? `They could do without ${count(spare)} more.` : lastOnes(voters, there, 'one more');
   // As grave as the first page has it.
   return { tone: spare > 0 ? 'warn' : 'bad', word, sentence: `${rest} without ${names(away, 'and')}. ${then}` };
+}
+
+/** All are there, and some voters are out of service: without those, so many more could go away. */
+function withLeaving(leaving: NodeState[], spare: number): Verdict {
+  const [is, votes, them] = leaving.length === 1 ? ['is', 'It still votes', 'it'] : ['are', 'They still vote', 'them'];
+  const then =
+    spare > 0
+      ? `Without ${them} the others could do without ${count(spare)} more.`
+      : spare === 0
+        ? `Stop no other node before ${them === 'it' ? 'it is' : 'they are'} back.`
+        : 'Without all of them nothing can be written or read.';
+  return { tone: 'warn', word: `${names(leaving, 'and')} ${is} out of service`, sentence: `${votes}. ${then}` };
 }
 
 /** What makes the nodes that are there less than their number says. */

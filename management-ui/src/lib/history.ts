@@ -6,8 +6,20 @@ import type { Lengths, MessageStats, Rate } from './types';
 /** Seconds between two points, for about 120 points. */
 const STEPS: Record<number, number> = { 60: 5, 600: 5, 3600: 30, 28800: 240, 86400: 720 };
 
+export const stepOf = (age: number): number => STEPS[age] ?? Math.max(5, Math.round(age / 120));
+
+/** Moments in their order, with one more in each gap: where the broker has taken no samples, nothing is known. */
+export function withGaps(times: number[], stepMs: number): { time: number; isGap: boolean }[] {
+  return times.flatMap((time, at) => {
+    const before = times[at - 1] ?? time;
+    // One is missing where counters have begun anew.
+    const gap = time - before > 2 * stepMs ? [{ time: before + stepMs, isGap: true }] : [];
+    return [...gap, { time, isGap: false }];
+  });
+}
+
 export function historyQuery(age = range.value): string {
-  const step = STEPS[age] ?? Math.max(5, Math.round(age / 120));
+  const step = stepOf(age);
   return `msg_rates_age=${age}&msg_rates_incr=${step}&lengths_age=${age}&lengths_incr=${step}`;
 }
 

@@ -55,6 +55,7 @@ export interface Consumer {
   channel_details: {
     connection_name: string;
     name: string;
+    node: string;
     number: number;
     peer_host: string;
     peer_port: number;
@@ -116,6 +117,7 @@ export interface Binding {
 
 export interface Connection {
   name: string;
+  node: string;
   user: string;
   vhost: string;
   state: string;

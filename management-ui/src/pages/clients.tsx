@@ -8,6 +8,7 @@ import { bytes, count, plural, rate, visible } from '../lib/format';
 import { groupBy } from '../lib/group';
 import { useAmqpPort } from '../lib/listeners';
 import { both, useLive } from '../lib/live';
+import { useAway, useIsCluster } from '../lib/nodes';
 import { vhost } from '../lib/prefs';
 import { link, place, setQuery } from '../lib/router';
 import { may } from '../lib/session';
@@ -21,7 +22,7 @@ import { ConsumerName, ConsumerState, Held } from './consumers';
 const SHOWN_MAX = 500;
 
 const CONNECTION_FIELDS =
-  'name,user,vhost,state,protocol,ssl,peer_host,peer_port,connected_at,channels,timeout,user_provided_name,recv_oct_details.rate,send_oct_details.rate,client_properties';
+  'name,node,user,vhost,state,protocol,ssl,peer_host,peer_port,connected_at,channels,timeout,user_provided_name,recv_oct_details.rate,send_oct_details.rate,client_properties';
 const CHANNEL_FIELDS = `name,number,user,vhost,state,confirm,transactional,consumer_count,messages_unacknowledged,messages_unconfirmed,connection_details.name,message_stats.publish_details.rate,message_stats.deliver_get_details.rate,${ACK_FIELDS}`;
 
 export function ClientsPage() {
@@ -70,11 +71,12 @@ export function ClientsPage() {
   );
 }
 
-type Grouping = 'application' | 'user' | 'host';
+type Grouping = 'application' | 'user' | 'host' | 'node';
 const GROUPS: Record<Grouping, (connection: Connection) => string> = {
   application: applicationOf,
   user: (connection) => connection.user,
   host: (connection) => connection.peer_host,
+  node: (connection) => connection.node,
 };
 
 function ByApplication({
@@ -87,6 +89,7 @@ function ByApplication({
   consumers: Consumer[];
 }) {
   const port = useAmqpPort();
+  const isCluster = useIsCluster();
   const { by = 'application', find = '', open = '' } = place.value.query;
   const grouping = by in GROUPS ? (by as Grouping) : 'application';
   const groups = useMemo(() => {
@@ -128,6 +131,7 @@ function ByApplication({
             ['application', 'Application'],
             ['user', 'User'],
             ['host', 'Host'],
+            ...(isCluster ? [['node', 'Node'] as const] : []),
           ]}
           onChange={(by) => setQuery({ by })}
         />
@@ -178,6 +182,8 @@ function Group({
     (channel) => unansweredFor(channel.messages_unacknowledged, channel.message_stats) !== undefined,
   );
   const isOpen = connections.some((connection) => connection.name === open);
+  const away = useAway();
+  const cutOff = connections.filter((connection) => away.includes(connection.node)).length;
   return (
     <li>
       <details open={isOpen || undefined}>
@@ -186,7 +192,11 @@ function Group({
           <span class="muted">{plural(connections.length, 'connection')}</span>
           <span class="number">{rate(rates.publish)}/s published</span>
           <span class="number">{rate(rates.deliver)}/s delivered</span>
-          {isBlocked ? (
+          {cutOff > 0 ? (
+            <State tone="bad">
+              {cutOff < connections.length ? `${count(cutOff)} on a node that is away` : 'Its node is away'}
+            </State>
+          ) : isBlocked ? (
             <State tone="bad">Blocked</State>
           ) : isStuck ? (
             <State tone="warn">Not acknowledging</State>
@@ -246,6 +256,8 @@ function OneConnection({
   const own = channels.filter((channel) => channel.connection_details.name === connection.name);
   const readers = consumers.filter((consumer) => consumer.channel_details.connection_name === connection.name);
   const product = connection.client_properties;
+  const isCluster = useIsCluster();
+  const isAway = useAway().includes(connection.node);
   return (
     <li>
       <details open={isOpen || undefined}>
@@ -253,6 +265,8 @@ function OneConnection({
           <Name text={`${connection.peer_host}:${connection.peer_port}`} />
           <span class="muted">
             {visible(connection.user)} in {visible(connection.vhost)}
+            {isCluster && `, on ${connection.node}`}
+            {isAway && ', which is away'}
           </span>
           <span class="muted">
             for <Ago time={connection.connected_at} />

@@ -1,7 +1,7 @@
 // The nodes of a cluster in lists, and one that is away.
 
 import { type Action, at, get } from '../lib/api';
-import { canLead, clusterVerdict, isCatchingUp, isKnown, PARTS, takesClients } from '../lib/cluster';
+import { canLead, closingOf, clusterVerdict, isCatchingUp, isKnown, partWord, takesClients } from '../lib/cluster';
 import { bytes, count, plural, span } from '../lib/format';
 import { useLive } from '../lib/live';
 import { nodeLink, place, setQuery } from '../lib/router';
@@ -20,13 +20,12 @@ export function NodeStatus({ node }: { node: NodeState }) {
   if (isKnown(node)) {
     if (node.disk_free_alarm) return <State tone="bad">Short of disk</State>;
     if (node.mem_alarm) return <State tone="bad">Short of memory</State>;
-    if (node.being_drained) return <State tone="warn">In maintenance</State>;
   }
+  const closing = closingOf(node);
+  if (closing) return <State tone="warn">{closing.word}</State>;
   if (isCatchingUp(node)) return <State tone="warn">Catching up</State>;
   return <State tone="good">Running</State>;
 }
-
-const partOf = (node: NodeState) => PARTS[node.cluster_part ?? 'outside'];
 
 /** A node that is away may never have told how far it was: then 0 says nothing. While none leads, nobody knows. */
 function lack(node: NodeState, nodes: NodeState[]): string {
@@ -46,7 +45,7 @@ export function NodeList({ nodes, current, more = false }: { nodes: NodeState[];
       title: 'Node',
       cell: (node) => <Name text={node.name} href={nodeLink(node.name)} isCurrent={node.name === current} />,
     },
-    { id: 'part', title: 'Part', width: 132, onPhone: true, cell: (node) => partOf(node)[0] },
+    { id: 'part', title: 'Part', width: 132, onPhone: true, cell: (node) => partWord(node, nodes) },
     { id: 'state', title: 'State', width: 142, onPhone: true, cell: (node) => <NodeStatus node={node} /> },
     more && {
       id: 'behind',
@@ -158,22 +157,21 @@ export function AwayNode({ node, nodes }: { node: NodeState; nodes: NodeState[] 
 export function Service({ node, nodes }: { node: Node; nodes: NodeState[] }) {
   const isAllowed = may.administrate.value;
   const { name } = node;
-  if (node.being_drained)
+  const closing = closingOf(node);
+  if (closing)
     return (
       <ActionForm
         action={{
           what: `Taking ${name} back into service`,
           method: 'DELETE',
-          path: maintenance(node),
-          cli: [['revive']],
+          path: `${closing.path}${at`?node=${name}`}`,
+          cli: [[closing.cli]],
         }}
         verb="Take it back into service"
         done={`Took ${name} back into service`}
         disabled={!isAllowed}
       >
-        <p>
-          <State tone="warn">In maintenance</State> It takes no clients.
-        </p>
+        <p>{closing.sentence}</p>
       </ActionForm>
     );
   return (
@@ -212,8 +210,6 @@ export function Grow({ node: { name } }: { node: Node }) {
   );
 }
 
-const maintenance = (node: Node) => at`warren/maintenance?node=${node.name}`;
-
 /** What the node that leads has in its memory alone. */
 const LEADERS_OWN = [
   'what recent-history exchanges remember',
@@ -225,13 +221,21 @@ function drain(node: Node, nodes: NodeState[]): void {
   const isLast = !nodes.some((other) => other.name !== name && takesClients(other));
   ask({
     title: `Take ${name} out of service?`,
+    preface: 'That ends:',
     effects: [
       'the connections of all clients that are connected to it; those of other nodes stay',
       ...(node.cluster_part === 'leader' ? LEADERS_OWN : []),
     ],
     note: 'It takes no clients until it is taken back into service, or started again.',
     warning: isLast ? 'No other node takes clients: nobody can connect then.' : undefined,
-    actions: [{ what: `Taking ${name} out of service`, method: 'POST', path: maintenance(node), cli: [['drain']] }],
+    actions: [
+      {
+        what: `Taking ${name} out of service`,
+        method: 'POST',
+        path: at`warren/maintenance?node=${name}`,
+        cli: [['drain']],
+      },
+    ],
     verb: 'Take it out of service',
     done: `Took ${name} out of service`,
   });
@@ -240,6 +244,7 @@ function drain(node: Node, nodes: NodeState[]): void {
 function lead({ name }: Node): void {
   ask({
     title: `Have ${name} lead?`,
+    preface: 'Lost with that:',
     effects: LEADERS_OWN,
     note: 'It takes over all queues and streams, within a moment. Clients keep their connections.',
     actions: [{ what: `Having ${name} lead`, method: 'POST', path: at`nodes/${name}/lead` }],

@@ -4,6 +4,7 @@ import { ACK_FIELDS, ACK_HISTORY, unansweredFor } from '../lib/acks';
 import { type Applications, useApplications } from '../lib/applications';
 import { count, plural, span, visible } from '../lib/format';
 import { useLive } from '../lib/live';
+import { useAway } from '../lib/nodes';
 import { LAG_TOLD } from '../lib/queues';
 import { link } from '../lib/router';
 import type { Channel, Consumer, Page, Queue } from '../lib/types';
@@ -99,6 +100,13 @@ export function Held({ consumer }: { consumer: Consumer }) {
 
 /** How a consumer does, in the same words wherever it is shown. */
 export function ConsumerState({ consumer, channel }: { consumer: Consumer; channel: Channel | undefined }) {
+  const { node } = consumer.channel_details;
+  if (useAway().includes(node))
+    return (
+      <State tone="bad" title={`It is connected to ${node}.`}>
+        Its node is away
+      </State>
+    );
   if (consumer.activity_status === 'waiting') return <State tone="calm">Waiting its turn</State>;
   const unacked = consumer.messages_unacknowledged;
   const time = unansweredFor(unacked, channel?.message_stats);

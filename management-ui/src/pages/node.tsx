@@ -143,7 +143,8 @@ function OneNode({ node, nodes }: { node: Node; nodes: NodeState[] }) {
         </div>
         <div>
           {isLeading(node) && <Listeners node={node} />}
-          <Certificates node={node} />
+          {/* No check is answered then. */}
+          {!node.closed_by?.includes('stop_app') && <Certificates node={node} />}
           <Process node={node} />
         </div>
       </div>

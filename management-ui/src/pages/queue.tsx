@@ -6,6 +6,7 @@ import { at, isAskable } from '../lib/api';
 import { bytes, count, plural, shownName, span, visible } from '../lib/format';
 import { backlogLines, historyQuery, rateLines } from '../lib/history';
 import { useLive } from '../lib/live';
+import { useNodes } from '../lib/nodes';
 import { filterOf, usePeek } from '../lib/peek';
 import { VERDICT_FIELDS, VERDICT_HISTORY, verdict } from '../lib/queues';
 import { go, lettersLink, link, place, queueLink } from '../lib/router';
@@ -131,12 +132,17 @@ function retentionOf(queue: Queue): string {
 
 /** The nodes that have a quorum queue or a stream, where there are several. */
 function Members({ queue: { leader, members = [], online = [] } }: { queue: Queue }) {
+  const learners = useNodes().data?.filter((node) => node.cluster_part === 'learner') ?? [];
   if (members.length < 2) return null;
   return (
     <p class="row members">
       <span class="muted">Members</span>
       {members.map((member) =>
-        online.includes(member) ? (
+        online.includes(member) && learners.some(({ name }) => name === member) ? (
+          <State key={member} tone="calm" title="It is catching up, or the number of nodes is even.">
+            {member} does not count
+          </State>
+        ) : online.includes(member) ? (
           <State key={member} tone="good" title="Online">
             {member === leader ? `${member} leads` : member}
           </State>

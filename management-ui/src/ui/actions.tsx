@@ -182,6 +182,8 @@ export function ActionForm({
 
 export interface Danger {
   title: string;
+  /** What stands above the effects, of something that can be undone. */
+  preface?: string;
   /** What goes with it, a line each: "4,532 messages", "2 consumers". */
   effects: string[];
   /** What is to be known of the time after that. */
@@ -229,7 +231,7 @@ async function runAll(actions: Action[], goesOn: () => boolean, onProgress: (at:
 }
 
 function Ask({ question }: { question: Danger }) {
-  const { title, effects, note, warning, actions, verb, typed, done, after } = question;
+  const { title, preface, effects, note, warning, actions, verb, typed, done, after } = question;
   const [text, setText] = useState('');
   const [progress, setProgress] = useState<number>();
   const [failed, setFailed] = useState<Error[]>([]);
@@ -267,7 +269,7 @@ function Ask({ question }: { question: Danger }) {
           <strong>{warning}</strong>
         </p>
       )}
-      <p>This cannot be undone. It removes:</p>
+      <p>{preface ?? 'This cannot be undone. It removes:'}</p>
       <ul class="effects">
         {effects.slice(0, 12).map((effect) => (
           <li key={effect}>{visible(effect)}</li>

@@ -3,14 +3,18 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import uPlot from 'uplot';
 import { clock, rate, short, span } from '../lib/format';
-import type { Line } from '../lib/history';
+import { type Line, stepOf, withGaps } from '../lib/history';
 import { isDark, range } from '../lib/prefs';
 
 const HEIGHT = 168;
 const sync = uPlot.sync('time');
 
 const style = (name: string) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
-const told = (value: number, unit: string) => (unit ? `${rate(value)}${unit}` : short(Math.round(value)));
+
+function told(value: number | null | undefined, unit: string): string {
+  if (value === null || value === undefined) return '–';
+  return unit ? `${rate(value)}${unit}` : short(Math.round(value));
+}
 
 /** Steps between the lines of the scale: each is a number that its label shows as it is. */
 const STEPS = [
@@ -27,7 +31,10 @@ function aligned(lines: Line[]): uPlot.AlignedData {
     return [[now - range.value, now], ...lines.map(() => [null, null])];
   }
   const times = [...new Set(lines.flatMap((line) => [...line.points.keys()]))].sort((a, b) => a - b);
-  return [times.map((time) => time / 1000), ...lines.map((line) => times.map((time) => line.points.get(time) ?? null))];
+  const moments = withGaps(times, stepOf(range.value) * 1000);
+  // A line ends at null, and passes over undefined.
+  const valuesOf = (line: Line) => moments.map(({ time, isGap }) => (isGap ? null : line.points.get(time)));
+  return [moments.map(({ time }) => time / 1000), ...lines.map(valuesOf)];
 }
 
 export function Chart({ title, lines }: { title: string; lines: Line[] }) {
@@ -80,7 +87,6 @@ export function Chart({ title, lines }: { title: string; lines: Line[] }) {
             dash: [[], [], [2, 3]][index] ?? [],
             fill: unit === '' && index === 0 ? `${style(line.color)}22` : undefined,
             points: { show: false },
-            spanGaps: true,
           }),
         ),
       ],
@@ -110,7 +116,7 @@ export function Chart({ title, lines }: { title: string; lines: Line[] }) {
           {lines.map((line, index) => (
             <li key={line.label}>
               <i style={{ borderColor: `var(${line.color})`, borderTopStyle: index === 2 ? 'dotted' : 'solid' }} />
-              {line.label} <b>{told((at === null ? undefined : data[index + 1]?.[at]) ?? line.now, line.unit)}</b>
+              {line.label} <b>{told(at === null ? line.now : data[index + 1]?.[at], line.unit)}</b>
             </li>
           ))}
         </ul>
@@ -154,7 +160,7 @@ function Numbers({ title, lines, data }: { title: string; lines: Line[]; data: u
             <td class="first">{clock((times[at] ?? 0) * 1000)}</td>
             {lines.map((line, index) => (
               <td key={line.label} class="number on-phone" data-title={line.label}>
-                {told(data[index + 1]?.[at] ?? 0, line.unit)}
+                {told(data[index + 1]?.[at], line.unit)}
               </td>
             ))}
           </tr>

@@ -1,6 +1,6 @@
 // The pages in the order of the menu, with the key that follows `g`.
 
-import { useNodes } from '../lib/nodes';
+import { useIsCluster } from '../lib/nodes';
 import type { IconName } from './icon';
 
 export interface PageEntry {
@@ -39,4 +39,4 @@ export const PAGES: PageEntry[] = [
 const PAGES_OF_CLUSTERS = PAGES.map((page) => (page.id === 'node' ? { ...page, title: 'Nodes' } : page));
 
 /** The pages with the titles that they have for this broker. */
-export const usePages = (): PageEntry[] => ((useNodes().data?.length ?? 0) > 1 ? PAGES_OF_CLUSTERS : PAGES);
+export const usePages = (): PageEntry[] => (useIsCluster() ? PAGES_OF_CLUSTERS : PAGES);

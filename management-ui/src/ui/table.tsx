@@ -78,9 +78,14 @@ export function Table<T>(props: Props<T>) {
     [path, sort, isReverse],
   );
   const { rows, total, totalAll, live } = useRows<T>(address, rowKey, first, last);
-  const isHeld = useRef(false);
+  const [isHeld, setHeld] = useState(false);
   // Rows of the former list are not held once those of this one are there.
-  const shown = useHeld(rows, rowKey, isHeld, `${address(0)} ${first} ${live.isFormer}`);
+  const isWhole = Object.keys(rows).length === total;
+  const shown = useHeld(rows, rowKey, { isHeld, isWhole }, `${address(0)} ${first} ${live.isFormer}`);
+  const present = new Set(Object.values(rows).map(rowKey));
+  /** Of a longer list it may only have moved to a part that is not known. */
+  const isGone = (row: T) => isWhole && !present.has(rowKey(row));
+  const length = Math.max(total ?? 0, ...Object.keys(shown).map((index) => Number(index) + 1));
   const selection = useSelection<T>(path, shown, rowKey, address);
 
   const measure = useCallback(() => {
@@ -112,7 +117,7 @@ export function Table<T>(props: Props<T>) {
     selection.clear,
   );
 
-  const end = Math.min(last, total ?? 0);
+  const end = Math.min(last, length);
   const visibleRows: [number, T | undefined][] = [];
   for (let index = first; index < end; index += 1) visibleRows.push([index, shown[index]]);
   const span = columns.length + (bulk ? 1 : 0);
@@ -181,19 +186,15 @@ export function Table<T>(props: Props<T>) {
             ))}
           </tr>
         </thead>
-        <tbody
-          ref={body}
-          class="opens"
-          onPointerEnter={() => (isHeld.current = true)}
-          onPointerLeave={() => (isHeld.current = false)}
-        >
+        <tbody ref={body} class="opens" onPointerEnter={() => setHeld(true)} onPointerLeave={() => setHeld(false)}>
           {first > 0 && <Space height={first * rowHeight} />}
           {visibleRows.map(([index, row]) => (
             <tr
               key={row ? rowKey(row) : `at ${index}`}
               aria-rowindex={index + 2}
               data-index={index}
-              class={row && selection.rows.has(rowKey(row)) ? 'ticked' : ''}
+              class={row && isGone(row) ? 'gone' : row && selection.rows.has(rowKey(row)) ? 'ticked' : ''}
+              title={row && isGone(row) ? 'Not in this list any more' : undefined}
               style={{ height: `${rowHeight}px` }}
             >
               {!row && (
@@ -224,7 +225,7 @@ export function Table<T>(props: Props<T>) {
                 ))}
             </tr>
           ))}
-          {end < (total ?? 0) && <Space height={((total ?? 0) - end) * rowHeight} />}
+          {end < length && <Space height={(length - end) * rowHeight} />}
         </tbody>
       </table>
       {total === 0 && props.empty(totalAll)}
@@ -318,12 +319,13 @@ function useRows<T>(address: (page: number) => string, rowKey: (row: T) => strin
 function useHeld<T>(
   rows: Record<number, T>,
   rowKey: (row: T) => string,
-  isHeld: { current: boolean },
+  { isHeld, isWhole }: { isHeld: boolean; isWhole: boolean },
   view: string,
 ): Record<number, T> {
   const before = useRef<{ view: string; rows: Record<number, T> }>({ view: '', rows: {} });
   let shown = rows;
-  if (isHeld.current && before.current.view === view && Object.keys(before.current.rows).length > 0) {
+  // Without any there is nothing that could move under the pointer.
+  if (isHeld && before.current.view === view && Object.keys(rows).length > 0) {
     const newest = new Map(Object.values(rows).map((row) => [rowKey(row), row]));
     shown = Object.fromEntries(
       Object.entries(before.current.rows).map(([index, row]) => [index, newest.get(rowKey(row)) ?? row]),
@@ -335,6 +337,8 @@ function useHeld<T>(
       const row = shown[index] ?? added.shift();
       if (row) shown[index] = row;
     }
+    // Those that are gone still have their places.
+    if (isWhole) for (const row of added) shown[Object.keys(shown).length] = row;
   }
   before.current = { view, rows: shown };
   return shown;

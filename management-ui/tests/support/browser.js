@@ -89,6 +89,9 @@ export async function tooWide(page, widths = [360, 768, 1360, 2560]) {
       return Math.max(document.documentElement.scrollWidth - innerWidth, main.scrollWidth - main.clientWidth);
     });
     if (over > 0) found.push(`${over} pixels too wide at ${width}`);
+    // The content scrolls, and the menu stays.
+    const below = await page.evaluate(() => document.documentElement.scrollHeight - innerHeight);
+    if (below > 0) found.push(`${below} pixels too long at ${width}`);
   }
   await page.setViewportSize({ width: 1360, height: 900 });
   return found;
