@@ -5,6 +5,9 @@
 //! Not earlier: in a line all wait for the slowest, and some libraries give up on a socket that is not read for a second. Above the watermark
 //! publishers are blocked anyway, so nobody can begin a message to keep a turn with.
 //!
+//! But for a node whose messages wait for a slow way to the one that leads: its alarm would block the publishers of all nodes, for as long as
+//! half its memory takes to cross. There the turns begin when a quarter of the watermark waits.
+//!
 //! What a client announces is not counted: it could take all room with a few bytes. A turn is for a message of any size for the same reason.
 
 use std::io;
@@ -38,6 +41,8 @@ pub(super) struct Intakes {
     bytes_max: AtomicUsize,
     /// Bytes that those who have a turn may keep on their way to the disks.
     finished_max: AtomicUsize,
+    /// Bytes of `finished` from which on there are turns, however much memory is left.
+    backlog_max: AtomicUsize,
     /// Bytes of messages that have come in part.
     unfinished: AtomicUsize,
     /// Bytes of those that have become whole, and whose connections have had no credit since.
@@ -58,6 +63,7 @@ impl Intakes {
         let all = Self {
             bytes_max: AtomicUsize::new(0),
             finished_max: AtomicUsize::new(0),
+            backlog_max: AtomicUsize::new(usize::MAX),
             unfinished: AtomicUsize::new(0),
             finished: AtomicUsize::new(0),
             turns: Arc::new(Semaphore::new(TURNS_MIN)),
@@ -82,12 +88,17 @@ impl Intakes {
         *count = *count + more - self.turns.forget_permits(fewer);
     }
 
+    /// The watermark of a node whose messages go to another one; none if they do not.
+    pub(super) fn limit_backlog(&self, watermark: Option<u64>) {
+        self.backlog_max.store(watermark.map_or(usize::MAX, |it| within((it / 4).max(BYTES_MIN))), Relaxed);
+    }
+
     fn bytes(&self) -> usize {
         self.unfinished.load(Relaxed) + self.finished.load(Relaxed)
     }
 
     fn are_full(&self) -> bool {
-        self.bytes() > self.bytes_max.load(Relaxed)
+        self.bytes() > self.bytes_max.load(Relaxed) || self.finished.load(Relaxed) > self.backlog_max.load(Relaxed)
     }
 
     /// Otherwise a turn need not last until the disks have its message: a crowd would get two messages into each sync.
@@ -337,6 +348,22 @@ mod tests {
         assert!(intake.is_crowded());
         all.limit(500 << 20, 0);
         assert!(!intake.is_crowded());
+    }
+
+    #[test]
+    fn what_waits_for_another_node_brings_about_turns_long_before_an_alarm() {
+        let (all, [mut whole, mut first, mut second, mut third]) = intakes();
+        all.limit(0, 64 << 20);
+        whole.count(17 * MIB, true);
+        whole.count(0, false);
+        for (watermark, is_third_read) in [(None, true), (Some(64 << 20), false), (Some(68 << 20), true)] {
+            all.limit_backlog(watermark);
+            let read = [&mut first, &mut second, &mut third].map(|intake| {
+                intake.count(MIB, true);
+                is_read(intake)
+            });
+            assert_eq!(read, [true, true, is_third_read], "{watermark:?}");
+        }
     }
 
     #[test]

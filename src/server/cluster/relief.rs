@@ -127,6 +127,7 @@ impl Cluster {
         let used = self.house().map_or(own.facts.memory_used, |house| house.shared.alarms.memory().0);
         // All that comes in here goes there.
         self.clients.intakes.limit(if is_short_there { u64::MAX } else { used }, own.facts.memory_limit);
+        self.clients.intakes.limit_backlog(self.house().is_none().then_some(own.facts.memory_limit));
     }
 
     /// Puts the alarms of other nodes in force.
