@@ -1,5 +1,6 @@
 //! What crosses a connection between nodes, as bytes; whoever has the socket moves them. Beats and reports pass what groups send, also in the
-//! middle of a long frame: a node is there as long as the way to it works, however much waits for that way.
+//! middle of a long frame: a node is there as long as the way to it works, however much waits for that way. Where that is slow,
+//! little is put on it at a time.
 //!
 //! ```text
 //! frame: length u32, kind u8, so many bytes
@@ -15,7 +16,8 @@ use std::mem;
 
 use bytes::{Bytes, BytesMut};
 
-use super::BadFrame;
+use super::window::Window;
+use super::{BadFrame, Beat};
 
 pub const BEAT: u8 = 0;
 pub const GROUPS: u8 = 1;
@@ -51,6 +53,8 @@ pub struct Sender {
     frames: VecDeque<Unsent>,
     ahead: VecDeque<(u8, Bytes)>,
     samples: VecDeque<Bytes>,
+    /// For `frames` and `samples`.
+    window: Window,
 }
 
 /// A frame of groups.
@@ -66,7 +70,8 @@ impl Sender {
     #[must_use]
     pub fn new(credit: usize) -> Self {
         assert!(credit >= 2 * FRAME_COST, "there is credit for two frames");
-        Self { credit, spent: 0, frames: VecDeque::new(), ahead: VecDeque::new(), samples: VecDeque::new() }
+        let (frames, ahead, samples) = Default::default();
+        Self { credit, spent: 0, frames, ahead, samples, window: Window::default() }
     }
 
     /// Takes what groups have for the node, unless there is no credit for it. Whether there was.
@@ -88,6 +93,23 @@ impl Sender {
         }
     }
 
+    /// The same for a beat.
+    pub fn send_beat(&mut self, beat: &Beat) {
+        self.window.note_beat(beat.sent_ms);
+        self.send_ahead(BEAT, beat.bytes());
+    }
+
+    /// A beat of the node has come, which tells how much it has got.
+    pub fn hear_beat(&mut self, beat: &Beat, now_ms: u64) {
+        self.window.note_echo(beat.echo_ms, now_ms);
+    }
+
+    /// Whether beats are late because the way was found slow a moment ago. That passes by itself.
+    #[must_use]
+    pub fn is_draining(&self, now_ms: u64) -> bool {
+        self.window.is_draining(now_ms)
+    }
+
     /// Takes all of a round of samples, or loses it: if the one before still waits, or it has more parts than may wait.
     pub fn send_samples(&mut self, samples: &Bytes) {
         if self.samples.is_empty() && samples.len() < WAITING_MAX * PART_BYTES {
@@ -104,18 +126,22 @@ impl Sender {
 
     /// Loses all that waits. To be called before each connection: the rest of a frame is no frame.
     pub fn clear(&mut self) {
-        *self = Self::new(self.credit);
+        *self = Self { window: self.window.renewed(), ..Self::new(self.credit) };
     }
 
-    /// Appends what is to be written next: a frame, or so many bytes of one of groups. How many those are without their front; none if nothing waits.
+    /// Appends what is to be written next: a frame, or so many bytes of one of groups. How many those are without their front; none if nothing waits, or all
+    /// has to wait for the node's next beat. With `usize::MAX` no frame is cut.
     pub fn take(&mut self, part_bytes: usize, into: &mut Vec<Bytes>) -> Option<usize> {
-        let (kind, body) = match self.ahead.pop_front() {
-            Some(frame) => frame,
-            None if self.frames.is_empty() => (SAMPLES, self.samples.pop_front()?),
-            None => return self.take_part(part_bytes, into),
+        if let Some((kind, body)) = self.ahead.pop_front() {
+            return Some(put_whole(kind, body, into));
+        }
+        let bytes = match self.window.room() {
+            0 => return None,
+            _ if self.frames.is_empty() => put_whole(SAMPLES, self.samples.pop_front()?, into),
+            _ if part_bytes == usize::MAX => self.take_part(part_bytes, into)?,
+            room => self.take_part(part_bytes.min(room), into)?,
         };
-        let bytes = body.len();
-        into.extend([Bytes::copy_from_slice(&front(kind, bytes)), body]);
+        self.window.note_written(bytes);
         Some(bytes)
     }
 
@@ -139,6 +165,12 @@ impl Sender {
         into.push(frame.pieces[0].split_to(wanted));
         Some(bytes)
     }
+}
+
+fn put_whole(kind: u8, body: Bytes, into: &mut Vec<Bytes>) -> usize {
+    let bytes = body.len();
+    into.extend([Bytes::copy_from_slice(&front(kind, bytes)), body]);
+    bytes
 }
 
 /// One that does not fit is refused by whoever reads it.

@@ -29,6 +29,7 @@ mod pace;
 mod replica;
 #[cfg(test)]
 mod tests;
+mod window;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -264,6 +264,20 @@ def narrow(node: Node, megabits: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def narrow_from(node: Node, megabits: int, queue_ms: int) -> Iterator[None]:
+    """No more than so many a second go from it to other nodes. Packets that would wait longer are lost."""
+    tc = f"ip netns exec {node.name} tc"
+    run(f"{tc} qdisc add dev eth0 root handle 1: htb")
+    try:
+        run(f"{tc} class add dev eth0 parent 1: classid 1:2 htb rate {megabits}mbit quantum 1600")
+        run(f"{tc} qdisc add dev eth0 parent 1:2 tbf rate {megabits}mbit burst 3200 latency {queue_ms}ms")
+        run(f"{tc} filter add dev eth0 parent 1: protocol ip u32 match ip dst {NODES} flowid 1:2")
+        yield
+    finally:
+        run(f"{tc} qdisc delete dev eth0 root")
+
+
+@contextlib.contextmanager
 def frozen(node: Node) -> Iterator[None]:
     """It does nothing, and then goes on as if no time had passed."""
     node.signal(signal.SIGSTOP)

@@ -13,7 +13,7 @@ use crate::management::{ClusterNode, Part};
 
 use super::pace::Pace;
 use super::relief::{most_certificates_last, objection, obstacle};
-use super::{Cluster, OVERSIGHT};
+use super::{Cluster, OVERSIGHT, number_of, short_name};
 
 /// How much longer it takes for a node that the bridge had lost as well. Its clients have not waited for this, and one that comes back
 /// reaches the others one after the other.
@@ -85,6 +85,8 @@ impl Cluster {
             let found = patience.and_then(|patience| bridges.look(&nodes, milliseconds(patience)));
             // The clients of most nodes would not get to the bridge.
             let found = found.filter(|_| !self.keys.load().is_ending() || most_certificates_last(&nodes));
+            // The next one to lead would fill its way to that node just so.
+            let found = found.filter(|(_, it)| !self.links.is_draining(number_of(short_name(it)), self.now_ms()));
             let Some((bridge, missed)) = found.filter(|_| PACE.allows(self.now_ms())) else { continue };
             let why = if nodes.iter().any(|node| node.name == bridge && node.reaches_all(&nodes)) {
                 format!("this node and {missed} do not reach each other, and another one reaches both")

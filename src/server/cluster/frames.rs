@@ -42,6 +42,11 @@ impl Outgoing {
         give(&mut self.sender.lock());
         self.more.send_replace(());
     }
+
+    /// See [`Sender::is_draining`].
+    pub(super) fn is_draining(&self, now_ms: u64) -> bool {
+        self.sender.lock().is_draining(now_ms)
+    }
 }
 
 impl Waiting {

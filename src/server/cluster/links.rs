@@ -31,7 +31,7 @@ use crate::broker::Letter;
 use crate::management::{LinkFacts, NodeReport, Unsteady};
 use crate::model::ids::ConnectionId;
 use crate::model::narrow::narrow;
-use crate::raft::link::{BEAT, CLOSED, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES};
+use crate::raft::link::{BEAT, CLOSED, GROUPS, LOST, PART_BYTES, REPORT, SAMPLES, Sender};
 use crate::raft::{Beat, Frame};
 
 use super::super::admission::Descriptors;
@@ -226,6 +226,11 @@ impl Links {
         self.0.lock().get(&node).is_none_or(|link| !link.steadiness.flaps() && !link.steadiness.is_shut())
     }
 
+    /// See [`Sender::is_draining`].
+    pub(super) fn is_draining(&self, node: u16, now_ms: u64) -> bool {
+        self.0.lock().get(&node).is_some_and(|link| link.outgoing.is_draining(now_ms))
+    }
+
     /// The nodes to which the way cannot be counted on, as RabbitMQ names them.
     pub(super) fn unsteady(&self) -> Unsteady {
         let links = self.0.lock();
@@ -292,7 +297,7 @@ impl Links {
     }
 
     pub(super) fn beat(&self, node: u16, beat: &Beat) {
-        self.put(node, BEAT, beat.bytes());
+        self.with_sender(node, |sender| sender.send_beat(beat));
     }
 
     pub(super) fn report(&self, node: u16, text: &[u8]) {
@@ -312,14 +317,16 @@ impl Links {
     }
 
     pub(super) fn send_samples(&self, node: u16, samples: &Bytes) {
-        if let Some(link) = self.0.lock().get(&node) {
-            link.outgoing.with(|sender| sender.send_samples(samples));
-        }
+        self.with_sender(node, |sender| sender.send_samples(samples));
     }
 
     fn put(&self, node: u16, kind: u8, body: Vec<u8>) {
+        self.with_sender(node, |sender| sender.send_ahead(kind, body));
+    }
+
+    fn with_sender(&self, node: u16, give: impl FnOnce(&mut Sender)) {
         if let Some(link) = self.0.lock().get(&node) {
-            link.outgoing.with(|sender| sender.send_ahead(kind, body));
+            link.outgoing.with(give);
         }
     }
 }
@@ -717,6 +724,7 @@ fn hear_report(cluster: &Cluster, greeting: &Greeting, body: &[u8]) -> ControlFl
 }
 
 fn hear_beat(cluster: &Cluster, node: u16, beat: Beat) {
+    cluster.links.with_sender(node, |sender| sender.hear_beat(&beat, cluster.now_ms()));
     let has_other_claims = cluster.detector.lock().hear(node, beat, cluster.now_ms());
     cluster.renew_lease();
     if has_other_claims {

@@ -127,7 +127,7 @@ impl World {
         if link.is_busy() {
             self.oracle.tally.note(Seen::BeatWentAhead);
         }
-        link.sender.send_ahead(BEAT, beat.bytes());
+        link.sender.send_beat(beat);
     }
 
     /// A node reads some of what others send.
@@ -149,8 +149,9 @@ impl World {
             return self.process(at).journal.tell(Letter::Frame(body));
         }
         assert_eq!(kind, BEAT);
-        let now = self.detector_ms();
-        self.process_mut(at).detector.hear(node(from).0, Beat::read(&body).unwrap(), now);
+        let (beat, now) = (Beat::read(&body).unwrap(), self.detector_ms());
+        self.network.links.get_mut(&(at, from)).into_iter().for_each(|link| link.sender.hear_beat(&beat, now));
+        self.process_mut(at).detector.hear(node(from).0, beat, now);
     }
 
     /// Resets or slows a connection of a node, or all of them.

@@ -1,0 +1,226 @@
+//! How many bytes may be on their way to another node, so that a beat behind them is not late. Sockets hold a third of a MiB and routers
+//! may hold more: on a slow way that is longer than a lease, and a leader would be deposed each time that it has something to send.
+//!
+//! The echo of a beat tells that all before it has arrived, and how long that took. There is no limit until one comes late. From then on
+//! it is what crosses in [`QUEUE_MS`] more than the way takes when it is empty; it grows fourfold with each beat that shows room.
+
+use std::collections::VecDeque;
+
+/// How long a beat may wait behind other bytes, in milliseconds, where there is a limit.
+const QUEUE_MS: u64 = 300;
+/// With this wait it comes down. Below that it stays: other connections fill the same routers, and would take all that this one leaves.
+const LATE_MS: u64 = 600;
+/// What an empty way is taken to need at most: the very first beat may have waited.
+const TRIP_MS: u64 = 400;
+/// Between two beats: bytes may have arrived so much earlier than an echo tells.
+const BEAT_MS: u64 = 100;
+/// Bytes that may always be on their way: half a second at 256 kbit/s. A beat that is late behind fewer is so for another reason.
+const BYTES_MIN: u64 = 16 * 1024;
+/// By then a way of 1 Mbit/s has carried what sockets hold, in milliseconds.
+const DRAINING_MS: u64 = 4_000;
+/// Beats that are remembered while there is no echo.
+const MARKS_MAX: usize = 256;
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(super) struct Window {
+    bytes: u64,
+    /// When that has last come down by half or more, in milliseconds.
+    lowered_ms: Option<u64>,
+    /// Bytes since the connection began, and those of them that are known to have arrived.
+    written: u64,
+    arrived: u64,
+    /// When that became known, in milliseconds.
+    arrived_ms: u64,
+    /// Beats without an echo, the oldest first.
+    marks: VecDeque<Mark>,
+    /// The shortest time to an echo, in milliseconds.
+    quickest_ms: u64,
+}
+
+/// A beat, and where it is among the bytes.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    sent_ms: u64,
+    written: u64,
+    /// Of those, the ones that were not known to have arrived, and since when they may have been crossing.
+    ahead: u64,
+    since_ms: u64,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            bytes: u64::MAX,
+            lowered_ms: None,
+            written: 0,
+            arrived: 0,
+            arrived_ms: 0,
+            marks: VecDeque::new(),
+            quickest_ms: TRIP_MS,
+        }
+    }
+}
+
+impl Window {
+    /// That of the next connection, which takes the same way.
+    pub(super) fn renewed(&self) -> Self {
+        Self { bytes: self.bytes, quickest_ms: self.quickest_ms, ..Self::default() }
+    }
+
+    /// Bytes that may be written now.
+    pub(super) fn room(&self) -> usize {
+        usize::try_from(self.bytes.saturating_sub(self.written - self.arrived)).unwrap_or(usize::MAX)
+    }
+
+    /// Whether the way was found slow a moment ago, and may still have what was put on it before.
+    pub(super) fn is_draining(&self, now_ms: u64) -> bool {
+        self.lowered_ms.is_some_and(|lowered_ms| now_ms < lowered_ms + DRAINING_MS)
+    }
+
+    pub(super) fn note_written(&mut self, bytes: usize) {
+        self.written += bytes as u64;
+    }
+
+    /// A beat follows what was written.
+    pub(super) fn note_beat(&mut self, sent_ms: u64) {
+        if self.marks.len() == MARKS_MAX {
+            self.marks.pop_front();
+        }
+        let (written, since_ms) = (self.written, self.arrived_ms.min(sent_ms.saturating_sub(BEAT_MS)));
+        self.marks.push_back(Mark { sent_ms, written, ahead: written - self.arrived, since_ms });
+    }
+
+    /// The other node has heard the beat that was sent at `echo_ms`.
+    pub(super) fn note_echo(&mut self, echo_ms: u64, now_ms: u64) {
+        // Each of them: the last of those that have waited behind a burst has not waited long.
+        while let Some(mark) = self.marks.pop_front_if(|mark| mark.sent_ms <= echo_ms) {
+            self.learn(mark, now_ms);
+        }
+    }
+
+    fn learn(&mut self, Mark { sent_ms, written, ahead, since_ms }: Mark, now_ms: u64) {
+        let taken_ms = now_ms.saturating_sub(sent_ms);
+        (self.arrived, self.arrived_ms, self.quickest_ms) = (written, now_ms, self.quickest_ms.min(taken_ms));
+        let fitting =
+            ahead.saturating_mul(self.quickest_ms + BEAT_MS + QUEUE_MS) / now_ms.saturating_sub(since_ms).max(BEAT_MS);
+        if taken_ms < self.quickest_ms + LATE_MS {
+            self.bytes = self.bytes.max(fitting);
+        } else if ahead >= BYTES_MIN {
+            let bytes = self.bytes.min(fitting).max(BYTES_MIN);
+            self.lowered_ms = (bytes <= self.bytes / 2).then_some(now_ms).or(self.lowered_ms);
+            self.bytes = bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A way that takes 320 KiB at once and loses nothing.
+    #[derive(Default)]
+    struct Way {
+        window: Window,
+        now_ms: u64,
+        /// Bytes that the sender gets every ten seconds; none if it always has more.
+        burst: Option<u64>,
+        written: u64,
+        crossed: u64,
+        /// When each beat on it was sent, and behind how many bytes.
+        beats: VecDeque<(u64, u64)>,
+        /// When each beat that has crossed is back, and when it was sent.
+        echoes: VecDeque<(u64, u64)>,
+        heard_ms: u64,
+        echo_ms: u64,
+    }
+
+    impl Way {
+        /// Seconds pass, at so many bytes a millisecond and with this time for a round trip. The greatest age of the latest echo, and the
+        /// percentage of the way that was used.
+        fn pass(&mut self, seconds: u64, rate: u64, trip_ms: u64) -> (u64, u64) {
+            let (crossed, mut age_ms) = (self.crossed, 0);
+            for _ in 0..seconds * 1000 {
+                self.now_ms += 1;
+                let now_ms = self.now_ms;
+                self.crossed = self.written.min(self.crossed + rate);
+                while let Some((sent_ms, _)) = self.beats.pop_front_if(|(_, behind)| *behind <= self.crossed) {
+                    self.echoes.push_back((now_ms + trip_ms, sent_ms));
+                }
+                while let Some((_, sent_ms)) = self.echoes.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
+                    self.heard_ms = sent_ms;
+                }
+                if now_ms.is_multiple_of(BEAT_MS) {
+                    self.echo_ms = self.heard_ms;
+                    self.window.note_echo(self.echo_ms, now_ms);
+                    self.window.note_beat(now_ms);
+                    self.beats.push_back((now_ms, self.written));
+                }
+                if now_ms > 1000 {
+                    let waiting = self.burst.map_or(u64::MAX, |it| it * (now_ms / 10_000 + 1) - self.written);
+                    let bytes = (320 * 1024 - (self.written - self.crossed)).min(self.window.room() as u64);
+                    let bytes = bytes.min(waiting);
+                    self.window.note_written(usize::try_from(bytes).unwrap());
+                    self.written += bytes;
+                }
+                age_ms = age_ms.max(now_ms - self.echo_ms);
+            }
+            (age_ms, (self.crossed - crossed) * 100 / (seconds * 1000 * rate))
+        }
+    }
+
+    #[test]
+    fn beats_on_a_slow_way_are_late_only_at_first_and_the_way_is_used() {
+        // From 256 kbit/s to 2 Mbit/s.
+        for (rate, trip_ms) in [(32, 0), (64, 0), (125, 0), (125, 200), (250, 0), (250, 200)] {
+            let mut way = Way::default();
+            assert!(way.pass(25, rate, trip_ms).0 > 1000, "{rate}: it is no slow way");
+            let (age_ms, percent) = way.pass(60, rate, trip_ms);
+            assert!(way.window.is_draining(way.window.lowered_ms.unwrap()) && !way.window.is_draining(way.now_ms));
+            assert!(age_ms < 900 && percent > 90, "{rate}, {trip_ms} ms: {age_ms} ms, {percent} %");
+        }
+    }
+
+    #[test]
+    fn the_beat_behind_a_burst_is_quick_and_shows_no_room() {
+        for burst in [200_000, 300_000, 1_000_000] {
+            let mut way = Way { burst: Some(burst), ..Way::default() };
+            assert!(way.pass(9, 125, 0).0 > 1000, "{burst}: it is no slow way");
+            let (age_ms, _) = way.pass(60, 125, 0);
+            assert!(age_ms < 900, "{burst}: {age_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_fast_way_has_no_limit_and_is_fast_again_soon_after_it_was_slow() {
+        let mut way = Way::default();
+        way.pass(10, 100_000, 200);
+        assert_eq!(way.window.bytes, u64::MAX);
+        way.pass(20, 32, 0);
+        assert!(way.window.bytes < 2 * BYTES_MIN, "{:?}", way.window.bytes);
+        way.pass(3, 100_000, 0);
+        assert_eq!(way.pass(3, 100_000, 0).1, 100);
+    }
+
+    #[test]
+    fn a_node_that_stands_still_beside_few_bytes_brings_about_no_limit() {
+        let mut window = Window::default();
+        for (sent_ms, back_ms) in [(100, 200), (200, 30_000)] {
+            window.note_written(1000);
+            window.note_beat(sent_ms);
+            window.note_echo(sent_ms, back_ms);
+        }
+        assert_eq!(window.bytes, u64::MAX);
+    }
+
+    #[test]
+    fn what_has_waited_for_very_long_makes_room_with_its_echo() {
+        let mut window = Window { bytes: BYTES_MIN, ..Window::default() };
+        window.note_written(window.room());
+        (1..=2 * MARKS_MAX as u64).for_each(|sent_ms| window.note_beat(sent_ms));
+        assert_eq!((window.marks.len(), window.room()), (MARKS_MAX, 0));
+        assert!(window.renewed().room() as u64 == BYTES_MIN);
+        window.note_echo(2 * MARKS_MAX as u64, 1000);
+        assert!(window.room() as u64 >= BYTES_MIN);
+    }
+}
