@@ -151,7 +151,8 @@ test('clients are shown with their node, and not as being at work while that is 
   await page.getByRole('radio', { name: 'Node' }).click();
   await page.getByText(`rabbit@${frozen}`, { exact: true }).waitFor();
   process.kill('SIGSTOP');
-  await page.getByText('Its node is away').waitFor();
+  await page.getByText('Its node is away').click();
+  await page.getByText('Nothing is heard of its channels.').waitFor();
   await visited.to('clients?view=slow');
   await page.getByRole('row', { name: /^worker .* Its node is away/ }).waitFor();
   await visited.close();

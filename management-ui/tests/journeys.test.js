@@ -485,6 +485,12 @@ test('nothing moves under the pointer when rows are ticked', async () => {
   await page.getByRole('button', { name: 'Tick all 3' }).click();
   await page.getByText('3 ticked').waitFor();
   assert.deepEqual(await places(), before);
+  // The key that ends a dialog does no more than that.
+  await page.getByRole('button', { name: 'Delete', exact: true }).click();
+  await page.getByRole('dialog').waitFor();
+  await page.keyboard.press('Escape');
+  await page.getByRole('dialog').waitFor({ state: 'detached' });
+  assert.equal(await page.getByText('3 ticked').count(), 1);
   await visited.close();
 });
 
@@ -506,11 +512,23 @@ test('a row that goes under the pointer is struck out, and hides no other one', 
   await visited.close();
 });
 
+test('numbers that are held under the pointer, and not known any more, are struck out', async () => {
+  for (let number = 100; number < 250; number += 1) await channel.assertQueue(`long.${number}`, { exclusive: true });
+  const visited = await visit(browser, broker.url);
+  const { page } = visited;
+  await visited.to('queues?find=long.&sort=name');
+  await page.getByRole('link', { name: 'long.101' }).hover();
+  await channel.deleteQueue('long.100');
+  await page.locator('tr.moved').filter({ hasText: 'long.100' }).waitFor();
+  for (let number = 101; number < 250; number += 1) await channel.deleteQueue(`long.${number}`);
+  await visited.close();
+});
+
 test('a chart has no values for a time of which there are no samples', async () => {
   const visited = await visit(browser, broker.url, { isRefused: true });
   const { page } = visited;
   const now = Math.floor(Date.now() / 5_000) * 5_000;
-  const samples = [0, 5, 60, 65].map((age) => ({ sample: 7, timestamp: now - age * 1_000 }));
+  const samples = [0, 5, 60, 65].map((age) => ({ sample: age, timestamp: now - age * 1_000 }));
   // Without a stream the page asks for each thing.
   await page.route('**/api/events/stream*', (route) => route.fulfill({ status: 404 }));
   await page.route(/api\/overview\?.*lengths_age/, async (route) => {
@@ -522,7 +540,7 @@ test('a chart has no values for a time of which there are no samples', async () 
   await page.reload();
   const chart = page.getByRole('figure').filter({ hasText: 'Messages in queues' });
   await chart.getByRole('button', { name: 'Table' }).click();
-  assert.deepEqual(await chart.locator('td[data-title=Ready]').allInnerTexts(), ['7', '7', '–', '7', '7']);
+  assert.deepEqual(await chart.locator('td[data-title=Ready]').allInnerTexts(), ['65', '60', '–', '5', '0']);
   await page.unrouteAll({ behavior: 'ignoreErrors' });
   await visited.close();
 });

@@ -16,6 +16,7 @@ async function library(name) {
 }
 const { verdict } = await library('queues');
 const { clusterVerdict } = await library('cluster');
+const { withGaps, withoutRepeats } = await library('samples');
 
 /** Counts at each of the last minutes, the newest first. */
 const samples = (...counts) => ({
@@ -113,7 +114,7 @@ test('voters that are there and cannot help are not counted on', () => {
       [{}, drained, { closed_by: ['stop_app'] }],
       'warn',
       'b and c are out of service',
-      'They still vote. Without all of them nothing can be written or read.',
+      'They still vote, and the others alone are no majority.',
     ],
     [
       [{}, drained, {}, {}, {}],
@@ -127,6 +128,12 @@ test('voters that are there and cannot help are not counted on', () => {
       'All 3 nodes are there',
       'If one goes away, the others go on.',
     ],
+    [
+      [{}, away, drained, {}, {}],
+      'warn',
+      '1 of 5 nodes is away',
+      'The others go on without b. c is out of service. It still votes. Stop no other node before it is back.',
+    ],
     [[drained, drained, drained], 'bad', 'No node takes clients', 'Take one back into service.'],
     [
       [{}, { cut_from: ['c'] }, { cut_from: ['b'] }],
@@ -138,4 +145,21 @@ test('voters that are there and cannot help are not counted on', () => {
   for (const [nodes, tone, word, sentence] of cases) {
     assert.deepEqual(clusterVerdict(nodes.map((more, at) => voter('abcde'[at], more))), { tone, word, sentence });
   }
+});
+
+test('what the broker repeats before a gap is left out, and gaps that are the rule are none', () => {
+  const taken = (...pairs) => pairs.map(([second, sample]) => ({ timestamp: second * 1000, sample })).reverse();
+  const seconds = (samples) =>
+    withoutRepeats(samples, 5000)
+      .map(({ timestamp }) => timestamp / 1000)
+      .reverse();
+  assert.deepEqual(seconds(taken([0, 1], [5, 1], [10, 2], [15, 2], [20, 2], [60, 9], [65, 9])), [0, 5, 10, 60, 65]);
+  const idle = Array.from({ length: 9 }, (_, at) => [at * 5, 7]);
+  assert.deepEqual(seconds(taken(...idle, [90, 7])), [0, 5, 10, 15, 90]);
+  const gaps = (...times) =>
+    withGaps(times, 5)
+      .filter(({ isGap }) => isGap)
+      .map(({ time }) => time);
+  assert.deepEqual(gaps(0, 5, 15, 20, 60, 65), [25]);
+  assert.deepEqual(gaps(0, 60, 120, 180, 600), [240]);
 });

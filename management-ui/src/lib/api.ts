@@ -42,6 +42,7 @@ export class ApiError extends Error {
       return 'Check how the name is written, and the virtual host. What was there may also have been deleted meanwhile.';
     if (this.status === 503 && noLeader.peek() !== null)
       return 'That needs most of the nodes: start those that are away.';
+    if (this.said.startsWith('nodedown')) return 'Only that node could answer this: start it again.';
     if (this.status === 503) return 'The broker is busy or at a limit. Try again in a moment.';
     return 'Change what the broker objects to, and try again.';
   }

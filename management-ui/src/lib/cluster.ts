@@ -105,12 +105,14 @@ export function clusterVerdict(nodes: NodeState[]): Verdict {
   const trouble = spare < 0 ? undefined : troubleOf(there, needed);
   if (trouble)
     return { ...trouble, sentence: `${away.length ? `Away: ${names(away, 'and')}. ` : ''}${trouble.sentence}` };
+  const leaving = spare > 0 ? voters.filter(isLeaving) : [];
+  const outOfService =
+    leaving.length > 0 && `${names(leaving, 'and')} ${leaving.length === 1 ? 'is' : 'are'} out of service`;
   if (away.length === 0) {
     const word =
       ['One node is left', 'Both nodes are there'][members.length - 1] ??
       `All ${count(members.length)} nodes are there`;
-    const leaving = voters.filter(isLeaving);
-    if (spare > 0 && leaving.length > 0) return withLeaving(leaving, spare - leaving.length);
+    if (outOfService) return { tone: 'warn', word: outOfService, sentence: caution(leaving, spare - leaving.length) };
     if (spare > 0) {
       const some = spare === 1 ? 'one goes' : `${count(spare)} go`;
       return { tone: 'good', word, sentence: `If ${some} away, the others go on.` };
@@ -128,21 +130,21 @@ export function clusterVerdict(nodes: NodeState[]): Verdict {
     };
   }
   const rest = there.length === 1 ? 'The other one goes on' : 'The others go on';
-  const then = spare > 0 ? `They could do without ${count(spare)} more.` : lastOnes(voters, there, 'one more');
+  const reserve = outOfService
+    ? `${outOfService}. ${caution(leaving, spare - leaving.length)}`
+    : `They could do without ${count(spare)} more.`;
+  const then = spare > 0 ? reserve : lastOnes(voters, there, 'one more');
   // As grave as the first page has it.
   return { tone: spare > 0 ? 'warn' : 'bad', word, sentence: `${rest} without ${names(away, 'and')}. ${then}` };
 }
 
-/** All are there, and some voters are out of service: without those, so many more could go away. */
-function withLeaving(leaving: NodeState[], spare: number): Verdict {
-  const [is, votes, them] = leaving.length === 1 ? ['is', 'It still votes', 'it'] : ['are', 'They still vote', 'them'];
-  const then =
-    spare > 0
-      ? `Without ${them} the others could do without ${count(spare)} more.`
-      : spare === 0
-        ? `Stop no other node before ${them === 'it' ? 'it is' : 'they are'} back.`
-        : 'Without all of them nothing can be written or read.';
-  return { tone: 'warn', word: `${names(leaving, 'and')} ${is} out of service`, sentence: `${votes}. ${then}` };
+/** What is to be known of voters that are out of service: without those, so many more could go away. */
+function caution(leaving: NodeState[], spare: number): string {
+  const [votes, them, are] =
+    leaving.length === 1 ? ['It still votes', 'it', 'it is'] : ['They still vote', 'them', 'they are'];
+  if (spare > 0) return `${votes}. Without ${them} the others could do without ${count(spare)} more.`;
+  if (spare === 0) return `${votes}. Stop no other node before ${are} back.`;
+  return `${votes}, and the others alone are no majority.`;
 }
 
 /** What makes the nodes that are there less than their number says. */

@@ -1,22 +1,13 @@
 // The past of numbers: what to ask for, and what came as rates and lengths over time.
 
 import { range } from './prefs';
+import { withoutRepeats } from './samples';
 import type { Lengths, MessageStats, Rate } from './types';
 
 /** Seconds between two points, for about 120 points. */
 const STEPS: Record<number, number> = { 60: 5, 600: 5, 3600: 30, 28800: 240, 86400: 720 };
 
 export const stepOf = (age: number): number => STEPS[age] ?? Math.max(5, Math.round(age / 120));
-
-/** Moments in their order, with one more in each gap: where the broker has taken no samples, nothing is known. */
-export function withGaps(times: number[], stepMs: number): { time: number; isGap: boolean }[] {
-  return times.flatMap((time, at) => {
-    const before = times[at - 1] ?? time;
-    // One is missing where counters have begun anew.
-    const gap = time - before > 2 * stepMs ? [{ time: before + stepMs, isGap: true }] : [];
-    return [...gap, { time, isGap: false }];
-  });
-}
 
 export function historyQuery(age = range.value): string {
   const step = stepOf(age);
@@ -33,10 +24,12 @@ export interface Line {
   unit: string;
 }
 
+const samplesOf = (details: Rate | undefined) => withoutRepeats(details?.samples ?? [], stepOf(range.value) * 1000);
+
 /** Counters become rates between each two of their samples. */
 export function rateLine(label: string, color: string, details: Rate | undefined): Line {
   const points = new Map<number, number>();
-  const samples = details?.samples ?? [];
+  const samples = samplesOf(details);
   for (let at = 0; at + 1 < samples.length; at += 1) {
     const [later, earlier] = [samples[at], samples[at + 1]];
     if (!later || !earlier) continue;
@@ -48,7 +41,10 @@ export function rateLine(label: string, color: string, details: Rate | undefined
 }
 
 export function lengthLine(label: string, color: string, details: Rate | undefined, now: number | undefined): Line {
-  const points = new Map((details?.samples ?? []).map(({ sample, timestamp }) => [timestamp, sample]));
+  const samples = samplesOf(details);
+  // The newest is that of this moment, under the end of its step. The clock here may be behind the broker's.
+  const latest = Math.max(Math.floor(Date.now() / 1000) * 1000, (samples[1]?.timestamp ?? 0) + 1000);
+  const points = new Map(samples.map(({ sample, timestamp }) => [Math.min(timestamp, latest), sample]));
   return { label, color, points, now: now ?? 0, unit: '' };
 }
 

@@ -99,6 +99,13 @@ function ByApplication({
     );
     return groupBy(found, GROUPS[grouping]);
   }, [page, find, grouping]);
+  if (page.total_count === 0 && port === undefined) {
+    return (
+      <Empty title="No client is connected">
+        <p>No port is open for AMQP without encryption: see the state of the node, and its listeners.</p>
+      </Empty>
+    );
+  }
   if (page.total_count === 0) {
     return (
       <Empty title="No client is connected">
@@ -209,6 +216,7 @@ function Group({
             <OneConnection
               key={connection.name}
               connection={connection}
+              group={name}
               isOpen={connection.name === open || connections.length === 1}
               {...inside}
             />
@@ -249,10 +257,11 @@ function close(connections: Connection[]): void {
 
 function OneConnection({
   connection,
+  group,
   isOpen,
   channels,
   consumers,
-}: { connection: Connection; isOpen: boolean } & Inside) {
+}: { connection: Connection; group: string; isOpen: boolean } & Inside) {
   const own = channels.filter((channel) => channel.connection_details.name === connection.name);
   const readers = consumers.filter((consumer) => consumer.channel_details.connection_name === connection.name);
   const product = connection.client_properties;
@@ -264,12 +273,13 @@ function OneConnection({
         <summary>
           <Name text={`${connection.peer_host}:${connection.peer_port}`} />
           <span class="muted">
+            {applicationOf(connection) !== group && `${visible(applicationOf(connection))}: `}
             {visible(connection.user)} in {visible(connection.vhost)}
             {isCluster && `, on ${connection.node}`}
             {isAway && ', which is away'}
           </span>
           <span class="muted">
-            for <Ago time={connection.connected_at} />
+            connected for <Ago time={connection.connected_at} />
           </span>
         </summary>
         <Facts
@@ -291,7 +301,8 @@ function OneConnection({
         />
         <List
           caption="Channels"
-          rows={own}
+          // Its node counts them.
+          rows={isAway ? [] : own}
           rowKey={(channel) => channel.name}
           columns={[
             {
@@ -331,7 +342,7 @@ function OneConnection({
               cell: (channel) => count(channel.messages_unconfirmed),
             },
           ]}
-          empty={<p class="muted">No channel is open.</p>}
+          empty={<p class="muted">{isAway ? 'Nothing is heard of its channels.' : 'No channel is open.'}</p>}
         />
         {readers.map((consumer) => (
           <p key={consumer.consumer_tag}>

@@ -290,7 +290,7 @@ channel.queue_declare("hello", durable=True)
 channel.basic_publish("", "hello", b"Hello World!")`;
 
 function NoQueues() {
-  const port = useAmqpPort();
+  const port = useAmqpPort() ?? 5672;
   return (
     <Empty title="No queues yet">
       <p>Clients make them as they need them. Three ways to begin:</p>

@@ -3,8 +3,9 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import uPlot from 'uplot';
 import { clock, rate, short, span } from '../lib/format';
-import { type Line, stepOf, withGaps } from '../lib/history';
+import { type Line, stepOf } from '../lib/history';
 import { isDark, range } from '../lib/prefs';
+import { withGaps } from '../lib/samples';
 
 const HEIGHT = 168;
 const sync = uPlot.sync('time');

@@ -50,6 +50,9 @@ const PAGE = 100;
 /** Rows that can be ticked. */
 const SELECTION_MAX = 5_000;
 const OVERSCAN = 8;
+/** Rows that are there only because the pointer is. */
+const GONE = { style: 'gone', title: 'Not in this list any more' };
+const MOVED = { style: 'moved', title: 'Gone, or far from here by now: these numbers are old' };
 
 const isPhone = matchMedia('(max-width: 640px)');
 const little = matchMedia('(min-width: 641px) and (max-width: 1180px)');
@@ -83,8 +86,8 @@ export function Table<T>(props: Props<T>) {
   const isWhole = Object.keys(rows).length === total;
   const shown = useHeld(rows, rowKey, { isHeld, isWhole }, `${address(0)} ${first} ${live.isFormer}`);
   const present = new Set(Object.values(rows).map(rowKey));
-  /** Of a longer list it may only have moved to a part that is not known. */
-  const isGone = (row: T) => isWhole && !present.has(rowKey(row));
+  /** Of a longer list, a row that is missed may only have moved to a part that is not known. */
+  const fateOf = (row: T | undefined) => (row && !present.has(rowKey(row)) ? (isWhole ? GONE : MOVED) : undefined);
   const length = Math.max(total ?? 0, ...Object.keys(shown).map((index) => Number(index) + 1));
   const selection = useSelection<T>(path, shown, rowKey, address);
 
@@ -193,8 +196,8 @@ export function Table<T>(props: Props<T>) {
               key={row ? rowKey(row) : `at ${index}`}
               aria-rowindex={index + 2}
               data-index={index}
-              class={row && isGone(row) ? 'gone' : row && selection.rows.has(rowKey(row)) ? 'ticked' : ''}
-              title={row && isGone(row) ? 'Not in this list any more' : undefined}
+              class={fateOf(row)?.style ?? (row && selection.rows.has(rowKey(row)) ? 'ticked' : '')}
+              title={fateOf(row)?.title}
               style={{ height: `${rowHeight}px` }}
             >
               {!row && (
@@ -469,6 +472,8 @@ function useRowActions(
       if (row && !isOwn) return;
       const at = isOwn ? Number(row.dataset.index) : undefined;
       if (event.key === 'Escape') {
+        // It has just closed a dialog.
+        if (event.defaultPrevented) return;
         if (row) (document.activeElement as HTMLElement).blur();
         return current.current.clear();
       }

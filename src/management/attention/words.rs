@@ -390,7 +390,7 @@ fn closed(name: &str, reason: &str, is_any_open: bool) -> Words {
     let consequence = if is_any_open { "Other nodes do" } else { "Nobody can connect to the broker" };
     words(
         format!("{name} takes no clients"),
-        format!("{consequence}. There, {reason}."),
+        format!("{consequence}. On {name}, {reason}."),
         "Open it again when its maintenance is over; so does a restart.",
     )
 }
