@@ -6,7 +6,7 @@
 //! publishers are blocked anyway, so nobody can begin a message to keep a turn with.
 //!
 //! But for a node whose messages wait for a slow way to the one that leads: its alarm would block the publishers of all nodes, for as long as
-//! half its memory takes to cross. There the turns begin when a quarter of the watermark waits.
+//! half its memory takes to cross. There the turns of very large ones begin when a quarter of the watermark waits.
 //!
 //! What a client announces is not counted: it could take all room with a few bytes. A turn is for a message of any size for the same reason.
 
@@ -31,6 +31,8 @@ use super::send_timeout::{LOOK_MS, UNFINISHED_MIN};
 const TURNS_MIN: usize = 2;
 /// Bytes that need no turn, whatever else takes the memory.
 const BYTES_MIN: u64 = 4 << 20;
+/// Bytes of a message that need no turn for a backlog alone: smaller ones are not to wait for all of that.
+const BACKLOG_FREE: usize = 512 * 1024;
 /// For so many bytes that come of a client while others wait, it has a second more.
 const BYTES_A_SECOND: u64 = 128 * 1024;
 
@@ -98,7 +100,7 @@ impl Intakes {
     }
 
     fn are_full(&self) -> bool {
-        self.bytes() > self.bytes_max.load(Relaxed) || self.finished.load(Relaxed) > self.backlog_max.load(Relaxed)
+        self.bytes() > self.bytes_max.load(Relaxed)
     }
 
     /// Otherwise a turn need not last until the disks have its message: a crowd would get two messages into each sync.
@@ -176,9 +178,14 @@ impl Intake {
         self.all.unfinished.fetch_add(unfinished.wrapping_sub(self.unfinished), Relaxed);
         (self.unfinished, self.finished) = (unfinished, finished);
         let is_through = unfinished == 0 && (finished == 0 || self.waits() || !self.all.are_backed_up());
-        if is_through || !self.all.are_full() {
+        if is_through || !self.needs_turn() {
             self.set_turn(None);
         }
+    }
+
+    fn needs_turn(&self) -> bool {
+        let has_backlog = || self.all.finished.load(Relaxed) > self.all.backlog_max.load(Relaxed);
+        self.all.are_full() || self.unfinished + self.finished > BACKLOG_FREE && has_backlog()
     }
 
     /// Counts the seconds in which others wait, unless it is the broker that holds the client up.
@@ -217,7 +224,7 @@ impl Intake {
 
     /// Whether the socket may be read, which has input. If not, the connection [waits](Self::waits) from now on.
     pub(super) fn admits(&mut self) -> bool {
-        if self.unfinished > 0 && self.turn.is_none() && self.all.are_full() {
+        if self.unfinished > 0 && self.turn.is_none() && self.needs_turn() {
             let turns = Arc::clone(&self.all.turns);
             self.set_turn(Some(match Arc::clone(&turns).try_acquire_owned() {
                 Ok(permit) => Turn::Had { _permit: permit },
@@ -352,7 +359,7 @@ mod tests {
 
     #[test]
     fn what_waits_for_another_node_brings_about_turns_long_before_an_alarm() {
-        let (all, [mut whole, mut first, mut second, mut third]) = intakes();
+        let (all, [mut whole, mut first, mut second, mut third, mut smaller]) = intakes();
         all.limit(0, 64 << 20);
         whole.count(17 * MIB, true);
         whole.count(0, false);
@@ -363,6 +370,8 @@ mod tests {
                 is_read(intake)
             });
             assert_eq!(read, [true, true, is_third_read], "{watermark:?}");
+            smaller.count(BACKLOG_FREE, true);
+            assert!(is_read(&mut smaller));
         }
     }
 
