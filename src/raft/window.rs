@@ -2,16 +2,19 @@
 //! may hold more: on a slow way that is longer than a lease, and a leader would be deposed each time that it has something to send.
 //!
 //! The echo of a beat tells that all before it has arrived, and how long that took. There is no limit until one comes late. From then on
-//! it is what crosses in [`QUEUE_MS`] more than the way takes when it is empty; it grows fourfold with each beat that shows room.
+//! it is what lets an echo take [`ECHO_MS`]; it grows severalfold with each beat that shows room.
 
 use std::collections::VecDeque;
 
-/// How long a beat may wait behind other bytes, in milliseconds, where there is a limit.
+/// How long an echo may take where there is a limit, in milliseconds: the next one comes well within a lease. It does not go by the
+/// quickest there ever was, or a way that has become longer would seem to be full for good.
+const ECHO_MS: u64 = 600;
+/// On a way that always was long, a beat may wait so long all the same.
 const QUEUE_MS: u64 = 300;
-/// With this wait it comes down. Below that it stays: other connections fill the same routers, and would take all that this one leaves.
-const LATE_MS: u64 = 600;
-/// What an empty way is taken to need at most: the very first beat may have waited.
-const TRIP_MS: u64 = 400;
+/// With so much more the limit comes down. Below that it stays: other connections fill the same routers, and would take all that this one leaves.
+const LATE_MS: u64 = 200;
+/// After a silence of so long, one of the two nodes has stood still or was cut off: that says nothing of the way.
+const SILENCE_MS: u64 = 400;
 /// Between two beats: bytes may have arrived so much earlier than an echo tells.
 const BEAT_MS: u64 = 100;
 /// Bytes that may always be on their way: half a second at 256 kbit/s. A beat that is late behind fewer is so for another reason.
@@ -34,8 +37,11 @@ pub(super) struct Window {
     arrived_ms: u64,
     /// Beats without an echo, the oldest first.
     marks: VecDeque<Mark>,
-    /// The shortest time to an echo, in milliseconds.
+    /// The shortest time to an echo, in milliseconds; not much, as the very first beat may have waited.
     quickest_ms: u64,
+    /// When the other node was heard last, and last after a silence.
+    heard_ms: u64,
+    resumed_ms: u64,
 }
 
 /// A beat, and where it is among the bytes.
@@ -57,7 +63,9 @@ impl Default for Window {
             arrived: 0,
             arrived_ms: 0,
             marks: VecDeque::new(),
-            quickest_ms: TRIP_MS,
+            quickest_ms: ECHO_MS,
+            heard_ms: 0,
+            resumed_ms: 0,
         }
     }
 }
@@ -93,6 +101,9 @@ impl Window {
 
     /// The other node has heard the beat that was sent at `echo_ms`.
     pub(super) fn note_echo(&mut self, echo_ms: u64, now_ms: u64) {
+        if now_ms > std::mem::replace(&mut self.heard_ms, now_ms) + SILENCE_MS {
+            self.resumed_ms = now_ms;
+        }
         // Each of them: the last of those that have waited behind a burst has not waited long.
         while let Some(mark) = self.marks.pop_front_if(|mark| mark.sent_ms <= echo_ms) {
             self.learn(mark, now_ms);
@@ -102,11 +113,11 @@ impl Window {
     fn learn(&mut self, Mark { sent_ms, written, ahead, since_ms }: Mark, now_ms: u64) {
         let taken_ms = now_ms.saturating_sub(sent_ms);
         (self.arrived, self.arrived_ms, self.quickest_ms) = (written, now_ms, self.quickest_ms.min(taken_ms));
-        let fitting =
-            ahead.saturating_mul(self.quickest_ms + BEAT_MS + QUEUE_MS) / now_ms.saturating_sub(since_ms).max(BEAT_MS);
-        if taken_ms < self.quickest_ms + LATE_MS {
+        let wanted_ms = ECHO_MS.max(self.quickest_ms + QUEUE_MS);
+        let fitting = ahead.saturating_mul(wanted_ms + BEAT_MS) / now_ms.saturating_sub(since_ms).max(BEAT_MS);
+        if taken_ms < wanted_ms + LATE_MS {
             self.bytes = self.bytes.max(fitting);
-        } else if ahead >= BYTES_MIN {
+        } else if ahead >= BYTES_MIN && sent_ms >= self.resumed_ms {
             let bytes = self.bytes.min(fitting).max(BYTES_MIN);
             self.lowered_ms = (bytes <= self.bytes / 2).then_some(now_ms).or(self.lowered_ms);
             self.bytes = bytes;
@@ -203,14 +214,26 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_stands_still_beside_few_bytes_brings_about_no_limit() {
-        let mut window = Window::default();
-        for (sent_ms, back_ms) in [(100, 200), (200, 30_000)] {
-            window.note_written(1000);
-            window.note_beat(sent_ms);
-            window.note_echo(sent_ms, back_ms);
+    fn a_way_that_has_become_longer_gets_its_speed_back() {
+        for trip_ms in [200, 300, 400] {
+            let mut way = Way::default();
+            way.pass(20, 32, 0);
+            way.pass(30, 100_000, trip_ms);
+            assert!(way.pass(3, 100_000, trip_ms).1 > 90, "{trip_ms} ms");
         }
-        assert_eq!(window.bytes, u64::MAX);
+    }
+
+    #[test]
+    fn an_echo_that_is_late_after_a_silence_or_behind_few_bytes_brings_about_no_limit() {
+        for (bytes, is_heard, has_limit) in [(100_000, false, false), (1000, true, false), (100_000, true, true)] {
+            let mut window = Window::default();
+            window.note_echo(0, 1000);
+            window.note_written(bytes);
+            window.note_beat(1000);
+            (11..30).filter(|_| is_heard).for_each(|beat| window.note_echo(0, beat * BEAT_MS));
+            window.note_echo(1000, 3000);
+            assert_eq!(window.bytes < u64::MAX, has_limit, "{bytes}, {is_heard}");
+        }
     }
 
     #[test]

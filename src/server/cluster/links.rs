@@ -671,10 +671,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
                 let clients = body.as_chunks().0.iter().map(|client| ConnectionId(u64::from_le_bytes(*client)));
                 cluster.clients.note_lost(other.process, clients);
             }
-            CLOSED => match postcard::from_bytes(&body) {
-                Ok(closed) => cluster.clients.note_closed(closed),
-                Err(error) => tracing::error!(node = other.name, %error, "a list of closed clients cannot be read"),
-            },
+            CLOSED => hear_closed(cluster, &other.name, &body),
             REPORT => {
                 if hear_report(cluster, greeting, &body).is_break() {
                     break;
@@ -721,6 +718,13 @@ fn hear_report(cluster: &Cluster, greeting: &Greeting, body: &[u8]) -> ControlFl
         cluster.note_report(node, report);
     }
     ControlFlow::Continue(())
+}
+
+fn hear_closed(cluster: &Cluster, node: &str, body: &[u8]) {
+    match postcard::from_bytes(body) {
+        Ok(closed) => cluster.clients.note_closed(closed),
+        Err(error) => tracing::error!(node, %error, "a list of closed clients cannot be read"),
+    }
 }
 
 fn hear_beat(cluster: &Cluster, node: u16, beat: Beat) {
