@@ -14,7 +14,7 @@ const QUEUE_MS: u64 = 300;
 /// With so much more the limit comes down. Below that it stays: other connections fill the same routers, and would take all that this one leaves.
 const LATE_MS: u64 = 200;
 /// After a silence of so long, one of the two nodes has stood still or was cut off: that says nothing of the way.
-const SILENCE_MS: u64 = 400;
+const PAUSE_MS: u64 = 400;
 /// Between two beats: bytes may have arrived so much earlier than an echo tells.
 const BEAT_MS: u64 = 100;
 /// Bytes that may always be on their way: half a second at 256 kbit/s. A beat that is late behind fewer is so for another reason.
@@ -101,7 +101,7 @@ impl Window {
 
     /// The other node has heard the beat that was sent at `echo_ms`.
     pub(super) fn note_echo(&mut self, echo_ms: u64, now_ms: u64) {
-        if now_ms > std::mem::replace(&mut self.heard_ms, now_ms) + SILENCE_MS {
+        if now_ms > std::mem::replace(&mut self.heard_ms, now_ms) + PAUSE_MS {
             self.resumed_ms = now_ms;
         }
         // Each of them: the last of those that have waited behind a burst has not waited long.
