@@ -74,6 +74,7 @@ def test_a_node_that_is_alone_shows_what_it_has_up_to_the_last_change(part):
         assert ask(last, "GET", "/api/whoami", "former:secret")[:2] == (200, None)
         done(last, "delete_user", "former")
         exported = get(last, "definitions")
+        assert [get(node, "definitions") for node in cluster.running()] == [exported] * 3
         # Followers tell how far they are once a second.
         time.sleep(1.2)
         others = leave_alone(cluster, last)
