@@ -1,6 +1,7 @@
 import { render } from 'preact';
 import 'uplot/dist/uPlot.min.css';
 import { App } from './app';
+import { watchInterval } from './lib/history';
 import { startLive } from './lib/live';
 import { finishSignIn, watchTokens } from './lib/oauth';
 import { watchIdleness } from './lib/session';
@@ -8,6 +9,7 @@ import './style.css';
 
 startLive();
 watchIdleness();
+watchInterval();
 watchTokens();
 void finishSignIn();
 const root = document.getElementById('root');

@@ -545,6 +545,19 @@ test('a chart has no values for a time of which there are no samples', async () 
   await visited.close();
 });
 
+test('charts ask for no more points than the broker takes samples', async () => {
+  const visited = await visit(browser, broker.url, { isRefused: true });
+  const { page } = visited;
+  await page.route('**/api/events/stream*', (route) => route.fulfill({ status: 404 }));
+  await page.route(/columns=sample_interval/, async (route) => {
+    assert.deepEqual(Object.keys(await (await route.fetch()).json()), ['sample_interval']);
+    await route.fulfill({ json: { sample_interval: 30_000 } });
+  });
+  await Promise.all([page.waitForRequest(/api\/overview\?.*msg_rates_incr=30&/), page.reload()]);
+  await page.unrouteAll({ behavior: 'ignoreErrors' });
+  await visited.close();
+});
+
 test('a binding is made once, with a queue that is there, and named as a whole when it goes', async () => {
   await channel.assertExchange('shop', 'topic');
   await channel.assertQueue('shop.orders');

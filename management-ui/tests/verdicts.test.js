@@ -16,7 +16,7 @@ async function library(name) {
 }
 const { verdict } = await library('queues');
 const { clusterVerdict } = await library('cluster');
-const { withGaps, withoutRepeats } = await library('samples');
+const { stepOf, withGaps } = await library('samples');
 
 /** Counts at each of the last minutes, the newest first. */
 const samples = (...counts) => ({
@@ -147,15 +147,14 @@ test('voters that are there and cannot help are not counted on', () => {
   }
 });
 
-test('what the broker repeats before a gap is left out, and gaps that are the rule are none', () => {
-  const taken = (...pairs) => pairs.map(([second, sample]) => ({ timestamp: second * 1000, sample })).reverse();
-  const seconds = (samples) =>
-    withoutRepeats(samples, 5000)
-      .map(({ timestamp }) => timestamp / 1000)
-      .reverse();
-  assert.deepEqual(seconds(taken([0, 1], [5, 1], [10, 2], [15, 2], [20, 2], [60, 9], [65, 9])), [0, 5, 10, 60, 65]);
-  const idle = Array.from({ length: 9 }, (_, at) => [at * 5, 7]);
-  assert.deepEqual(seconds(taken(...idle, [90, 7])), [0, 5, 10, 15, 90]);
+test('points of charts are no nearer than the samples that the broker keeps', () => {
+  const steps = (intervalMs) => [60, 600, 3600, 28_800, 86_400].map((age) => stepOf(age, intervalMs));
+  assert.deepEqual(steps(5000), [5, 5, 60, 600, 1800]);
+  assert.deepEqual(steps(2000), [6, 6, 60, 600, 1800]);
+  assert.deepEqual(steps(30_000), [30, 30, 60, 600, 1800]);
+});
+
+test('gaps that are the rule are none', () => {
   const gaps = (...times) =>
     withGaps(times, 5)
       .filter(({ isGap }) => isGap)

@@ -43,7 +43,7 @@ use memory::Memory;
 
 pub use disk::Written;
 pub use rows::FIELDS_MAX;
-pub use samples::{Before, FieldSamples, InvalidRange, Range, Rounding, Samples};
+pub use samples::{Before, FieldSamples, InvalidRange, Range, Rounding, Samples, Sampling};
 pub use subject::{Round, Subject};
 
 /// Subjects handled in one go with the lock held.
@@ -65,8 +65,8 @@ pub struct History {
     /// Held during a round, and while the disk is written: it is to get no half of one.
     recording: Mutex<()>,
     was_cleared: AtomicBool,
-    /// For [`Self::samples`].
-    pub before: Before,
+    /// For [`Self::rates`] and [`Self::samples`].
+    pub sampling: Sampling,
     disk: Mutex<Option<Disk>>,
 }
 
@@ -149,7 +149,7 @@ impl History {
             memory: FairMutex::new(memory),
             recording: Mutex::new(()),
             was_cleared: AtomicBool::new(false),
-            before: Before::Zero,
+            sampling: Sampling::default(),
             disk: Mutex::new(disk),
         }
     }
@@ -201,7 +201,7 @@ impl History {
         rates.clear();
         let mut memory = self.memory.lock();
         let found = memory.find(subject);
-        found.map(|(entry, timelines)| entry.rates(timelines, rates)).is_some()
+        found.map(|(entry, timelines)| entry.rates(timelines, self.sampling.interval_ms, rates)).is_some()
     }
 
     /// Samples of some fields of a subject; none if it is not known.
@@ -211,7 +211,7 @@ impl History {
         let ahead_ms = memory.ahead_ms;
         let (entry, timelines) = memory.find(subject)?;
         entry.settle(timelines);
-        Some(samples::sample(entry, timelines, (ahead_ms, self.before), fields, range))
+        Some(samples::sample(entry, timelines, (ahead_ms, self.sampling), fields, range))
     }
 
     /// Writes what is new to the disk, and removes there what is too old. To be called every minute and at the end; what

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 
 use crate::config::Config;
-use crate::management::history::{Before, History, Report};
+use crate::management::history::{Before, History, Report, Sampling};
 
 /// How often it is written to the disk.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ pub(super) struct Charts {
     folder: PathBuf,
     /// Bytes of memory.
     budget: usize,
-    before: Before,
+    sampling: Sampling,
     history: OnceLock<Arc<History>>,
 }
 
@@ -27,14 +27,15 @@ impl Charts {
     pub(super) fn new(config: &Config) -> Arc<Self> {
         let budget = usize::try_from(config.management.history_memory).unwrap_or(usize::MAX);
         let before = if config.cluster.listen.is_empty() { Before::Zero } else { Before::Unknown };
-        Arc::new(Self { folder: config.node.data_dir.join(FOLDER), budget, before, history: OnceLock::new() })
+        let sampling = Sampling { interval_ms: config.management.sample_interval.as_millis() as u64, before };
+        Arc::new(Self { folder: config.node.data_dir.join(FOLDER), budget, sampling, history: OnceLock::new() })
     }
 
     /// The first call waits for the disk.
     pub(super) fn history(&self) -> &Arc<History> {
         self.history.get_or_init(|| {
             let mut history = open(&self.folder, self.budget);
-            history.before = self.before;
+            history.sampling = self.sampling;
             Arc::new(history)
         })
     }

@@ -1,16 +1,33 @@
 // The past of numbers: what to ask for, and what came as rates and lengths over time.
 
+import { effect, signal } from '@preact/signals';
+import { get } from './api';
+import { connection } from './live';
 import { range } from './prefs';
-import { withoutRepeats } from './samples';
-import type { Lengths, MessageStats, Rate } from './types';
+import { stepOf } from './samples';
+import { session } from './session';
+import type { Lengths, MessageStats, Overview, Rate } from './types';
 
-/** Seconds between two points, for about 120 points. */
-const STEPS: Record<number, number> = { 60: 5, 600: 5, 3600: 30, 28800: 240, 86400: 720 };
+/** Milliseconds between two samples of the broker; the usual ones until it has told. */
+const interval = signal(5000);
 
-export const stepOf = (age: number): number => STEPS[age] ?? Math.max(5, Math.round(age / 120));
+/** Asks for that after each sign-in and each break: the broker may have been started anew. */
+export function watchInterval(): void {
+  effect(() => {
+    if (!session.value || connection.value.state !== 'live') return;
+    get<Overview>('overview?columns=sample_interval&disable_stats=true').then(
+      (told) => (interval.value = told.sample_interval ?? interval.peek()),
+      // The page says elsewhere that the broker does not answer.
+      () => {},
+    );
+  });
+}
 
-export function historyQuery(age = range.value): string {
-  const step = stepOf(age);
+/** Seconds between two points of the charts. */
+export const chartStep = (): number => stepOf(range.value, interval.value);
+
+export function historyQuery(): string {
+  const [age, step] = [range.value, chartStep()];
   return `msg_rates_age=${age}&msg_rates_incr=${step}&lengths_age=${age}&lengths_incr=${step}`;
 }
 
@@ -24,12 +41,10 @@ export interface Line {
   unit: string;
 }
 
-const samplesOf = (details: Rate | undefined) => withoutRepeats(details?.samples ?? [], stepOf(range.value) * 1000);
-
 /** Counters become rates between each two of their samples. */
 export function rateLine(label: string, color: string, details: Rate | undefined): Line {
   const points = new Map<number, number>();
-  const samples = samplesOf(details);
+  const samples = details?.samples ?? [];
   for (let at = 0; at + 1 < samples.length; at += 1) {
     const [later, earlier] = [samples[at], samples[at + 1]];
     if (!later || !earlier) continue;
@@ -41,7 +56,7 @@ export function rateLine(label: string, color: string, details: Rate | undefined
 }
 
 export function lengthLine(label: string, color: string, details: Rate | undefined, now: number | undefined): Line {
-  const samples = samplesOf(details);
+  const samples = details?.samples ?? [];
   // The newest is that of this moment, under the end of its step. The clock here may be behind the broker's.
   const latest = Math.max(Math.floor(Date.now() / 1000) * 1000, (samples[1]?.timestamp ?? 0) + 1000);
   const points = new Map(samples.map(({ sample, timestamp }) => [Math.min(timestamp, latest), sample]));

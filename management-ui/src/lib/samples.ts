@@ -1,27 +1,23 @@
-// Samples as the API gives them: the newest first, and none for moments long after the broker has taken its last.
+// Samples as the API gives them: none for moments at which the broker took none.
 
-interface Sample {
-  sample: number;
-  timestamp: number;
+/** Up to which age the broker keeps a sample for how many seconds. */
+const TIERS = [
+  [600, 5],
+  [3600, 60],
+  [28_800, 600],
+] as const;
+const COARSEST = 1800;
+
+/** Seconds between two points. With less than lies between two samples, a rate would be nothing and a multiple by turns. */
+export function stepOf(age: number, intervalMs: number): number {
+  const step = TIERS.find(([oldest]) => age <= oldest)?.[1] ?? COARSEST;
+  const interval = intervalMs / 1000;
+  // No interval is longer than a minute.
+  return step > 5 ? step : Math.ceil(Math.ceil(step / interval) * interval);
 }
-
-/** Steps for which the broker repeats its last sample, at most. */
-const REPEATS_MAX = 5;
 
 /** One step is missing where counters have begun anew. */
 const isGap = (distance: number, step: number) => distance > 2 * step;
-
-/** Without the repeats before each gap: of a counter they would say that nothing has happened, and all of it right afterwards. */
-export function withoutRepeats(samples: Sample[], stepMs: number): Sample[] {
-  let left = 0;
-  return samples.filter(({ sample, timestamp }, at) => {
-    const [later, earlier] = [samples[at - 1], samples[at + 1]];
-    if (later && isGap(later.timestamp - timestamp, stepMs)) left = REPEATS_MAX;
-    const isRepeat = left > 0 && earlier?.sample === sample && !isGap(timestamp - earlier.timestamp, stepMs);
-    left = isRepeat ? left - 1 : 0;
-    return !isRepeat;
-  });
-}
 
 /** Moments in their order, with one more in each gap. A broker may be told to take samples less often than the step that was asked for. */
 export function withGaps(times: number[], stepMs: number): { time: number; isGap: boolean }[] {

@@ -32,6 +32,8 @@ export interface Overview {
   node: string;
   product_version: string;
   rabbitmq_version: string;
+  /** Milliseconds; an earlier release does not tell. */
+  sample_interval?: number;
   exchange_types: { name: string; description: string }[];
   object_totals: Record<'exchanges' | 'queues' | 'channels' | 'consumers' | 'connections', number>;
   message_stats: MessageStats;

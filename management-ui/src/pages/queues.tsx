@@ -290,7 +290,7 @@ channel.queue_declare("hello", durable=True)
 channel.basic_publish("", "hello", b"Hello World!")`;
 
 function NoQueues() {
-  const port = useAmqpPort() ?? 5672;
+  const port = useAmqpPort();
   return (
     <Empty title="No queues yet">
       <p>Clients make them as they need them. Three ways to begin:</p>
@@ -303,10 +303,14 @@ function NoQueues() {
         <li>
           <a href={link('definitions')}>Import definitions</a>, also those of RabbitMQ
         </li>
-        <li>
-          From a program, such as this one in Python:
-          <pre>{sampleFor(port)}</pre>
-        </li>
+        {port === undefined ? (
+          <li>From a program. No port is open for AMQP without encryption: see the listeners of the node.</li>
+        ) : (
+          <li>
+            From a program, such as this one in Python:
+            <pre>{sampleFor(port)}</pre>
+          </li>
+        )}
       </ul>
     </Empty>
   );

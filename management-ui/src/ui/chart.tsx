@@ -3,7 +3,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
 import uPlot from 'uplot';
 import { clock, rate, short, span } from '../lib/format';
-import { type Line, stepOf } from '../lib/history';
+import { chartStep, type Line } from '../lib/history';
 import { isDark, range } from '../lib/prefs';
 import { withGaps } from '../lib/samples';
 
@@ -32,7 +32,7 @@ function aligned(lines: Line[]): uPlot.AlignedData {
     return [[now - range.value, now], ...lines.map(() => [null, null])];
   }
   const times = [...new Set(lines.flatMap((line) => [...line.points.keys()]))].sort((a, b) => a - b);
-  const moments = withGaps(times, stepOf(range.value) * 1000);
+  const moments = withGaps(times, chartStep() * 1000);
   // A line ends at null, and passes over undefined.
   const valuesOf = (line: Line) => moments.map(({ time, isGap }) => (isGap ? null : line.points.get(time)));
   return [moments.map(({ time }) => time / 1000), ...lines.map(valuesOf)];

@@ -27,6 +27,8 @@ pub(crate) async fn overview(call: Call) -> Result<Answer, Failure> {
         "sample_retention_policies",
         json!({"global": [600, 3600, 28800, 86400], "basic": [600, 3600, 28800, 86400], "detailed": [600]}),
     );
+    // RabbitMQ has nothing like it.
+    put("sample_interval", call.management.history.sampling.interval_ms.into());
     put("exchange_types", exchange_types());
     put("product_version", env!("CARGO_PKG_VERSION").into());
     put("product_name", "Warren".into());

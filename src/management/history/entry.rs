@@ -3,7 +3,7 @@
 use super::Rate;
 use super::rows::{FIELDS_MAX, Rows, Values};
 use super::subject;
-use super::timeline::{STALE_MS, TIERS, Timeline};
+use super::timeline::{Spacing, TIERS, Timeline};
 use super::varint;
 
 pub(super) type Timelines = [Timeline; TIERS];
@@ -202,14 +202,14 @@ impl HistoryEntry {
     }
 
     /// The newest values with their rates: the difference between the newest two rounds, from zero for what is new.
-    pub(super) fn rates(&self, timelines: &Timelines, rates: &mut Vec<Rate>) {
+    pub(super) fn rates(&self, timelines: &Timelines, interval_ms: u64, rates: &mut Vec<Rate>) {
         rates.clear();
         let last = self.last();
         rates.extend(last[..self.fields()].iter().map(|value| Rate { value: *value, per_second: 0.0 }));
         let (now, before) = (timelines[0].get(self.seen), timelines[0].get(self.seen.saturating_sub(1)));
         let (Some(now), Some(before)) = (now, before) else { return };
         let elapsed_ms = now.at_ms - before.at_ms;
-        if elapsed_ms == 0 || elapsed_ms > STALE_MS[0] {
+        if elapsed_ms == 0 || elapsed_ms > Spacing::of(0, interval_ms).stale_ms {
             return;
         }
         let per_second = |difference: i64| difference as f64 * 1000.0 / elapsed_ms as f64;

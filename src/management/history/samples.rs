@@ -1,7 +1,7 @@
 //! Samples at regular steps, as the charts ask for them.
 
 use super::entry::{Active, HistoryEntry, Timelines};
-use super::timeline::{STALE_MS, TIERS, Timeline};
+use super::timeline::{STEP_MS, Spacing, TIERS};
 
 /// Most samples of one request.
 const SAMPLES_MAX: u64 = 500;
@@ -81,17 +81,31 @@ pub enum Before {
     Unknown,
 }
 
+/// How the rounds of a history come about.
+#[derive(Clone, Copy, Debug)]
+pub struct Sampling {
+    /// Milliseconds from one to the next.
+    pub interval_ms: u64,
+    pub before: Before,
+}
+
+impl Default for Sampling {
+    fn default() -> Self {
+        Self { interval_ms: STEP_MS[0], before: Before::default() }
+    }
+}
+
 /// Whether anything was sampled at a moment.
-fn has_round(timelines: &Timelines, own_ms: u64) -> bool {
-    let age_ms = |timeline: &Timeline| Some(own_ms - timeline.get(timeline.at_or_before(own_ms)?)?.at_ms);
-    timelines.iter().zip(STALE_MS).find_map(|(timeline, stale_ms)| Some(age_ms(timeline)? <= stale_ms)) == Some(true)
+fn has_round(timelines: &Timelines, interval_ms: u64, own_ms: u64) -> bool {
+    let found = (0..TIERS).find_map(|tier| Some((tier, timelines[tier].at_or_before(own_ms)?)));
+    found.is_some_and(|(tier, round)| timelines[tier].lasts_until(round, own_ms, Spacing::of(tier, interval_ms)))
 }
 
 /// Samples a subject whose coarser tiers are settled.
 pub(super) fn sample(
     entry: &HistoryEntry,
     timelines: &Timelines,
-    (ahead_ms, before): (u64, Before),
+    (ahead_ms, Sampling { interval_ms, before }): (u64, Sampling),
     fields: &[usize],
     range: &Range,
 ) -> Samples {
@@ -101,12 +115,12 @@ pub(super) fn sample(
         let own_ms = at_ms.min(range.now_ms).saturating_add(ahead_ms);
         let values = if own_ms < entry.born_ms {
             // Tools count on one sample.
-            if before == Before::Unknown && !samples.at_ms.is_empty() && !has_round(timelines, own_ms) {
+            if before == Before::Unknown && !samples.at_ms.is_empty() && !has_round(timelines, interval_ms, own_ms) {
                 continue;
             }
             None
         } else {
-            let Some((tier, round)) = round_at(entry, timelines, own_ms) else { continue };
+            let Some((tier, round)) = round_at(entry, timelines, interval_ms, own_ms) else { continue };
             Some(walkers[tier].values_at(round))
         };
         samples.at_ms.push(at_ms);
@@ -132,13 +146,12 @@ impl FieldSamples {
 }
 
 /// The tier and the round that tell the values of a moment: of the finest tier that reaches back to it.
-fn round_at(entry: &HistoryEntry, timelines: &Timelines, own_ms: u64) -> Option<(usize, u32)> {
+fn round_at(entry: &HistoryEntry, timelines: &Timelines, interval_ms: u64, own_ms: u64) -> Option<(usize, u32)> {
     for tier in 0..entry.tiers() {
         let known_from = entry.active().map_or(0, |active| active.rows[tier].known_from());
         let round = timelines[tier].at_or_before(own_ms).filter(|round| *round >= known_from);
         if let Some(round) = round {
-            let at_ms = timelines[tier].get(round)?.at_ms;
-            return (own_ms - at_ms <= STALE_MS[tier]).then_some((tier, round));
+            return timelines[tier].lasts_until(round, own_ms, Spacing::of(tier, interval_ms)).then_some((tier, round));
         }
     }
     None

@@ -5,14 +5,27 @@ use std::collections::VecDeque;
 /// How many tiers there are; the first is the finest.
 pub(super) const TIERS: usize = 4;
 
-/// Milliseconds between two rounds of a tier. The finest has whatever interval the sampler keeps, which should be this.
+/// Milliseconds between two rounds of a tier. The finest has whatever interval the sampler keeps; this is the usual one.
 pub(super) const STEP_MS: [u64; TIERS] = [5_000, 60_000, 600_000, 1_800_000];
 
 /// Milliseconds that a tier reaches back: an age of 10 minutes, 1 hour, 8 hours and 1 day, and one step.
 pub(super) const SPAN_MS: [u64; TIERS] = [605_000, 3_660_000, 30_600_000, 88_200_000];
 
-/// A value older than this is not the value of a moment: nothing was sampled in between.
-pub(super) const STALE_MS: [u64; TIERS] = [15_000, 120_000, 1_200_000, 3_600_000];
+/// How far apart the rounds of a tier are.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Spacing {
+    step_ms: u64,
+    /// With more between two rounds there is a gap: nothing was sampled for a while.
+    pub(super) stale_ms: u64,
+}
+
+impl Spacing {
+    /// Of a tier, where the sampler keeps this interval.
+    pub(super) fn of(tier: usize, interval_ms: u64) -> Self {
+        let step_ms = STEP_MS[tier].max(interval_ms);
+        Self { step_ms, stale_ms: step_ms * if tier == 0 { 3 } else { 2 } }
+    }
+}
 
 /// One round of a tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +80,14 @@ impl Timeline {
     pub(super) fn at_or_before(&self, at_ms: u64) -> Option<u32> {
         let after = self.moments.partition_point(|moment| moment.at_ms <= at_ms);
         (after > 0).then(|| self.first + after as u32 - 1)
+    }
+
+    /// Whether a round has the values of a later moment. Before a gap that is so for one step: of a counter it would be said
+    /// that nothing has happened, and then all of it at once.
+    pub(super) fn lasts_until(&self, round: u32, until_ms: u64, spacing: Spacing) -> bool {
+        let Some(Moment { at_ms, .. }) = self.get(round) else { return false };
+        let has_gap = self.get(round + 1).is_some_and(|next| next.at_ms - at_ms > spacing.stale_ms);
+        if has_gap { until_ms - at_ms < spacing.step_ms } else { until_ms - at_ms <= spacing.stale_ms }
     }
 
     /// Drops rounds before a moment, except the last of them: it has the value of that moment.

@@ -131,6 +131,7 @@ ALLOWED_EXTRA_PLACES = [
     (r"get/consumers.*", r"\$\[.*\]", r"messages_unacknowledged", "RabbitMQ tells it of channels alone"),
     (r"get/.*", r".*\.consumer_details\[.*\]", r"messages_unacknowledged", "likewise"),
     (r"get/queue\.stream", r"\$", r"(first|committed|last_chunk)_offset|offset_lag", "for the management page"),
+    (r"(get/overview|quirks/trailing).*", r"\$", r"sample_interval", "for the charts of the management page"),
     (r"get/queues-detailed", r"\$\[.*\]", r"owner_pid_details", "as of one queue"),
     (r".*", r"\$(\[.*\])?", r"log_id", "the number by which lines about damage name a queue"),
     (r"get/nodes?", r"\$(\[.*\])?", r"mem_total", "RabbitMQ's tools ask the node itself what its watermark is a share of"),

@@ -64,7 +64,10 @@ impl Model {
             let reach = rounds.iter().rposition(|round| time(*round) <= newest_ms - SPANS_MS[tier]).unwrap_or(0);
             let mut kept = rounds[reach.min(rounds.len())..].iter().copied();
             if let Some(round) = kept.rfind(|round| time(*round) <= own_ms) {
-                let near = own_ms - time(round) <= if tier == 0 { 15_000 } else { 2 * STEPS_MS[tier] };
+                let (age_ms, stale_ms) = (own_ms - time(round), if tier == 0 { 15_000 } else { 2 * STEPS_MS[tier] });
+                let next = rounds.iter().find(|next| **next > round);
+                let has_gap = next.is_some_and(|next| time(*next) - time(round) > stale_ms);
+                let near = if has_gap { age_ms < STEPS_MS[tier] } else { age_ms <= stale_ms };
                 let values = self.rounds[..=round].iter().rev().find_map(|(_, values)| values.get(name));
                 return near.then(|| values.unwrap_or(first).clone());
             }

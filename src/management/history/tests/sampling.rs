@@ -100,6 +100,23 @@ fn rates_are_those_of_the_newest_two_rounds() {
 }
 
 #[test]
+fn rates_and_charts_are_there_with_any_interval_of_the_sampler() {
+    for interval_s in [1, 5, 20, 30, 60] {
+        let mut history = History::new(BUDGET);
+        history.sampling.interval_ms = interval_s * 1000;
+        // Each round is a little late.
+        let times_ms = (0..=4_000 / interval_s).map(|step| step * (interval_s * 1000 + 10));
+        times_ms.clone().for_each(|ms| record(&history, START_MS + ms, &[(queue("a"), &[ms])]));
+        assert_eq!(history.latest(queue("a"), 0).unwrap().per_second, 1000.0, "{interval_s} s");
+        for (age, increment) in [(600, 5), (3_600, 30)] {
+            let range = down(age, increment, START_MS + times_ms.clone().next_back().unwrap() + interval_s * 1000);
+            let samples = history.samples(queue("a"), &[0], &range).unwrap();
+            assert_eq!(samples.at_ms, range.moments_ms().collect::<Vec<_>>(), "{interval_s} s, {age}");
+        }
+    }
+}
+
+#[test]
 fn what_was_not_kept_is_not_new() {
     let rate_of = |history: &History, value: u64| {
         record(history, START_MS + 10_000, &[(queue("a"), &[value])]);
@@ -151,11 +168,12 @@ fn a_clock_set_back_takes_the_past_with_it() {
 #[test]
 fn nothing_is_told_of_times_without_rounds() {
     let history = History::new(BUDGET);
-    record(&history, START_MS, &[(queue("a"), &[1])]);
-    record(&history, START_MS + 60_000, &[(queue("a"), &[2])]);
-    let samples = history.samples(queue("a"), &[0], &down(60, 5, START_MS + 60_000)).unwrap();
-    assert_eq!(samples.fields[0].values, [2, 1, 1, 1, 1]);
-    assert_eq!(samples.at_ms[1], START_MS + 15_000);
+    for second in [0, 5, 15, 60, 65] {
+        record(&history, START_MS + second * 1000, &[(queue("a"), &[second])]);
+    }
+    let samples = history.samples(queue("a"), &[0], &down(65, 5, START_MS + 65_000)).unwrap();
+    assert_eq!(samples.fields[0].values, [65, 60, 15, 5, 5, 0]);
+    assert_eq!(samples.at_ms[2], START_MS + 15_000, "the last one before the gap is not repeated");
 }
 
 #[test]
@@ -167,7 +185,7 @@ fn a_node_of_a_cluster_shows_zero_only_for_what_it_knows_was_not_there() {
         history.samples(queue("a"), &[0], &down(15, 5, START_MS + 5_000)).unwrap().fields.remove(0).values
     };
     assert_eq!(values(&history), [7, 0, 0, 0]);
-    history.before = super::super::Before::Unknown;
+    history.sampling.before = super::super::Before::Unknown;
     assert_eq!(values(&history), [7, 0]);
     assert_eq!(history.samples(queue("a"), &[0], &down(15, 5, START_MS - 1)).unwrap().at_ms.len(), 1);
 }
