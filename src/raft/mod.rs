@@ -41,6 +41,7 @@ pub use detector::{Change, Detector};
 pub use history::History;
 pub use member::{Member, Members, Node, Role};
 pub use replica::{ALL, Errand, Past, Replica, Standing, View, check_peers};
+pub use window::{BEAT_MS as TICK_MS, Window};
 pub use work::{Answer, Event, Frame, Question, Turn, Unwritten, Written};
 
 use crate::log::{Batch, GroupState, Log, LogId};

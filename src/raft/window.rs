@@ -3,12 +3,16 @@
 //!
 //! The echo of a beat tells that all before it has arrived, and how long that took. There is no limit until one comes late. From then on
 //! it is what lets an echo take [`ECHO_MS`]; it grows severalfold with each beat that shows room.
+//!
+//! What clients send between the nodes fills the same routers. Its connection has a window of its own, and acknowledgements in place of echoes.
 
 use std::collections::VecDeque;
 
 /// How long an echo may take where there is a limit, in milliseconds: the next one comes well within a lease. It does not go by the
 /// quickest there ever was, or a way that has become longer would seem to be full for good.
 const ECHO_MS: u64 = 600;
+/// The same for an acknowledgement, which waits for no beat: nearly all of that time is spent in the routers.
+const ACKNOWLEDGEMENT_MS: u64 = 500;
 /// On a way that always was long, a beat may wait so long all the same.
 const QUEUE_MS: u64 = 300;
 /// With so much more the limit comes down. Below that it stays: other connections fill the same routers, and would take all that this one leaves.
@@ -16,7 +20,7 @@ const LATE_MS: u64 = 200;
 /// After a silence of so long, one of the two nodes has stood still or was cut off: that says nothing of the way.
 const PAUSE_MS: u64 = 400;
 /// Between two beats: bytes may have arrived so much earlier than an echo tells.
-const BEAT_MS: u64 = 100;
+pub const BEAT_MS: u64 = 100;
 /// Bytes that may always be on their way: half a second at 256 kbit/s. A beat that is late behind fewer is so for another reason.
 const BYTES_MIN: u64 = 16 * 1024;
 /// By then a way of 1 Mbit/s has carried what sockets hold, in milliseconds.
@@ -26,9 +30,11 @@ const MARKS_MAX: usize = 256;
 
 /// See the module's documentation.
 #[derive(Debug)]
-pub(super) struct Window {
+pub struct Window {
     bytes: u64,
-    /// When that has last come down by half or more, in milliseconds.
+    /// How long an echo may take, in milliseconds, unless the way is long.
+    wanted_ms: u64,
+    /// When the limit has last come down by half or more, in milliseconds.
     lowered_ms: Option<u64>,
     /// Bytes since the connection began, and those of them that are known to have arrived.
     written: u64,
@@ -58,6 +64,7 @@ impl Default for Window {
     fn default() -> Self {
         Self {
             bytes: u64::MAX,
+            wanted_ms: ECHO_MS,
             lowered_ms: None,
             written: 0,
             arrived: 0,
@@ -71,13 +78,20 @@ impl Default for Window {
 }
 
 impl Window {
+    /// For a connection without beats. It may begin with a burst, so its quickest acknowledgement says nothing of the way.
+    #[must_use]
+    pub fn without_beats() -> Self {
+        Self { wanted_ms: ACKNOWLEDGEMENT_MS, quickest_ms: 0, ..Self::default() }
+    }
+
     /// That of the next connection, which takes the same way.
     pub(super) fn renewed(&self) -> Self {
         Self { bytes: self.bytes, quickest_ms: self.quickest_ms, ..Self::default() }
     }
 
     /// Bytes that may be written now.
-    pub(super) fn room(&self) -> usize {
+    #[must_use]
+    pub fn room(&self) -> usize {
         usize::try_from(self.bytes.saturating_sub(self.written - self.arrived)).unwrap_or(usize::MAX)
     }
 
@@ -86,7 +100,8 @@ impl Window {
         self.lowered_ms.is_some_and(|lowered_ms| now_ms < lowered_ms + DRAINING_MS)
     }
 
-    pub(super) fn note_written(&mut self, bytes: usize) {
+    /// So many more are on their way.
+    pub fn note_written(&mut self, bytes: usize) {
         self.written += bytes as u64;
     }
 
@@ -101,11 +116,42 @@ impl Window {
 
     /// The other node has heard the beat that was sent at `echo_ms`.
     pub(super) fn note_echo(&mut self, echo_ms: u64, now_ms: u64) {
+        self.hear(now_ms, |mark| mark.sent_ms <= echo_ms);
+    }
+
+    /// Whether bytes are not known to have arrived. Without beats [`Self::note_tick`] is due each [`BEAT_MS`] meanwhile.
+    #[must_use]
+    pub fn is_awaiting(&self) -> bool {
+        self.arrived < self.written
+    }
+
+    /// In place of a beat, where the other node acknowledges bytes, and is silent while none come. So many of them it has not.
+    pub fn note_tick(&mut self, unacknowledged: usize, now_ms: u64) {
+        match self.marks.back() {
+            // Until now it had nothing to say, and the way nothing to carry.
+            None => (self.heard_ms, self.arrived_ms) = (now_ms, now_ms.saturating_sub(BEAT_MS)),
+            // Its acknowledgement would seem to be quick.
+            Some(last) if last.written == self.written => return,
+            Some(_) => {}
+        }
+        self.note_beat(now_ms);
+        if unacknowledged == 0 {
+            self.note_acknowledgement(0, now_ms);
+        }
+    }
+
+    /// In place of an echo: that node was heard, and has all but so many bytes.
+    pub fn note_acknowledgement(&mut self, unacknowledged: usize, now_ms: u64) {
+        let arrived = self.written - unacknowledged as u64;
+        self.hear(now_ms, |mark| mark.written <= arrived);
+    }
+
+    fn hear(&mut self, now_ms: u64, has_arrived: impl Fn(&Mark) -> bool) {
         if now_ms > std::mem::replace(&mut self.heard_ms, now_ms) + PAUSE_MS {
             self.resumed_ms = now_ms;
         }
         // Each of them: the last of those that have waited behind a burst has not waited long.
-        while let Some(mark) = self.marks.pop_front_if(|mark| mark.sent_ms <= echo_ms) {
+        while let Some(mark) = self.marks.pop_front_if(|mark| has_arrived(mark)) {
             self.learn(mark, now_ms);
         }
     }
@@ -113,7 +159,7 @@ impl Window {
     fn learn(&mut self, Mark { sent_ms, written, ahead, since_ms }: Mark, now_ms: u64) {
         let taken_ms = now_ms.saturating_sub(sent_ms);
         (self.arrived, self.arrived_ms, self.quickest_ms) = (written, now_ms, self.quickest_ms.min(taken_ms));
-        let wanted_ms = ECHO_MS.max(self.quickest_ms + QUEUE_MS);
+        let wanted_ms = self.wanted_ms.max(self.quickest_ms + QUEUE_MS);
         let fitting = ahead.saturating_mul(wanted_ms + BEAT_MS) / now_ms.saturating_sub(since_ms).max(BEAT_MS);
         if taken_ms < wanted_ms + LATE_MS {
             self.bytes = self.bytes.max(fitting);
@@ -177,6 +223,73 @@ mod tests {
                 age_ms = age_ms.max(now_ms - self.echo_ms);
             }
             (age_ms, (self.crossed - crossed) * 100 / (seconds * 1000 * rate))
+        }
+    }
+
+    /// The same for a connection without beats, whose other end acknowledges with each tick what has come.
+    struct Trunk {
+        way: Way,
+        acknowledged: u64,
+    }
+
+    impl Trunk {
+        fn new(burst: Option<u64>) -> Self {
+            Self { way: Way { window: Window::without_beats(), burst, ..Way::default() }, acknowledged: 0 }
+        }
+
+        /// As [`Way::pass`], with the longest wait of a beat of another connection.
+        fn pass(&mut self, seconds: u64, rate: u64, trip_ms: u64) -> (u64, u64) {
+            let Self { way, acknowledged } = self;
+            let (crossed, mut told, mut wait_ms) = (way.crossed, way.crossed, 0);
+            for _ in 0..seconds * 1000 {
+                way.now_ms += 1;
+                way.crossed = way.written.min(way.crossed + rate);
+                if way.now_ms % BEAT_MS == 30 && std::mem::replace(&mut told, way.crossed) < told {
+                    way.echoes.push_back((way.now_ms + trip_ms, told));
+                }
+                while let Some((_, bytes)) = way.echoes.pop_front_if(|(at_ms, _)| *at_ms <= way.now_ms) {
+                    *acknowledged = bytes;
+                    way.window.note_acknowledgement(usize::try_from(way.written - bytes).unwrap(), way.now_ms);
+                }
+                let waiting = way.burst.map_or(u64::MAX, |it| it * (way.now_ms / 10_000 + 1) - way.written);
+                let bytes = (320 * 1024 - (way.written - way.crossed)).min(way.window.room() as u64).min(waiting);
+                way.window.note_written(usize::try_from(bytes).unwrap());
+                way.written += bytes;
+                if way.now_ms.is_multiple_of(BEAT_MS) && way.window.is_awaiting() {
+                    way.window.note_tick(usize::try_from(way.written - *acknowledged).unwrap(), way.now_ms);
+                }
+                wait_ms = wait_ms.max((way.written - way.crossed) / rate);
+            }
+            (wait_ms, (way.crossed - crossed) * 100 / (seconds * 1000 * rate))
+        }
+    }
+
+    #[test]
+    fn what_is_acknowledged_holds_up_beats_only_at_first() {
+        for (rate, trip_ms) in [(32, 0), (64, 0), (125, 0), (125, 200), (250, 0), (250, 200)] {
+            for burst in [None, Some(300_000)] {
+                let mut trunk = Trunk::new(burst);
+                assert!(trunk.pass(25, rate, trip_ms).0 > 1000, "{rate}: it is no slow way");
+                let (wait_ms, percent) = trunk.pass(60, rate, trip_ms);
+                let is_used = percent > 55 || burst.is_some();
+                assert!(
+                    wait_ms + trip_ms < 700 && is_used,
+                    "{rate}, {trip_ms} ms, {burst:?}: {wait_ms} ms, {percent} %"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn it_has_no_limit_on_a_fast_way_and_gets_its_speed_back() {
+        for (trip_ms, seconds) in [(0, 3), (200, 15), (300, 30)] {
+            let mut trunk = Trunk::new(None);
+            trunk.pass(10, 100_000, trip_ms);
+            assert_eq!(trunk.way.window.bytes, u64::MAX);
+            trunk.pass(40, 32, trip_ms);
+            assert!(trunk.way.window.bytes < 2 * BYTES_MIN, "{:?}", trunk.way.window.bytes);
+            trunk.pass(seconds, 100_000, trip_ms);
+            assert!(trunk.pass(3, 100_000, trip_ms).1 > 90, "{trip_ms} ms");
         }
     }
 

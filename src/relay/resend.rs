@@ -36,6 +36,8 @@ pub struct Resend {
     received: u64,
     /// Bytes of them that the other end has not been told of.
     untold: usize,
+    /// Nor has it heard anything since some of the next one came.
+    is_partly_untold: bool,
     /// The other end has said on this connection where to go on.
     is_resumed: bool,
     output: Output,
@@ -51,6 +53,7 @@ impl Default for Resend {
             acknowledged: 0,
             received: 0,
             untold: 0,
+            is_partly_untold: false,
             is_resumed: false,
             output: Output::default(),
             input: vec![0; INPUT].into(),
@@ -88,6 +91,18 @@ impl Resend {
         (!self.kept.is_empty()).then_some(self.acknowledged)
     }
 
+    /// Bytes of all those.
+    #[must_use]
+    pub fn unacknowledged_bytes(&self) -> usize {
+        self.kept_bytes
+    }
+
+    /// Whether bytes of segments have come since the other end was last told anything.
+    #[must_use]
+    pub fn owes_word(&self) -> bool {
+        self.untold > 0 || self.is_partly_untold
+    }
+
     /// Has the other end hear something, unless it is about to.
     pub fn beat(&mut self) {
         if self.output.is_empty() {
@@ -106,7 +121,7 @@ impl Resend {
             out.extend_from_slice(&self.received.to_le_bytes());
         });
         self.output.append_shared(segment);
-        self.untold = 0;
+        (self.untold, self.is_partly_untold) = (0, false);
     }
 
     /// What waits for the connection.
@@ -151,6 +166,7 @@ impl Resend {
             self.input.copy_within(start..self.filled, 0);
             self.filled -= start;
         }
+        self.is_partly_untold |= self.filled > HEAD;
         if self.untold >= ACKNOWLEDGING {
             self.acknowledge();
         }
@@ -225,6 +241,23 @@ mod tests {
         assert_eq!(count, KEPT_MAX / SEGMENT_MAX);
         cross(&mut other, &mut one).unwrap();
         assert!(one.has_room());
+    }
+
+    #[test]
+    fn a_word_is_owed_for_a_segment_and_for_a_part_of_one_but_not_for_a_word() {
+        let (mut one, mut other): (Resend, Resend) = Default::default();
+        connect(&mut one, &mut other).unwrap();
+        assert!(!one.owes_word() && !other.owes_word());
+        one.send(vec![0; SEGMENT_MAX].into());
+        let bytes: Vec<u8> = std::iter::from_fn(|| one.output().take_piece()).flatten().collect();
+        for (part, left) in bytes.chunks(SEGMENT_MAX).zip([SEGMENT_MAX, 0]) {
+            other.input()[..part.len()].copy_from_slice(part);
+            other.receive(part.len(), |_| Ok(())).unwrap();
+            assert!(other.owes_word());
+            other.beat();
+            cross(&mut other, &mut one).unwrap();
+            assert_eq!((one.owes_word(), other.owes_word(), one.unacknowledged_bytes()), (false, false, left));
+        }
     }
 
     #[test]

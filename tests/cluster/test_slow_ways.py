@@ -54,3 +54,27 @@ def test_large_messages_that_wait_for_a_slow_way_block_no_publisher_elsewhere():
             peak, alarms = peak_mib(slow), [node.get("mem_alarm") for node in get(other, "nodes")]
             slow.end()
         assert peak < 192 and not any(alarms), (peak, alarms)
+
+
+@pytest.mark.parametrize("way", ["deliveries", "publishes"])
+def test_what_clients_send_over_a_slow_way_does_not_depose_the_leader_again_and_again(way):
+    def cross() -> None:
+        if way == "publishes":
+            channel.basic_publish("", "work", os.urandom(300_000), PERSISTENT)
+        else:
+            channel.basic_ack(channel.basic_get("work")[0].delivery_tag)
+
+    with network.remote_cluster("abc") as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        lost, needed = (node for node in cluster.running() if node is not leader)
+        channel = channel_at(needed)
+        lost.end()
+        for _ in range(5):
+            channel.basic_publish("", "work", os.urandom(300_000), PERSISTENT)
+        with network.narrow_from(needed if way == "publishes" else leader, 1, queue_ms=5000):
+            cross()
+            said = len(cluster.says(leader.name))
+            for _ in range(4):
+                cross()
+        assert cluster.says(leader.name)[said:].count("nothing is heard") <= 1

@@ -20,6 +20,8 @@ use super::super::pipe::Pipe;
 const TURN: usize = 16 * 1024;
 /// Bytes of the frames of one turn besides its data: one of each kind.
 const HEADS: usize = 5 * HEAD;
+/// Bytes that a segment may have however little room there is.
+const SEGMENT_MIN: usize = 4 * 1024;
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -108,22 +110,27 @@ impl Circuits {
         })
     }
 
-    /// What there is to say now, as far as it fits.
-    pub(super) fn next_segment(&mut self) -> Option<Bytes> {
+    /// What there is to say now, as far as it fits a segment, and about so many bytes.
+    pub(super) fn next_segment(&mut self, room: usize) -> Option<Bytes> {
+        if room == 0 {
+            return None;
+        }
+        let most = room.clamp(SEGMENT_MIN, SEGMENT_MAX);
+        let turn = TURN.min(most / 4);
         self.segment.clear();
         self.segment.reserve_exact(SEGMENT_MAX);
         self.rung.extend(self.stirred.circuits.lock().drain(..));
         // Half of it is for the busy ones, however many others there are.
-        while self.segment.len() < if self.busy.is_empty() { SEGMENT_MAX - HEADS - TURN } else { SEGMENT_MAX / 2 }
+        while self.segment.len() < if self.busy.is_empty() { most - HEADS - turn } else { most / 2 }
             && let Some(number) = self.rung.pop_front()
         {
-            let has_little = self.all.get(&number).is_some_and(|circuit| circuit.pipe.unread() <= TURN);
-            self.give_turn(number, if has_little { TURN } else { 0 });
+            let has_little = self.all.get(&number).is_some_and(|circuit| circuit.pipe.unread() <= turn);
+            self.give_turn(number, if has_little { turn } else { 0 });
         }
-        while let Some(room) = (SEGMENT_MAX - HEADS).checked_sub(self.segment.len()).filter(|room| *room > 0)
+        while let Some(room) = (most - HEADS).checked_sub(self.segment.len()).filter(|room| *room > 0)
             && let Some(number) = self.busy.pop_front()
         {
-            self.give_turn(number, if self.busy.is_empty() { room } else { room.min(TURN) });
+            self.give_turn(number, if self.busy.is_empty() { room } else { room.min(turn) });
         }
         match self.segment.len() {
             0 => None,

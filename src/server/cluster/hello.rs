@@ -27,7 +27,7 @@ use super::keys::Keys;
 
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 pub(super) const OLDEST: u32 = 2;
-const NEWEST: u32 = 13;
+const NEWEST: u32 = 14;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -48,6 +48,8 @@ pub(super) const STANDS_IN: u32 = 11;
 pub(super) const DEMOTES: u32 = 12;
 /// From this one on the clients of a node share one connection to the one that leads.
 pub(super) const TRUNKS: u32 = 13;
+/// From this one on what comes on that connection is acknowledged within a tick.
+pub(super) const PROMPT_TRUNKS: u32 = 14;
 /// Bytes of what is said here.
 const LENGTH_MAX: usize = 64 * 1024;
 /// From the first byte to the last.

@@ -600,7 +600,7 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
             let _entered = cluster.others.enter();
             let Ok(stream) = stream.moved() else { return };
             if let Purpose::Trunk { serial, is_new } = purpose {
-                cluster.trunks.accept(cluster, &greeting.from, (serial, is_new), stream);
+                cluster.trunks.accept(cluster, &greeting, (serial, is_new), stream);
             } else if purpose == Purpose::Order {
                 tokio::spawn(orders::obey(Arc::clone(cluster), stream));
             } else if let Ok(house) = cluster.house_for(greeting.guest.as_ref()) {

@@ -22,14 +22,14 @@ use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Interval, MissedTickBehavior};
 
-use crate::raft::Node;
+use crate::raft::{Node, TICK_MS, Window};
 use crate::relay::{BadFrame, Resend};
 
 use super::super::connection::{FLOOD, let_others_run};
 use super::super::pipe::Pipe;
 use super::super::stream::Stream;
 use super::circuits::Circuits;
-use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose};
+use super::hello::{self, Greeting, Guest, HelloError, Purpose};
 use super::{Cluster, links, number_of};
 
 /// So often each end says something at least. Silence is counted in these, so a process that has stood still blames nobody else.
@@ -63,8 +63,11 @@ pub(super) struct Trunks {
 /// One for the clients of another node.
 struct Accepted {
     serial: u64,
-    connections: mpsc::Sender<Stream>,
+    connections: mpsc::Sender<Connection>,
 }
+
+/// One for a trunk, and the version that the other end speaks.
+type Connection = (Stream, u32);
 
 /// One end of a trunk.
 struct End {
@@ -76,6 +79,10 @@ struct End {
     pipes: mpsc::Receiver<Pipe>,
     /// It has had a connection.
     has_begun: bool,
+    /// For a slow way, if the other end acknowledges soon enough to tell one.
+    window: Option<Window>,
+    /// While something is to be acknowledged, by either end.
+    ticks: Interval,
     beats: Interval,
     silent_beats: u32,
     /// The oldest segment that is on its way, and for how many beats it has been that.
@@ -155,11 +162,11 @@ impl Trunks {
     pub(super) fn accept(
         &self,
         cluster: &Arc<Cluster>,
-        from: &Introduction,
+        greeting: &Greeting,
         (serial, is_new): (u64, bool),
         stream: Stream,
     ) {
-        let other = (number_of(&from.name), from.process);
+        let other = (number_of(&greeting.from.name), greeting.from.process);
         let mut accepted = self.accepted.lock();
         if is_new && accepted.get(&other).is_none_or(|known| known.serial < serial) {
             // Of each node the last one stays known when it is over: a connection for it may be late.
@@ -170,7 +177,7 @@ impl Trunks {
         }
         if let Some(known) = accepted.get(&other).filter(|known| known.serial == serial) {
             // If one waits already this one is closed, and the other node connects again.
-            let _ = known.connections.try_send(stream);
+            let _ = known.connections.try_send((stream, greeting.version()));
         }
     }
 }
@@ -179,7 +186,9 @@ impl End {
     fn new(cluster: &Arc<Cluster>, other: Party) -> (Box<Self>, mpsc::Sender<Pipe>) {
         let (opening, pipes) = mpsc::channel(OPENING_MAX);
         let _entered = cluster.others.enter();
+        let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS));
         let mut beats = tokio::time::interval_at(tokio::time::Instant::now() + BEAT, BEAT);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (cluster, resend, circuits) = (Arc::clone(cluster), Resend::default(), Circuits::default());
         (
@@ -190,6 +199,8 @@ impl End {
                 circuits,
                 pipes,
                 has_begun: false,
+                window: None,
+                ticks,
                 beats,
                 silent_beats: 0,
                 stuck: None,
@@ -206,7 +217,7 @@ impl End {
             let is_new = !self.has_begun;
             let connecting = Box::pin(connect(&cluster, other, Purpose::Trunk { serial, is_new }, pause));
             let carried = match self.await_connection(connecting).await {
-                Ok(stream) => self.carry(stream).await,
+                Ok(connection) => self.carry(connection).await,
                 Err(over) => break over,
             };
             if let Err(over) = carried {
@@ -223,20 +234,20 @@ impl End {
     }
 
     /// The life of the end that is connected to.
-    async fn take_connections(mut self: Box<Self>, mut coming: mpsc::Receiver<Stream>) {
+    async fn take_connections(mut self: Box<Self>, mut coming: mpsc::Receiver<Connection>) {
         let mut next = coming.recv().await.ok_or(Over::Replaced);
         let over = loop {
-            let stream = match next {
-                Ok(stream) => stream,
+            let connection = match next {
+                Ok(connection) => connection,
                 Err(over) => break over,
             };
             next = tokio::select! {
-                carried = self.carry(stream) => match carried {
+                carried = self.carry(connection) => match carried {
                     Ok(()) => self.await_connection(async { coming.recv().await.ok_or(Over::Replaced) }).await,
                     Err(over) => Err(over),
                 },
                 // The other node has found out first.
-                stream = coming.recv() => stream.ok_or(Over::Replaced),
+                connection = coming.recv() => connection.ok_or(Over::Replaced),
             };
         };
         self.end(&over);
@@ -254,12 +265,15 @@ impl End {
     }
 
     /// Waits for the next connection, as long as there may be one.
-    async fn await_connection(&mut self, next: impl Future<Output = Result<Stream, Over>>) -> Result<Stream, Over> {
+    async fn await_connection(
+        &mut self,
+        next: impl Future<Output = Result<Connection, Over>>,
+    ) -> Result<Connection, Over> {
         self.circuits.set_reachable(false);
         let mut next = pin!(next);
         while self.silent_beats < TRUNK_BEATS {
             tokio::select! {
-                stream = &mut next => return stream,
+                connection = &mut next => return connection,
                 // Before the first connection this may be of an earlier process, and that is no reason not to try.
                 () = self.cluster.guests.ended(self.other.0, self.other.1), if self.has_begun => return Err(Over::Ended),
                 _ = self.beats.tick() => self.count_beat()?,
@@ -276,7 +290,10 @@ impl End {
     }
 
     /// Has the circuits use a connection until that fails.
-    async fn carry(&mut self, mut stream: Stream) -> Result<(), Over> {
+    async fn carry(&mut self, (mut stream, version): Connection) -> Result<(), Over> {
+        if version >= hello::PROMPT_TRUNKS {
+            self.window.get_or_insert_with(Window::without_beats);
+        }
         // A socket that does not take this is closed, which its first read tells.
         let _ = stream.socket().map(|socket| SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX));
         self.resend.begin_connection();
@@ -294,8 +311,10 @@ impl End {
             };
             let is_writing = !self.resend.output().is_empty() || stream.wants_write();
             let interest = if is_writing { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+            let is_ticking = self.resend.owes_word() || self.window.as_ref().is_some_and(Window::is_awaiting);
             tokio::select! {
                 biased;
+                _ = self.ticks.tick(), if is_ticking => self.tick(),
                 _ = self.beats.tick() => {
                     self.count_beat()?;
                     self.resend.beat();
@@ -307,13 +326,16 @@ impl End {
                     }
                 }
                 () = let_others_run(), if has_more || stream.has_input() => {}
-                () = stirred.some.notified(), if self.resend.has_room() => {}
+                () = stirred.some.notified(), if self.room() > 0 => {}
                 // What is wrong with it is found when it is read.
                 _ = stream.ready(interest) => {}
             }
             let Some(length) = self.read(&mut stream)? else { return Ok(()) };
             if length > 0 {
                 (self.silent_beats, patience) = (0, CONNECTION_BEATS);
+                if let Some(window) = &mut self.window {
+                    window.note_acknowledgement(self.resend.unacknowledged_bytes(), self.cluster.now_ms());
+                }
             } else if self.silent_beats >= patience {
                 return Ok(());
             }
@@ -322,12 +344,29 @@ impl End {
         }
     }
 
+    fn tick(&mut self) {
+        if self.resend.owes_word() {
+            self.resend.beat();
+        }
+        if let Some(window) = self.window.as_mut().filter(|window| window.is_awaiting()) {
+            window.note_tick(self.resend.unacknowledged_bytes(), self.cluster.now_ms());
+        }
+    }
+
+    /// Bytes that circuits may send now.
+    fn room(&self) -> usize {
+        if self.resend.has_room() { self.window.as_ref().map_or(usize::MAX, Window::room) } else { 0 }
+    }
+
     /// Writes what circuits have to say while the connection takes it. Whether there may be more that it would take.
     fn write(&mut self, stream: &mut Stream) -> io::Result<bool> {
         for _ in 0..STEPS_MAX {
-            let segment = self.resend.has_room().then(|| self.circuits.next_segment()).flatten();
+            let segment = self.circuits.next_segment(self.room());
             let is_idle = segment.is_none() && self.resend.output().is_empty();
-            segment.into_iter().for_each(|segment| self.resend.send(segment));
+            if let Some(segment) = segment {
+                self.window.iter_mut().for_each(|window| window.note_written(segment.len()));
+                self.resend.send(segment);
+            }
             match stream.send(self.resend.output()).and_then(|()| stream.flush()) {
                 Ok(()) if is_idle => return Ok(false),
                 Ok(()) => {}
@@ -359,13 +398,20 @@ impl End {
 }
 
 /// Tries for a connection to a process until there is one, or somebody answers who will not have it.
-async fn connect(cluster: &Cluster, (node, process): Party, purpose: Purpose, pause: Duration) -> Result<Stream, Over> {
+async fn connect(
+    cluster: &Cluster,
+    (node, process): Party,
+    purpose: Purpose,
+    pause: Duration,
+) -> Result<Connection, Over> {
     if !pause.is_zero() {
         tokio::time::sleep(pause).await;
     }
     for attempt in 0.. {
         match links::open(cluster, node, attempt, (purpose, None)).await {
-            Ok((tunnel, reply)) if reply.from.process == process => return Ok(Stream::of_client(tunnel)),
+            Ok((tunnel, reply)) if reply.from.process == process => {
+                return Ok((Stream::of_client(tunnel), reply.version));
+            }
             Ok(_) => return Err(Over::Ended),
             Err(refusal @ HelloError::Refused(_)) => return Err(Over::Refused(refusal)),
             Err(_) => tokio::time::sleep(RETRY).await,

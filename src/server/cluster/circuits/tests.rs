@@ -99,8 +99,14 @@ impl World {
 
     /// Whether a side had something to say.
     fn send(&mut self, from: usize) -> bool {
+        self.send_within(from, usize::MAX)
+    }
+
+    /// The same where the way has room for so many bytes.
+    fn send_within(&mut self, from: usize, room: usize) -> bool {
         let Side { resend, circuits, wire, .. } = &mut self.0[from];
-        if let Some(segment) = resend.has_room().then(|| circuits.next_segment()).flatten() {
+        if let Some(segment) = circuits.next_segment(if resend.has_room() { room } else { 0 }) {
+            assert!(segment.len() <= room.max(SEGMENT_MIN));
             resend.send(segment);
         }
         while let Some(piece) = resend.output().take_piece() {
@@ -155,7 +161,8 @@ impl World {
             (6..10, _) => self.0[side].resend.beat(),
             (10..50, Some(client)) => client.write(number, length),
             (50..80, Some(client)) => client.read(number, length),
-            (80..120, _) => _ = self.send(side),
+            (80..105, _) => _ = self.send(side),
+            (105..120, _) => _ = self.send_within(side, length - 1),
             _ => self.receive(side, length),
         }
     }
