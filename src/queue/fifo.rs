@@ -806,7 +806,8 @@ impl Fifo {
         if let Some(timeout_ms) = timeout_ms {
             self.next_timeout = self.next_timeout.min(now.plus(timeout_ms));
         }
-        self.unacked.insert(index, Unacked { entry, delivered: now, holder: slot, hold });
+        let place = self.unacked.next_place(now);
+        self.unacked.insert(index, Unacked { entry, delivered: now, place, holder: slot, hold });
     }
 
     /// Counts deliveries that were taken out of the unacknowledged ones.

@@ -232,6 +232,24 @@ fn a_late_consumer_gives_back_all_it_holds_in_its_order() {
 }
 
 #[test]
+fn what_was_delivered_again_in_one_millisecond_comes_back_in_that_order() {
+    Player::play(
+        quorum(Some(20)),
+        "publish a
+         publish b
+         get x        -> got a, 1 left
+         get x        -> got b, 0 left
+         requeue x b
+         requeue x a
+         get z@1.2    -> got b again, 1 left
+         get z@1.2    -> got a again, 0 left
+         channel-down 1.2
+         get y        -> got b again, 1 left
+         get y        -> got a again, 0 left",
+    );
+}
+
+#[test]
 fn what_a_channel_held_comes_back_as_it_was_delivered() {
     Player::play(
         quorum(None),

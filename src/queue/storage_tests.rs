@@ -96,7 +96,7 @@ proptest! {
         for (step, redeliver) in steps {
             let insert = |unacked: &mut UnackedMap, expected: &mut BTreeMap<u64, u64>, index: u64| {
                 let holder = u32::try_from(index % 3).unwrap();
-                unacked.insert(index, Unacked { entry: entry(index), delivered: Timestamp(1), holder, hold: Hold::Delivered });
+                unacked.insert(index, Unacked { entry: entry(index), delivered: Timestamp(1), place: 0, holder, hold: Hold::Delivered });
                 expected.insert(index, index);
             };
             match step {

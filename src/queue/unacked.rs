@@ -24,6 +24,8 @@ const WINDOW_SLOTS_MIN: usize = 1024;
 pub(super) struct Unacked {
     pub entry: Entry,
     pub delivered: Timestamp,
+    /// Its place among those of that millisecond, as far as it is known.
+    pub place: u16,
     /// The slot of its holder among the consumers.
     pub holder: u32,
     pub hold: Hold,
@@ -48,6 +50,8 @@ pub(super) struct UnackedMap {
     in_window: usize,
     stragglers: BTreeMap<u64, Unacked>,
     census: Census,
+    /// When the last delivery was, and its place.
+    last: Option<(Timestamp, u16)>,
 }
 
 impl UnackedMap {
@@ -83,6 +87,18 @@ impl UnackedMap {
     pub(super) fn first(&self) -> Option<&Message> {
         let first = self.stragglers.get(&self.first_index()?).or_else(|| self.window.front()?.as_ref());
         first.map(|unacked| &unacked.entry.message)
+    }
+
+    /// The place of a delivery that is made now.
+    pub(super) fn next_place(&mut self, now: Timestamp) -> u16 {
+        let place = self.last.filter(|(at, _)| *at == now).map_or(0, |(_, place)| place.saturating_add(1));
+        self.last = Some((now, place));
+        place
+    }
+
+    /// The next one has the first place again: of what another broker has delivered the order is not known.
+    pub(super) fn forget_place(&mut self) {
+        self.last = None;
     }
 
     /// Adds a message; no other has this index.
@@ -134,7 +150,7 @@ impl UnackedMap {
         Some(unacked)
     }
 
-    /// The indexes of what these holders have, for each in the order of their deliveries; within a millisecond the highest `priority` came first.
+    /// The indexes of what these holders have, for each in the order of their deliveries; where that is not known the highest `priority` came first.
     pub(super) fn held_by(
         &self,
         holders: impl Iterator<Item = u32>,
@@ -150,7 +166,8 @@ impl UnackedMap {
             }
         }
         // There may be millions: the messages themselves stay where they are, until each is taken.
-        let place = |index: &u64| self.get(*index).map(|it| (it.delivered, Reverse(priority(&it.entry)), *index));
+        let place =
+            |index: &u64| self.get(*index).map(|it| (it.delivered, it.place, Reverse(priority(&it.entry)), *index));
         held.values_mut().for_each(|indexes| indexes.sort_by_cached_key(place));
         held
     }

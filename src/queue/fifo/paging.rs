@@ -43,6 +43,7 @@ impl Fifo {
                 continue;
             }
             let slot = fifo.consumers.await_holder(holder, fifo.options.consumer_timeout_ms);
+            fifo.unacked.forget_place();
             fifo.hold(now, slot, loaded.index.0, loaded.into(), Hold::Delivered);
         }
         if let Some(reader) = queue.reader {
