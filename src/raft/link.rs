@@ -110,6 +110,12 @@ impl Sender {
         self.window.is_draining(now_ms)
     }
 
+    /// For how many milliseconds more the way counts as short: a round trip has lately taken some 100 ms at most.
+    #[must_use]
+    pub fn short_for_ms(&self, now_ms: u64) -> u64 {
+        self.window.short_for_ms(now_ms)
+    }
+
     /// Takes all of a round of samples, or loses it: if the one before still waits, or it has more parts than may wait.
     pub fn send_samples(&mut self, samples: &Bytes) {
         if self.samples.is_empty() && samples.len() < WAITING_MAX * PART_BYTES {

@@ -4,7 +4,8 @@
 //! The echo of a beat tells that all before it has arrived, and how long that took. There is no limit until one comes late. From then on
 //! it is what lets an echo take [`ECHO_MS`]; it grows severalfold with each beat that shows room.
 //!
-//! What clients send between the nodes fills the same routers. Its connection has a window of its own, and acknowledgements in place of echoes.
+//! What clients send between the nodes fills the same routers. Where the way is short its connection has a window of its own, with
+//! acknowledgements in place of echoes. On a long one each lost packet makes those late, and a limit would leave an empty way unused.
 
 use std::collections::VecDeque;
 
@@ -13,6 +14,12 @@ use std::collections::VecDeque;
 const ECHO_MS: u64 = 600;
 /// The same for an acknowledgement, which waits for no beat: nearly all of that time is spent in the routers.
 const ACKNOWLEDGEMENT_MS: u64 = 500;
+/// A way is short if an echo has come within this time: a round trip of some 100 ms, and the wait for a beat.
+const SHORT_MS: u64 = 160;
+/// It stays so for this long: the routers of a slow way are empty only now and then.
+const STAYS_SHORT_MS: u64 = 8_000;
+/// With less of that left they are let run empty, so that an echo can show whether it still is.
+const DOUBT_MS: u64 = 5_000;
 /// On a way that always was long, a beat may wait so long all the same.
 const QUEUE_MS: u64 = 300;
 /// With so much more the limit comes down. Below that it stays: other connections fill the same routers, and would take all that this one leaves.
@@ -45,6 +52,8 @@ pub struct Window {
     marks: VecDeque<Mark>,
     /// The shortest time to an echo, in milliseconds; not much, as the very first beat may have waited.
     quickest_ms: u64,
+    /// Until when the way counts as short, in milliseconds.
+    short_until_ms: u64,
     /// When the other node was heard last, and last after a silence.
     heard_ms: u64,
     resumed_ms: u64,
@@ -71,6 +80,7 @@ impl Default for Window {
             arrived_ms: 0,
             marks: VecDeque::new(),
             quickest_ms: ECHO_MS,
+            short_until_ms: 0,
             heard_ms: 0,
             resumed_ms: 0,
         }
@@ -78,21 +88,44 @@ impl Default for Window {
 }
 
 impl Window {
-    /// For a connection without beats. It may begin with a burst, so its quickest acknowledgement says nothing of the way.
+    /// For a connection without beats on a short way.
     #[must_use]
     pub fn without_beats() -> Self {
         Self { wanted_ms: ACKNOWLEDGEMENT_MS, quickest_ms: 0, ..Self::default() }
     }
 
+    /// For how many milliseconds more the way counts as short.
+    pub(super) fn short_for_ms(&self, now_ms: u64) -> u64 {
+        self.short_until_ms.saturating_sub(now_ms)
+    }
+
     /// That of the next connection, which takes the same way.
     pub(super) fn renewed(&self) -> Self {
-        Self { bytes: self.bytes, quickest_ms: self.quickest_ms, ..Self::default() }
+        Self {
+            bytes: self.bytes,
+            quickest_ms: self.quickest_ms,
+            short_until_ms: self.short_until_ms,
+            ..Self::default()
+        }
     }
 
     /// Bytes that may be written now.
+    pub(super) fn room(&self) -> usize {
+        self.room_within(self.bytes)
+    }
+
+    /// The same without beats, where those of another connection say that the way counts as short for so many milliseconds more.
     #[must_use]
-    pub fn room(&self) -> usize {
-        usize::try_from(self.bytes.saturating_sub(self.written - self.arrived)).unwrap_or(usize::MAX)
+    pub fn room_while_short(&self, for_ms: u64) -> usize {
+        match for_ms {
+            0 => usize::MAX,
+            1..DOUBT_MS => self.room_within(self.bytes / 8),
+            DOUBT_MS.. => self.room(),
+        }
+    }
+
+    fn room_within(&self, bytes: u64) -> usize {
+        usize::try_from(bytes.saturating_sub(self.written - self.arrived)).unwrap_or(usize::MAX)
     }
 
     /// Whether the way was found slow a moment ago, and may still have what was put on it before.
@@ -159,6 +192,9 @@ impl Window {
     fn learn(&mut self, Mark { sent_ms, written, ahead, since_ms }: Mark, now_ms: u64) {
         let taken_ms = now_ms.saturating_sub(sent_ms);
         (self.arrived, self.arrived_ms, self.quickest_ms) = (written, now_ms, self.quickest_ms.min(taken_ms));
+        if taken_ms <= SHORT_MS {
+            self.short_until_ms = now_ms + STAYS_SHORT_MS;
+        }
         let wanted_ms = self.wanted_ms.max(self.quickest_ms + QUEUE_MS);
         let fitting = ahead.saturating_mul(wanted_ms + BEAT_MS) / now_ms.saturating_sub(since_ms).max(BEAT_MS);
         if taken_ms < wanted_ms + LATE_MS {
@@ -262,6 +298,19 @@ mod tests {
             }
             (wait_ms, (way.crossed - crossed) * 100 / (seconds * 1000 * rate))
         }
+    }
+
+    #[test]
+    fn a_way_is_short_while_some_echoes_are_quick() {
+        let mut way = Way { burst: Some(1000), ..Way::default() };
+        assert_eq!(way.window.short_for_ms(0), 0);
+        let is_short = |(seconds, trip_ms)| {
+            way.pass(seconds, 125, trip_ms);
+            way.window.short_for_ms(way.now_ms) > 0
+        };
+        assert_eq!([(10, 200), (1, 90), (5, 400), (5, 400), (1, 0)].map(is_short), [false, true, true, false, true]);
+        let limited = Window { bytes: 80_000, ..Window::without_beats() };
+        assert_eq!([0, 1, STAYS_SHORT_MS].map(|ms| limited.room_while_short(ms)), [usize::MAX, 10_000, 80_000]);
     }
 
     #[test]

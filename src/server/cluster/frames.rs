@@ -47,6 +47,11 @@ impl Outgoing {
     pub(super) fn is_draining(&self, now_ms: u64) -> bool {
         self.sender.lock().is_draining(now_ms)
     }
+
+    /// See [`Sender::short_for_ms`].
+    pub(super) fn short_for_ms(&self, now_ms: u64) -> u64 {
+        self.sender.lock().short_for_ms(now_ms)
+    }
 }
 
 impl Waiting {

@@ -231,6 +231,11 @@ impl Links {
         self.0.lock().get(&node).is_some_and(|link| link.outgoing.is_draining(now_ms))
     }
 
+    /// See [`Sender::short_for_ms`].
+    pub(super) fn short_for_ms(&self, node: u16, now_ms: u64) -> u64 {
+        self.0.lock().get(&node).map_or(0, |link| link.outgoing.short_for_ms(now_ms))
+    }
+
     /// The nodes to which the way cannot be counted on, as RabbitMQ names them.
     pub(super) fn unsteady(&self) -> Unsteady {
         let links = self.0.lock();

@@ -79,8 +79,9 @@ struct End {
     pipes: mpsc::Receiver<Pipe>,
     /// It has had a connection.
     has_begun: bool,
-    /// For a slow way, if the other end acknowledges soon enough to tell one.
+    /// For a slow way, if the other end acknowledges soon enough to tell one. It holds only while the way is short.
     window: Option<Window>,
+    short_for_ms: u64,
     /// While something is to be acknowledged, by either end.
     ticks: Interval,
     beats: Interval,
@@ -200,6 +201,7 @@ impl End {
                 pipes,
                 has_begun: false,
                 window: None,
+                short_for_ms: 0,
                 ticks,
                 beats,
                 silent_beats: 0,
@@ -294,6 +296,7 @@ impl End {
         if version >= hello::PROMPT_TRUNKS {
             self.window.get_or_insert_with(Window::without_beats);
         }
+        self.look_at_way();
         // A socket that does not take this is closed, which its first read tells.
         let _ = stream.socket().map(|socket| SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_MAX));
         self.resend.begin_connection();
@@ -318,6 +321,7 @@ impl End {
                 _ = self.beats.tick() => {
                     self.count_beat()?;
                     self.resend.beat();
+                    self.look_at_way();
                 }
                 Some(pipe) = self.pipes.recv() => {
                     self.circuits.open(pipe);
@@ -344,7 +348,12 @@ impl End {
         }
     }
 
+    fn look_at_way(&mut self) {
+        self.short_for_ms = self.cluster.links.short_for_ms(self.other.0, self.cluster.now_ms());
+    }
+
     fn tick(&mut self) {
+        self.look_at_way();
         if self.resend.owes_word() {
             self.resend.beat();
         }
@@ -355,7 +364,8 @@ impl End {
 
     /// Bytes that circuits may send now.
     fn room(&self) -> usize {
-        if self.resend.has_room() { self.window.as_ref().map_or(usize::MAX, Window::room) } else { 0 }
+        let room = self.window.as_ref().map_or(usize::MAX, |window| window.room_while_short(self.short_for_ms));
+        if self.resend.has_room() { room } else { 0 }
     }
 
     /// Writes what circuits have to say while the connection takes it. Whether there may be more that it would take.
