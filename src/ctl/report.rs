@@ -275,7 +275,7 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     let product = plain(&overview["product_name"]);
     page.list(&lines(&|name, node| match erlang(&node["erlang_version"]) {
         Some(erlang) => format!("{name}: {product} {} on Erlang {erlang}", plain(&node["rabbitmq_version"])),
-        None => format!("{name}: {product} {}", plain(&overview["product_version"])),
+        None => format!("{name}: {product} {}", release(node)),
     }));
     page.begin("CPU Cores");
     page.list(&lines(&|name, node| format!("Node: {name}, available CPU cores: {}", plain(&node["processors"]))));
@@ -288,6 +288,7 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
     let apart =
         parted(&running).first().and_then(|node| node["partitions"].as_array()).into_iter().flatten().map(plain);
     let apart = apart.map(|name| format!("Node {name} runs with other data, and is refused: see the log"));
+    let apart = apart.chain(nodes.iter().filter_map(refusal_line));
     page.list(&apart.chain(running.iter().filter_map(|node| cut_line(node))).collect::<Vec<_>>());
     page.begin("Listeners");
     for listener in listeners(overview) {
@@ -298,6 +299,22 @@ pub(crate) fn cluster_text(overview: &Value, nodes: &[Value], flags: &Value) -> 
         page.line(&format!("Flag: {}, state: {}", plain(&flag["name"]), plain(&flag["state"])));
     }
     page.text()
+}
+
+/// What a node runs. That of an earlier release does not tell.
+fn release(node: &Value) -> String {
+    let release =
+        node["applications"][0]["version"].as_str().filter(|it| !it.is_empty()).unwrap_or("of an earlier release");
+    match node["cluster_protocol_version"].as_u64() {
+        Some(version) => format!("{release}, cluster protocol {version}"),
+        None => release.to_owned(),
+    }
+}
+
+/// Of a node that answers, and does not speak with the one that was asked.
+fn refusal_line(node: &Value) -> Option<String> {
+    let why = node["refusal"].as_str().filter(|_| node["has_other_data"] != true)?;
+    Some(format!("Node {} cannot be spoken with: {}", plain(&node["name"]), plain(&why.into())))
 }
 
 /// Of a node that does not reach others although all of them run.

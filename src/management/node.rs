@@ -77,6 +77,9 @@ pub struct NodeFacts {
     pub clients: ClientFacts,
     pub links: Vec<LinkFacts>,
     pub leading_values: LeadingValues,
+    /// Of the binary, and the newest version of what nodes tell each other that it speaks. Earlier releases do not tell.
+    pub release: String,
+    pub protocol_version: u32,
 }
 
 /// Checksums of the keys of a node's configuration that hold for all nodes while it leads. Earlier releases do not tell.
@@ -270,6 +273,12 @@ impl NodeReport {
         if by_term { self.term > other.term } else { self.position > other.position }
     }
 
+    /// Whether all publishers wait for its memory. A node that is stopped has none of its own, and is to hold up nobody else's.
+    #[must_use]
+    pub fn blocks_publishers(&self) -> bool {
+        self.facts.memory_alarm && !self.service.stopped
+    }
+
     /// Why no majority is to count on the node, in words.
     #[must_use]
     pub fn trouble(&self) -> Option<&'static str> {
@@ -343,6 +352,10 @@ pub struct ClusterNode {
     pub heard_ms: Option<u64>,
     /// It answers, with data that do not go with those of this node: it may serve clients as another broker.
     pub has_other_data: bool,
+    /// Why it and the node that is asked do not speak with each other, if one of them has said that.
+    pub refusal: Option<String>,
+    /// The newest version of what nodes tell each other that it speaks; none if that is not known.
+    pub protocol_version: Option<u32>,
     /// Entries of the common log that it lacks, as of its last report.
     pub behind: u64,
     /// Term and index of the last entry that it has of that log, as of its last report; none before the first.
@@ -475,6 +488,8 @@ impl ClusterNode {
             is_heard: true,
             heard_ms: None,
             has_other_data: false,
+            refusal: None,
+            protocol_version: None,
             behind: 0,
             last_entry: None,
             report: Some(report),

@@ -400,6 +400,8 @@ pub(super) fn seen(
         clients,
         links: Vec::new(),
         leading_values: LeadingValues(loaded.leading_values()),
+        release: env!("CARGO_PKG_VERSION").to_owned(),
+        protocol_version: cluster::PROTOCOL_VERSION,
     }
 }
 

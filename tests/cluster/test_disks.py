@@ -320,6 +320,8 @@ def test_no_node_gives_up_its_data_when_the_wal_of_each_is_damaged(damaged):
         is_lost = len(set(damaged)) == 1
         assert [("what none of them has is lost" in cluster.says(node.name)) for node in nodes] == [is_lost] * 3
         assert [metric(node, "log_lost_entries_total") for node in nodes] == [str(int(is_lost))] * 3
+        losses = lambda: sum(it["kind"] == "messages_lost" for it in get(nodes[0], "attention")["items"])
+        eventually(losses, 3 * is_lost, 30)
         assert [("has given up 1 damaged entries" in verify(node).stderr) for node in nodes] == [is_lost] * 3
         restart_all(cluster)
         assert all_of(cluster.leader()) == [one for one in bodies if not is_lost or one != bodies[50]]

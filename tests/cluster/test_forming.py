@@ -220,7 +220,7 @@ def test_versions_that_do_not_overlap_are_told_on_both_sides():
                 files = zip(("CERTIFICATE", "KEY", "CA"), (*pair, authority.file), strict=True)
                 node.environment = {f"WARREN_CLUSTER__{kind}_FILE": str(file) for kind, file in files}
                 node.start(cluster.peers, secret="")
-            while not all("a speaks versions (100, 101)" in cluster.says(name) for name in "ab"):
+            while not all("a is of a much later release: it speaks versions 100 to 101" in cluster.says(name) for name in "ab"):
                 with (
                     contextlib.suppress(OSError, ValueError),
                     server.wrap_socket(between.accept()[0], server_side=True) as of_a,
@@ -430,6 +430,17 @@ def test_a_node_at_the_address_of_one_that_is_away_is_not_taken_for_it():
         eventually(lambda: f"is a node with another name: {moved.name}" in cluster.says(leader.name), True)
         time.sleep(1.5)
         assert cluster.says(moved.name).count("another node is there") <= 3
+
+
+def test_a_member_with_another_secret_is_not_taken_for_one_that_is_down():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, member = cluster.leader(), one_that(cluster, "follows")
+        member.end(signal.SIGTERM)
+        member.start(cluster.peers, secret="another")
+        away = lambda: [it["why"] for it in get(leader, "attention")["items"] if it["kind"] == "node_away"]
+        eventually(lambda: "cluster.secret" in "".join(away()), True, 30)
+        assert f"Node rabbit@{member.name} cannot be spoken with: " in ctl(leader, "cluster_status").stdout
 
 
 def test_a_node_that_waits_says_that_the_others_have_another_secret():

@@ -313,6 +313,20 @@ def test_alarms_of_following_nodes_block_publishers(cluster, count, command, sho
     connection.close()
 
 
+def test_the_memory_of_a_stopped_node_blocks_nobody(cluster, follower):
+    def blocks() -> list[str]:
+        kinds = [it["kind"] for it in get(leader, "attention")["items"] if it["kind"] == "memory_alarm"]
+        with urllib.request.urlopen(f"http://{leader.host}:{leader.metrics}/metrics", timeout=5) as answer:
+            return kinds + [answer.read().decode().split('alarm_in_effect{cause="other_node_memory"} ')[1][0]]
+
+    leader = cluster.leader()
+    assert ctl(follower, "set_vm_memory_high_watermark", "absolute", "1000").returncode == 0
+    eventually(blocks, ["memory_alarm", "1"], 30)
+    for verb, expected in ("stop_app", ["0"]), ("start_app", ["memory_alarm", "1"]):
+        assert ctl(follower, verb).returncode == 0
+        eventually(blocks, expected, 30)
+
+
 def test_the_next_node_that_leads_heeds_alarms_from_its_first_moment():
     with Cluster() as cluster:
         cluster.wait_for_voters(3)

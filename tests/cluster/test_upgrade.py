@@ -3,17 +3,18 @@
 WARREN_PREVIOUS_BIN names that of an earlier release, which `upgrade` builds; without it both are the same."""
 
 import os
+import re
 import shutil
 import signal
 import time
 
 import pytest
 
-from nodes import BINARY, Cluster, Node, free_ports
+from nodes import BINARY, Cluster, Node, free_ports, get
 from test_budgets import receives
 from test_clients_stay import Publisher as Steady
 from test_cluster import begin
-from test_operation import ctl
+from test_operation import ctl, eventually
 from test_replies import requester
 from test_streams import StreamClient
 from traffic import PERSISTENT, check, connect
@@ -81,6 +82,9 @@ def test_clients_of_an_earlier_release_publish_once_while_the_lead_passes_betwee
         for name in cluster.nodes:
             cluster.start(name)
         cluster.wait_for_voters(3)
+        earlier = lambda: [it["target"]["name"] for it in get(a, "attention")["items"] if it["kind"] == "node_earlier_release"]
+        eventually(earlier, ["rabbit@c"], 30)
+        assert len(set(re.findall(r"cluster protocol (\d+)", ctl(a, "cluster_status").stdout))) == 2
         channel = connect(c.amqp).channel()
         channel.queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
         (publisher := Steady(c, "q")).start()

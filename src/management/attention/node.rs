@@ -7,7 +7,7 @@ use crate::model::names::UserName;
 
 use super::super::Management;
 use super::super::node::Listener;
-use super::super::node::{ClusterNode, LeadingValues, NodeFacts, Part, ServiceState};
+use super::super::node::{ClusterNode, LeadingValues, NodeFacts, NodeReport, Part, ServiceState};
 use super::watch::{Growth, Held};
 use super::{Finding, NodeTrouble, Place};
 
@@ -29,6 +29,8 @@ const CUT_MS: u64 = 5_000;
 const BEHIND_MS: u64 = 5_000;
 /// A node that has just come has told of itself within this time.
 const ARRIVING_MS: u64 = 2_000;
+/// For so long a loss is told: nothing that could be done would end it.
+const LOSS_MS: u64 = 24 * 60 * MINUTE_MS;
 const CERTIFICATE_DAYS: i64 = 30;
 
 #[derive(Default)]
@@ -53,6 +55,11 @@ pub(super) struct NodeWatch {
     closed: BTreeMap<String, Held>,
     /// Of the other members that run: whether they would lead by other rules.
     configured: BTreeMap<String, Held>,
+    /// Of the nodes, this one included: whether they are of an earlier release than another.
+    earlier: BTreeMap<String, Held>,
+    /// Entries that this node has given up, and that the others have.
+    lost: Growth,
+    lost_by_others: BTreeMap<String, Growth>,
 }
 
 impl NodeWatch {
@@ -63,6 +70,8 @@ impl NodeWatch {
         let place = if is_alone { Place::Node } else { Place::OtherNode(management.settings.node_name.clone()) };
         self.look_at_facts(&facts, &place, now_ms, found);
         self.look_at_others(&nodes, now_ms, found);
+        self.look_at_releases(&nodes, now_ms, found);
+        self.look_at_losses((&place, facts.scrub.lost_entries), &nodes, now_ms, found);
         self.look_at_configurations(&facts.leading_values, &nodes, now_ms, found);
         self.look_at_service((&management.settings.node_name, management.node.service()), &nodes, now_ms, found);
         self.look_at_logins(management, now_ms, found);
@@ -113,10 +122,13 @@ impl NodeWatch {
             let [away, short, memory, clock, cut, damage, behind] = self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
-            let crowded = facts.filter(|facts| facts.memory_alarm).map(|facts| (facts.memory_used, facts.memory_limit));
+            let blocks = node.report.as_ref().is_some_and(NodeReport::blocks_publishers);
+            let crowded = facts.filter(|_| blocks).map(|facts| (facts.memory_used, facts.memory_limit));
             let (used, limit) = crowded.unwrap_or_default();
             let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
-            let absence = if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { spare } };
+            let refusal = node.refusal.clone();
+            let absence =
+                if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { spare, refusal } };
             // Each pair is told once.
             let missed: Vec<String> =
                 node.cuts(nodes).filter(|other| *node.name < **other).map(str::to_owned).collect();
@@ -137,6 +149,32 @@ impl NodeWatch {
                 let place = Place::OtherNode(node.name.clone());
                 found.extend(since.map(|since_ms| Finding { trouble: trouble.into(), place, since_ms }));
             }
+        }
+    }
+
+    fn look_at_releases(&mut self, nodes: &[ClusterNode], now_ms: u64, found: &mut Vec<Finding>) {
+        let versions = || nodes.iter().filter_map(|node| Some((&node.name, node.protocol_version?)));
+        let newest = versions().map(|(_, version)| version).max().unwrap_or_default();
+        self.earlier.retain(|name, _| versions().any(|(it, _)| it == name));
+        for (name, version) in versions() {
+            if let Some(since_ms) = self.earlier.entry(name.clone()).or_default().see(version < newest, now_ms, 0) {
+                let trouble = NodeTrouble::EarlierRelease { version, newest }.into();
+                found.push(Finding { trouble, place: Place::OtherNode(name.clone()), since_ms });
+            }
+        }
+    }
+
+    fn look_at_losses(&mut self, own: (&Place, u64), nodes: &[ClusterNode], now_ms: u64, found: &mut Vec<Finding>) {
+        let mut look = |growth: &mut Growth, (place, entries): (&Place, u64)| {
+            if let Some((since_ms, entries)) = growth.see(entries, now_ms, LOSS_MS) {
+                found.push(Finding { trouble: NodeTrouble::Lost { entries }.into(), place: place.clone(), since_ms });
+            }
+        };
+        look(&mut self.lost, own);
+        self.lost_by_others.retain(|name, _| nodes.iter().any(|node| node.name == *name));
+        for (name, report) in nodes.iter().filter_map(|node| Some((&node.name, node.report.as_ref()?))) {
+            let growth = self.lost_by_others.entry(name.clone()).or_default();
+            look(growth, (&Place::OtherNode(name.clone()), report.facts.scrub.lost_entries));
         }
     }
 
@@ -335,7 +373,9 @@ mod tests {
         watch.look_at_others(&[node("a", true), node("b", true), node("c", true)], 5, &mut found);
         assert!(found.is_empty());
         watch.look_at_others(&[node("a", true), node("b", true), node("c", false)], 6, &mut found);
-        let [Finding { trouble: Trouble::Node(NodeTrouble::Away { spare: Some(0) }), place, since_ms: 6 }] = &found[..]
+        let [
+            Finding { trouble: Trouble::Node(NodeTrouble::Away { spare: Some(0), refusal: None }), place, since_ms: 6 },
+        ] = &found[..]
         else {
             panic!("{found:?}")
         };
@@ -343,7 +383,30 @@ mod tests {
         found.clear();
         let five = [node("a", true), node("b", true), node("c", false), node("d", true), node("e", true)];
         watch.look_at_others(&five, 7, &mut found);
-        assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { spare: Some(1) })), "{found:?}");
+        assert!(matches!(found[0].trouble, Trouble::Node(NodeTrouble::Away { spare: Some(1), .. })), "{found:?}");
+    }
+
+    #[test]
+    fn a_refusal_an_earlier_release_and_a_loss_are_told_with_their_nodes() {
+        let (mut watch, mut found) = (NodeWatch::default(), Vec::new());
+        let mut nodes = [node("a", true), node("b", true), node("c", false)];
+        (nodes[0].protocol_version, nodes[1].protocol_version) = (Some(13), Some(14));
+        nodes[1].report.as_mut().unwrap().facts.scrub.lost_entries = 2;
+        nodes[2].refusal = Some("its secret is another".to_owned());
+        watch.look_at_others(&nodes, 5, &mut found);
+        watch.look_at_releases(&nodes, 5, &mut found);
+        watch.look_at_losses((&Place::Node, 0), &nodes, 5, &mut found);
+        let told: Vec<_> = found.iter().map(Finding::to_json).collect();
+        let kinds: Vec<_> =
+            told.iter().map(|it| format!("{} {} {}", it["kind"], it["target"]["name"], it["severity"])).collect();
+        assert_eq!(
+            kinds.join(", ").replace('"', ""),
+            "node_away c critical, node_earlier_release a notice, messages_lost b critical"
+        );
+        assert!(told[0]["why"].as_str().unwrap().ends_with("Why: its secret is another."), "{}", told[0]);
+        found.clear();
+        watch.look_at_losses((&Place::Node, 0), &nodes, 5 + LOSS_MS, &mut found);
+        assert!(found.is_empty(), "{found:?}");
     }
 
     #[test]
@@ -353,10 +416,10 @@ mod tests {
         let (a, b, away) = (|| node("a", true), || node("b", true), || node("b", false));
         for (nodes, expected) in [
             (vec![a(), b(), behind("c")], vec![Behind { spare: Some(0) }]),
-            (vec![a(), away(), behind("c")], vec![Away { spare: None }, Behind { spare: None }]),
+            (vec![a(), away(), behind("c")], vec![Away { spare: None, refusal: None }, Behind { spare: None }]),
             (
                 vec![a(), away(), behind("c"), node("d", true), node("e", true)],
-                vec![Away { spare: Some(0) }, Behind { spare: Some(0) }],
+                vec![Away { spare: Some(0), refusal: None }, Behind { spare: Some(0) }],
             ),
             (vec![a(), b(), node("c", true), ClusterNode { part: Part::Learns, ..behind("d") }], vec![]),
         ] {

@@ -82,6 +82,13 @@ pub(in crate::management) enum NodeTrouble {
     Away {
         /// See [`Self::Behind`].
         spare: Option<usize>,
+        /// Why it is not spoken with, if it runs.
+        refusal: Option<String>,
+    },
+    /// A node speaks an earlier version than another one of what they tell each other.
+    EarlierRelease {
+        version: u32,
+        newest: u32,
     },
     /// A voter runs, and lacks much of the log.
     Behind {
@@ -146,6 +153,10 @@ pub(in crate::management) enum NodeTrouble {
     DefaultPassword,
     /// The latest scrub has found some.
     Damage,
+    /// Damaged entries of the log that no other node had either.
+    Lost {
+        entries: u64,
+    },
 }
 
 impl From<QueueTrouble> for Trouble {
@@ -184,12 +195,12 @@ impl Trouble {
             | Self::Client(ClientTrouble::BlockedPublishers { .. })
             | Self::Node(NodeTrouble::MemoryAlarm { .. } | NodeTrouble::DiskAlarm { .. }) => Severity::Critical,
             Self::Node(NodeTrouble::OtherMemory { .. } | NodeTrouble::OtherDisks) => Severity::Critical,
-            Self::Node(NodeTrouble::Away { spare: None | Some(0) } | NodeTrouble::OtherData) => Severity::Critical,
-            Self::Node(NodeTrouble::Behind { spare: None }) => Severity::Critical,
+            Self::Node(NodeTrouble::Away { spare: None | Some(0), .. } | NodeTrouble::OtherData) => Severity::Critical,
+            Self::Node(NodeTrouble::Behind { spare: None } | NodeTrouble::Lost { .. }) => Severity::Critical,
             Self::Node(NodeTrouble::Closed { is_any_open: false, .. }) => Severity::Critical,
             Self::Node(NodeTrouble::CertificateExpiring { days }) if *days < URGENT_DAYS => Severity::Critical,
             Self::Queue(QueueTrouble::DeadLetters { .. })
-            | Self::Node(NodeTrouble::Closed { .. })
+            | Self::Node(NodeTrouble::Closed { .. } | NodeTrouble::EarlierRelease { .. })
             | Self::Client(
                 ClientTrouble::ManyChannels { .. }
                 | ClientTrouble::ConnectionChurn { .. }
@@ -346,7 +357,7 @@ fn cut(name: &str, others: &str) -> Words {
     )
 }
 
-fn away(name: &str, spare: Option<usize>) -> Words {
+fn away(name: &str, spare: Option<usize>, refusal: Option<&str>) -> Words {
     let consequence = match spare {
         None => {
             "Too few of the other voters have the log: nothing is confirmed until it is back, or they have caught up."
@@ -354,6 +365,14 @@ fn away(name: &str, spare: Option<usize>) -> Words {
         Some(0) => "If one more node goes, nothing can be published any more until one is back.",
         Some(_) => "The others go on; what it misses, it gets when it is back.",
     };
+    if let Some(refusal) = refusal {
+        let advice = "Mend that, on it or on the others. Its disk need not be emptied.";
+        return words(
+            format!("{name} runs, and cannot be spoken with"),
+            format!("{consequence} Why: {refusal}."),
+            advice,
+        );
+    }
     let advice = "Start it again; if its disk is lost, with an empty node.data_dir. If it runs, its log says what keeps it away.";
     words(format!("{name} is away"), consequence.to_owned(), advice)
 }
@@ -395,6 +414,14 @@ fn closed(name: &str, reason: &str, is_any_open: bool) -> Words {
     )
 }
 
+fn other_memory(name: &str, used_mib: u64, limit_mib: u64) -> Words {
+    words(
+        format!("Memory is short on {name}"),
+        format!("{used_mib} MiB are in use, the watermark is {limit_mib} MiB: all publishers wait."),
+        "Close connections of that node that are not needed, move its watermark, or take it out of service with stop_app.",
+    )
+}
+
 fn few_voters(voters: usize, nodes: usize) -> Words {
     words(
         "The loss of one node can stop the cluster".to_owned(),
@@ -408,6 +435,22 @@ fn damage(name: &str) -> Words {
         format!("Damage was found on the disk of {}", if name.is_empty() { "the broker" } else { name }),
         "The node's log says where, and whether a message is lost or other nodes have given it.".to_owned(),
         "Look at that disk. Replace no other node until warren log verify finds nothing on this one, which also ends this.",
+    )
+}
+
+fn lost(name: &str, entries: u64) -> Words {
+    words(
+        format!("Messages were lost to damage on the disk of {}", if name.is_empty() { "the broker" } else { name }),
+        format!("Entries of the log that no node had intact: {entries}. The node's log says of which queues."),
+        "Find out from their publishers what is missing, and look at the disks.",
+    )
+}
+
+fn earlier_release(name: &str, version: u32, newest: u32) -> Words {
+    words(
+        format!("{name} is of an earlier release than other nodes"),
+        format!("Its cluster protocol is {version}, theirs {newest}. What has come since is not used with it."),
+        "Go on with the update, node after node.",
     )
 }
 
@@ -434,6 +477,8 @@ impl NodeTrouble {
             Self::FewVoters { .. } => "few_voters",
             Self::ClockSet { .. } => "clock_set",
             Self::Damage => "disk_damage",
+            Self::Lost { .. } => "messages_lost",
+            Self::EarlierRelease { .. } => "node_earlier_release",
             Self::OtherData => "node_other_data",
             Self::OtherConfiguration { .. } => "node_other_configuration",
             Self::OtherDisk { .. } => "node_disk",
@@ -459,11 +504,7 @@ impl NodeTrouble {
                 format!("{} MiB are free, the limit is {} MiB: publishers are blocked.", mib(*free), mib(*limit)),
                 "Make room on the disk, or drain the largest queues.",
             ),
-            Self::OtherMemory { used, limit } => words(
-                format!("Memory is short on {name}"),
-                format!("{} MiB are in use, the watermark is {} MiB: all publishers wait.", mib(*used), mib(*limit)),
-                "Close connections of that node that are not needed, or move its watermark.",
-            ),
+            Self::OtherMemory { used, limit } => other_memory(name, mib(*used), mib(*limit)),
             Self::FewVoters { voters, nodes } => few_voters(*voters, *nodes),
             Self::ClockSet { ahead_seconds } => clock_set(name, *ahead_seconds),
             Self::Damage => damage(name),
@@ -472,7 +513,9 @@ impl NodeTrouble {
                 "Too few of them have room for what is published: publishers are blocked.".to_owned(),
                 "Make room on their disks, or drain the largest queues.",
             ),
-            Self::Away { spare } => away(name, *spare),
+            Self::Away { spare, refusal } => away(name, *spare, refusal.as_deref()),
+            Self::EarlierRelease { version, newest } => earlier_release(name, *version, *newest),
+            Self::Lost { entries } => lost(name, *entries),
             Self::Behind { spare } => behind(name, *spare),
             Self::Closed { reason, is_any_open } => closed(name, reason, *is_any_open),
             Self::CutFrom(others) => cut(name, &others.join(", ")),

@@ -119,6 +119,8 @@ fn put_part(map: &mut Map<String, Value>, node: &ClusterNode, nodes: &[ClusterNo
     map.insert("cluster_part".into(), node.part.name().into());
     map.insert("cluster_address".into(), node.address.as_str().into());
     map.insert("has_other_data".into(), node.has_other_data.into());
+    map.insert("refusal".into(), node.refusal.clone().into());
+    map.insert("cluster_protocol_version".into(), node.protocol_version.into());
     map.insert("cut_from".into(), node.cuts(nodes).collect());
     map.insert("entries_behind".into(), ClusterNode::is_any_leading(nodes).then_some(node.behind).into());
     let (term, index) = node.last_entry.unzip();
@@ -160,7 +162,7 @@ fn put_facts(map: &mut Map<String, Value>, call: &Call, facts: &NodeFacts) {
     put("processors", facts.processors.into());
     put("exchange_types", overview::exchange_types());
     put("auth_mechanisms", auth_mechanisms());
-    put("applications", json!([{"name": "warren", "description": "Warren", "version": env!("CARGO_PKG_VERSION")}]));
+    put("applications", json!([{"name": "warren", "description": "Warren", "version": facts.release}]));
     put("log_files", json!(facts.log_files));
     put("db_dir", facts.data_directory.as_str().into());
     put("config_files", json!(facts.config_files));

@@ -28,6 +28,8 @@ use super::keys::Keys;
 /// Versions of what nodes tell each other that this one speaks: its records, its frames and this.
 pub(super) const OLDEST: u32 = 2;
 const NEWEST: u32 = 14;
+/// The last of them, as operators are told of it.
+pub(in crate::server) const PROTOCOL_VERSION: u32 = NEWEST;
 /// From this one on nodes take the order to check their disks.
 pub(super) const SCRUBS: u32 = 3;
 /// From this one on nodes give each other entries that are damaged.
@@ -274,10 +276,12 @@ impl Greeting {
         if self.oldest <= NEWEST && OLDEST <= self.newest {
             return Ok(());
         }
-        let (theirs, ours) = ((self.oldest, self.newest), (OLDEST, NEWEST));
+        let Self { oldest, newest, from, .. } = self;
+        let side = if *oldest > NEWEST { "later" } else { "earlier" };
         Err(format!(
-            "{} speaks versions {theirs:?} of what nodes tell each other, and the other node {ours:?}",
-            self.from.name
+            "{} is of a much {side} release: it speaks versions {oldest} to {newest} of what nodes tell each other, and the other \
+             node {OLDEST} to {NEWEST}; update all nodes to a release in between first",
+            from.name
         ))
     }
 }
@@ -441,6 +445,8 @@ mod tests {
     fn versions_overlap_or_are_told() {
         let greeting = |oldest, newest| Greeting { oldest, newest, ..Greeting::new(from("a"), Purpose::Http, None) };
         assert_eq!(greeting(OLDEST, NEWEST + 1).check_version(), Ok(()));
-        assert!(greeting(100, 101).check_version().unwrap_err().contains("speaks versions (100, 101)"));
+        assert!(
+            greeting(100, 101).check_version().unwrap_err().contains("later release: it speaks versions 100 to 101")
+        );
     }
 }

@@ -152,9 +152,14 @@ impl Links {
         self.0.lock().iter().filter(|(_, link)| link.version >= version).map(|(node, _)| *node).collect()
     }
 
+    /// The newest that both speak; 0 if that is not known.
+    pub(super) fn version_of(&self, node: u16) -> u32 {
+        self.0.lock().get(&node).map_or(0, |link| link.version)
+    }
+
     /// Whether a node has said that it does not speak a version.
     pub(super) fn is_before(&self, node: u16, version: u32) -> bool {
-        self.0.lock().get(&node).is_some_and(|link| (1..version).contains(&link.version))
+        (1..version).contains(&self.version_of(node))
     }
 
     pub(super) fn name_of(&self, node: u16) -> Option<String> {

@@ -94,8 +94,8 @@ pub(super) use data::{doubt_force_boot, note_damage, note_departure};
 use data::{open_log, was_alone};
 use guests::Guests;
 pub(super) use guests::Stay;
-pub(super) use hello::Guest;
 use hello::{Greeting, Introduction, Purpose, STEPS_DOWN};
+pub(super) use hello::{Guest, PROTOCOL_VERSION};
 pub(super) use house::House;
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
@@ -882,15 +882,22 @@ impl Cluster {
             let told = report.as_ref().map(|report| report.unsteady.clone());
             let unsteady = if is_own { own_ways.clone() } else { told.unwrap_or_default() };
             let last_entry = if is_own { Some(own_entry) } else { report.as_ref().map(|it| (it.term, it.position)) };
-            let name = format!("rabbit@{name}");
+            // An earlier release does not tell, and speaks no more than both do.
+            let spoken = report.as_ref().map(|it| it.facts.protocol_version.max(self.links.version_of(node)));
             ClusterNode {
-                name,
+                name: format!("rabbit@{name}"),
                 address,
                 part,
                 is_running,
                 is_heard,
                 heard_ms: heard.get(&node).copied(),
                 has_other_data,
+                refusal: refusals.get(&node).cloned(),
+                protocol_version: if is_own {
+                    Some(PROTOCOL_VERSION)
+                } else {
+                    spoken.filter(|it| is_running && *it > 0)
+                },
                 behind,
                 last_entry,
                 report,

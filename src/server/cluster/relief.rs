@@ -44,14 +44,14 @@ pub(in crate::server) struct OtherAlarms {
     pub(in crate::server) disk: bool,
 }
 
-/// Any node's memory counts: it holds what its clients publish. Disks count when those with room are no majority; until then a
+/// Any node's memory counts, unless it is stopped: it holds what its clients publish. Disks count when those with room are no majority; until then a
 /// full one is like a node that is away, and wakes nobody at night.
 pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     let voters = nodes.iter().filter(|node| node.part.is_voter()).count();
     let there = || heard(nodes).filter(|(node, _)| node.part == Part::Votes);
     let short = there().filter(|(_, report)| report.facts.disk_alarm).count();
     OtherAlarms {
-        memory: heard(nodes).any(|(_, report)| report.facts.memory_alarm),
+        memory: heard(nodes).any(|(_, report)| report.blocks_publishers()),
         disk: short > 0 && 1 + there().count() - short <= voters / 2,
     }
 }
