@@ -41,7 +41,7 @@ const LINE_BYTES: usize = 1024;
 
 /// The log of this process, to be changed while it runs.
 pub struct Logging {
-    set_level: Box<dyn Fn(LevelFilter) -> Result<(), String> + Send + Sync>,
+    set_levels: Box<dyn Fn(Targets) -> Result<(), String> + Send + Sync>,
     file: Option<(PathBuf, Arc<Mutex<LogFile>>)>,
     console: bool,
     /// What waits is written when they are dropped.
@@ -89,17 +89,19 @@ impl Logging {
         tracing_subscriber::registry().with(formatted(lines, format).with_filter(levels.and(strangers))).init();
         let threads = Arc::new(Mutex::new(threads));
         tell_panics(Arc::clone(&threads), file.as_ref().map(|(_, file)| Arc::clone(file)));
-        let set_level = Box::new(move |level| {
-            let replaced = handle.modify(|levels| *levels = Targets::new().with_default(level));
-            replaced.map_err(|error| error.to_string())
-        });
-        Ok(Self { set_level, file, console: log.console, threads })
+        let set_levels = Box::new(move |new| handle.modify(|levels| *levels = new).map_err(|error| error.to_string()));
+        Ok(Self { set_levels, file, console: log.console, threads })
     }
 
     /// From now on only what is at least as important as `level` is logged, of all modules: `error`, `warn`, `info` or
     /// `debug`, or RabbitMQ's names for them.
     pub fn set_level(&self, level: &str) -> Result<(), String> {
-        (self.set_level)(level_of(level).ok_or("a level is error, warn, info or debug")?)
+        (self.set_levels)(Targets::new().with_default(level_of(level).ok_or("a level is error, warn, info or debug")?))
+    }
+
+    /// From now on the levels of this configuration hold, those of single modules too.
+    pub fn configure_levels(&self, log: &Log) -> Result<(), String> {
+        (self.set_levels)(levels(log))
     }
 
     /// Whether [`Self::set_level`] knows this name.

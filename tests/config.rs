@@ -965,3 +965,17 @@ fn the_command_line() {
         assert_eq!(warren(arguments, &[]).status.code(), Some(64), "{arguments:?}");
     }
 }
+
+#[test]
+fn values_that_do_not_go_together_are_warned_of() {
+    let warnings = |text: &str| load_with(text, &[], &[]).unwrap().warnings.join("\n");
+    let storage = |watermark, line| warnings(&format!("[memory]\nhigh_watermark = '{watermark}'\n[storage]\n{line}"));
+    let wal = storage("128MiB", "wal_file_size = '128MiB'");
+    assert!(wal.contains("storage.wal_file_size is too large") && wal.ends_with("16 MiB at most"), "{wal}");
+    let budget = storage("128MiB", "memory_budget = '256MiB'");
+    assert!(budget.contains("storage.memory_budget is too large") && budget.ends_with("64 MiB at most"), "{budget}");
+    assert_eq!(storage("128MiB", "wal_file_size = '16MiB'\nmemory_budget = '64MiB'") + &storage("1MiB", ""), "");
+    assert!(warnings("[stream]\ntls_port = 5510").ends_with("have no effect: tls.certificate_file is empty"));
+    let slow = warnings("[auth_http]\nuser_path = 'https://auth/user'\ntimeout = '15s'");
+    assert!(slow.contains("above amqp.handshake_timeout"), "{slow}");
+}

@@ -474,6 +474,7 @@ fn what_has_no_effect_is_named_once() {
         "rabbitmq.conf:4: mqtt.listeners.tcp.default has no effect: there is no MQTT in this version",
         "rabbitmq.conf:6: cluster_partition_handling has no effect: the side with most nodes goes on; for the other one see cluster.read_in_minority",
         "rabbitmq.conf:10: queue_types.stream.enabled has no effect: no type of queues can be turned off",
+        "cluster.size is 2, but nothing says how nodes find each other: this one is a broker of its own",
     ];
     assert_eq!(notes(text), expected);
     assert_eq!(config(text).defaults.password.expose(), "\"quoted\"");

@@ -8,15 +8,19 @@ use super::rabbitmq::names_of;
 use super::schema::{Config, KEYS, Key, SECTIONS};
 
 /// See [`Loaded::leading_values`]. No secrets, and no paths or addresses, which may differ from machine to machine.
-const LEADING: [&str; 40] = [
+const LEADING: [&str; 44] = [
     "cluster.replicate_transient",
     "amqp.mechanisms",
     "amqp.max_message_size",
     "management.max_body_size",
     "management.cors_allow_origins",
     "management.hsts",
+    "management.sample_interval",
     "management.disable_replica_operations",
     "management.oauth_disable_basic_auth",
+    "stream.super_stream_partitions_max",
+    "limits.connections",
+    "limits.channels_per_node",
     "limits.connections_per_user",
     "limits.channels_per_user",
     "limits.queues",

@@ -450,7 +450,33 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     if config.amqp.addresses().is_empty() && config.amqps_addresses().is_empty() {
         warnings.push("amqp.port is -1: no client can connect".to_owned());
     }
+    let is_named = config.stream.tls_port.is_some_and(|port| Some(port) != Config::default().stream.tls_port);
+    if !config.tls.is_configured() && (is_named || !config.stream.tls_listen.is_empty()) {
+        warnings.push("stream.tls_port and stream.tls_listen have no effect: tls.certificate_file is empty".to_owned());
+    }
+    if !config.auth_http.user_path.is_empty() && config.auth_http.timeout > config.amqp.handshake_timeout {
+        warnings.push("auth_http.timeout is above amqp.handshake_timeout, which ends a login first".to_owned());
+    }
+    warnings.extend(beyond_watermark(config));
     warnings
+}
+
+/// Memory that only further publishes would free: an alarm that it raises stays until somebody consumes.
+fn beyond_watermark(config: &Config) -> impl Iterator<Item = String> {
+    let (storage, usual) = (&config.storage, Config::default().storage);
+    let watermark = config.memory.high_watermark.bytes(super::machine_memory().unwrap_or_default());
+    let sizes = [
+        ("wal_file_size", storage.wal_file_size, usual.wal_file_size.max(watermark / 8)),
+        ("memory_budget", storage.memory_budget, usual.memory_budget.max(watermark / 2)),
+    ];
+    sizes.into_iter().filter(move |(_, bytes, most)| watermark > 0 && bytes > most).map(move |(key, _, most)| {
+        format!(
+            "storage.{key} is too large for memory.high_watermark ({} MiB): publishers can be blocked until queues are \
+             consumed; make it {} MiB at most",
+            watermark >> 20,
+            most >> 20
+        )
+    })
 }
 
 impl Config {

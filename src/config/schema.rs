@@ -265,7 +265,7 @@ schema! {
 
         /// Whether connections begin with the header of the PROXY protocol, version 1 or 2, which
         /// tells the client's own address. Then those without one are refused; on a TLS port it
-        /// comes before the handshake.
+        /// comes before the handshake. It holds for the ports of streams too.
         proxy_protocol: bool = "false", Boolean;
 
         /// Whose PROXY headers are believed: addresses or networks of the load balancers. Others
@@ -486,7 +486,7 @@ schema! {
         /// as above: { prod = { label = "Production", oauth_client_id = "mq-prod" }, test = { disabled = true } }.
         oauth_resource_servers: BTreeMap<String, ResourceServerLogin> = "", Table(ResourceServerLoginTable);
 
-        /// How often rates and charts look at all numbers.
+        /// How often rates and charts look at all numbers. It is rounded down to seconds that divide a minute.
         sample_interval: Duration = "5s", Time::between(SECOND, 60 * SECOND);
 
         /// Memory for the charts' past.
@@ -566,7 +566,7 @@ schema! {
         /// Queues in one virtual host.
         queues_per_vhost: Option<u32> = "0", LIMIT;
 
-        /// Exchanges in all virtual hosts together, those that every virtual host has among them.
+        /// Exchanges in all virtual hosts together, those that every virtual host has among them; a new virtual host gets those all the same.
         exchanges: Option<u32> = "0", LIMIT;
 
         /// Exchanges in one virtual host.
@@ -672,7 +672,7 @@ schema! {
         shards: Option<u32> = "0", ZeroIsNone(Number::between(0_u32, 1024));
 
         /// A delivery that is not acknowledged within this time closes its channel with 406, as
-        /// RabbitMQ did up to 4.2; of a quorum queue it goes back to the queue. "0s": never.
+        /// RabbitMQ did up to 4.2; of a quorum queue it goes back to the queue. Streams have none. "0s": never.
         consumer_timeout: Option<Duration> = "0s", ZeroIsNone(Time::between(Duration::ZERO, YEAR));
 
         /// When a message past its time leaves a classic queue: "exact" at its time wherever it

@@ -155,7 +155,7 @@ impl History {
     }
 
     /// Takes the samples of one round. All subjects there are must be in every round, changed or not: what is missing in
-    /// twelve rounds on end is forgotten. A round less than a second after the one before is not taken.
+    /// twelve rounds on end is forgotten. A round less than half a second after the one before is not taken.
     pub fn record(&self, at_ms: u64, round: &Round) {
         let _recording = self.recording.lock();
         let Some(index) = self.memory.lock().begin_round(at_ms) else { return };

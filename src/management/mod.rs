@@ -83,6 +83,8 @@ pub struct ManagementSettings {
     pub body_max: usize,
     /// Bytes of messages behind which one request takes or shows no more, however many it asks for.
     pub messages_max: usize,
+    /// Partitions that a super stream may have.
+    pub partitions_max: usize,
     /// Queues' types that are made when a declaration names none.
     pub default_queue_type: &'static str,
     /// Milliseconds after which an unacknowledged delivery closes its channel.

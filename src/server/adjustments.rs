@@ -78,7 +78,7 @@ impl Adjustments {
         self.configuration.clone_from(&loaded.written);
         self.memory_limit.take_if(|_| reloaded.changed.contains(&"memory.high_watermark"));
         self.disk_limit.take_if(|_| reloaded.changed.contains(&"storage.disk_free_limit"));
-        self.log_level.take_if(|_| reloaded.changed.contains(&"log.level"));
+        self.log_level.take_if(|_| super::reload::has_log_levels(reloaded));
     }
 
     /// Puts the limits in place of those of the configuration.

@@ -27,7 +27,7 @@ impl Charts {
     pub(super) fn new(config: &Config) -> Arc<Self> {
         let budget = usize::try_from(config.management.history_memory).unwrap_or(usize::MAX);
         let before = if config.cluster.listen.is_empty() { Before::Zero } else { Before::Unknown };
-        let sampling = Sampling { interval_ms: config.management.sample_interval.as_millis() as u64, before };
+        let sampling = Sampling { interval_ms: super::settings::sample_interval_ms(config), before };
         Arc::new(Self { folder: config.node.data_dir.join(FOLDER), budget, sampling, history: OnceLock::new() })
     }
 

@@ -25,7 +25,7 @@ use super::intake::Intake;
 use super::opening::{Link, Opened};
 use super::send_timeout::SendTimeout;
 use super::stream::Stream;
-use super::{Shared, advertising};
+use super::{Shared, advertising, settings};
 
 /// Bytes read at once, into a buffer that all connections of a thread share.
 const READ_MAX: usize = 128 * 1024;
@@ -282,8 +282,13 @@ async fn stream_since(
     let facts = ConnectionFacts { node, protocol: Protocol::Stream, ..facts(&link, shared.clock.now()) };
     let Joined { record, outbox } = join(&shared, id, (&link, facts), Relay::default());
     let address = guest.and_then(|guest| guest.advertised).unwrap_or_else(|| advertising::here(&shared.streams, &link));
-    let mut protocol =
-        streams::Connection::new(Arc::clone(&shared.streams), id, address, accepted).with_record(&record);
+    let mut protocol = streams::Connection::new(
+        settings::streams_in_force(&shared.streams, &shared.amqp.load()),
+        id,
+        address,
+        accepted,
+    )
+    .with_record(&record);
     if let Some(user) = external {
         protocol.offer_external(user);
     }

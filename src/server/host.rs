@@ -1,6 +1,7 @@
 //! Whose guests those are who connect to this node, and the listeners that bring them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -42,6 +43,15 @@ impl Host {
             Self::Broker(shared, _) => shared.clock,
             Self::Node(cluster) => cluster.observer().clock(),
         }
+    }
+
+    /// For all that comes before a client has logged in, as it is in force.
+    pub(super) fn handshake_timeout(&self) -> Duration {
+        let settings = match self {
+            Self::Broker(shared, _) => &shared.amqp,
+            Self::Node(cluster) => &cluster.observer().amqp,
+        };
+        Duration::from_millis(settings.load().handshake_timeout_ms)
     }
 
     /// Has a client served that was accepted at that time. A task of its own is smaller than the one that has opened the connection, and

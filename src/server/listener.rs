@@ -153,7 +153,7 @@ async fn receive(host: Host, opening: Arc<Opening>, socket: TcpStream, peer: Soc
     // The time for the handshakes of TLS and AMQP together begins here.
     let accepted = host.clock().now();
     let opened = tokio::select! {
-        opened = opening.open(socket, peer, &place) => opened,
+        opened = opening.open(socket, peer, &place, host.handshake_timeout()) => opened,
         () = place.is_taken() => return tracing::debug!(%peer, "{DISPLACED}"),
     };
     if let Some(opened) = opened {

@@ -1,7 +1,6 @@
 //! The management API: what it is made of, and the tasks that take samples and send dead letters back.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use fancy_regex::Regex;
 use tokio::sync::watch;
@@ -17,12 +16,14 @@ use crate::management::{
     Bodies, Browsers, Logins, Looks, Management, ManagementSettings, Node, PasswordRules, Sampler, ServiceTurns,
     TokenLogin, Turns,
 };
+use crate::model::ids::Timestamp;
 
 use super::Shared;
 use super::charts::Charts;
+use super::clock::Clock;
 use super::cluster::Cluster;
 use super::process::Process;
-use super::settings::millis;
+use super::settings::{millis, sample_interval_ms};
 
 /// What the API is made of.
 pub(super) async fn open(
@@ -53,6 +54,7 @@ pub(super) fn make(broker: Arc<Broker>, config: &Config, node: Arc<dyn Node>, hi
             messages_max: usize::try_from((super::settings::watermark(config) / 32).clamp(2 << 20, 64 << 20))
                 .unwrap_or(usize::MAX),
             body_max: usize::try_from(config.management.max_body_size).unwrap_or(usize::MAX),
+            partitions_max: config.stream.super_stream_partitions_max as usize,
             default_queue_type: config.queues.default_type.name(),
             consumer_timeout_ms: config.queues.consumer_timeout.map(millis),
             disable_replica_operations: config.management.disable_replica_operations,
@@ -120,7 +122,7 @@ pub(super) fn start(
     shared.tasks.spawn(take_samples(
         Arc::clone(management),
         cluster.cloned(),
-        config.management.sample_interval,
+        (shared.clock, sample_interval_ms(config)),
         stopped.clone(),
     ));
 }
@@ -129,15 +131,14 @@ pub(super) fn start(
 async fn take_samples(
     management: Arc<Management>,
     cluster: Option<Arc<Cluster>>,
-    interval: Duration,
+    (clock, interval_ms): (Clock, u64),
     mut stopped: watch::Receiver<bool>,
 ) {
     let mut sampler = Sampler::new(&management);
-    let mut ticks = tokio::time::interval(interval);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut due = clock.now();
     loop {
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = tokio::time::sleep_until(clock.instant(due)) => {}
             _ = stopped.changed() => return,
         }
         let cluster = cluster.clone();
@@ -153,5 +154,32 @@ async fn take_samples(
                 return;
             }
         };
+        due = next_round(clock.now(), interval_ms);
+    }
+}
+
+/// Half way between the moments that charts ask for. Near one of them, a round would come before it and behind it by turns.
+fn next_round(now: Timestamp, interval_ms: u64) -> Timestamp {
+    Timestamp((now.0 + interval_ms / 2 + 1).next_multiple_of(interval_ms) - interval_ms / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rounds_lie_between_the_moments_of_charts_however_late_one_was() {
+        let next = |now_ms| next_round(Timestamp(now_ms), 5_000).0;
+        assert_eq!([10_000, 12_499, 12_500, 14_999].map(next), [12_500, 12_500, 17_500, 17_500]);
+    }
+
+    #[test]
+    fn a_minute_has_a_whole_number_of_them() {
+        let mut config = Config::default();
+        let intervals = [1_200, 5_000, 7_000, 45_000, 60_000].map(|ms| {
+            config.management.sample_interval = std::time::Duration::from_millis(ms);
+            sample_interval_ms(&config)
+        });
+        assert_eq!(intervals, [1_000, 5_000, 6_000, 30_000, 60_000]);
     }
 }

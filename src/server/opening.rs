@@ -26,8 +26,6 @@ pub(super) struct Opening {
     tls: Option<Arc<Tls>>,
     /// Whose PROXY headers count; None where there are no such headers.
     trusted: Option<Vec<Network>>,
-    /// For all of it.
-    timeout: Duration,
 }
 
 /// A connection that may speak AMQP.
@@ -72,7 +70,7 @@ impl Opening {
     /// For a listener with TLS or without.
     pub(super) fn new(config: &Config, protocol: Protocol, tls: Option<Arc<Tls>>) -> Self {
         let trusted = config.amqp.proxy_protocol.then(|| config.amqp.proxy_trusted.clone());
-        Self { protocol, tls, trusted, timeout: config.amqp.handshake_timeout }
+        Self { protocol, tls, trusted }
     }
 
     /// Whether connections are to begin with a PROXY header.
@@ -80,15 +78,21 @@ impl Opening {
         self.trusted.is_some()
     }
 
-    /// Brings a connection to where AMQP begins. None if it does not get there, which is logged.
-    pub(super) async fn open(&self, socket: TcpStream, peer: SocketAddr, place: &Place) -> Option<Opened> {
+    /// Brings a connection to where AMQP begins. None if it does not get there in time, which is logged.
+    pub(super) async fn open(
+        &self,
+        socket: TcpStream,
+        peer: SocketAddr,
+        place: &Place,
+        timeout: Duration,
+    ) -> Option<Opened> {
         let _ = socket.set_nodelay(true);
         let local = socket.local_addr().ok()?;
         let mut link = Link { peer, local, tls: None };
         if self.tls.is_none() && self.trusted.is_none() {
             return Some(Opened { stream: Stream::Plain(socket), link, external: None });
         }
-        let outcome = tokio::time::timeout(self.timeout, Box::pin(self.negotiate(socket, &mut link, place))).await;
+        let outcome = tokio::time::timeout(timeout, Box::pin(self.negotiate(socket, &mut link, place))).await;
         let mut is_about_certificate = false;
         let reason = match outcome {
             Ok(Ok((stream, external))) => {
@@ -105,7 +109,7 @@ impl Opening {
                 tracing::warn!(%peer, reason = %error, "connection refused");
                 return None;
             }
-            Err(_) => tls::overdue(self.timeout),
+            Err(_) => tls::overdue(timeout),
         };
         match &self.tls {
             Some(tls) => {

@@ -57,6 +57,7 @@ static KEYS: &[(&str, Take)] = keys![
     defaults.users,
     compatibility.global_qos,
     log.level,
+    log.levels,
     shutdown.timeout,
 ];
 
@@ -74,6 +75,11 @@ fn merge(now: &Loaded, new: &Loaded) -> (Config, Reloaded) {
         }
     }
     (merged, reloaded)
+}
+
+/// Whether what is logged has changed. That ends what `set_log_level` has said.
+pub(super) fn has_log_levels(reloaded: &Reloaded) -> bool {
+    reloaded.changed.iter().any(|key| matches!(*key, "log.level" | "log.levels"))
 }
 
 /// Has the certificates read behind the configuration, whatever came of that: one that was renewed is not to wait for another key's mistake.
@@ -119,8 +125,8 @@ pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloa
     let new = Config::load(&loaded.sources)
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
     let (merged, reloaded) = merge(loaded, &new);
-    if reloaded.changed.contains(&"log.level") {
-        logging.set_level(merged.log.level.name())?;
+    if has_log_levels(&reloaded) {
+        logging.configure_levels(&merged.log)?;
     }
     loaded.config = merged;
     loaded.written.take_over(&reloaded.changed, &new.written);

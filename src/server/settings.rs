@@ -129,6 +129,28 @@ pub(super) fn streams(config: &Config) -> streams::StreamSettings {
     }
 }
 
+/// The same with what a reload has changed of the keys that streams share with AMQP.
+pub(super) fn streams_in_force(
+    first: &Arc<streams::StreamSettings>,
+    amqp: &amqp091::AmqpSettings,
+) -> Arc<streams::StreamSettings> {
+    let (handshake_timeout_ms, properties) = (amqp.handshake_timeout_ms, &amqp.server_properties);
+    if (first.handshake_timeout_ms, &first.server_properties) == (handshake_timeout_ms, properties) {
+        return Arc::clone(first);
+    }
+    Arc::new(streams::StreamSettings {
+        handshake_timeout_ms,
+        server_properties: properties.clone(),
+        ..(**first).clone()
+    })
+}
+
+/// Whole seconds that divide a minute: otherwise minutes would differ in how many rounds they have, and steady rates seem not to be.
+pub(super) fn sample_interval_ms(config: &Config) -> u64 {
+    let longest = (1..=config.management.sample_interval.as_secs()).rfind(|seconds| 60 % seconds == 0);
+    longest.expect("it is a second at least") * 1000
+}
+
 /// After how long the lead goes where the traffic is, if it does. No speed is worth messages that are lost.
 pub(super) fn balance_after(config: &Config) -> Option<Duration> {
     config.cluster.balance_after.filter(|_| config.cluster.replicate_transient == Replicated::All)

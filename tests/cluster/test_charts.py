@@ -16,7 +16,7 @@ SPREADING = 5
 
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setenv("WARREN_MANAGEMENT__SAMPLE_INTERVAL", "1200ms")
+    monkeypatch.setenv("WARREN_MANAGEMENT__SAMPLE_INTERVAL", "1s")
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
         yield cluster

@@ -4,6 +4,7 @@ import json
 import pathlib
 import re
 import signal
+import socket
 import tempfile
 import time
 import unittest
@@ -37,7 +38,7 @@ class Configured(CtlTest):
         cls.addClassCleanup(folder.cleanup)
         cls.file = pathlib.Path(folder.name) / "broker.toml"
         cls.file.write_text(CONFIGURATION)
-        cls.broker = support.Broker("--config", cls.file)
+        cls.broker = support.Broker("--config", cls.file, "--stream-port", "0")
         cls.addClassCleanup(cls.broker.stop)
         cls.broker.start()
 
@@ -97,6 +98,29 @@ class Configured(CtlTest):
         values = self.works("environment", "--json").json()
         self.assertIn("debug", str(values["log.level"]))
         self.assertNotIn("3", str(values["queues.shards"]["value"]))
+
+    def test_the_levels_of_parts_hold_whichever_is_read_again(self):
+        def is_told() -> bool:
+            before = (self.broker.path / "log").stat().st_size
+            self.works("reload", out=".*nothing has changed\n")
+            time.sleep(0.5)
+            return b"nothing has changed" in (self.broker.path / "log").read_bytes()[before:]
+
+        self.change('level = "info"', 'level = "info"\nlevels = { "server::reload" = "error" }')
+        self.works("reload", out=".*changed: log.levels\n")
+        self.change('level = "info"', 'level = "debug"')
+        self.works("reload", out=".*changed: log.level\n")
+        self.assertFalse(is_told())
+        self.change('"error"', '"info"')
+        self.works("reload")
+        self.assertTrue(is_told())
+
+    def test_the_time_for_a_handshake_changes_for_streams_too(self):
+        self.change("[log]", '[amqp]\nhandshake_timeout = "200ms"\n[log]')
+        self.works("reload")
+        host, port = self.broker.listeners["stream"].rsplit(":", 1)
+        with socket.create_connection((host, int(port)), timeout=5) as silent:
+            self.assertEqual(silent.recv(100), b"")
 
     def test_a_mistake_changes_nothing(self):
         self.change("vhosts = 3", "vhosts = 1\nbogus = 1")

@@ -27,7 +27,9 @@ export function watchInterval(): void {
 export const chartStep = (): number => stepOf(range.value, interval.value);
 
 export function historyQuery(): string {
-  const [age, step] = [range.value, chartStep()];
+  const step = chartStep();
+  // A line takes two rates, and those three samples.
+  const age = Math.max(range.value, 3 * step);
   return `msg_rates_age=${age}&msg_rates_incr=${step}&lengths_age=${age}&lengths_incr=${step}`;
 }
 

@@ -95,8 +95,8 @@ function AttentionList({ live }: { live: Live<Attention> }) {
         {(attention) =>
           attention.items.length === 0 ? (
             <p class="all-well">
-              Nothing right now. Every five seconds the broker checks for queues that nobody consumes, messages that are
-              lost, disks that fill up, and more.
+              Nothing right now. The broker keeps checking for queues that nobody consumes, messages that are lost,
+              disks that fill up, and more.
             </p>
           ) : (
             <ul class="attention">

@@ -544,7 +544,7 @@ pub(super) static KEYS: &[(&str, Meaning)] = &[
     ("stream.num_acceptors.*", Nothing(ACCEPTORS)),
     ("stream.tcp_listen_options", Nothing(SOCKETS)),
     ("stream.tcp_listen_options.**", Nothing(SOCKETS)),
-    ("stream.initial_frame_max", Nothing("stream.frame_max holds from the first frame on")),
+    ("stream.initial_frame_max", Nothing("frames may have 8 KiB until their size is agreed on")),
     ("stream.max_uncompressed_sub_entry_batch_size", Nothing(STREAMS)),
     ("stream.data_dir", Nothing(STREAMS)),
     ("stream.read_ahead", Nothing(STREAMS)),

@@ -14,10 +14,13 @@ impl Growth {
     /// Since when it grows, and by how much; none once it has not for `quiet_ms`.
     pub(super) fn see(&mut self, value: u64, now_ms: u64, quiet_ms: u64) -> Option<(u64, u64)> {
         if value > self.value {
-            if !self.is_on(now_ms, quiet_ms) {
+            // Looks may be as far apart as the silence is long.
+            if !self.is_on(now_ms, 2 * quiet_ms) {
                 (self.since_ms, self.base) = (now_ms, self.value);
             }
             self.grown_ms = now_ms;
+        } else if !self.is_on(now_ms, quiet_ms) {
+            self.grown_ms = 0;
         }
         self.value = value;
         let by = value.saturating_sub(self.base);
@@ -65,7 +68,9 @@ const RISE_PAUSE_MS: u64 = 60_000;
 impl Rise {
     /// Since when it rises, and from where, if it has for `least_ms`.
     pub(super) fn see(&mut self, level: u64, now_ms: u64, least_ms: u64) -> Option<(u64, u64)> {
-        let is_paused = now_ms.saturating_sub(self.peaked_ms) > RISE_PAUSE_MS;
+        // Looks may be as far apart as the pause is long.
+        let pause_ms = if level > self.peak { 2 * RISE_PAUSE_MS } else { RISE_PAUSE_MS };
+        let is_paused = now_ms.saturating_sub(self.peaked_ms) > pause_ms;
         if self.since_ms == 0 || level < self.peak - self.peak / 10 || is_paused {
             *self = Self { from: level, peak: level, since_ms: now_ms, peaked_ms: now_ms };
         } else if level > self.peak {
@@ -147,6 +152,14 @@ mod tests {
         assert_eq!(rise.see(500, 3 + five, five), None);
         let mut resting = Rise::default();
         assert!((0..20).all(|minute| resting.see(5_000, 1 + minute * 60_000, five).is_none()));
+    }
+
+    #[test]
+    fn what_goes_on_is_seen_by_looks_that_are_a_minute_apart() {
+        let (mut growth, mut rise) = (Growth::default(), Rise::default());
+        let look =
+            |step: u64| (growth.see(step * 100, step * 60_010, 60_000), rise.see(step * 100, step * 60_010, 300_000));
+        assert_eq!((1..=7).map(look).collect::<Vec<_>>()[6], (Some((60_010, 700)), Some((60_010, 100))));
     }
 
     #[test]

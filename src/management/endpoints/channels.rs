@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::broker::Registered;
 use crate::model::consumer::ConsumerView;
-use crate::model::entity::Queue;
+use crate::model::entity::{Queue, QueueType};
 use crate::model::ids::{ConnectionId, QueueId};
 use crate::model::names::{UserName, VhostName};
 use crate::model::statistics::{ChannelNumber, ChannelRecord, ConnectionFacts, QueueNumber};
@@ -235,6 +235,8 @@ impl Consumer {
         });
         if let Value::Object(map) = &mut shown {
             let timeout = view.timeout_ms.or(call.management.settings.consumer_timeout_ms);
+            // A stream takes nothing back.
+            let timeout = timeout.filter(|_| queue.queue_type() != QueueType::Stream);
             map.insert("consumer_timeout".into(), timeout.map_or_else(|| 0.into(), Value::from));
             if let Some(position) = view.position {
                 map.insert("next_offset".into(), position.next.into());

@@ -24,9 +24,6 @@ use super::connections;
 use super::exchanges::{begin, check_name};
 use super::quorum::other_members;
 
-/// Partitions that one request may ask for.
-const PARTITIONS_MAX: usize = 1000;
-
 /// The statistics that a stream has besides others.
 pub(super) fn put_stats(map: &mut Map<String, Value>, record: &QueueRecord, node: &str) {
     let numbers = record.stream.get();
@@ -271,7 +268,11 @@ pub(crate) async fn consumers_of_connection(call: Call) -> Result<Answer, Failur
 }
 
 /// The partitions that a body asks for, with their keys.
-fn read_partitions(object: &Map<String, Value>, name: &str) -> Result<Vec<(QueueName, RoutingKey)>, Failure> {
+fn read_partitions(
+    object: &Map<String, Value>,
+    name: &str,
+    partitions_max: usize,
+) -> Result<Vec<(QueueName, RoutingKey)>, Failure> {
     let keys: Vec<String> = match (object.get("partitions"), object.get("binding-keys")) {
         (None, None) => return Err(Failure::bad_request("Must specify partitions or binding keys")),
         (Some(_), Some(_)) => return Err(Failure::bad_request("Specify partitions or binding keys, not both")),
@@ -281,16 +282,16 @@ fn read_partitions(object: &Map<String, Value>, name: &str) -> Result<Vec<(Queue
             if count <= 0 {
                 return Err(Failure::bad_request("The partition number must be greater than 0"));
             }
-            (0..count).take(PARTITIONS_MAX + 1).map(|number| number.to_string()).collect()
+            (0..count).take(partitions_max + 1).map(|number| number.to_string()).collect()
         }
         (None, Some(keys)) => {
             let keys = keys.as_str().filter(|keys| !keys.trim().is_empty());
             let keys = keys.ok_or_else(|| Failure::bad_request("binding-keys has to be a text like a,b"))?;
-            keys.split(',').take(PARTITIONS_MAX + 1).map(|key| key.trim().to_owned()).collect()
+            keys.split(',').take(partitions_max + 1).map(|key| key.trim().to_owned()).collect()
         }
     };
-    if keys.len() > PARTITIONS_MAX {
-        return Err(Failure::bad_request(format!("A super stream has no more than {PARTITIONS_MAX} partitions")));
+    if keys.len() > partitions_max {
+        return Err(Failure::bad_request(format!("A super stream has no more than {partitions_max} partitions")));
     }
     let partition = |key: &String| {
         let stream = without_line_ends(&format!("{name}-{key}"));
@@ -316,7 +317,7 @@ pub(crate) async fn put_super_stream(call: Call) -> Result<Answer, Failure> {
     let name = &without_line_ends(call.name(1));
     check_name("exchange", name)?;
     let object = call.object()?;
-    let partitions = read_partitions(&object, name)?;
+    let partitions = read_partitions(&object, name, call.management.settings.partitions_max)?;
     let arguments = read_arguments(&object)?;
     check_queue_arguments(QueueType::Stream, &arguments)
         .map_err(|error| Failure::bad_request(error.text(&QueueName::new(name), &vhost)))?;
@@ -361,7 +362,7 @@ mod tests {
     use super::*;
 
     fn read(object: &Value) -> Result<Vec<String>, String> {
-        match read_partitions(object.as_object().unwrap(), "s") {
+        match read_partitions(object.as_object().unwrap(), "s", 1000) {
             Ok(partitions) => Ok(partitions.iter().map(|(stream, _)| stream.to_string()).collect()),
             Err(failure) => Err(failure.reason()),
         }

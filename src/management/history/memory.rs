@@ -11,8 +11,8 @@ use super::timeline::{Moment, SPAN_MS, STEP_MS, TIERS, Timeline};
 /// A subject that was in none of this many rounds is gone.
 const MISSED_MAX: u32 = 12;
 
-/// Rounds that follow the one before within this time are not taken.
-const APART_MIN_MS: u64 = 1_000;
+/// Rounds that follow the one before within this time are not taken: half the shortest interval, as that one may have been late.
+const APART_MIN_MS: u64 = 500;
 
 #[derive(Debug)]
 pub(super) struct Memory {
@@ -56,7 +56,7 @@ impl Memory {
         }
     }
 
-    /// Begins a round and returns its index; none if the round before was taken less than a second ago.
+    /// Begins a round and returns its index; none if the round before was taken less than half a second ago.
     pub(super) fn begin_round(&mut self, at_ms: u64) -> Option<u32> {
         let mut own_ms = at_ms.saturating_add(self.ahead_ms);
         if let Some(newest) = self.timelines[0].last_moment() {

@@ -8,8 +8,8 @@ use crate::model::request::Settlement;
 use crate::model::statistics::{ConnectionRecord, Protocol};
 use crate::protocol::{amqp091, streams};
 
-use super::super::advertising;
 use super::super::opening::Opened;
+use super::super::{advertising, settings};
 use super::Cluster;
 
 /// A front end whose broker is that of whichever node leads.
@@ -87,9 +87,9 @@ impl Relayed for streams::Connection {
         _: u64,
         record: &Arc<ConnectionRecord>,
     ) -> Self {
-        let settings = &cluster.observer.streams;
-        let address = advertising::here(settings, &opened.link);
-        let mut connection = Self::new(Arc::clone(settings), id, address, *accepted);
+        let settings = settings::streams_in_force(&cluster.observer.streams, &cluster.observer.amqp.load());
+        let address = advertising::here(&settings, &opened.link);
+        let mut connection = Self::new(settings, id, address, *accepted);
         opened.external.iter().for_each(|user| connection.offer_external(user.clone()));
         connection.with_record(record)
     }

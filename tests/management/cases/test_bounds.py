@@ -467,3 +467,11 @@ class Recovered(Case):
         self.wait_until("there is an alarm", lambda: self.get("nodes")[0]["mem_alarm"])
         self.delete(f"queues/{self.vhost}/q")
         self.wait_until("the alarm ends", lambda: not self.get("nodes")[0]["mem_alarm"])
+
+
+class Partitions(Case):
+    OPTIONS = ("--set", "stream.super_stream_partitions_max=3")
+
+    def test_a_super_stream_has_as_many_as_clients_of_streams_may_ask_for(self):
+        answers = [self.call("PUT", f"stream/super-streams/{self.vhost}/s", {"partitions": count}) for count in (4, 3)]
+        self.assertEqual([answer.status for answer in answers], [400, 204])

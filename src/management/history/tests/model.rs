@@ -25,7 +25,7 @@ impl Model {
     /// Whether a round at this time is taken, and not too near the one before.
     fn takes(&self, at_ms: u64) -> bool {
         let own_ms = at_ms + self.ahead_ms;
-        self.rounds.last().is_none_or(|(newest_ms, _)| own_ms <= *newest_ms || own_ms >= newest_ms + 1_000)
+        self.rounds.last().is_none_or(|(newest_ms, _)| own_ms <= *newest_ms || own_ms >= newest_ms + 500)
     }
 
     fn record(&mut self, at_ms: u64, values: BTreeMap<&'static str, Vec<u64>>) {
@@ -99,7 +99,7 @@ fn steps(reopen: impl Strategy<Value = bool> + Clone) -> impl Strategy<Value = V
         2 => Just(60_000_i64),
         1 => 1_000..100_000_i64,
         1 => 100_000..4_000_000_i64,
-        1 => Just(500_i64),
+        1 => 300..1_000_i64,
         1 => -4_000_000..0_i64,
     ];
     let change = prop_oneof![

@@ -162,7 +162,7 @@ fn a_clock_set_back_takes_the_past_with_it() {
     let samples = history.samples(queue("a"), &[0], &down(30, 5, back_ms)).unwrap();
     assert_eq!(samples.fields[0].values, [10, 9, 8, 7, 6, 5, 4]);
     record(&history, back_ms + 100, &[(queue("a"), &[99])]);
-    assert_eq!(history.latest(queue("a"), 0).unwrap().value, 10, "rounds are a second apart");
+    assert_eq!(history.latest(queue("a"), 0).unwrap().value, 10, "rounds are half a second apart");
 }
 
 #[test]
