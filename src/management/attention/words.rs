@@ -366,7 +366,7 @@ fn away(name: &str, spare: Option<usize>, refusal: Option<&str>) -> Words {
         Some(_) => "The others go on; what it misses, it gets when it is back.",
     };
     if let Some(refusal) = refusal {
-        let advice = "Mend that, on it or on the others. Its disk need not be emptied.";
+        let advice = "Mend that, on it or on the others; the logs of both say more.";
         return words(
             format!("{name} runs, and cannot be spoken with"),
             format!("{consequence} Why: {refusal}."),
