@@ -39,9 +39,10 @@ impl<S, F: Fn(&str)> Filter<S> for Strangers<F> {
         true
     }
 
-    // With these two the levels alone say which places in the code are skipped at no cost.
-    fn callsite_enabled(&self, _: &'static Metadata<'static>) -> Interest {
-        Interest::always()
+    // With these two the levels alone say which places in the code are skipped at no cost. The library asserts that no event is refused
+    // of a place that is always wanted.
+    fn callsite_enabled(&self, place: &'static Metadata<'static>) -> Interest {
+        if may_be_limited(place) { Interest::sometimes() } else { Interest::always() }
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -50,8 +51,7 @@ impl<S, F: Fn(&str)> Filter<S> for Strangers<F> {
 
     #[expect(clippy::disallowed_methods, reason = "the lines have their time from the same source")]
     fn event_enabled(&self, event: &Event<'_>, _: &Context<'_, S>) -> bool {
-        // Who asks for more than that wants all.
-        if *event.metadata().level() > Level::INFO || event.metadata().fields().field("peer").is_none() {
+        if !may_be_limited(event.metadata()) {
             return true;
         }
         let mut about = About::default();
@@ -65,6 +65,11 @@ impl<S, F: Fn(&str)> Filter<S> for Strangers<F> {
         }
         spent.is_ok()
     }
+}
+
+/// Who asks for more than `info` wants all.
+fn may_be_limited(place: &Metadata<'_>) -> bool {
+    *place.level() <= Level::INFO && place.fields().field("peer").is_some()
 }
 
 /// What the fields of a line say.
