@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 /// How long an echo may take where there is a limit, in milliseconds: the next one comes well within a lease. It does not go by the
 /// quickest there ever was, or a way that has become longer would seem to be full for good.
 const ECHO_MS: u64 = 600;
-/// The same for an acknowledgement, which waits for no beat: nearly all of that time is spent in the routers.
-const ACKNOWLEDGEMENT_MS: u64 = 500;
+/// The same on a short way, where nearly all of that time is spent in the routers: with more, a busy machine is late by itself.
+const SHORT_ECHO_MS: u64 = 500;
 /// A way is short if an echo has come within this time: a round trip of some 100 ms, and the wait for a beat.
 const SHORT_MS: u64 = 160;
 /// It stays so for this long: the routers of a slow way are empty only now and then.
@@ -91,7 +91,7 @@ impl Window {
     /// For a connection without beats on a short way.
     #[must_use]
     pub fn without_beats() -> Self {
-        Self { wanted_ms: ACKNOWLEDGEMENT_MS, quickest_ms: 0, ..Self::default() }
+        Self { wanted_ms: SHORT_ECHO_MS, quickest_ms: 0, ..Self::default() }
     }
 
     /// For how many milliseconds more the way counts as short.
@@ -195,7 +195,8 @@ impl Window {
         if taken_ms <= SHORT_MS {
             self.short_until_ms = now_ms + STAYS_SHORT_MS;
         }
-        let wanted_ms = self.wanted_ms.max(self.quickest_ms + QUEUE_MS);
+        let usual_ms = if self.short_for_ms(now_ms) > 0 { SHORT_ECHO_MS } else { self.wanted_ms };
+        let wanted_ms = usual_ms.max(self.quickest_ms + QUEUE_MS);
         let fitting = ahead.saturating_mul(wanted_ms + BEAT_MS) / now_ms.saturating_sub(since_ms).max(BEAT_MS);
         if taken_ms < wanted_ms + LATE_MS {
             self.bytes = self.bytes.max(fitting);
