@@ -976,6 +976,7 @@ fn values_that_do_not_go_together_are_warned_of() {
     assert!(budget.contains("storage.memory_budget is too large") && budget.ends_with("64 MiB at most"), "{budget}");
     assert_eq!(storage("128MiB", "wal_file_size = '16MiB'\nmemory_budget = '64MiB'") + &storage("1MiB", ""), "");
     assert!(warnings("[stream]\ntls_port = 5510").ends_with("have no effect: tls.certificate_file is empty"));
-    let slow = warnings("[auth_http]\nuser_path = 'https://auth/user'\ntimeout = '15s'");
+    assert_eq!(warnings("[amqp]\nhandshake_timeout = '1s'"), "", "no service is asked");
+    let slow = warnings("[auth]\nbackends = ['http']\n[auth_http]\ntimeout = '15s'");
     assert!(slow.contains("above amqp.handshake_timeout"), "{slow}");
 }

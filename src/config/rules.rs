@@ -357,10 +357,14 @@ fn no_certificate(section: &str, origin: &Origin) -> String {
     }
 }
 
+/// Whether a backend is asked, alone or as one of a pair.
+fn has_backend(config: &Config, name: &str) -> bool {
+    config.auth.backends.iter().any(|backend| backend.name().split('+').any(|one| one == name))
+}
+
 /// The backends in use must have what they need.
 fn check_backends(config: &Config, origins: &Origins, problems: &mut Problems) {
-    let is_used = config.auth.backends.iter().any(|backend| backend.name().split('+').any(|one| one == "oauth2"));
-    if is_used {
+    if has_backend(config, "oauth2") {
         check_oauth2(config, origins, problems);
     }
     check_resource_servers(config, origins, problems);
@@ -454,7 +458,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     if !config.tls.is_configured() && (is_named || !config.stream.tls_listen.is_empty()) {
         warnings.push("stream.tls_port and stream.tls_listen have no effect: tls.certificate_file is empty".to_owned());
     }
-    if !config.auth_http.user_path.is_empty() && config.auth_http.timeout > config.amqp.handshake_timeout {
+    if has_backend(config, "http") && config.auth_http.timeout > config.amqp.handshake_timeout {
         warnings.push("auth_http.timeout is above amqp.handshake_timeout, which ends a login first".to_owned());
     }
     warnings.extend(beyond_watermark(config));

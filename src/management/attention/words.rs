@@ -441,7 +441,9 @@ fn damage(name: &str) -> Words {
 fn lost(name: &str, entries: u64) -> Words {
     words(
         format!("Messages were lost to damage on the disk of {}", if name.is_empty() { "the broker" } else { name }),
-        format!("Entries of the log that no node had intact: {entries}. The node's log says of which queues."),
+        format!(
+            "Entries of the log that no node had intact: {entries}. They are lost, unless they were consumed while that node was away; its log says of which queues."
+        ),
         "Find out from their publishers what is missing, and look at the disks.",
     )
 }
