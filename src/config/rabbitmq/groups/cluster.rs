@@ -51,9 +51,9 @@ pub(super) fn translate(translator: &mut Translator<'_>) {
         cookie => {
             let mut lines: Vec<&Line> = nodes.iter().chain(&dns).map(|(line, _)| *line).collect();
             lines.dedup_by_key(|line| line.name());
-            if nodes.len() > 1 && conf.get(SIZE).is_none() {
-                // Or a check of the cluster's size would pass.
-                translator.set("cluster.size", place, RawValue::Text(nodes.len().min(PODS_MAX as usize).to_string()));
+            // Or a check of the cluster's size would pass. How many pods there are is not known.
+            if nodes.len() > 1 && nodes[0].0.name() != BACKEND && conf.get(SIZE).is_none() {
+                translator.set("cluster.size", place, RawValue::Plain(nodes.len().min(PODS_MAX as usize).to_string()));
             }
             let reason = if cookie.is_none() { NO_COOKIE } else { ONE_HOST };
             return lines.into_iter().for_each(|line| stays_alone(translator, line, reason));
