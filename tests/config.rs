@@ -970,11 +970,9 @@ fn the_command_line() {
 fn values_that_do_not_go_together_are_warned_of() {
     let warnings = |text: &str| load_with(text, &[], &[]).unwrap().warnings.join("\n");
     let storage = |watermark, line| warnings(&format!("[memory]\nhigh_watermark = '{watermark}'\n[storage]\n{line}"));
-    let wal = storage("128MiB", "wal_file_size = '128MiB'");
-    assert!(wal.contains("storage.wal_file_size is too large") && wal.ends_with("16 MiB at most"), "{wal}");
     let budget = storage("128MiB", "memory_budget = '256MiB'");
-    assert!(budget.contains("storage.memory_budget is too large") && budget.ends_with("64 MiB at most"), "{budget}");
-    assert_eq!(storage("128MiB", "wal_file_size = '16MiB'\nmemory_budget = '64MiB'") + &storage("1MiB", ""), "");
+    assert!(budget.contains("storage.memory_budget is too large") && budget.ends_with("64 MiB are used"), "{budget}");
+    assert_eq!(storage("128MiB", "memory_budget = '64MiB'") + &storage("1MiB", ""), "");
     assert!(warnings("[stream]\ntls_port = 5510").ends_with("have no effect: tls.certificate_file is empty"));
     assert_eq!(warnings("[amqp]\nhandshake_timeout = '1s'"), "", "no service is asked");
     let slow = warnings("[auth]\nbackends = ['http']\n[auth_http]\ntimeout = '15s'");

@@ -368,7 +368,7 @@ impl Journal {
         let mut writing = self.writing.lock();
         match &mut writing.keeper {
             Keeper::Replica(..) => return self.replicate(&mut writing, shards, intake),
-            Keeper::Alone(writer) => writer.leave_damaged()?,
+            Keeper::Alone(writer) => writer.roll_if_asked()?,
         }
         // What an error left over comes first.
         let mut any = self.write_taken(&mut writing, shards)?;

@@ -438,6 +438,10 @@ impl Broker {
         if self.common.memory_ceiling.swap(share, Ordering::Relaxed) != share || bytes_max.is_some() {
             self.shards.iter().for_each(|cell| cell.wake.notify_one());
         }
+        // Blocked publishers do not fill the WAL file. A limit of 0 is an operator who blocks them, and no want of memory.
+        if let Some(bytes) = bytes_max.filter(|bytes| *bytes > 0) {
+            self.log.flush_above((bytes / 2).max(1 << 20));
+        }
     }
 
     /// The process uses so many bytes. Above the watermark, and while other nodes are, dead letters for very many backlogs wait.

@@ -461,29 +461,25 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
     if has_backend(config, "http") && config.auth_http.timeout > config.amqp.handshake_timeout {
         warnings.push("auth_http.timeout is above amqp.handshake_timeout, which ends a login first".to_owned());
     }
-    warnings.extend(beyond_watermark(config));
+    if config.memory_budget() < config.storage.memory_budget {
+        let most = config.memory_budget() >> 20;
+        warnings.push(format!("storage.memory_budget is too large for memory.high_watermark: {most} MiB are used"));
+    }
     warnings
 }
 
-/// Memory that only further publishes would free: an alarm that it raises stays until somebody consumes.
-fn beyond_watermark(config: &Config) -> impl Iterator<Item = String> {
-    let (storage, usual) = (&config.storage, Config::default().storage);
-    let watermark = config.memory.high_watermark.bytes(super::machine_memory().unwrap_or_default());
-    let sizes = [
-        ("wal_file_size", storage.wal_file_size, usual.wal_file_size.max(watermark / 8)),
-        ("memory_budget", storage.memory_budget, usual.memory_budget.max(watermark / 2)),
-    ];
-    sizes.into_iter().filter(move |(_, bytes, most)| watermark > 0 && bytes > most).map(move |(key, _, most)| {
-        format!(
-            "storage.{key} is too large for memory.high_watermark ({} MiB): publishers can be blocked until queues are \
-             consumed; make it {} MiB at most",
-            watermark >> 20,
-            most >> 20
-        )
-    })
-}
-
 impl Config {
+    /// `storage.memory_budget`, as far as the watermark allows. Within it messages that are not persistent get no record, and so could not
+    /// leave memory to end an alarm.
+    #[must_use]
+    pub fn memory_budget(&self) -> u64 {
+        match self.memory.high_watermark.bytes(super::machine_memory().unwrap_or_default()) {
+            // That blocks publishers for a while, and says nothing about memory.
+            0 => self.storage.memory_budget,
+            watermark => self.storage.memory_budget.min((watermark / 2).max(Self::default().storage.memory_budget)),
+        }
+    }
+
     /// The key that opens to the network where people log in, if one does.
     #[must_use]
     pub fn opening_key(&self) -> Option<String> {

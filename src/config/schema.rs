@@ -593,14 +593,15 @@ schema! {
         commit_delay_max: Duration = "10ms", Time::between(Duration::ZERO, Duration::from_millis(20));
 
         /// The size of a file of the write-ahead log. What these files hold is in memory too:
-        /// there are up to six of them at a time.
+        /// there are up to six of them at a time. At a memory alarm a large one is ended early.
         wal_file_size: u64 = "8MiB", Size::between(MIB, GIB);
 
         /// The size up to which segments, the files behind the write-ahead log, are merged.
         segment_size: u64 = "64MiB", Size::between(MIB, 4 * GIB);
 
         /// The bytes of queued messages in memory above which queues keep on the disk alone what
-        /// is there already and not about to be delivered.
+        /// is there already and not about to be delivered. Above its default, no more than half of
+        /// memory.high_watermark is used.
         memory_budget: u64 = "16MiB", Size::between(MIB, 1024 * GIB);
 
         /// How often all that the log has is read and checked, so that damage is found while other

@@ -298,6 +298,15 @@ impl Log {
         self.shared.state.lock().wal.is_sealed = true;
     }
 
+    /// Has the WAL file flushed soon if more than so many bytes are in it, also when nothing more is to be written: only then can its
+    /// entries leave memory.
+    pub fn flush_above(&self, bytes: u64) {
+        let wal = &mut self.shared.state.lock().wal;
+        if wal.filled > bytes {
+            self.shared.roll_soon(wal);
+        }
+    }
+
     /// Drops logs that nobody knows; to be called after the log was opened. Returns those of them that had live entries.
     pub fn retain(&self, keep: &dyn Fn(LogId) -> bool) -> Vec<LogId> {
         let mut state = self.shared.state.lock();

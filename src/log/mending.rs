@@ -85,8 +85,7 @@ impl Shared {
         }
         let wal = &mut self.state.lock().wal;
         if wal.current.as_ref().is_some_and(|file| file.sequence == sequence) {
-            wal.is_sealed = true;
-            self.is_to_roll.store(true, Ordering::Relaxed);
+            self.roll_soon(wal);
         }
         self.repair.is_wal_postponed.store(false, Ordering::Relaxed);
         Ok(reports)

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -46,7 +46,7 @@ pub(super) struct Shared {
     pub(super) has_again: AtomicBool,
     /// See `Log::take_loss`.
     pub(super) has_lost: AtomicBool,
-    /// The current WAL file is damaged, and the writer is not to wait for the next batch to leave it.
+    /// The current WAL file is damaged or has too much, and the writer is not to wait for the next batch to leave it.
     pub(super) is_to_roll: AtomicBool,
     /// Goes up when a commit begins, and when it ends.
     pub(super) commit_edges: AtomicU64,
@@ -104,6 +104,8 @@ pub(super) struct Appended {
 pub(super) struct WalFiles {
     /// None until the log is open.
     pub(super) current: Option<WalFile>,
+    /// Bytes from its start to the end of its last batch.
+    pub(super) filled: u64,
     /// Of this process.
     pub(super) durable: Option<LastBatch>,
     pub(super) full: VecDeque<Full>,
@@ -143,7 +145,7 @@ impl WalFiles {
     /// The writer writes to this file.
     pub(super) fn begin(&mut self, current: WalFile) {
         self.current = Some(current);
-        self.is_sealed = false;
+        (self.filled, self.is_sealed) = (0, false);
     }
 
     /// See `Log::is_short`.
@@ -184,6 +186,7 @@ impl WalFiles {
 
     /// The current file has the batch with this number, and is that long at least.
     pub(super) fn grow(&mut self, batch: u64, length: u64) {
+        self.filled = length;
         if let Some(current) = &mut self.current {
             (current.last, current.length) = (batch, current.length.max(length));
         }
@@ -222,6 +225,12 @@ impl Shared {
             }
             None => Ok(()),
         }
+    }
+
+    /// Has the writer go on in another file, whether or not it has something to write.
+    pub(super) fn roll_soon(&self, wal: &mut WalFiles) {
+        wal.is_sealed = true;
+        self.is_to_roll.store(true, Ordering::Relaxed);
     }
 
     /// When what is written now will be read, as far as one can tell from how much there is already.

@@ -169,12 +169,12 @@ impl Writer {
         self.say_nothing()
     }
 
-    /// Goes on in another file if the present one was found damaged. To be called now and then, also when there is nothing to write.
-    pub fn leave_damaged(&mut self) -> Result<(), LogError> {
+    /// Goes on in another file if the present one was found damaged, or has too much. To be called now and then, also when there is nothing to write.
+    pub fn roll_if_asked(&mut self) -> Result<(), LogError> {
         if self.shared.mending_needs_write() { self.say_nothing() } else { Ok(()) }
     }
 
-    /// Writes a batch that changes nothing, if there is room: it is for a damaged disk alone.
+    /// Writes a batch that changes nothing, if there is room: no promise depends on it.
     fn say_nothing(&mut self) -> Result<(), LogError> {
         let mut batch = Batch::default();
         batch.settle(METADATA, &[Range { first: 0, last: 0 }]);

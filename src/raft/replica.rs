@@ -245,7 +245,7 @@ impl Replica {
     pub fn work(&mut self, run: &mut dyn FnMut(Errand)) -> Result<bool, CommitError> {
         self.check_whole()?;
         if self.unwritten.is_none() {
-            self.writer.leave_damaged()?;
+            self.writer.roll_if_asked()?;
         }
         let mut any = false;
         loop {

@@ -41,7 +41,7 @@ pub(super) fn broker(config: &Config) -> Result<broker::BrokerSettings, getrando
         },
         node_name: config.node_name(),
         loopback_users: config.defaults.loopback_only.iter().map(|name| UserName::new(name)).collect(),
-        memory_budget: config.storage.memory_budget,
+        memory_budget: config.memory_budget(),
         anonymous_user: (anonymous && !config.defaults.user.is_empty()).then(|| UserName::new(&config.defaults.user)),
         limits: broker::Limits {
             connections: limit(config.limits.connections),

@@ -123,6 +123,19 @@ fn of_empty_messages_in_many_queues() {
     }
 }
 
+/// An alarm ends although nobody consumes: blocked publishers fill no WAL file, and what has no record cannot leave memory.
+#[test]
+fn sizes_beyond_the_watermark_block_nobody_for_ever() {
+    for (size, flags, delivery_mode) in [("wal_file_size", DURABLE, Some(2)), ("memory_budget", 0, None)] {
+        let limits = format!("[memory]\nhigh_watermark = \"96MiB\"\n[storage]\n{size} = \"192MiB\"\n");
+        let Some(broker) = own_broker(&limits) else { return };
+        let mut client = broker.connect();
+        client.declare_queue(1, "deep", flags, &Table::new());
+        fill(&mut client, "deep", COUNT, delivery_mode, BODIES);
+        assert_eq!(u64::from(client.message_count(1, "deep")), COUNT, "{size}");
+    }
+}
+
 /// No queue has much, all together have.
 #[test]
 fn many_small_queues_stay_small_together() {

@@ -278,7 +278,7 @@ fn a_wal_file_that_cannot_be_read_is_left_only_when_others_have_given_its_entrie
         refuse();
         let told = maintain(&log).reports;
         assert_eq!(told.iter().any(|report| report.text.contains("has to wait")), !is_there, "{told:?}");
-        writer.leave_damaged().unwrap();
+        writer.roll_if_asked().unwrap();
         refuse();
         maintain(&log);
         assert_eq!((log.awaits_repair(), log.repaired_entries()), (!is_there, if is_there { 3 } else { 0 }));
