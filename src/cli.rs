@@ -288,6 +288,9 @@ pub fn refuse(errors: &[ConfigError]) -> ExitCode {
 /// What is wrong with all that a configuration names outside itself.
 pub type Look = fn(&Loaded) -> Vec<ConfigError>;
 
+/// What a broker would start with there, and most likely should not.
+pub type Doubt = fn(&Config) -> Option<String>;
+
 /// Reads a configuration and looks into what it names: all mistakes in both are told at once.
 #[must_use]
 pub fn read(sources: &Sources, look: Look) -> (Loaded, Vec<ConfigError>) {
@@ -300,9 +303,9 @@ pub fn read(sources: &Sources, look: Look) -> (Loaded, Vec<ConfigError>) {
 }
 
 /// Runs `warren config ...`.
-pub fn run_config(command: ConfigCommand, environment: Vec<(String, String)>, look: Look) -> ExitCode {
+pub fn run_config(command: ConfigCommand, environment: Vec<(String, String)>, look: Look, doubt: Doubt) -> ExitCode {
     match command {
-        ConfigCommand::Check { files } => check(files, environment, look),
+        ConfigCommand::Check { files } => check(files, environment, look, doubt),
         ConfigCommand::Show(settings) => match Config::load(&settings.sources(environment)) {
             Ok(loaded) => print(&config::show(&loaded)),
             Err(errors) => refuse(&errors),
@@ -316,7 +319,7 @@ pub fn run_config(command: ConfigCommand, environment: Vec<(String, String)>, lo
     }
 }
 
-fn check(files: Vec<PathBuf>, environment: Vec<(String, String)>, look: Look) -> ExitCode {
+fn check(files: Vec<PathBuf>, environment: Vec<(String, String)>, look: Look, doubt: Doubt) -> ExitCode {
     let mut files = files.into_iter();
     let sources = Sources { file: files.next(), further_files: files.collect(), environment, flags: Vec::new() };
     let (loaded, errors) = read(&sources, look);
@@ -324,7 +327,7 @@ fn check(files: Vec<PathBuf>, environment: Vec<(String, String)>, look: Look) ->
     for note in loaded.taken_over {
         eprintln!("note: {note}");
     }
-    for warning in loaded.warnings.into_iter().chain(loaded.config.risk_of_first_user()) {
+    for warning in loaded.warnings.into_iter().chain(loaded.config.risk_of_first_user()).chain(doubt(&loaded.config)) {
         eprintln!("warning: {warning}");
     }
     if !errors.is_empty() {

@@ -48,7 +48,9 @@ fn main() -> ExitCode {
     };
     match command_line.command() {
         Command::Serve(settings) => start(settings, environment.collect()),
-        Command::Config(command) => cli::run_config(command, environment.collect(), warren::server::check),
+        Command::Config(command) => {
+            cli::run_config(command, environment.collect(), warren::server::check, warren::server::doubt)
+        }
         Command::Ctl(words) => cli::run_ctl(&words, environment.collect()),
         Command::Top(words) => cli::run_top(&words, environment.collect()),
         Command::Definitions(definitions) => cli::run_definitions(&definitions, environment.collect()),

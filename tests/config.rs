@@ -967,12 +967,27 @@ fn the_command_line() {
 }
 
 #[test]
+fn passwords_in_addresses_and_parameters_are_not_shown() {
+    let text = "[auth_http]\nuser_path = 'https://svc:hid@den@host:1/a@b'\nvhost_path = 'https://host:1/a@b'\n\
+        [management]\noauth_token_endpoint_params = { client_secret = 'hidden', audience = 'seen' }";
+    let shown = warren::config::show(&load_with(text, &[], &[]).unwrap());
+    assert!(
+        shown.contains("\"https://svc:********@host:1/a@b\"") && shown.contains("\"https://host:1/a@b\""),
+        "{shown}"
+    );
+    assert!(shown.contains("{ audience = \"seen\", client_secret = \"********\" }"), "{shown}");
+}
+
+#[test]
 fn values_that_do_not_go_together_are_warned_of() {
     let warnings = |text: &str| load_with(text, &[], &[]).unwrap().warnings.join("\n");
     let storage = |watermark, line| warnings(&format!("[memory]\nhigh_watermark = '{watermark}'\n[storage]\n{line}"));
     let budget = storage("128MiB", "memory_budget = '256MiB'");
     assert!(budget.contains("storage.memory_budget is too large") && budget.ends_with("64 MiB are used"), "{budget}");
     assert_eq!(storage("128MiB", "memory_budget = '64MiB'") + &storage("1MiB", ""), "");
+    let cluster = |host, secret| warnings(&format!("[cluster]\nlisten = ['{host}:25672']\nsecret = '{secret}'"));
+    assert!(cluster("0.0.0.0", "short").starts_with("cluster.secret is shorter than 16 characters"));
+    assert_eq!(cluster("127.0.0.1", "short") + &cluster("0.0.0.0", "0123456789abcdef"), "");
     assert!(warnings("[stream]\ntls_port = 5510").ends_with("have no effect: tls.certificate_file is empty"));
     assert_eq!(warnings("[amqp]\nhandshake_timeout = '1s'"), "", "no service is asked");
     let slow = warnings("[auth]\nbackends = ['http']\n[auth_http]\ntimeout = '15s'");

@@ -2,6 +2,8 @@
 #
 #   kubectl create secret generic warren --from-literal=secret="$(openssl rand -hex 32)"
 #   kubectl apply --filename examples/cluster/kubernetes.yaml
+#
+# Give each cluster a secret of its own: pods get each other's addresses, and one with an empty volume joins whoever knows its secret.
 
 apiVersion: v1
 kind: Service
@@ -39,7 +41,7 @@ metadata:
   name: warren
 spec:
   serviceName: warren-nodes
-  # As many as WARREN_CLUSTER__PEERS names.
+  # As many as WARREN_CLUSTER__PEERS names. docs/cluster.md has the steps to change that.
   replicas: 3
   # The cluster begins when all nodes are there for the first time.
   podManagementPolicy: Parallel
@@ -49,8 +51,8 @@ spec:
       labels: { app: warren }
       annotations: { prometheus.io/scrape: "true", prometheus.io/port: "15692" }
     spec:
-      # For preStop (600 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment.
-      terminationGracePeriodSeconds: 660
+      # For preStop (30 s for an answer, 600 s for the others, 30 s for another node to lead), then shutdown.timeout (10 s), and a moment.
+      terminationGracePeriodSeconds: 690
       # Two nodes on one machine fail together.
       affinity:
         podAntiAffinity:
@@ -67,6 +69,7 @@ spec:
             - name: WARREN_CLUSTER__SECRET
               valueFrom: { secretKeyRef: { name: warren, key: secret } }
             - name: WARREN_CLUSTER__LISTEN
+              # "[::]:25672" where pods have IPv6.
               value: 0.0.0.0:25672
             - name: WARREN_CLUSTER__PEERS
               value: warren-0=warren-0.warren-nodes:25672,warren-1=warren-1.warren-nodes:25672,warren-2=warren-2.warren-nodes:25672
@@ -89,15 +92,20 @@ spec:
             httpGet: { path: /metrics, port: metrics }
             periodSeconds: 10
             failureThreshold: 6
+            # A process that hangs hands nothing over.
+            terminationGracePeriodSeconds: 15
           # Waits until the others are a majority without this node, then sends its clients to them. If that fails,
-          # Kubernetes tells of it (FailedPreStopHook) and stops the node all the same.
+          # Kubernetes tells of it (FailedPreStopHook) and stops the node all the same. A node that follows no leader
+          # serves nobody, and waits for nothing: it is most likely stopped to be mended.
           lifecycle:
             preStop:
               exec:
                 command:
                   - /bin/sh
                   - -c
-                  - rabbitmq-upgrade await_online_quorum_plus_one --timeout 600 && rabbitmq-upgrade drain
+                  - |
+                    rabbitmq-diagnostics -q check_for_quorum_queues_without_an_elected_leader '^$' --timeout 30 >/dev/null || exit 0
+                    rabbitmq-upgrade await_online_quorum_plus_one --timeout 600 && rabbitmq-upgrade drain
           volumeMounts:
             - { name: data, mountPath: /var/lib/rabbitmq }
           resources:

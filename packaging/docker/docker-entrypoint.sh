@@ -93,10 +93,10 @@ if [[ ${flags[0]:-} == serve ]]; then flags=("${flags[@]:1}"); fi
 # With mistakes in it, the broker tells them itself.
 if effective=$(warren config show "${flags[@]}" 2>/dev/null); then
     check_data_dir "${flags[@]}"
-    container_default amqp bind 0.0.0.0
-    container_default stream bind 0.0.0.0
-    container_default management bind 0.0.0.0
-    container_default prometheus bind 0.0.0.0
+    everywhere=0.0.0.0
+    # An address of global scope: clients and probes may come by IPv6. That takes IPv4 too.
+    if grep -qs -E '^\S+ \S+ \S+ 00 ' /proc/net/if_inet6; then everywhere=::; fi
+    for section in amqp stream management prometheus; do container_default "$section" bind "$everywhere"; done
     # As in the official image, the first user may log in from anywhere.
     container_default defaults loopback_only '[]'
 fi

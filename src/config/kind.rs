@@ -90,13 +90,24 @@ impl Kind for Text {
         Some(text.to_owned())
     }
 
-    fn write(&self, value: &String, _: Secrets) -> String {
-        toml_text(value)
+    fn write(&self, value: &String, secrets: Secrets) -> String {
+        toml_text(without_password(value).filter(|_| secrets == Secrets::Masked).as_ref().unwrap_or(value))
     }
 
     fn expects(&self) -> String {
         "a text in quotes".to_owned()
     }
+}
+
+/// What is shown in the place of a secret.
+const MASK: &str = "********";
+
+/// None unless it is an address with a password in it.
+fn without_password(text: &str) -> Option<String> {
+    let (scheme, rest) = text.split_once("://")?;
+    let at = rest.split(['/', '?']).next()?.rfind('@')?;
+    let (user, _) = rest[..at].split_once(':')?;
+    Some(format!("{scheme}://{user}:{MASK}{}", &rest[at..]))
 }
 
 /// A regular expression, as permissions have them.
@@ -147,7 +158,7 @@ impl Kind for Password {
     fn write(&self, value: &Secret, secrets: Secrets) -> String {
         match secrets {
             Secrets::Plain => toml_text(value.expose()),
-            Secrets::Masked => toml_text("********"),
+            Secrets::Masked => toml_text(MASK),
         }
     }
 
@@ -463,8 +474,11 @@ impl<K: Kind> Kind for Table<K> {
         if value.is_empty() {
             return "{}".to_owned();
         }
-        let write =
-            |(name, value): (&String, &K::Value)| format!("{} = {}", toml_key(name), self.0.write(value, secrets));
+        let write = |(name, value): (&String, &K::Value)| {
+            // A parameter of OAuth 2.
+            let is_masked = secrets == Secrets::Masked && name == "client_secret";
+            format!("{} = {}", toml_key(name), if is_masked { toml_text(MASK) } else { self.0.write(value, secrets) })
+        };
         let entries: Vec<_> = value.iter().map(write).collect();
         format!("{{ {} }}", entries.join(", "))
     }

@@ -17,6 +17,9 @@ use super::written::ReadSecrets;
 /// Why a file with a password is not empty.
 const NO_LOGIN: &str = ": nobody can log in with an empty password";
 
+/// Bytes of a secret between nodes that is not warned of; RabbitMQ makes cookies of 20.
+const SECRET_MIN: usize = 16;
+
 /// Puts in what is worked out from other values and checks them against each other.
 pub(crate) fn complete(
     config: &mut Config,
@@ -56,8 +59,9 @@ fn default_password(config: &mut Config, origins: &mut Origins, secrets: &mut Re
 
 /// The secrets that the broker shows to others, from their files.
 fn client_secrets(config: &mut Config, origins: &mut Origins, secrets: &mut ReadSecrets, problems: &mut Problems) {
-    let (oauth2, management) = (&mut config.oauth2, &mut config.management);
+    let (cluster, oauth2, management) = (&mut config.cluster, &mut config.oauth2, &mut config.management);
     for (file, secret, keys) in [
+        (&mut cluster.secret_file, &mut cluster.secret, ["cluster.secret_file", "cluster.secret"]),
         (
             &mut oauth2.introspection_client_secret_file,
             &mut oauth2.introspection_client_secret,
@@ -268,7 +272,7 @@ fn check_cluster(config: &Config, origins: &Origins, problems: &mut Problems) {
         let key = "cluster.listen";
         problems.value(&origins.of(key), key, "has to be set where there are cluster.peers or cluster.dns");
     }
-    if cluster.secret.is_none() && !has_files {
+    if cluster.secret.is_none() && cluster.secret_file.is_none() && !has_files {
         let key = "cluster.secret";
         problems.value(
             &origins.of(key),
@@ -449,6 +453,13 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
         let size = config.cluster.size;
         warnings.push(format!(
             "cluster.size is {size}, but nothing says how nodes find each other: this one is a broker of its own"
+        ));
+    }
+    let is_open = config.cluster.listen.iter().any(|address| !address.ip().is_loopback());
+    if is_open && config.cluster.secret.as_ref().is_some_and(|secret| secret.expose().len() < SECRET_MIN) {
+        let why = "whoever reaches cluster.listen once can try guesses at leisure";
+        warnings.push(format!(
+            "cluster.secret is shorter than {SECRET_MIN} characters: {why}; take `openssl rand -hex 32`"
         ));
     }
     if config.amqp.addresses().is_empty() && config.amqps_addresses().is_empty() {

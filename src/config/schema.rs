@@ -230,6 +230,9 @@ schema! {
         /// encrypts what nodes tell each other.
         secret: Option<Secret> = "", OptionalPassword;
 
+        /// A file with it, in place of secret.
+        secret_file: Option<PathBuf> = "", OptionalFile;
+
         /// While cluster.secret is being changed from node to node: the other one. Whoever knows it is a node as well.
         accepted_secret: Option<Secret> = "", OptionalPassword;
 

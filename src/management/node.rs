@@ -253,6 +253,8 @@ pub struct NodeReport {
     pub certificate_ends: bool,
     /// Its time, in milliseconds since the epoch. Earlier releases do not tell.
     pub time_ms: Option<u64>,
+    /// A checksum of the keys that it has fetched for tokens, if it takes any. Earlier releases do not tell.
+    pub token_keys: Option<u32>,
     /// The process that has made it, and how many that had begun before. Earlier releases do not tell.
     pub serial: Option<(u64, u64)>,
     /// Earlier releases do not tell.
@@ -358,6 +360,8 @@ pub struct ClusterNode {
     pub protocol_version: Option<u32>,
     /// Entries of the common log that it lacks, as of its last report.
     pub behind: u64,
+    /// How far its time is ahead of that of the node that is asked; negative when it is behind, 0 when that is not known.
+    pub time_ahead_ms: i64,
     /// Term and index of the last entry that it has of that log, as of its last report; none before the first.
     pub last_entry: Option<(u64, u64)>,
     /// None of the node that is asked, and as long as a node has not said anything.
@@ -491,6 +495,7 @@ impl ClusterNode {
             refusal: None,
             protocol_version: None,
             behind: 0,
+            time_ahead_ms: 0,
             last_entry: None,
             report: Some(report),
             unsteady: Unsteady::default(),

@@ -34,6 +34,14 @@ pub struct Beat {
 }
 
 impl Beat {
+    /// How far the clock of who has sent it is ahead of that which says `now_ms`; negative when it is behind. None unless it echoes one of the last
+    /// second: it may have lain in a socket for as long as a process has stood still.
+    #[must_use]
+    pub fn ahead_ms(&self, now_ms: u64) -> Option<i64> {
+        (self.echo_ms != 0 && now_ms.abs_diff(self.echo_ms) < 1000)
+            .then(|| self.sent_ms.wrapping_sub(now_ms).cast_signed())
+    }
+
     #[must_use]
     pub fn bytes(&self) -> Vec<u8> {
         let Status { past, leads, leader, is_fresh } = self.status;

@@ -10,6 +10,7 @@ use crate::config::{FreeLimit, HighWatermark, Loaded, Written};
 use crate::logging::Logging;
 use crate::management::{Order, Reloaded, ServiceState};
 
+use super::clock::TakenTime;
 use super::key_files;
 
 /// See the module's documentation. A start begins with none.
@@ -19,6 +20,9 @@ pub struct Adjustments {
     pub configuration: Written,
     /// When the node was started, in milliseconds since the epoch.
     pub(super) started_ms: Option<u64>,
+    /// The time of the other nodes, if this one goes by that and not by its system's clock.
+    #[serde(default)]
+    pub(super) time: Option<TakenTime>,
     /// What `definitions.load` names is imported.
     pub(super) has_imported: bool,
     /// Between two processes only.

@@ -44,6 +44,11 @@ impl Authentication {
         Ok(Self { chain, providers: Arc::new(providers.map_err(AuthenticationError::Authorities)?) })
     }
 
+    /// None unless tokens are taken.
+    pub(super) fn token_keys(&self) -> Option<&TokenKeys> {
+        self.chain.as_ref()?.0.tokens.as_deref()
+    }
+
     /// Has a broker ask them.
     pub(super) fn serve(&self, broker: &Broker) {
         self.chain.iter().for_each(|chain| broker.set_authenticator(Arc::clone(chain) as _));

@@ -3,11 +3,11 @@
 
 use std::net::SocketAddr;
 
-use crate::config::{ConfigError, Listening, Loaded};
+use crate::config::{Config, ConfigError, Listening, Loaded};
 
 use super::key_files::KeyFiles;
 use super::tls::{Certificates, TlsError, read_for_nodes};
-use super::{authentication, imports};
+use super::{authentication, cluster, imports};
 
 /// All that a broker with this configuration would not start with, each with the place that names it.
 #[must_use]
@@ -58,6 +58,12 @@ pub fn check(loaded: &Loaded) -> Vec<ConfigError> {
         is_new
     });
     errors
+}
+
+/// What it would start with, and what other nodes would most likely refuse it for.
+#[must_use]
+pub fn doubt(config: &Config) -> Option<String> {
+    cluster::fault_of_certificate(&config.cluster)
 }
 
 /// Whether two addresses cannot be listened on both. Port 0 is another one each time; all addresses of IPv6 are those of

@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
+use serde::{Deserialize, Serialize};
 
 use crate::model::ids::Timestamp;
 
@@ -23,9 +24,28 @@ pub(super) struct Clock {
     epoch_ms: u64,
 }
 
+/// A time that later processes on this machine can go on with, whatever the system's clock says by then.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct TakenTime {
+    epoch_ms: u64,
+    /// The same moment since the machine's start.
+    booted: Duration,
+}
+
+impl TakenTime {
+    pub(super) fn new(now: Timestamp) -> Self {
+        Self { epoch_ms: now.0, booted: uptime() }
+    }
+}
+
 impl Clock {
     pub(super) fn start() -> Self {
         Self::start_by(uptime)
+    }
+
+    pub(super) fn start_at(time: TakenTime) -> Self {
+        let clock = Self::start();
+        Self { epoch_ms: time.epoch_ms + millis(clock.booted.saturating_sub(time.booted)), ..clock }
     }
 
     fn start_by(uptime: fn() -> Duration) -> Self {
@@ -46,7 +66,7 @@ impl Clock {
         Timestamp(self.epoch_ms + millis(self.elapsed()))
     }
 
-    /// Whole seconds that it is ahead of the system's clock, or behind, because that was set since the start; 0 below [`ERROR_MIN`].
+    /// Whole seconds that it is ahead of the system's clock, or behind, because that was set since the start or the time is that of other nodes; 0 below [`ERROR_MIN`].
     pub(super) fn seconds_ahead(self) -> i64 {
         // A pause between the readings is no difference.
         let (before, wall, after) = (self.now().0, wall_clock().0, self.now().0);
@@ -56,7 +76,7 @@ impl Clock {
 
     /// Logs each time that the system's clock is set.
     pub(super) async fn watch(self) {
-        let mut told = 0;
+        let mut told = self.seconds_ahead();
         loop {
             self.next_multiple(COMPARING).await;
             let seconds_ahead = self.seconds_ahead();

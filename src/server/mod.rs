@@ -77,7 +77,7 @@ pub use adjustments::Adjustments;
 use alarms::Alarms;
 use authentication::Authentication;
 use charts::Charts;
-pub use check::check;
+pub use check::{check, doubt};
 use clock::Clock;
 use cluster::{Cluster, House, Observer};
 use host::Host;
@@ -413,7 +413,8 @@ async fn serve(
     raise_open_files();
     // First of all: a broker that cannot serve is not to look at its data.
     let certificates = Certificates::open(config)?;
-    let (disk, clock) = (Arc::new(open_disk(&config.node.data_dir)?), Clock::start());
+    let disk = Arc::new(open_disk(&config.node.data_dir)?);
+    let clock = adjustments.lock().time.map_or_else(Clock::start, Clock::start_at);
     if adjustments.lock().started_ms.is_none() {
         let failed = |error| ServerError::Cluster(format!("{}: force_boot: {error}", config.node.data_dir.display()));
         cluster::doubt_force_boot(&config.node.data_dir).map_err(failed)?;

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustls::pki_types::CertificateDer;
 use rustls::{Connection, ServerConfig, ServerConnection};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf, Ready};
@@ -124,6 +125,14 @@ impl Stream {
             Self::Plain(socket) => Some(socket),
             Self::Tls(tls) => Some(&tls.socket),
             Self::Pipe(_) | Self::Circuit(_) => None,
+        }
+    }
+
+    /// What the other end has shown in the handshake, if there was one.
+    pub(super) fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
+        match self {
+            Self::Tls(tls) => tls.session.peer_certificates(),
+            Self::Plain(_) | Self::Pipe(_) | Self::Circuit(_) => None,
         }
     }
 

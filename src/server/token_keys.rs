@@ -1,13 +1,14 @@
 //! The keys that tokens are verified with: from files, from an address, or from where their issuers say they are; again
-//! from time to time, and when a token names one that is unknown.
+//! from time to time, when a token names one that is unknown, and when the node that leads has got others.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use hyper::Uri;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::Instant;
 
 use super::http_client::{CertificatesError, HttpClient, HttpError};
@@ -20,6 +21,8 @@ use crate::oauth2::{
 
 /// The time from one fetch to the next of the same keys, at least: tokens with made-up keys cost an issuer no more.
 const FETCH_PAUSE: Duration = Duration::from_secs(1);
+/// The time after a fetch that has failed to the next one, at most.
+const RETRY: Duration = Duration::from_secs(30);
 /// Where an issuer describes itself.
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 /// The key of `[oauth2]` that names a set of keys.
@@ -88,6 +91,10 @@ struct KeyPlace {
     source: Source,
     /// When they were last asked for, and whether there were any. Whoever holds it may ask.
     fetched: Mutex<Option<(Instant, bool)>>,
+    /// Of what was fetched last.
+    checksum: AtomicU32,
+    /// They are to be fetched now.
+    doubted: Arc<Notify>,
 }
 
 /// See the module's documentation.
@@ -99,6 +106,8 @@ pub(super) struct TokenKeys {
     places: Vec<KeyPlace>,
     client: HttpClient,
     refresh: Duration,
+    /// The checksum that the node that leads has told last.
+    followed: AtomicU32,
 }
 
 impl TokenKeys {
@@ -118,6 +127,7 @@ impl TokenKeys {
             places: places(settings)?,
             client: client.map_err(TokenKeysError::Certificates)?,
             refresh: settings.refresh_interval,
+            followed: AtomicU32::new(0),
         };
         for place in &keys.places {
             if let Source::File(path) = &place.source {
@@ -136,12 +146,29 @@ impl TokenKeys {
             tokio::spawn(async move {
                 while let Some(strong) = keys.upgrade() {
                     let Some(place) = strong.places.get(at) else { return };
-                    strong.fetch_unless_fresh(place, Instant::now()).await;
-                    let pause = strong.refresh;
+                    let reached = strong.fetch_unless_fresh(place, Instant::now()).await;
+                    let pause = if reached { strong.refresh } else { strong.refresh.min(RETRY) };
+                    let doubted = Arc::clone(&place.doubted);
                     drop(strong);
-                    tokio::time::sleep(pause).await;
+                    if tokio::time::timeout(pause, doubted.notified()).await.is_ok() {
+                        // The last fetch would pass for this one.
+                        tokio::time::sleep(FETCH_PAUSE).await;
+                    }
                 }
             });
+        }
+    }
+
+    /// Of all that was fetched last.
+    pub(super) fn checksum(&self) -> u32 {
+        self.places.iter().fold(0, |sum, place| sum.rotate_left(1) ^ place.checksum.load(Ordering::Relaxed))
+    }
+
+    /// Fetches all keys if the node that leads has come to another checksum than this one. Only that node sees tokens with new keys, and this one
+    /// would take those that are withdrawn when it came to lead.
+    pub(super) fn follow(&self, checksum: u32) {
+        if self.followed.swap(checksum, Ordering::Relaxed) != checksum && checksum != self.checksum() {
+            self.places.iter().for_each(|place| place.doubted.notify_one());
         }
     }
 
@@ -176,7 +203,7 @@ impl TokenKeys {
         {
             return reached;
         }
-        let outcome = Box::pin(self.fetch(&place.source)).await;
+        let outcome = Box::pin(self.fetch(place)).await;
         let reached = outcome.is_ok();
         *fetched = Some((Instant::now(), reached));
         match outcome {
@@ -189,10 +216,14 @@ impl TokenKeys {
         reached
     }
 
-    async fn fetch(&self, source: &Source) -> Result<(KeySet, Vec<String>), FetchError> {
-        let address = match source {
+    async fn fetch(&self, place: &KeyPlace) -> Result<(KeySet, Vec<String>), FetchError> {
+        let address = match &place.source {
             Source::File(path) => {
-                return Ok(key_files::load(JWKS_FILE, Reading::Again, |files| read_set(path, files))?);
+                let set = key_files::load(JWKS_FILE, Reading::Again, |files| read_set(path, files))?;
+                // By their names: the rest may be a secret.
+                let names = set.0.names().fold(0, |sum, name| crc32c::crc32c_append(sum, name.as_bytes()));
+                place.checksum.store(names, Ordering::Relaxed);
+                return Ok(set);
             }
             Source::Address(address) => address.clone(),
             Source::Description(description) => {
@@ -208,7 +239,9 @@ impl TokenKeys {
             }
         };
         let json = self.client.get(&address).await?;
-        KeySet::parse(&json, KeyOrigin::Public).map_err(FetchError::Keys)
+        let set = KeySet::parse(&json, KeyOrigin::Public).map_err(FetchError::Keys)?;
+        place.checksum.store(crc32c::crc32c(&json), Ordering::Relaxed);
+        Ok(set)
     }
 
     fn put(&self, owner: &KeyOwner, (set, warnings): (KeySet, Vec<String>)) {
@@ -231,7 +264,13 @@ impl TokenKeys {
 
 /// Where the keys are that have to be fetched, once for each owner.
 fn places(settings: &OAuth2) -> Result<Vec<KeyPlace>, TokenKeysError> {
-    let place = |owner, source| KeyPlace { owner, source, fetched: Mutex::new(None) };
+    let place = |owner, source| KeyPlace {
+        owner,
+        source,
+        fetched: Mutex::new(None),
+        checksum: AtomicU32::new(0),
+        doubted: Arc::default(),
+    };
     let mut places = Vec::new();
     match (&settings.jwks_file, settings.jwks_uri.as_str()) {
         (Some(path), _) => places.push(place(KeyOwner::Shared, Source::File(path.clone()))),

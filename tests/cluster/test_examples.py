@@ -116,7 +116,7 @@ def test_the_manifest_fits_the_configuration_that_it_makes():
         assert set_up["cluster"]["listen"] == [f"0.0.0.0:{PORTS['cluster']}"]
         listened = [set_up[section]["port"] for section in ("amqp", "management", "prometheus")]
         assert [PORTS[port] for port in ("amqp", "management", "metrics")] == listened
-        waited = int(re.search(r"--timeout (\d+)", PRE_STOP[-1])[1])
+        waited = sum(map(int, re.findall(r"--timeout (\d+)", PRE_STOP[-1])))
         assert waited + HAND_OVER + int(set_up["shutdown"]["timeout"].removesuffix("s")) < POD["terminationGracePeriodSeconds"]
 
 
@@ -159,3 +159,4 @@ def test_pods_are_probed_and_stopped(pre_stop):
         # Without a majority it gets no clients, and is not ended.
         one_that(cluster, "follows").end()
         eventually(lambda: probes(cluster.running()[0]), (503, 200), seconds=60)
+        assert pre_stop(cluster.running()[0]).wait(60) == 0, "there is nothing to wait for"

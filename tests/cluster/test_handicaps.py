@@ -151,6 +151,38 @@ def test_a_node_that_was_started_with_a_wrong_clock_expires_nothing_by_it():
         assert 0 < get(b, "nodes/rabbit@b")["uptime"] < 600_000
 
 
+@pytest.mark.parametrize("offset", ["+365d", "-365d"])
+def test_a_node_whose_clock_stays_wrong_takes_the_time_of_the_others(offset):
+    def kinds(node: Node) -> set[str]:
+        return set(re.findall(r"clock_\w+", str(get(node, "attention"))))
+
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader = cluster.leader()
+        wrong, witness = (node for node in cluster.running() if node is not leader)
+        (channel := connect(leader.amqp).channel()).confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-message-ttl": 1_800_000})
+        channel.basic_publish("", "q", b"before", PERSISTENT)
+        transfer = lambda node: ctl(leader, "transfer_leadership", "q", f"rabbit@{node.name}", "--all-queues")  # noqa: E731
+        wrong.end()
+        wrong.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"}
+        # It lacks something, so it does not come to lead. One node against another says nothing.
+        channel.queue_declare("lacked", durable=True)
+        witness.end()
+        cluster.start(wrong.name)
+        eventually(lambda: cluster.leader() and kinds(leader), {"clock_skew"})
+        assert "has a time that differs" in transfer(wrong).stderr
+        cluster.start(witness.name)
+        eventually(lambda: kinds(leader), {"clock_set"})
+        eventually(lambda: transfer(wrong).returncode, 0)
+        eventually(cluster.leader, wrong)
+        channel.basic_publish("", "q", b"after", PERSISTENT)
+        eventually(lambda: transfer(leader).returncode, 0)
+        eventually(cluster.leader, leader)
+        assert [channel.basic_get("q")[2] for _ in range(2)] == [b"before", b"after"]
+        assert cluster.says(wrong.name).count("it begins anew with theirs") == 1
+
+
 def test_disks_are_checked_no_faster_than_allowed():
     def most_read(name: str) -> int:
         """MiB in one round."""

@@ -253,8 +253,10 @@ impl Session {
     fn new_secret(&mut self, outcome: Result<Identity, AuthError>, events: &mut Vec<Event>) {
         let current = self.user.as_ref().map(|user| &user.name);
         let refusal = match &outcome {
-            Ok(identity) if Some(&identity.user.name) == current => None,
-            Ok(_) => Some("it is another user's".to_owned()),
+            Ok(identity) if Some(&identity.user.name) != current => Some("it is another user's".to_owned()),
+            // The next node that leads would ask the issuer about it.
+            Ok(identity) if self.expires.is_some() && identity.expires.is_none() => Some("it is no token".to_owned()),
+            Ok(_) => None,
             Err(error) => Some(error.to_string()),
         };
         match (outcome, refusal) {

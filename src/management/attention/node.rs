@@ -31,6 +31,8 @@ const BEHIND_MS: u64 = 5_000;
 const ARRIVING_MS: u64 = 2_000;
 /// For so long a loss is told: nothing that could be done would end it.
 const LOSS_MS: u64 = 24 * 60 * MINUTE_MS;
+/// A smaller difference between the times of two nodes is not told.
+const SKEW_SECONDS: i64 = 5;
 const CERTIFICATE_DAYS: i64 = 30;
 
 #[derive(Default)]
@@ -49,8 +51,8 @@ pub(super) struct NodeWatch {
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, have found damage, and are behind.
-    others: BTreeMap<String, [Held; 7]>,
+    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, have found damage, are behind, and have another time.
+    others: BTreeMap<String, [Held; 8]>,
     /// Of the nodes that run, this one included: whether they take no clients.
     closed: BTreeMap<String, Held>,
     /// Of the other members that run: whether they would lead by other rules.
@@ -119,13 +121,15 @@ impl NodeWatch {
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
         for node in members {
-            let [away, short, memory, clock, cut, damage, behind] = self.others.entry(node.name.clone()).or_default();
+            let [away, short, memory, clock, cut, damage, behind, skew] =
+                self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
             let blocks = node.report.as_ref().is_some_and(NodeReport::blocks_publishers);
             let crowded = facts.filter(|_| blocks).map(|facts| (facts.memory_used, facts.memory_limit));
             let (used, limit) = crowded.unwrap_or_default();
             let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
+            let skew_seconds = node.time_ahead_ms.saturating_add(500).div_euclid(1000);
             let refusal = node.refusal.clone();
             let absence =
                 if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { spare, refusal } };
@@ -144,6 +148,10 @@ impl NodeWatch {
                 (NodeTrouble::OtherDisk { free: free.unwrap_or_default() }, short.see(free.is_some(), now_ms, 0)),
                 (NodeTrouble::OtherMemory { used, limit }, memory.see(crowded.is_some(), now_ms, 0)),
                 (NodeTrouble::ClockSet { ahead_seconds }, clock.see(ahead_seconds != 0, now_ms, 0)),
+                (
+                    NodeTrouble::ClockSkew { ahead_seconds: skew_seconds },
+                    skew.see(skew_seconds.abs() >= SKEW_SECONDS, now_ms, 0),
+                ),
                 (NodeTrouble::Damage, damage.see(facts.is_some_and(has_found_damage), now_ms, 0)),
             ] {
                 let place = Place::OtherNode(node.name.clone());

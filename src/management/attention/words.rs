@@ -119,8 +119,12 @@ pub(in crate::management) enum NodeTrouble {
         voters: usize,
         nodes: usize,
     },
-    /// The system's clock was set while the node ran.
+    /// The system's clock was set while the node ran, or the node has taken the time of the others.
     ClockSet {
+        ahead_seconds: i64,
+    },
+    /// A node has another time than the one that leads.
+    ClockSkew {
         ahead_seconds: i64,
     },
     /// Too few of the other nodes have room for what is published.
@@ -461,9 +465,18 @@ fn clock_set(name: &str, ahead_seconds: i64) -> Words {
     let side = if ahead_seconds > 0 { "ahead of" } else { "behind" };
     words(
         format!("The time of {name} is {} s {side} its system's clock", ahead_seconds.unsigned_abs()),
-        "That was set after the start. A restart or a new leader can make messages and queues expire so much earlier or later."
+        "That was set after the start, or the node has taken the time of the others. A restart can make messages expire so much earlier or later."
             .to_owned(),
-        "Restart the node. If it leads or is alone, first consume what must not expire early.",
+        "If the system's clock is wrong, set it, and restart nothing. If it is right, restart the node; but first consume what must not expire early, and raise max-age of streams.",
+    )
+}
+
+fn clock_skew(name: &str, ahead_seconds: i64) -> Words {
+    let side = if ahead_seconds > 0 { "ahead of" } else { "behind" };
+    words(
+        format!("{name} is {} s {side} the node that leads", ahead_seconds.unsigned_abs()),
+        "Should it come to lead, messages and segments of streams are so much older or younger at once.".to_owned(),
+        "Set the clock that is wrong, and restart its node; before the one that leads, consume what must not expire early, and raise max-age of streams.",
     )
 }
 
@@ -478,6 +491,7 @@ impl NodeTrouble {
             Self::CutFrom(_) => "partial_partition",
             Self::FewVoters { .. } => "few_voters",
             Self::ClockSet { .. } => "clock_set",
+            Self::ClockSkew { .. } => "clock_skew",
             Self::Damage => "disk_damage",
             Self::Lost { .. } => "messages_lost",
             Self::EarlierRelease { .. } => "node_earlier_release",
@@ -509,6 +523,7 @@ impl NodeTrouble {
             Self::OtherMemory { used, limit } => other_memory(name, mib(*used), mib(*limit)),
             Self::FewVoters { voters, nodes } => few_voters(*voters, *nodes),
             Self::ClockSet { ahead_seconds } => clock_set(name, *ahead_seconds),
+            Self::ClockSkew { ahead_seconds } => clock_skew(name, *ahead_seconds),
             Self::Damage => damage(name),
             Self::OtherDisks => words(
                 "Disk space is short on other nodes".to_owned(),

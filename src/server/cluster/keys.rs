@@ -2,7 +2,7 @@
 //! as a first word, and nobody needs to make certificates. Who has some uses those instead.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
@@ -29,6 +29,7 @@ use crate::config;
 use crate::model::tls::ServerCertificate;
 
 use super::super::key_files::{self, KeyFiles, Reading};
+use super::super::stream::Stream;
 use super::super::tls::{self, Fingerprint};
 use super::Cluster;
 use super::hello::HelloError;
@@ -94,7 +95,7 @@ impl Keys {
         let make = move |files: &mut KeyFiles| {
             let keys = Self::read(&settings, files)?;
             match keys.fault().filter(|_| demand == Demand::Accepted) {
-                Some(error) => Err(format!("cluster.certificate_file does not do for cluster.ca_file: {error}")),
+                Some(error) => Err(unfit(&error)),
                 None => Ok(keys),
             }
         };
@@ -179,6 +180,49 @@ impl Keys {
             Trust::Authorities(_) => HelloError::Certificate(timeless(error)),
         }
     }
+}
+
+/// What the other end of a connection has shown. The connection outlasts the end of that certificate, but not the trust in its authority.
+pub(super) struct Shown {
+    chain: Vec<CertificateDer<'static>>,
+    at: UnixTime,
+    /// The keys by which it was found good last.
+    good_by: Weak<Keys>,
+}
+
+impl Shown {
+    /// Right after the handshake.
+    pub(super) fn new(chain: Option<&[CertificateDer<'static>]>) -> Self {
+        Self { chain: chain.unwrap_or_default().to_vec(), at: UnixTime::now(), good_by: Weak::new() }
+    }
+
+    pub(super) fn on(stream: &Stream) -> Self {
+        Self::new(stream.peer_certificates())
+    }
+
+    /// Whether its authority has been taken out of `cluster.ca_file` since. It costs next to nothing while the files stay as they are.
+    pub(super) fn is_disowned(&mut self, cluster: &Cluster) -> bool {
+        let keys = cluster.keys.load();
+        if self.good_by.as_ptr() == Arc::as_ptr(&keys) {
+            return false;
+        }
+        let refuses = |(own, others)| keys.verifier.check(own, others, self.at).is_err();
+        if self.chain.split_first().is_some_and(refuses) {
+            return true;
+        }
+        self.good_by = Arc::downgrade(&keys);
+        false
+    }
+}
+
+/// Why a node with these files would not let itself in now, and so most likely no other node would.
+pub(in crate::server) fn fault_of_certificate(settings: &config::Cluster) -> Option<String> {
+    settings.certificate_file.as_ref()?;
+    Keys::read(settings, &mut KeyFiles::default()).ok()?.fault().map(|error| unfit(&error))
+}
+
+fn unfit(error: &Error) -> String {
+    format!("cluster.certificate_file does not do for cluster.ca_file: {error}")
 }
 
 /// The library's text without the present second in it: a reason is logged whenever it is another one.

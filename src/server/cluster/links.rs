@@ -40,6 +40,7 @@ use super::super::patience::Impatient;
 use super::super::stream::Stream;
 use super::frames::{self, Incoming, Outgoing, Waiting};
 use super::hello::{self, Greeting, Guest, HelloError, Introduction, Purpose, Reply};
+use super::keys::Shown;
 use super::meter::{Counter, Meter};
 use super::steadiness::Steadiness;
 use super::strangers::Strangers;
@@ -95,6 +96,8 @@ struct Link {
     kept: Option<oneshot::Sender<()>>,
     /// The newest that both speak; 0 until it has said that.
     version: u32,
+    /// See [`Beat::ahead_ms`]; none until a beat of its latest connection has told that.
+    ahead_ms: Option<i64>,
     steadiness: Steadiness,
     outgoing: Outgoing,
     sent: Meter,
@@ -123,6 +126,7 @@ impl Links {
             process: 0,
             kept: None,
             version: 0,
+            ahead_ms: None,
             steadiness: Steadiness::default(),
             outgoing,
             sent,
@@ -145,6 +149,17 @@ impl Links {
         if let Some(link) = self.0.lock().get_mut(&node) {
             link.version = version;
         }
+    }
+
+    fn note_time(&self, node: u16, ahead_ms: Option<i64>) {
+        if let Some(link) = self.0.lock().get_mut(&node) {
+            link.ahead_ms = ahead_ms;
+        }
+    }
+
+    /// Milliseconds that the time of each node is ahead of this one's, as far as that is known.
+    pub(super) fn times_ahead(&self) -> BTreeMap<u16, i64> {
+        self.0.lock().iter().filter_map(|(node, link)| Some((*node, link.ahead_ms?))).collect()
     }
 
     /// Those that speak a version.
@@ -362,7 +377,8 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
             // The other one is most likely the last process of this very node.
             Err(_) if second_since.is_some_and(|since| since.elapsed() < A_MOMENT) => attempt += 1,
             Ok((stream, reply)) => {
-                let socket = stream.get_ref().0;
+                let (socket, session) = stream.get_ref();
+                let shown = Shown::new(session.peer_certificates());
                 cluster.links.note_reached(node, socket.local_addr().ok().zip(socket.peer_addr().ok()));
                 // Beats never fill the socket, and the system would try them for a quarter of an hour, ever more rarely.
                 let _ = sockopt::set_tcp_user_timeout(socket, narrow(WRITE_TIMEOUT.as_millis(), "it is seconds"));
@@ -378,7 +394,7 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
                     // Whatever ends it, the next attempt tells why.
                     _ = waiting.write_to(&mut stream, part_bytes) => {}
                     _ = ended => attempt = 0,
-                    () = probe(&cluster, node) => {}
+                    () = probe(&cluster, node, shown) => {}
                 }
                 cluster.links.note_reached(node, None);
             }
@@ -400,10 +416,11 @@ pub(super) async fn connect(cluster: Arc<Cluster>, node: u16, mut waiting: Waiti
     cluster.refusals.lock().remove(&node);
 }
 
-/// Tries again and again whether a node that is reached takes another connection.
-async fn probe(cluster: &Cluster, node: u16) {
+/// Tries again and again whether a node that is reached takes another connection. Ends for one that does not, and is no node any more by what it has shown.
+async fn probe(cluster: &Cluster, node: u16, mut shown: Shown) {
     let mut has_connected = true;
-    loop {
+    // To close this one in order is to say that all clients of this node are gone: not while the other has only renewed its certificate.
+    while has_connected || cluster.detector.lock().process_of(node).is_some() || !shown.is_disowned(cluster) {
         cluster.links.note_probe(node, has_connected);
         // With the beats, so that an idle node is not woken for it.
         cluster.clock.next_multiple(if has_connected { TRYING } else { RETRY }).await;
@@ -638,14 +655,9 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     cluster.meet(&other.name, &other.address);
     cluster.links.turn_to(node, other.process);
     cluster.links.note_version(node, greeting.version());
-    if let Some(seconds) = other.clock_ahead(cluster.now_ms()) {
-        tracing::warn!(
-            node = other.name,
-            seconds_ahead = seconds,
-            "the clock of another node differs: messages expire so much earlier or later when the lead passes between the two"
-        );
-    }
+    meet_time(cluster, other);
     cluster.forget_report(node);
+    let mut shown = Shown::on(&stream);
     let serial = cluster.guests.connected(node, other.process);
     let changes = cluster.detector.lock().connected(node, other.process, cluster.now_ms());
     changes.into_iter().for_each(|change| cluster.tell(change));
@@ -658,6 +670,7 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
         match kind {
             // Groups speak to the other one. If this one lives, it connects again.
             _ if cluster.detector.lock().is_replaced(node, other.process) => break,
+            _ if shown.is_disowned(cluster) => break,
             BEAT if astray > ASTRAY_BEATS => {
                 tracing::error!(
                     node = other.name,
@@ -706,6 +719,18 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
     }
 }
 
+/// Another process may have another time than the one before.
+fn meet_time(cluster: &Cluster, other: &Introduction) {
+    cluster.links.note_time(number_of(&other.name), None);
+    if let Some(seconds) = other.clock_ahead(cluster.now_ms()) {
+        tracing::warn!(
+            node = other.name,
+            seconds_ahead = seconds,
+            "the clock of another node differs: messages expire so much earlier or later when the lead passes between the two"
+        );
+    }
+}
+
 /// Breaks for a node that has lost its place since it connected: it connects again, and is told.
 fn hear_report(cluster: &Cluster, greeting: &Greeting, body: &[u8]) -> ControlFlow<()> {
     let other = &greeting.from;
@@ -738,6 +763,10 @@ fn hear_closed(cluster: &Cluster, node: &str, body: &[u8]) {
 }
 
 fn hear_beat(cluster: &Cluster, node: u16, beat: Beat) {
+    if let Some(ahead_ms) = beat.ahead_ms(cluster.now_ms()) {
+        cluster.links.note_time(node, Some(ahead_ms));
+        cluster.compare_with_most(ahead_ms);
+    }
     cluster.links.with_sender(node, |sender| sender.hear_beat(&beat, cluster.now_ms()));
     let has_other_claims = cluster.detector.lock().hear(node, beat, cluster.now_ms());
     cluster.renew_lease();

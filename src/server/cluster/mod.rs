@@ -99,6 +99,7 @@ pub(super) use hello::{Guest, PROTOCOL_VERSION};
 pub(super) use house::House;
 use joining::{Acquaintances, TAKEN_OUT};
 use keys::Keys;
+pub(super) use keys::fault_of_certificate;
 use links::{IS_THERE, Links};
 pub(super) use observer::Observer;
 pub(super) use orders::target;
@@ -804,6 +805,9 @@ impl Cluster {
         if self.leader() == Some(Node(node)) {
             let _ = self.goal.set((report.term, report.position));
             report.time_ms.into_iter().for_each(|time_ms| self.compare_time(time_ms));
+            if let Some((keys, checksum)) = self.observer.authentication.token_keys().zip(report.token_keys) {
+                keys.follow(checksum);
+            }
         }
         let mut reports = self.reports.lock();
         if reports.get(&node).is_some_and(|(known, _)| report.is_before(known)) {
@@ -846,6 +850,7 @@ impl Cluster {
         };
         let (is_taken_out, own_ways) = (self.is_turned_out(), self.links.unsteady());
         let (refusals, own_entry @ (_, position)) = (self.refusals.lock().clone(), self.last_entry());
+        let times_ahead = self.links.times_ahead();
         let reports = self.reports.lock();
         let of_leader = leader.and_then(|leader| reports.get(&leader.0)).map_or(0, |(report, _)| report.position);
         let mut places = self.claimants.places(self.now_ms());
@@ -899,6 +904,7 @@ impl Cluster {
                     spoken.filter(|it| is_running && *it > 0)
                 },
                 behind,
+                time_ahead_ms: times_ahead.get(&node).copied().filter(|_| is_running).unwrap_or_default(),
                 last_entry,
                 report,
                 unsteady,

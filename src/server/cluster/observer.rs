@@ -173,6 +173,7 @@ impl Observer {
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),
             certificate_ends: cluster.keys.load().is_ending(),
             time_ms: Some(self.clock.now().0),
+            token_keys: self.authentication.token_keys().map(|keys| keys.checksum()),
             serial: None,
             unsteady: cluster.links.unsteady(),
         }

@@ -13,6 +13,7 @@ use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
 use super::pace::Pace;
 use super::stall::{QUICK_MS, SLOW_MS};
+use super::timekeeping::ERROR_MIN_MS;
 use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
@@ -56,7 +57,7 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one in service, one that reaches the others, one without damage, one whose disk is quick, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one with the time of this node, one in service, one that reaches the others, one without damage, one whose disk is quick, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
     let can_be_elected = |node: &ClusterNode| {
@@ -66,6 +67,7 @@ pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)>
     able.filter(|(node, _)| can_be_elected(node)).min_by_key(|(node, report)| {
         (
             report.certificate_ends,
+            node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS,
             report.service.drained,
             report.service.is_closed(),
             node.losses(nodes).count(),
@@ -334,6 +336,8 @@ pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
             Some(SHORT)
         } else if report.slow_ms >= Some(SLOW_MS) {
             Some("has a disk whose syncs take seconds")
+        } else if node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS {
+            Some("has a time that differs by a minute or more, and messages would expire by that")
         } else {
             None
         }
@@ -383,14 +387,15 @@ mod tests {
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
             let (part, report) = if word == "leader" { (Part::Leads, None) } else { (Part::Votes, Some(report)) };
             let (is_running, behind) = (word != "away", u64::from(word == "behind"));
-            ClusterNode { part, is_running, behind, report, ..ClusterNode::reaching(word, "") }
+            let time_ahead_ms = if word == "early" { 60_000 } else { 0 };
+            ClusterNode { part, is_running, behind, time_ahead_ms, report, ..ClusterNode::reaching(word, "") }
         };
         ["leader"].into_iter().chain(others.split(' ')).map(node).collect()
     }
 
     #[test]
     fn operators_cannot_choose_a_node_that_is_unwell() {
-        let nodes = nodes("well behind away drained disk memory ending stopping slow");
+        let nodes = nodes("well behind away drained disk memory ending stopping slow early");
         let chosen = nodes[1..].iter().filter(|node| objection(node).is_none());
         assert_eq!(chosen.map(|node| &*node.name).collect::<Vec<_>>(), ["well", "behind"]);
     }
@@ -432,6 +437,7 @@ mod tests {
     fn alarms_and_heirs() {
         for (others, memory, disk, next) in [
             ("behind well", false, false, Some("well")),
+            ("early behind", false, false, Some("behind")),
             ("slow behind", false, false, Some("behind")),
             ("well memory", true, false, Some("well")),
             ("drained behind", false, false, Some("behind")),

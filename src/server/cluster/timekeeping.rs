@@ -1,14 +1,16 @@
-//! A node that was started before its system's clock was right. It would keep the wrong time, and when it came to lead, weeks later, take
-//! messages and segments of streams for so much older, or write deadlines that have passed.
+//! A node that was started while its system's clock was wrong. It would keep the wrong time, and when it came to lead, weeks later, take
+//! messages and segments of streams for so much older, or write deadlines that have passed. So it begins anew with a better one: that of its
+//! system's clock once the leader agrees with that, or else that of most voters.
 
-use crate::management::NodeReport;
+use crate::management::{ClusterNode, NodeReport, Part};
+use crate::model::ids::Timestamp;
 
-use super::super::clock::wall_clock;
+use super::super::clock::{TakenTime, wall_clock};
 use super::super::signals;
 use super::{Cluster, number_of};
 
 /// A smaller error is not worth the connections of its clients.
-const ERROR_MIN_MS: u64 = 60_000;
+pub(super) const ERROR_MIN_MS: u64 = 60_000;
 /// Clocks that differ by less agree: a report is some time on its way.
 const AGREEMENT_MS: u64 = 10_000;
 
@@ -17,21 +19,69 @@ fn is_wrong(own_ms: u64, system_ms: u64, leader_ms: u64) -> bool {
     own_ms.abs_diff(system_ms) >= ERROR_MIN_MS && system_ms.abs_diff(leader_ms) < AGREEMENT_MS
 }
 
+/// Milliseconds that most voters are ahead of this node, if that is much, and they agree with each other, their systems' clocks and the node that
+/// leads. They are well, so they can do without this one for a moment.
+///
+/// While none leads, only a time that lies back is taken. That expires nothing early, and machines that start together may be wrong together.
+fn ahead_of_most(nodes: &[ClusterNode]) -> Option<i64> {
+    let leader = nodes.iter().find(|node| node.part == Part::Leads);
+    let is_witness = |node: &&ClusterNode| {
+        let is_well = |it: &NodeReport| it.trouble().is_none() && (leader.is_none() || !it.is_catching_up);
+        node.is_running
+            && node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS
+            && node.report.as_ref().is_some_and(|it| it.facts.clock_ahead_seconds == 0 && is_well(it))
+    };
+    let voters = || nodes.iter().filter(|node| node.part.is_voter());
+    let witnesses = || voters().filter(is_witness);
+    let is_of_most = |ahead_ms: &i64| {
+        witnesses().filter(|it| it.time_ahead_ms.abs_diff(*ahead_ms) < AGREEMENT_MS).count() > voters().count() / 2
+    };
+    let models = witnesses().filter(|it| if leader.is_some() { it.part == Part::Leads } else { it.time_ahead_ms < 0 });
+    models.map(|it| it.time_ahead_ms).find(is_of_most)
+}
+
 impl Cluster {
-    /// Has the process begin anew if so, when the others can do without it. Its time cannot be set: leases and timeouts are counted in it.
-    pub(super) fn compare_time(&self, leader_ms: u64) {
-        let (own_ms, system_ms) = (self.now_ms(), wall_clock().0);
-        let is_ending = || signals::is_to_stop() || *self.begins_anew.borrow();
-        if !is_wrong(own_ms, system_ms, leader_ms) || is_ending() || !self.is_next_to_take(leader_ms) {
+    /// Has the process begin anew with the time of most voters if its own is another. Some node is so far ahead of it.
+    pub(super) fn compare_with_most(&self, ahead_ms: i64) {
+        if ahead_ms.unsigned_abs() < ERROR_MIN_MS || self.house().is_some() || self.is_ending() {
             return;
         }
+        let Some(ahead_ms) = ahead_of_most(&self.nodes()) else { return };
+        let time = Timestamp(self.now_ms().saturating_add_signed(ahead_ms));
+        if is_wrong(self.now_ms(), wall_clock().0, time.0) {
+            return self.take_system_time();
+        }
+        tracing::warn!(
+            seconds_ahead = -ahead_ms / 1000,
+            "the time of this node is not that of most nodes: it begins anew with theirs; set its system's clock"
+        );
+        self.begin_anew_at(time, Some(TakenTime::new(time)));
+    }
+
+    fn is_ending(&self) -> bool {
+        signals::is_to_stop() || *self.begins_anew.borrow()
+    }
+
+    fn begin_anew_at(&self, now: Timestamp, taken: Option<TakenTime>) {
+        let uptime_ms = self.now_ms().saturating_sub(self.observer.started_ms);
+        let mut adjustments = self.observer.adjustments.lock();
+        (adjustments.started_ms, adjustments.time) = (Some(now.0.saturating_sub(uptime_ms)), taken);
+        self.begins_anew.send_replace(true);
+    }
+
+    /// Has the process begin anew if so, when the others can do without it. Its time cannot be set: leases and timeouts are counted in it.
+    pub(super) fn compare_time(&self, leader_ms: u64) {
+        if is_wrong(self.now_ms(), wall_clock().0, leader_ms) && !self.is_ending() && self.is_next_to_take(leader_ms) {
+            self.take_system_time();
+        }
+    }
+
+    fn take_system_time(&self) {
         tracing::warn!(
             seconds_ahead = self.clock.seconds_ahead(),
-            "the time of this node is wrong, by its system's clock and by the node that leads: it begins anew"
+            "the time of this node is wrong, by its system's clock and by other nodes: it begins anew"
         );
-        let uptime_ms = own_ms.saturating_sub(self.observer.started_ms);
-        self.observer.adjustments.lock().started_ms = Some(system_ms.saturating_sub(uptime_ms));
-        self.begins_anew.send_replace(true);
+        self.begin_anew_at(wall_clock(), None);
     }
 
     /// Whether all other voters are well, and those with lower numbers have this time already: two must not be away at once.
@@ -51,6 +101,40 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Of each other voter the hours that it is ahead. It `L`eads, its clock was `s`et, it is `a`way or `c`atching up.
+    #[test]
+    fn the_time_of_most_voters_is_taken_if_nothing_speaks_against_it() {
+        let node = |word: &str| {
+            let mut report = NodeReport { is_catching_up: word.contains('c'), ..NodeReport::default() };
+            report.facts.clock_ahead_seconds = word.contains('s').into();
+            ClusterNode {
+                part: if word.contains('L') { Part::Leads } else { Part::Votes },
+                is_running: !word.contains('a'),
+                time_ahead_ms: word.trim_end_matches(char::is_alphabetic).parse::<i64>().unwrap() * 3_600_000,
+                report: Some(report),
+                ..ClusterNode::reaching(word, "")
+            }
+        };
+        for (others, expected) in [
+            ("1L 1", Some(1)),
+            ("-1L -1 -1 0", Some(-1)),
+            ("-1c -1c", Some(-1)),
+            ("1 1", None),
+            ("1L 0", None),
+            ("1L 2", None),
+            ("1L 1s", None),
+            ("1Ls 1", None),
+            ("1L 1a", None),
+            ("1L 1c", None),
+            ("0L -1 -1 -1", None),
+            ("1L 1 0 1a", None),
+        ] {
+            let own = ClusterNode { report: None, ..ClusterNode::reaching("own", "") };
+            let nodes: Vec<_> = others.split(' ').map(node).chain([own]).collect();
+            assert_eq!(ahead_of_most(&nodes).map(|ms| ms / 3_600_000), expected, "{others}");
+        }
+    }
 
     #[test]
     fn it_takes_both_the_system_and_the_leader() {

@@ -30,6 +30,7 @@ use super::super::pipe::Pipe;
 use super::super::stream::Stream;
 use super::circuits::Circuits;
 use super::hello::{self, Greeting, Guest, HelloError, Purpose};
+use super::keys::Shown;
 use super::{Cluster, links, number_of};
 
 /// So often each end says something at least. Silence is counted in these, so a process that has stood still blames nobody else.
@@ -306,6 +307,7 @@ impl End {
         }
         self.circuits.set_reachable(true);
         let (stirred, mut patience) = (self.circuits.stirred(), self.silent_beats + CONNECTION_BEATS);
+        let mut shown = Shown::on(&stream);
         loop {
             let Ok(has_more) = self.write(&mut stream) else {
                 // What has come before the end is not sent again if it is the end of the process.
@@ -320,6 +322,9 @@ impl End {
                 _ = self.ticks.tick(), if is_ticking => self.tick(),
                 _ = self.beats.tick() => {
                     self.count_beat()?;
+                    if shown.is_disowned(&self.cluster) {
+                        return Ok(());
+                    }
                     self.resend.beat();
                     self.look_at_way();
                 }

@@ -53,10 +53,25 @@ impl Cluster {
         let (term, last) = self.last_entry();
         let way_out = if refusals.is_empty() && !is_forming { self.way_out() } else { String::new() };
         format!(
-            "{why}; there: {}{}; this node has the log up to term {term}, entry {last}{refusals}{way_out}",
+            "{why}; there: {}{}{}; this node has the log up to term {term}, entry {last}{refusals}{way_out}",
             there.join(", "),
-            self.who_is_reached_in_vain()
+            self.who_is_reached_in_vain(),
+            self.who_is_heard_in_vain()
         )
+    }
+
+    /// Nodes that speak to this one, and to which it has no connection of its own: they hear nothing of it.
+    fn who_is_heard_in_vain(&self) -> String {
+        let own = number_of(&self.own.0);
+        let is_such = |node: &ClusterNode| {
+            let number = number_of(short_name(&node.name));
+            node.is_heard && number != own && !self.links.is_reached(number) && node.refusal.is_none()
+        };
+        let places: Vec<String> = self.nodes().into_iter().filter(is_such).map(|node| node.address).collect();
+        if places.is_empty() {
+            return String::new();
+        }
+        format!("; heard, but not reached (look at name servers and firewalls): {}", places.join(", "))
     }
 
     /// Nodes that take the connection of this one, and say nothing on one of their own: they may look for it in the wrong place.

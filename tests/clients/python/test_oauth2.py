@@ -207,6 +207,13 @@ def test_a_new_token_that_does_not_fit_closes(broker, issuer, change, text):
     assert text in error.value.reply_text
 
 
+def test_a_password_renews_no_token(broker, issuer):
+    connection = login(broker, issuer.token(*ALL, user="guest"))
+    with pytest.raises(ConnectionClosedByBroker, match=f"530.*{REFUSED}"):
+        connection.update_secret("guest", "")
+        connection.process_data_events(time_limit=10)
+
+
 def test_keys_are_fetched_when_they_change(broker, issuer, keys):
     issuer.add("second", "ES256")
     # A fetch that is less than a second old is not repeated.
