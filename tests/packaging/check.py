@@ -297,6 +297,22 @@ def check_refusals(container):
     container.remove("/etc/rabbitmq/advanced.config")
 
 
+def check_ipv6(container):
+    if not os.path.exists("/proc/net/if_inet6"):
+        return
+    add, delete, address = 0x8916, 0x8936, "fd00::7"
+    request = struct.pack("16sII", socket.inet_pton(socket.AF_INET6, address), 128, socket.if_nametoindex("lo"))
+    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as control:
+        fcntl.ioctl(control, add, request)
+        with container.start() as broker:
+            broker.ready()
+            for host in address, STRANGER:
+                amqp.login((host, 5672), "guest", "guest")
+            broker.stop()
+        fcntl.ioctl(control, delete, request)
+    container.empty_volume()
+
+
 def check_rabbitmqs_files(container):
     """The files of a deployment of the official image, mounted as they are."""
     container.write("/etc/rabbitmq/rabbitmq.conf", "default_user = shop\ndefault_pass = secret\nlisteners.tcp.1 = 0.0.0.0:5676\n"
@@ -351,7 +367,7 @@ def check_container(chroot, binary, log):
     check_image(image)
     container = Container(chroot, image, log)
     for check in (check_default_user, check_guest_and_file, check_other_user, check_refusals, check_rabbitmqs_files,
-                  check_volume_at_mnesia, check_other_commands):
+                  check_ipv6, check_volume_at_mnesia, check_other_commands):
         check(container)
         print(f"    {check.__name__}")
 
