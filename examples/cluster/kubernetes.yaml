@@ -104,7 +104,8 @@ spec:
                   - /bin/sh
                   - -c
                   - |
-                    rabbitmq-diagnostics -q check_for_quorum_queues_without_an_elected_leader '^$' --timeout 30 >/dev/null || exit 0
+                    said=$(rabbitmq-diagnostics check_for_quorum_queues_without_an_elected_leader '^$' --across-all-vhosts --timeout 30 2>&1)
+                    case $said in *'no node leads'*) exit 0 ;; esac
                     rabbitmq-upgrade await_online_quorum_plus_one --timeout 600 && rabbitmq-upgrade drain
           volumeMounts:
             - { name: data, mountPath: /var/lib/rabbitmq }

@@ -72,6 +72,8 @@ pub struct NodeFacts {
     pub data_directory: String,
     pub config_files: Vec<String>,
     pub log_files: Vec<String>,
+    /// What those files of keys and certificates are for that have changed and cannot be used: `tls`, `cluster`, `jwks_file`, ...
+    pub unusable_key_files: Vec<String>,
     pub scrub: ScrubFacts,
     pub log: LogFacts,
     pub clients: ClientFacts,

@@ -465,6 +465,26 @@ fn headers_tell_how_often_a_message_was_delivered_also_after_a_restart() {
 }
 
 #[test]
+fn no_message_waits_longer_than_it_may_for_a_clock_that_was_ahead() {
+    let (of, backoff) = (RetriedReturns::All, RetryBackoff::Linear);
+    let retry = DelayedRetry { of, min_ms: 1000, max_ms: 2000, backoff, jitter: false };
+    let rules = QuorumOptions { delayed_retry: Some(retry), ..QuorumOptions::default() };
+    let mut queue = Queue::new(QueueOptions { quorum: Some(rules), ..QueueOptions::default() });
+    queue.now = 1_000_000;
+    queue.publish("a", None);
+    let (index, ..) = queue.get().unwrap();
+    queue.settle(index, SettleOutcome::Fail);
+    queue.now = 0;
+    queue.restart();
+    for (now, delayed) in [(1999, 1), (2000, 0)] {
+        queue.now = now;
+        queue.apply(Command::Tick);
+        assert_eq!(queue.fifo.counts().delayed, delayed);
+    }
+    assert!(queue.get().is_some());
+}
+
+#[test]
 fn a_message_waits_its_time_also_after_a_restart() {
     let (of, backoff) = (RetriedReturns::All, RetryBackoff::Linear);
     let retry = DelayedRetry { of, min_ms: 1000, max_ms: 1000, backoff, jitter: false };

@@ -3,7 +3,7 @@
 //! A node that runs keeps its keys when their files go bad, as they do on all nodes at once when a renewal fails. That has to hold for a process
 //! that begins anew as well: otherwise each change of the leader would end a node. So those contents go to the next process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 use std::path::Path;
@@ -23,6 +23,8 @@ pub(super) struct Good(BTreeMap<String, Contents>);
 static INHERITED: OnceLock<Good> = OnceLock::new();
 /// The same as far as this one has not read them.
 static IN_USE: Mutex<Good> = Mutex::new(Good(BTreeMap::new()));
+/// What those are for that could not be used when they were read last.
+static UNUSABLE: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 /// To be called before any file is read.
 pub(super) fn inherit(good: Good) {
@@ -32,6 +34,11 @@ pub(super) fn inherit(good: Good) {
 /// For the next process.
 pub(super) fn in_use() -> Good {
     IN_USE.lock().clone()
+}
+
+/// What the files are for that a start would find unusable.
+pub(super) fn unusable() -> Vec<String> {
+    UNUSABLE.lock().iter().cloned().collect()
 }
 
 /// One reading of files that belong together; the default is of the disk.
@@ -85,7 +92,13 @@ pub(super) fn load<T, E: Display>(
     reading: Reading,
     make: impl Fn(&mut KeyFiles) -> Result<T, E>,
 ) -> Result<T, E> {
-    KeyFiles::default().put_to_use(purpose, &make).or_else(|error| {
+    let made = KeyFiles::default().put_to_use(purpose, &make);
+    if made.is_ok() {
+        UNUSABLE.lock().remove(purpose);
+    } else {
+        UNUSABLE.lock().insert(purpose.to_owned());
+    }
+    made.or_else(|error| {
         let before = INHERITED.get().filter(|_| reading == Reading::First).and_then(|good| good.0.get(purpose).cloned());
         let before = before.map(|contents| KeyFiles { contents, is_inherited: true });
         let Some(Ok(made)) = before.map(|files| files.put_to_use(purpose, &make)) else { return Err(error) };

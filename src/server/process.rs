@@ -395,6 +395,7 @@ pub(super) fn seen(
         data_directory: config.node.data_dir.display().to_string(),
         config_files: loaded.files.iter().map(|file| file.display().to_string()).collect(),
         log_files: logging.places(),
+        unusable_key_files: super::key_files::unusable(),
         scrub: scrubber.facts(),
         log: log_facts(log),
         clients,

@@ -127,13 +127,18 @@ def test_pods_are_probed_and_stopped(pre_stop):
             eventually(lambda: probes(node), (200, 200))
         leader = cluster.leader()
         away, stays = [node for node in cluster.running() if node is not leader]
-        channel = connect(stays.amqp).channel()
-        channel.confirm_delivery()
-        channel.queue_declare("q", durable=True)
+        connect(stays.amqp).channel().queue_declare("q", durable=True)
 
         # The others would be no majority.
         away.end()
         eventually(lambda: facts(cluster, "running")[away.name], False)
+        # It votes all the same, and answers every check with an error.
+        assert ctl(stays, "stop_app").returncode == 0
+        hook = pre_stop(stays)
+        assert "Will wait for a quorum + 1" in hook.stdout.readline()
+        os.killpg(hook.pid, signal.SIGKILL)
+        assert ctl(stays, "start_app").returncode == 0
+        (channel := connect(stays.amqp).channel()).confirm_delivery()
         hook = pre_stop(leader)
         assert "Will wait for a quorum + 1" in hook.stdout.readline()
         with pytest.raises(subprocess.TimeoutExpired):

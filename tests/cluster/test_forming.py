@@ -84,6 +84,9 @@ def test_nodes_know_each_other_by_certificates():
         theirs.server(leader := cluster.leader().name)
         eventually(lambda: "certificate_file does not do for cluster.ca_file" in cluster.says(leader), True)
         connect(one_that(cluster, "follows").amqp).close()
+        for told in True, False:
+            eventually(lambda: f"cannot be used on rabbit@{leader}" in str(get(cluster.leader(), "attention")), told)
+            ours.server(leader)
 
 
 def test_a_cluster_has_not_reached_its_size_with_fewer_nodes():

@@ -33,6 +33,8 @@ const ARRIVING_MS: u64 = 2_000;
 const LOSS_MS: u64 = 24 * 60 * MINUTE_MS;
 /// A smaller difference between the times of two nodes is not told.
 const SKEW_SECONDS: i64 = 5;
+/// A certificate and its key are replaced within this time of each other.
+const RENEWING_MS: u64 = 5_000;
 const CERTIFICATE_DAYS: i64 = 30;
 
 #[derive(Default)]
@@ -59,6 +61,8 @@ pub(super) struct NodeWatch {
     configured: BTreeMap<String, Held>,
     /// Of the nodes, this one included: whether they are of an earlier release than another.
     earlier: BTreeMap<String, Held>,
+    /// Likewise: whether they have files of keys that cannot be used.
+    key_files: BTreeMap<String, Held>,
     /// Entries that this node has given up, and that the others have.
     lost: Growth,
     lost_by_others: BTreeMap<String, Growth>,
@@ -73,6 +77,7 @@ impl NodeWatch {
         self.look_at_facts(&facts, &place, now_ms, found);
         self.look_at_others(&nodes, now_ms, found);
         self.look_at_releases(&nodes, now_ms, found);
+        self.look_at_key_files((&management.settings.node_name, &facts), &nodes, now_ms, found);
         self.look_at_losses((&place, facts.scrub.lost_entries), &nodes, now_ms, found);
         self.look_at_configurations(&facts.leading_values, &nodes, now_ms, found);
         self.look_at_service((&management.settings.node_name, management.node.service()), &nodes, now_ms, found);
@@ -168,6 +173,26 @@ impl NodeWatch {
             if let Some(since_ms) = self.earlier.entry(name.clone()).or_default().see(version < newest, now_ms, 0) {
                 let trouble = NodeTrouble::EarlierRelease { version, newest }.into();
                 found.push(Finding { trouble, place: Place::OtherNode(name.clone()), since_ms });
+            }
+        }
+    }
+
+    fn look_at_key_files(
+        &mut self,
+        own: (&str, &NodeFacts),
+        nodes: &[ClusterNode],
+        now_ms: u64,
+        found: &mut Vec<Finding>,
+    ) {
+        let others =
+            nodes.iter().filter(|node| node.is_running).filter_map(|it| Some((&*it.name, &it.report.as_ref()?.facts)));
+        let all: Vec<_> = others.chain([own]).filter(|(_, facts)| !facts.unusable_key_files.is_empty()).collect();
+        self.key_files.retain(|name, _| all.iter().any(|(it, _)| it == name));
+        for (name, facts) in all {
+            if let Some(since_ms) = self.key_files.entry(name.to_owned()).or_default().see(true, now_ms, RENEWING_MS) {
+                let trouble = NodeTrouble::UnusableKeyFiles { purposes: facts.unusable_key_files.join(", ") }.into();
+                let place = if ClusterNode::is_alone(nodes) { Place::Node } else { Place::OtherNode(name.to_owned()) };
+                found.push(Finding { trouble, place, since_ms });
             }
         }
     }

@@ -151,6 +151,10 @@ pub(in crate::management) enum NodeTrouble {
         protocol: &'static str,
         failed: u64,
     },
+    /// Files of keys have changed, and what they had before stays in use.
+    UnusableKeyFiles {
+        purposes: String,
+    },
     CertificateExpiring {
         days: i64,
     },
@@ -460,6 +464,17 @@ fn earlier_release(name: &str, version: u32, newest: u32) -> Words {
     )
 }
 
+fn unusable_key_files(name: &str, purposes: &str) -> Words {
+    words(
+        format!(
+            "Files of keys or certificates cannot be used on {}",
+            if name.is_empty() { "the broker" } else { name }
+        ),
+        format!("They are those of: {purposes}. What they had before stays in use, but not after a restart."),
+        "Mend them before that node is restarted; its log and warren config check say what is wrong.",
+    )
+}
+
 fn clock_set(name: &str, ahead_seconds: i64) -> Words {
     let name = if name.is_empty() { "the broker" } else { name };
     let side = if ahead_seconds > 0 { "ahead of" } else { "behind" };
@@ -476,7 +491,7 @@ fn clock_skew(name: &str, ahead_seconds: i64) -> Words {
     words(
         format!("{name} is {} s {side} the node that leads", ahead_seconds.unsigned_abs()),
         "Should it come to lead, messages and segments of streams are so much older or younger at once.".to_owned(),
-        "Set the clock that is wrong, and restart its node; before the one that leads, consume what must not expire early, and raise max-age of streams.",
+        "Set the clock that is wrong, and restart its node. If this is said of most nodes, it is the one that leads: first consume what must not expire early, and raise max-age of streams.",
     )
 }
 
@@ -492,6 +507,7 @@ impl NodeTrouble {
             Self::FewVoters { .. } => "few_voters",
             Self::ClockSet { .. } => "clock_set",
             Self::ClockSkew { .. } => "clock_skew",
+            Self::UnusableKeyFiles { .. } => "unusable_key_files",
             Self::Damage => "disk_damage",
             Self::Lost { .. } => "messages_lost",
             Self::EarlierRelease { .. } => "node_earlier_release",
@@ -524,6 +540,7 @@ impl NodeTrouble {
             Self::FewVoters { voters, nodes } => few_voters(*voters, *nodes),
             Self::ClockSet { ahead_seconds } => clock_set(name, *ahead_seconds),
             Self::ClockSkew { ahead_seconds } => clock_skew(name, *ahead_seconds),
+            Self::UnusableKeyFiles { purposes } => unusable_key_files(name, purposes),
             Self::Damage => damage(name),
             Self::OtherDisks => words(
                 "Disk space is short on other nodes".to_owned(),

@@ -69,7 +69,11 @@ impl Fifo {
         // Until it is read.
         message.set_arrived(now);
         let stub = Entry { message, expires: NEVER, deaths: None };
+        // It may have been delayed by a clock that was ahead.
+        let retry = self.options.quorum.and_then(|rules| rules.delayed_retry);
+        let latest = retry.map_or(NEVER, |retry| now.plus(retry.max_ms.max(retry.min_ms)));
         for (index, Attempts { died, not_before, .. }) in parked {
+            let not_before = not_before.min(latest);
             match died {
                 Some(reason) => self.letters.get_or_insert_default().push(index, reason).insert_cold(index, weight),
                 None if may_expire => self.delayed.get_or_insert_default().push_unread(not_before, index, weight),

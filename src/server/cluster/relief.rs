@@ -337,7 +337,7 @@ pub(super) fn objection(node: &ClusterNode) -> Option<&'static str> {
         } else if report.slow_ms >= Some(SLOW_MS) {
             Some("has a disk whose syncs take seconds")
         } else if node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS {
-            Some("has a time that differs by a minute or more, and messages would expire by that")
+            Some("has a time that differs from the leader's by a minute or more, and messages would expire by that; drain moves the lead all the same")
         } else {
             None
         }

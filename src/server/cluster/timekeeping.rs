@@ -34,7 +34,9 @@ fn ahead_of_most(nodes: &[ClusterNode]) -> Option<i64> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
     let witnesses = || voters().filter(is_witness);
     let is_of_most = |ahead_ms: &i64| {
-        witnesses().filter(|it| it.time_ahead_ms.abs_diff(*ahead_ms) < AGREEMENT_MS).count() > voters().count() / 2
+        let agreeing = witnesses().filter(|it| it.time_ahead_ms.abs_diff(*ahead_ms) < AGREEMENT_MS).count();
+        // One clock against another says nothing, also where it is that of the only voter.
+        agreeing > (voters().count() / 2).max(1)
     };
     let models = witnesses().filter(|it| if leader.is_some() { it.part == Part::Leads } else { it.time_ahead_ms < 0 });
     models.map(|it| it.time_ahead_ms).find(is_of_most)
@@ -134,6 +136,8 @@ mod tests {
             let nodes: Vec<_> = others.split(' ').map(node).chain([own]).collect();
             assert_eq!(ahead_of_most(&nodes).map(|ms| ms / 3_600_000), expected, "{others}");
         }
+        let learner = ClusterNode { part: Part::Learns, ..ClusterNode::reaching("own", "") };
+        assert_eq!(ahead_of_most(&[node("1L"), learner]), None);
     }
 
     #[test]
