@@ -970,7 +970,7 @@ fn the_command_line() {
 fn passwords_in_addresses_and_parameters_are_not_shown() {
     let text = "[auth_http]\nuser_path = 'https://svc:hid@den@host:1/a@b'\nvhost_path = 'https://host:1/a@b'\n\
         [management]\noauth_token_endpoint_params = { client_secret = 'hidden', audience = 'seen' }";
-    let shown = warren::config::show(&load_with(text, &[], &[]).unwrap());
+    let shown = show(&load_with(text, &[], &[]).unwrap());
     assert!(
         shown.contains("\"https://svc:********@host:1/a@b\"") && shown.contains("\"https://host:1/a@b\""),
         "{shown}"
