@@ -15,11 +15,12 @@ const BODY: usize = 100_000;
 
 /// A broker whose watermark is this much above what it uses when idle. Its queues leave memory later than that.
 fn tight_broker(above_idle: u64) -> Option<Broker> {
-    let idle = own_broker("")?;
-    idle.connect().close();
-    let watermark = idle.resident_bytes()? + above_idle;
-    let storage = "[storage]\nmemory_budget = \"1GiB\"\n";
-    own_broker(&format!("[memory]\nhigh_watermark = \"{watermark}B\"\ncheck_interval = \"10ms\"\n{storage}"))
+    let broker = own_broker("[memory]\ncheck_interval = \"10ms\"\n[storage]\nmemory_budget = \"1GiB\"\n")?;
+    broker.connect().close();
+    // Only now: a start holds the budget to the watermark.
+    let watermark = broker.resident_bytes()? + above_idle;
+    broker.ctl(&["set_vm_memory_high_watermark", "absolute", &watermark.to_string()]);
+    Some(broker)
 }
 
 fn queue_named(client: &mut Client, name: &str) {

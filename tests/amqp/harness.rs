@@ -49,6 +49,7 @@ pub(crate) struct Broker {
 
 struct Process {
     pid: u32,
+    data_dir: PathBuf,
     shell: Child,
     lifeline: Option<ChildStdin>,
 }
@@ -128,13 +129,21 @@ impl Broker {
             .expect("a shell starts");
         let lines = read_lines(shell.stdout.take().unwrap());
         let pid = wait_for(&lines, "pid ").parse().unwrap();
-        let process = Process { pid, lifeline: shell.stdin.take(), shell };
+        let process = Process { pid, data_dir: directory.join("data"), lifeline: shell.stdin.take(), shell };
         let listeners = wait_for(&lines, "ready ");
         let listener = |name: &str| listeners.split_whitespace().find_map(|word| word.strip_prefix(name));
         let address = listener("amqp=").expect("the ready line names the AMQP listener").parse().unwrap();
         let metrics = listener("prometheus=").map(|address| address.parse().unwrap());
         let management = listener("management=").map(|address| address.parse().unwrap());
         Self { address, metrics, management, process: Some(process) }
+    }
+
+    /// Runs `warren ctl`, which has to succeed, for a broker that the tests have started.
+    pub(crate) fn ctl(&self, words: &[&str]) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_warren"));
+        command.args(["ctl", "--data-dir"]).arg(&self.process.as_ref().unwrap().data_dir).args(words);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
     }
 
     /// A plain socket, before the protocol header.

@@ -2,7 +2,7 @@
 
 use super::load_with;
 
-const COOKIE: (&str, &str) = ("RABBITMQ_ERLANG_COOKIE", "crumbs");
+const COOKIE: (&str, &str) = ("RABBITMQ_ERLANG_COOKIE", "CRUMBSOFTWENTYLETTER");
 
 #[test]
 fn nodes_that_know_a_cookie_are_a_cluster() {
@@ -14,7 +14,7 @@ fn nodes_that_know_a_cookie_are_a_cluster() {
     let peers: Vec<_> = cluster.peers.iter().map(|(name, address)| format!("{name}={address}")).collect();
     assert_eq!(peers, ["one=one:25672", "two=two:25672"]);
     assert_eq!(cluster.listen, ["[::]:25672".parse().expect("an address")]);
-    assert_eq!(cluster.secret.expect("the cookie").expose(), "crumbs");
+    assert_eq!(cluster.secret.expect("the cookie").expose(), "CRUMBSOFTWENTYLETTER");
 }
 
 #[test]
