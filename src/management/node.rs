@@ -86,7 +86,10 @@ pub struct NodeFacts {
 
 /// Checksums of the keys of a node's configuration that hold for all nodes while it leads. Earlier releases do not tell.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeadingValues(pub BTreeMap<String, u32>);
+pub struct LeadingValues(
+    /// Shared: an idle leader copies the reports of all nodes a dozen times a second.
+    pub Arc<BTreeMap<String, u32>>,
+);
 
 impl LeadingValues {
     /// The keys that both have, with other values.

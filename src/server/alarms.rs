@@ -1,6 +1,8 @@
 //! The alarms. Above the memory watermark, below the limit of free disk space, and while the log finds the disk full,
 //! connections that publish are blocked until that has passed.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -378,7 +380,12 @@ impl Usage {
 /// Resident memory of this process, in bytes, and how much of it is in files.
 pub(super) fn resident() -> Option<(u64, u64)> {
     const PAGE: u64 = 4096;
-    let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
+    /// To open it costs more than to read it, and may fail when clients have taken all descriptors.
+    static STATM: Mutex<Option<File>> = Mutex::new(None);
+    let (mut file, mut bytes) = (STATM.lock(), [0; 128]);
+    *file = file.take().or_else(|| File::open("/proc/self/statm").ok());
+    let length = file.as_ref()?.read_at(&mut bytes, 0).ok()?;
+    let statm = str::from_utf8(&bytes[..length]).ok()?;
     let mut pages = statm.split(' ').map(|pages| pages.parse::<u64>().ok());
     Some((pages.nth(1)?? * PAGE, pages.next()?? * PAGE))
 }

@@ -400,7 +400,7 @@ pub(super) fn seen(
         log: log_facts(log),
         clients,
         links: Vec::new(),
-        leading_values: LeadingValues(loaded.leading_values()),
+        leading_values: LeadingValues(loaded.leading_values().into()),
         release: env!("CARGO_PKG_VERSION").to_owned(),
         protocol_version: cluster::PROTOCOL_VERSION,
     }

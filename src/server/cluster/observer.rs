@@ -181,7 +181,7 @@ impl Observer {
 
     /// Warns of the keys that another node would apply otherwise, if it led.
     pub(super) fn compare_values(&self, node: &str, theirs: &LeadingValues) {
-        let ours = LeadingValues(self.loaded.lock().leading_values());
+        let ours = LeadingValues(self.loaded.lock().leading_values().into());
         let keys = ours.differences(theirs).join(" ");
         if !keys.is_empty() {
             tracing::warn!(
