@@ -293,9 +293,9 @@ impl Log {
         &self.shared.statistics
     }
 
-    /// Makes the writer begin another WAL file with the next commit.
+    /// Makes the writer begin another WAL file: with the next commit, or when it is [asked](super::Writer::roll_if_asked).
     pub fn seal(&self) {
-        self.shared.state.lock().wal.is_sealed = true;
+        self.shared.roll_soon(&mut self.shared.state.lock().wal);
     }
 
     /// Has the WAL file flushed soon if more than so many bytes are in it, also when nothing more is to be written: only then can its

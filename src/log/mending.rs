@@ -54,9 +54,9 @@ impl Shared {
         }
     }
 
-    /// Whether the repair waits for a write, which may never come by itself. One leaves the damaged file; another one takes proposals out of
-    /// the way of its flush, as their commit may need the very member that waits for that.
-    pub(super) fn mending_needs_write(&self) -> bool {
+    /// Whether a flush waits for a write, which may never come by itself. One leaves a file that is damaged or has too much; another one takes
+    /// proposals out of the way of its flush, as their commit may need the very member that waits for that.
+    pub(super) fn flush_awaits_write(&self) -> bool {
         self.is_to_roll.load(Ordering::Relaxed)
             || self.has_again.load(Ordering::Relaxed) && self.repair.is_flush_awaited.swap(false, Ordering::Relaxed)
     }

@@ -171,7 +171,7 @@ impl Writer {
 
     /// Goes on in another file if the present one was found damaged, or has too much. To be called now and then, also when there is nothing to write.
     pub fn roll_if_asked(&mut self) -> Result<(), LogError> {
-        if self.shared.mending_needs_write() { self.say_nothing() } else { Ok(()) }
+        if self.shared.flush_awaits_write() { self.say_nothing() } else { Ok(()) }
     }
 
     /// Writes a batch that changes nothing, if there is room: no promise depends on it.

@@ -128,7 +128,8 @@ impl Run {
                     self.fault = Some(kind);
                 }
             }
-            2 => self.log.seal(),
+            2 if self.chance.one_in(2) => self.log.seal(),
+            2 => return self.end_file_early(),
             3 if self.writer.unsynced() => match self.writer.sync() {
                 Ok(()) => self.confirm(),
                 Err(_) => return End::Crash,
@@ -138,6 +139,19 @@ impl Run {
             _ => return self.commit(),
         }
         End::None
+    }
+
+    /// As at a memory alarm, when nobody has anything to write.
+    fn end_file_early(&mut self) -> End {
+        self.log.flush_above(self.chance.below(4096));
+        match self.writer.roll_if_asked() {
+            Ok(()) if self.writer.unsynced() => End::None,
+            Ok(()) => {
+                self.confirm();
+                End::None
+            }
+            Err(error) => self.failed(&error.into()),
+        }
     }
 
     fn maintain(&mut self) -> End {
