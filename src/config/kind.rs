@@ -100,7 +100,7 @@ impl Kind for Text {
 }
 
 /// What is shown in the place of a secret.
-const MASK: &str = "********";
+pub(super) const MASK: &str = "********";
 
 /// None unless it is an address with a password in it.
 fn without_password(text: &str) -> Option<String> {
@@ -474,11 +474,8 @@ impl<K: Kind> Kind for Table<K> {
         if value.is_empty() {
             return "{}".to_owned();
         }
-        let write = |(name, value): (&String, &K::Value)| {
-            // A parameter of OAuth 2.
-            let is_masked = secrets == Secrets::Masked && name == "client_secret";
-            format!("{} = {}", toml_key(name), if is_masked { toml_text(MASK) } else { self.0.write(value, secrets) })
-        };
+        let write =
+            |(name, value): (&String, &K::Value)| format!("{} = {}", toml_key(name), self.0.write(value, secrets));
         let entries: Vec<_> = value.iter().map(write).collect();
         format!("{{ {} }}", entries.join(", "))
     }

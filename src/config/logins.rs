@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Origins;
-use super::kind::{Boolean, Kind, OneOf, Password, Secrets, Table, Text};
+use super::kind::{Boolean, Kind, MASK, OneOf, Password, Secrets, Table, Text};
 use super::origin::Problems;
 use super::raw::Raw;
 use super::schema::Config;
@@ -26,7 +26,7 @@ const KEYS: [&str; 10] = [
     "oauth_authorization_endpoint_params",
     "oauth_token_endpoint_params",
 ];
-const PARAMETERS: Table<Text> = Table(Text::ANY);
+const TEXTS: Table<Text> = Table(Text::ANY);
 const LOGON_TYPE: OneOf<LogonType> = OneOf::NEW;
 /// Where a provider describes itself (OpenID Connect Discovery 1.0).
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
@@ -48,6 +48,29 @@ pub struct Login {
     pub token_params: BTreeMap<String, String>,
 }
 
+/// What is sent to an endpoint of OAuth 2, by name. One of them may be the client's secret.
+pub(crate) struct EndpointParameters;
+
+impl Kind for EndpointParameters {
+    type Value = BTreeMap<String, String>;
+
+    fn read(&self, key: &str, raw: &Raw, problems: &mut Problems) -> Option<Self::Value> {
+        TEXTS.read(key, raw, problems)
+    }
+
+    fn write(&self, value: &Self::Value, secrets: Secrets) -> String {
+        let mut shown = value.clone();
+        if let Some(secret) = shown.get_mut("client_secret").filter(|_| secrets == Secrets::Masked) {
+            MASK.clone_into(secret);
+        }
+        TEXTS.write(&shown, secrets)
+    }
+
+    fn expects(&self) -> String {
+        TEXTS.expects()
+    }
+}
+
 impl Kind for ResourceServerLoginTable {
     type Value = ResourceServerLogin;
 
@@ -64,8 +87,8 @@ impl Kind for ResourceServerLoginTable {
         let disabled = fields.optional("disabled", &Boolean, problems);
         let client_secret = fields.optional("oauth_client_secret", &Password, problems);
         let logon_type = fields.optional("oauth_initiated_logon_type", &LOGON_TYPE, problems);
-        let authorization = fields.optional("oauth_authorization_endpoint_params", &PARAMETERS, problems);
-        let token = fields.optional("oauth_token_endpoint_params", &PARAMETERS, problems);
+        let authorization = fields.optional("oauth_authorization_endpoint_params", &EndpointParameters, problems);
+        let token = fields.optional("oauth_token_endpoint_params", &EndpointParameters, problems);
         Some(ResourceServerLogin {
             label: label?,
             disabled: disabled?,
@@ -93,11 +116,16 @@ impl Kind for ResourceServerLoginTable {
             field("oauth_initiated_logon_type", &LOGON_TYPE, value.oauth_initiated_logon_type.as_ref(), secrets),
             field(
                 "oauth_authorization_endpoint_params",
-                &PARAMETERS,
+                &EndpointParameters,
                 value.oauth_authorization_endpoint_params.as_ref(),
                 secrets,
             ),
-            field("oauth_token_endpoint_params", &PARAMETERS, value.oauth_token_endpoint_params.as_ref(), secrets),
+            field(
+                "oauth_token_endpoint_params",
+                &EndpointParameters,
+                value.oauth_token_endpoint_params.as_ref(),
+                secrets,
+            ),
         ];
         let fields: Vec<String> = fields.into_iter().flatten().collect();
         if fields.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", fields.join(", ")) }

@@ -11,7 +11,7 @@ use super::kind::{
     Address, Boolean, Directory, Expression, Kind, List, Number, OneOf, OptionalFile, OptionalPassword, Password, Port,
     Secrets, Table, Text, ZeroIsNone,
 };
-use super::logins::ResourceServerLoginTable;
+use super::logins::{EndpointParameters, ResourceServerLoginTable};
 use super::network::{Endpoint, Subnet};
 use super::origin::{Origin, Problems};
 use super::quantity::{FreeSpace, Size, Time, Watermark};
@@ -477,10 +477,10 @@ schema! {
         oauth_initiated_logon_type: LogonType = "sp_initiated", OneOf::<LogonType>::NEW;
 
         /// Further parameters of the address where people log in: { audience = "rabbitmq" }.
-        oauth_authorization_endpoint_params: BTreeMap<String, String> = "", Table(Text::ANY);
+        oauth_authorization_endpoint_params: BTreeMap<String, String> = "", EndpointParameters;
 
         /// Further parameters of the requests for tokens.
-        oauth_token_endpoint_params: BTreeMap<String, String> = "", Table(Text::ANY);
+        oauth_token_endpoint_params: BTreeMap<String, String> = "", EndpointParameters;
 
         /// Whether the page offers no login with name and password beside it. The API takes them all the same.
         oauth_disable_basic_auth: bool = "false", Boolean;
