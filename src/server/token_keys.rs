@@ -240,7 +240,7 @@ impl TokenKeys {
         };
         let json = self.client.get(&address).await?;
         let set = KeySet::parse(&json, KeyOrigin::Public).map_err(FetchError::Keys)?;
-        place.checksum.store(crc32c::crc32c(&json), Ordering::Relaxed);
+        place.checksum.store(checksum_of_public(&json), Ordering::Relaxed);
         Ok(set)
     }
 
@@ -260,6 +260,16 @@ impl TokenKeys {
         }
         self.verifier.set_keys(owner, keys);
     }
+}
+
+/// Of the keys alone, in any order: an answer that differs each time in something else is not to make all nodes fetch whenever one has.
+fn checksum_of_public(json: &[u8]) -> u32 {
+    let parsed: serde_json::Value = serde_json::from_slice(json).unwrap_or_default();
+    let of_key = |key: &serde_json::Value| {
+        let parts = ["kid", "alg", "use", "n", "x"].into_iter().filter_map(|part| key[part].as_str());
+        parts.fold(0, |sum, part| crc32c::crc32c_append(sum, part.as_bytes()))
+    };
+    parsed["keys"].as_array().into_iter().flatten().map(of_key).fold(0, u32::wrapping_add)
 }
 
 /// Where the keys are that have to be fetched, once for each owner.
@@ -373,5 +383,22 @@ fn algorithm_of(algorithm: TokenAlgorithm) -> Algorithm {
         TokenAlgorithm::Hs256 => Algorithm::HS256,
         TokenAlgorithm::Hs384 => Algorithm::HS384,
         TokenAlgorithm::Hs512 => Algorithm::HS512,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checksum_follows_the_keys_and_nothing_else() {
+        let [a, b] = [r#"{"kid":"a","n":"1"}"#, r#"{"kid":"b","x":"2"}"#];
+        let of = |keys: &[&str], time: u8| {
+            checksum_of_public(format!(r#"{{"time":{time},"keys":[{}]}}"#, keys.join(",")).as_bytes())
+        };
+        assert_eq!(of(&[a, b], 1), of(&[b, a], 2));
+        for others in [&[a][..], &[b], &[r#"{"kid":"a","n":"3"}"#, b]] {
+            assert_ne!(of(others, 1), of(&[a, b], 1), "{others:?}");
+        }
     }
 }
