@@ -3,10 +3,12 @@
 
 use serde_json::{Map, Value, json};
 
+use crate::model::date::rfc3339;
+
 use super::call::Call;
 use super::client::{Pieces, Reply, encode, path};
 use super::error::{CtlError, code};
-use super::format::Rows;
+use super::format::{Formatter, Rows};
 use super::parameters::parse_json;
 use super::verb::{Done, Group, Verb};
 
@@ -100,7 +102,13 @@ fn attention(call: &Call<'_>) -> Done {
         .filter_map(|name| call.arguments.option(name).map(|value| format!("{name}={}", encode(value))));
     let found = call.client.get(&format!("/api/attention?{}", given.collect::<Vec<_>>().join("&")))?;
     let mut rows = Rows::new(&["severity", "kind", "title", "why", "action", "since"]);
-    items(&found, "items").for_each(|item| rows.push_fields(item));
+    let is_for_people = matches!(call.formatter(), Formatter::Table | Formatter::PrettyTable);
+    for mut item in items(&found, "items").cloned() {
+        if let Some(ms) = item["since"].as_u64().filter(|_| is_for_people) {
+            item["since"] = rfc3339(ms).into();
+        }
+        rows.push_fields(&item);
+    }
     call.rows(&rows)
 }
 

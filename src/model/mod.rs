@@ -4,6 +4,7 @@ pub mod browse;
 mod capacity;
 pub mod claim;
 pub mod consumer;
+pub mod date;
 pub mod durations;
 pub mod entity;
 pub mod exception;

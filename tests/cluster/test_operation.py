@@ -4,6 +4,7 @@ RabbitMQ answers for the node that is asked, and changes that one."""
 
 import json
 import pathlib
+import re
 import signal
 import socket
 import ssl
@@ -322,9 +323,11 @@ def test_the_memory_of_a_stopped_node_blocks_nobody(cluster, follower):
     leader = cluster.leader()
     assert ctl(follower, "set_vm_memory_high_watermark", "absolute", "1000").returncode == 0
     eventually(blocks, ["memory_alarm", "1"], 30)
+    assert re.search(r"\tmemory_alarm\t.*\t\d{4}-\d\d-\d\dT[\d:.]+\+00:00$", ctl(leader, "attention").stdout, re.MULTILINE)
     for verb, expected in ("stop_app", ["0"]), ("start_app", ["memory_alarm", "1"]):
         assert ctl(follower, verb).returncode == 0
         eventually(blocks, expected, 30)
+        assert check(leader, "alarms") == (200 if verb == "stop_app" else 503)
 
 
 def test_the_next_node_that_leads_heeds_alarms_from_its_first_moment():

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::model::date::rfc3339;
 use crate::model::names::VhostName;
 
 use super::super::answer::{Answer, Failure};
@@ -29,12 +30,13 @@ fn needs_service(call: &Call) -> Result<(), Failure> {
     call.target.node.service().reason().map_or(Ok(()), |reason| Err(Failure::unhealthy(reason)))
 }
 
-/// Alarms of all nodes.
+/// Alarms of all nodes. The memory of one that is stopped holds up nobody.
 pub(crate) async fn alarms(call: Call) -> Result<Answer, Failure> {
     needs_app(&call)?;
     let mut found = alarms_of(&call.management.settings.node_name, &call.management.node.facts());
     for node in call.management.node.cluster().iter().filter(|node| node.is_running) {
-        found.extend(node.report.iter().flat_map(|report| alarms_of(&node.name, &report.facts)));
+        let holding = node.report.iter().map(|report| (report.blocks_publishers(), report.facts.disk_alarm));
+        found.extend(holding.flat_map(|holding| named_alarms(&node.name, holding)));
     }
     tell_alarms(&found, "There are alarms in effect in the cluster")
 }
@@ -49,8 +51,11 @@ fn own_alarms(call: &Call) -> Vec<Value> {
 }
 
 fn alarms_of(node: &str, facts: &NodeFacts) -> Vec<Value> {
-    let alarms =
-        [("memory", facts.memory_alarm), ("disk space", facts.disk_alarm)].into_iter().filter(|(_, holds)| *holds);
+    named_alarms(node, (facts.memory_alarm, facts.disk_alarm))
+}
+
+fn named_alarms(node: &str, (memory, disk): (bool, bool)) -> Vec<Value> {
+    let alarms = [("memory", memory), ("disk space", disk)].into_iter().filter(|(_, holds)| *holds);
     alarms.map(|(resource, _)| json!({"node": node, "resource": resource})).collect()
 }
 
@@ -226,7 +231,7 @@ pub(crate) async fn certificate_expiration(call: Call) -> Result<Answer, Failure
         .filter(|certificate| certificate.not_after_ms <= until)
         .map(|certificate| {
             json!({
-                "name": certificate.file, "expires": super::nodes::rfc3339(certificate.not_after_ms),
+                "name": certificate.file, "expires": rfc3339(certificate.not_after_ms),
             })
         })
         .collect();

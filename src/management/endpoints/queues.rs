@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 
 use crate::broker::VhostTopology;
+use crate::model::date::rfc3339;
 use crate::model::entity::{Queue, QueueType};
 use crate::model::ids::Timestamp;
 use crate::model::message::{Body, Message};
@@ -265,7 +266,7 @@ fn put_details(map: &mut Map<String, Value>, queue: &Queue, now_ms: u64) {
     let numbers = &queue.statistics.numbers;
     let used = numbers.get(QueueNumber::Used);
     if used != 0 && now_ms.saturating_sub(used) >= IDLE_MS {
-        map.insert("idle_since".into(), super::nodes::rfc3339(used).into());
+        map.insert("idle_since".into(), rfc3339(used).into());
     }
     let timestamp = numbers.get(QueueNumber::HeadTimestamp);
     map.insert("head_message_timestamp".into(), if timestamp == 0 { Value::Null } else { timestamp.into() });
