@@ -183,6 +183,55 @@ def test_a_node_whose_clock_stays_wrong_takes_the_time_of_the_others(offset):
         assert cluster.says(wrong.name).count("it begins anew with theirs") == 1
 
 
+@pytest.mark.parametrize("witness", ["third voter", "system's clock"])
+def test_a_node_that_is_ahead_and_elected_after_a_power_cut_expires_nothing(witness):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        wrong = cluster.leader()
+        early, late = (node for node in cluster.running() if node is not wrong)
+        (channel := connect(wrong.amqp).channel()).confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-message-ttl": 1_800_000})
+        # It lacks the message, so the other one is elected.
+        early.end()
+        channel.basic_publish("", "q", b"young", PERSISTENT)
+        for node in wrong, late:
+            node.end()
+        (clock := wrong.data.with_suffix(".clock")).write_text("+1h")
+        wrong.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
+        wrong.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+        for node in wrong, early:
+            cluster.start(node.name)
+        eventually(lambda: "it waits before it lets clients in" in cluster.says(wrong.name), True)
+        assert "set the clock that is wrong" in ctl(early, "cluster_status").stderr
+        if witness == "third voter":
+            # What it says of the time counts all the same.
+            late.environment = {"WARREN_STORAGE__DISK_FREE_LIMIT": "1000TiB"}
+            cluster.start(late.name)
+        else:
+            clock.write_text("+0")
+        eventually(lambda: "it begins anew" in cluster.says(wrong.name), True)
+        assert connect(cluster.leader().amqp).channel().basic_get("q")[2] == b"young"
+
+
+def test_a_voter_that_is_behind_and_knows_it_keeps_nobody_waiting():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        right = cluster.leader()
+        behind, away = (node for node in cluster.running() if node is not right)
+        behind.end()
+        connect(right.amqp).channel().queue_declare("lacked", durable=True)
+        for node in right, away:
+            node.end()
+        (clock := behind.data.with_suffix(".clock")).write_text("-1h")
+        behind.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
+        behind.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+        for node in right, behind:
+            cluster.start(node.name)
+        eventually(lambda: "it waits before it lets clients in" in cluster.says(right.name), True)
+        clock.write_text("+0")
+        assert cluster.leader(seconds=30) is right
+
+
 def test_disks_are_checked_no_faster_than_allowed():
     def most_read(name: str) -> int:
         """MiB in one round."""

@@ -12,6 +12,7 @@ use crate::raft::ALL;
 use super::super::{ServerError, failed_log, settings, signals, wal_writer};
 use super::custody::Custody;
 use super::space::{Clog, Remedy};
+use super::timekeeping::DOUBTING;
 use super::upkeep::Upkeep;
 use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
 
@@ -20,12 +21,16 @@ const REST: Duration = Duration::from_secs(1);
 /// How long nodes have to say what their clients have.
 const CLAIMING: Duration = Duration::from_secs(2);
 
-/// The wait of a node that is elected for what clients have. It goes on writing meanwhile: others have to hear that it leads, and it that it
+/// The wait of a node that is elected for what clients have, and for the times of other voters. It goes on writing meanwhile: others have to hear that it leads, and it that it
 /// does not any more.
 #[derive(Default)]
 struct Claiming {
     /// The term, and when the wait ends.
     wait: Option<(u64, Instant)>,
+    /// Since when another voter speaks against the time of this node. A new term does not prolong that wait.
+    doubted: Option<Instant>,
+    /// That wait was in vain, and the log has been told.
+    has_given_up: bool,
 }
 
 impl Claiming {
@@ -39,7 +44,35 @@ impl Claiming {
             tracing::info!("this node leads");
             (term, Instant::now() + CLAIMING)
         });
-        cluster.missing_claims().is_none() || Instant::now() >= until
+        let is_late = Instant::now() >= until;
+        let trusts_time = match cluster.doubters_of_time() {
+            _ if cluster.is_outvoted_in_time() => false,
+            None => true,
+            Some(nodes) if nodes.is_empty() => is_late,
+            Some(nodes) => self.has_waited_beside(&nodes),
+        };
+        trusts_time && (is_late || cluster.missing_claims().is_none())
+    }
+
+    fn has_waited_beside(&mut self, behind: &[String]) -> bool {
+        let behind = behind.join(", ");
+        let since = self.doubted.get_or_insert_with(|| {
+            tracing::warn!(
+                behind,
+                seconds = DOUBTING.as_secs(),
+                "the time of this node is far ahead of another's, and if it is wrong messages expire early: it waits before it lets \
+                 clients in; set the clock that is wrong, or start another voter"
+            );
+            Instant::now()
+        });
+        let has_waited = since.elapsed() >= DOUBTING;
+        if has_waited && !std::mem::replace(&mut self.has_given_up, true) {
+            tracing::error!(
+                behind,
+                "nobody has said whose time is right: this node goes on with its own, and messages expire by that"
+            );
+        }
+        has_waited
     }
 }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use crate::management::{ClusterNode, Part};
 use crate::raft::{Member, Members, Role};
 
+use super::timekeeping::{DOUBTING, ERROR_MIN_MS};
+
 /// The names of all members, as one text.
 pub(super) fn names(members: &Members) -> String {
     by_name(members).into_keys().collect::<Vec<_>>().join(", ")
@@ -35,9 +37,19 @@ pub(super) fn what_is_awaited(leader: &str, nodes: &[ClusterNode], awaits_repair
     } else {
         String::new()
     };
+    let skewed = nodes.iter().find(|node| node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS).map(|node| {
+        format!(
+            "; the times of this node and {} differ by {} s, and an elected node that is ahead waits up to {} s: \
+             set the clock that is wrong, or start another voter",
+            node.name,
+            node.time_ahead_ms.unsigned_abs() / 1000,
+            DOUBTING.as_secs()
+        )
+    });
     format!(
         "no node leads yet: {leader} is elected, and lets clients in when most voters have its log and it has read its \
-         queues{behind}{repair}"
+         queues{behind}{repair}{}",
+        skewed.unwrap_or_default()
     )
 }
 

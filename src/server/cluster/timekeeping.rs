@@ -1,9 +1,13 @@
 //! A node that was started while its system's clock was wrong. It would keep the wrong time, and when it came to lead, weeks later, take
 //! messages and segments of streams for so much older, or write deadlines that have passed. So it begins anew with a better one: that of its
-//! system's clock once the leader agrees with that, or else that of most voters.
+//! system's clock once the leader agrees with that, or else that of most voters. One that is elected before that waits for them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::management::{ClusterNode, NodeReport, Part};
 use crate::model::ids::Timestamp;
+use crate::raft::Node;
 
 use super::super::clock::{TakenTime, wall_clock};
 use super::super::signals;
@@ -13,6 +17,16 @@ use super::{Cluster, number_of};
 pub(super) const ERROR_MIN_MS: u64 = 60_000;
 /// Clocks that differ by less agree: a report is some time on its way.
 const AGREEMENT_MS: u64 = 10_000;
+/// How long an elected node waits for voters that can tell whether it is ahead: machines come back one by one after a power cut.
+pub(super) const DOUBTING: Duration = Duration::from_secs(60);
+
+/// Those of the other voters whose time lies far back, unless most voters are known to have one that does not. Then this node may be ahead, and
+/// its broker would drop messages and segments as it begins. One that is away counts by what was heard of it last.
+fn behind_in_doubt(others: &[u16], times_ahead: &BTreeMap<u16, i64>) -> Option<Vec<u16>> {
+    let known = others.iter().filter_map(|node| Some((*node, *times_ahead.get(node)?)));
+    let (behind, agreeing): (Vec<_>, Vec<_>) = known.partition(|(_, ms)| *ms <= -ERROR_MIN_MS.cast_signed());
+    (2 * agreeing.len() < others.len()).then(|| behind.into_iter().map(|(node, _)| node).collect())
+}
 
 /// Whether two witnesses agree against a node's own time. One of them alone may be what is wrong.
 fn is_wrong(own_ms: u64, system_ms: u64, leader_ms: u64) -> bool {
@@ -20,13 +34,15 @@ fn is_wrong(own_ms: u64, system_ms: u64, leader_ms: u64) -> bool {
 }
 
 /// Milliseconds that most voters are ahead of this node, if that is much, and they agree with each other, their systems' clocks and the node that
-/// leads. They are well, so they can do without this one for a moment.
+/// leads. If one does they are well, so they can do without this one for a moment.
 ///
-/// While none leads, only a time that lies back is taken. That expires nothing early, and machines that start together may be wrong together.
+/// While none leads, only a time that lies back is taken. That expires nothing early, and machines that start together may be wrong together. But a
+/// node that is elected has to go on with one time or the other, and takes any.
 fn ahead_of_most(nodes: &[ClusterNode]) -> Option<i64> {
-    let leader = nodes.iter().find(|node| node.part == Part::Leads);
+    let leader = nodes.iter().find(|node| node.part == Part::Leads && node.report.is_some());
+    let is_elected = nodes.iter().any(|node| node.part == Part::Leads && node.is_running && node.report.is_none());
     let is_witness = |node: &&ClusterNode| {
-        let is_well = |it: &NodeReport| it.trouble().is_none() && (leader.is_none() || !it.is_catching_up);
+        let is_well = |it: &NodeReport| leader.is_none() || it.trouble().is_none() && !it.is_catching_up;
         node.is_running
             && node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS
             && node.report.as_ref().is_some_and(|it| it.facts.clock_ahead_seconds == 0 && is_well(it))
@@ -38,15 +54,41 @@ fn ahead_of_most(nodes: &[ClusterNode]) -> Option<i64> {
         // One clock against another says nothing, also where it is that of the only voter.
         agreeing > (voters().count() / 2).max(1)
     };
-    let models = witnesses().filter(|it| if leader.is_some() { it.part == Part::Leads } else { it.time_ahead_ms < 0 });
+    let models = witnesses()
+        .filter(|it| if leader.is_some() { it.part == Part::Leads } else { is_elected || it.time_ahead_ms < 0 });
     models.map(|it| it.time_ahead_ms).find(is_of_most)
 }
 
 impl Cluster {
+    /// See [`behind_in_doubt`]; none are named while the others have only not told their times yet.
+    pub(super) fn doubters_of_time(&self) -> Option<Vec<String>> {
+        let own = number_of(&self.own.0);
+        let others: Vec<u16> = self.members().voters().map(|voter| voter.node.0).filter(|node| *node != own).collect();
+        let mut times_ahead = self.links.times_ahead();
+        for (node, (report, _)) in &*self.reports.lock() {
+            // One whose system's clock has been put forward since its start does not speak against that time.
+            let set_ms = report.facts.clock_ahead_seconds.min(0).saturating_mul(-1000);
+            times_ahead.entry(*node).and_modify(|ms| *ms = ms.saturating_add(set_ms));
+        }
+        let behind = behind_in_doubt(&others, &times_ahead)?;
+        Some(behind.into_iter().map(|node| self.name_of(Node(node))).collect())
+    }
+
+    /// Whether most voters have another time, with which this node is about to begin anew.
+    pub(super) fn is_outvoted_in_time(&self) -> bool {
+        let is_skewed = self.links.times_ahead().values().any(|ms| ms.unsigned_abs() >= ERROR_MIN_MS);
+        is_skewed && ahead_of_most(&self.nodes()).is_some()
+    }
+
     /// Has the process begin anew with the time of most voters if its own is another. Some node is so far ahead of it.
     pub(super) fn compare_with_most(&self, ahead_ms: i64) {
         if ahead_ms.unsigned_abs() < ERROR_MIN_MS || self.house().is_some() || self.is_ending() {
             return;
+        }
+        // Its system's clock may have been set since it began to wait for a witness.
+        let is_corrected = is_wrong(self.now_ms(), wall_clock().0, self.now_ms().saturating_add_signed(ahead_ms));
+        if is_corrected && ahead_ms < 0 && self.is_to_lead() && self.doubters_of_time().is_some() {
+            return self.take_system_time();
         }
         let Some(ahead_ms) = ahead_of_most(&self.nodes()) else { return };
         let time = Timestamp(self.now_ms().saturating_add_signed(ahead_ms));
@@ -136,8 +178,37 @@ mod tests {
             let nodes: Vec<_> = others.split(' ').map(node).chain([own]).collect();
             assert_eq!(ahead_of_most(&nodes).map(|ms| ms / 3_600_000), expected, "{others}");
         }
+        for (others, expected) in [(["-1c", "-1c"], Some(-3_600_000)), (["1", "1"], Some(3_600_000))] {
+            let elected = ClusterNode { part: Part::Leads, report: None, ..ClusterNode::reaching("own", "") };
+            assert_eq!(ahead_of_most(&[node(others[0]), node(others[1]), elected]), expected, "{others:?}");
+        }
         let learner = ClusterNode { part: Part::Learns, ..ClusterNode::reaching("own", "") };
         assert_eq!(ahead_of_most(&[node("1L"), learner]), None);
+    }
+
+    /// Of each other voter the seconds that it is ahead, if that is known.
+    #[test]
+    fn a_time_is_in_doubt_until_most_voters_have_none_that_lies_back() {
+        for (others, expected) in [
+            ("", None),
+            ("0 ?", None),
+            ("-59 ?", None),
+            ("3600 ?", None),
+            ("0 -3600", None),
+            ("? ?", Some(vec![])),
+            ("? -60", Some(vec![1])),
+            ("-60 -3600", Some(vec![0, 1])),
+            ("-60", Some(vec![0])),
+            ("0 0 -60", None),
+            ("0 -60 ?", Some(vec![1])),
+            ("0 -60 ? ?", Some(vec![1])),
+            ("0 -60 0 ?", None),
+        ] {
+            let words = || (0..).zip(others.split_whitespace());
+            let times = words().filter_map(|(node, word)| Some((node, word.parse::<i64>().ok()? * 1000))).collect();
+            let nodes: Vec<u16> = words().map(|(node, _)| node).collect();
+            assert_eq!(behind_in_doubt(&nodes, &times), expected, "{others}");
+        }
     }
 
     #[test]
