@@ -156,6 +156,11 @@ impl Answer {
 }
 
 impl Failure {
+    /// Whether it is 503: the same may succeed later.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.status == StatusCode::SERVICE_UNAVAILABLE
+    }
+
     fn new(status: StatusCode, error: &str, reason: impl Into<Value>) -> Self {
         Self {
             status,

@@ -82,6 +82,14 @@ impl Identity {
         }
     }
 
+    /// Milliseconds for which the word of the service holds that knows the caller, if one does.
+    #[must_use]
+    pub(crate) fn vouched_ms(&self) -> Option<u64> {
+        let Self::User(member) = self else { return None };
+        let Authority::Remote(service) = &member.identity.authority else { return None };
+        Some(service.lifetime_ms())
+    }
+
     /// As whom events name the caller.
     #[must_use]
     pub(crate) fn acting_user(&self) -> UserName {

@@ -38,6 +38,7 @@ pub mod redrives;
 mod routes;
 mod sampler;
 pub mod streams;
+mod subscriber;
 mod turns;
 mod ui;
 mod walk;

@@ -15,7 +15,7 @@ use crate::broker::events::{Feed, Reading};
 use super::super::Management;
 use super::super::answer::{Answer, Content, Failure};
 use super::super::call::Call;
-use super::super::identity::Identity;
+use super::super::subscriber::Subscriber;
 use super::stream::event;
 
 type Next = Pin<Box<dyn Future<Output = (Option<Reading>, Reader)> + Send>>;
@@ -24,7 +24,7 @@ type Next = Pin<Box<dyn Future<Output = (Option<Reading>, Reader)> + Send>>;
 struct Reader {
     feed: Feed,
     management: Arc<Management>,
-    identity: Identity,
+    subscriber: Subscriber,
 }
 
 /// A body that has one line for each event, and no end.
@@ -35,17 +35,17 @@ struct Lines {
 /// Every event from now on is a line of JSON: `event` is what happened, the rest are its fields. A reader who is too slow
 /// gets a line `{"lagged": COUNT}` for those that are missing. The answer ends when the reader is no administrator any more.
 pub(crate) async fn follow(call: Call) -> Result<Answer, Failure> {
-    let Call { management, identity, .. } = call;
-    let body = Body::new(Lines { next: next(Reader { feed: management.broker.feed(), management, identity }) });
+    let (subscriber, management) = (Subscriber::of(&call), call.management);
+    let body = Body::new(Lines { next: next(Reader { feed: management.broker.feed(), management, subscriber }) });
     Ok(Answer::with(StatusCode::OK, Content::Stream("application/x-ndjson", body)))
 }
 
 fn next(mut reader: Reader) -> Next {
     Box::pin(async move {
-        let Reader { feed, management, identity } = &mut reader;
+        let Reader { feed, management, subscriber } = &mut reader;
         let reading = feed.next().await;
-        let identity = identity.as_of_now(&management.broker.topology(), management.now());
-        (reading.filter(|_| identity.is_some_and(|identity| identity.is_administrator())), reader)
+        let may_read = subscriber.renew(management).await && subscriber.identity.is_administrator();
+        (reading.filter(|_| may_read), reader)
     })
 }
 

@@ -18,9 +18,10 @@ use super::super::answer::{Answer, Content, Failure};
 use super::super::call::Call;
 use super::super::dispatch::ask;
 use super::super::fields::table_to_json;
-use super::super::identity::{Identity, not_administrator};
+use super::super::identity::not_administrator;
 use super::super::node::Target;
 use super::super::streams::Place;
+use super::super::subscriber::Subscriber;
 
 const TOPICS_MAX: usize = 8;
 /// Bytes of the lists of all topics together.
@@ -44,7 +45,7 @@ struct Subscription {
     management: Arc<Management>,
     /// The node that was asked.
     target: Target,
-    identity: Identity,
+    subscriber: Subscriber,
     peer: Option<IpAddr>,
     topics: Vec<Topic>,
     /// Who reads events as well, and the number of the last one.
@@ -85,7 +86,7 @@ pub(crate) async fn follow(call: Call) -> Result<Answer, Failure> {
         due_ms: 0,
         topics,
         events,
-        identity: call.identity,
+        subscriber: Subscriber::of(&call),
         peer: call.peer,
         management: call.management,
         target: call.target,
@@ -118,7 +119,7 @@ async fn next(mut subscription: Subscription) -> (Option<String>, Subscription) 
         if now < subscription.due_ms {
             subscription.management.node.pause(subscription.due_ms - now).await;
         }
-        if !subscription.may_go_on() {
+        if !subscription.may_go_on().await {
             return (None, subscription);
         }
         let began = subscription.management.now().0;
@@ -134,14 +135,10 @@ async fn next(mut subscription: Subscription) -> (Option<String>, Subscription) 
 
 impl Subscription {
     /// Whether the reader is still who it was, with the permissions of now.
-    fn may_go_on(&mut self) -> bool {
-        let now = self.management.now();
-        let topology = self.management.broker.topology();
-        match self.identity.as_of_now(&topology, now) {
-            Some(identity) if now.0.saturating_sub(self.began_ms) < LIFE_MS => self.identity = identity,
-            _ => return false,
-        }
-        self.events.is_none() || self.identity.is_administrator()
+    async fn may_go_on(&mut self) -> bool {
+        self.management.now().0.saturating_sub(self.began_ms) < LIFE_MS
+            && self.subscriber.renew(&self.management).await
+            && (self.events.is_none() || self.subscriber.identity.is_administrator())
     }
 
     /// What has changed since the last batch; none when nothing has and the reader knows that all is well.
@@ -149,7 +146,9 @@ impl Subscription {
         let (mut changed, mut failed, mut room) = (Vec::new(), Map::new(), LISTS_MAX);
         for at in 0..self.topics.len() {
             let address = self.topics[at].address.clone();
-            let answer = ask((&self.management, self.target.clone()), &self.identity, self.peer, &address, room).await;
+            let answer =
+                ask((&self.management, self.target.clone()), &self.subscriber.identity, self.peer, &address, room)
+                    .await;
             room = room.saturating_sub(answer.as_ref().map_or(0, String::len));
             let digest = match &answer {
                 Ok(text) => crc32c::crc32c(text.as_bytes()),

@@ -1,6 +1,7 @@
 """What stands outside the broker in the tests of authentication backends: an issuer of tokens and an HTTP service."""
 
 import base64
+import contextlib
 import http.client
 import json
 import socket
@@ -139,16 +140,21 @@ class Service:
         self._server.server_close()
 
 
-def manage(broker, authorization, path="/api/whoami"):
-    """The management API's status and answer to somebody, on the socket in the data directory."""
+@contextlib.contextmanager
+def ask(broker, authorization, path):
+    """The management API's response to somebody, on the socket in the data directory."""
     connection = http.client.HTTPConnection("localhost", timeout=20)
     connection.sock = socket.socket(socket.AF_UNIX)
     connection.sock.connect(str(broker._directory / "data" / "warren.sock"))
     connection.request("GET", path, headers={"authorization": authorization})
-    response = connection.getresponse()
-    body = json.loads(response.read() or "null")
-    connection.close()
-    return response.status, body
+    with contextlib.closing(connection):
+        yield connection.getresponse()
+
+
+def manage(broker, authorization, path="/api/whoami"):
+    """Its status, and what it says."""
+    with ask(broker, authorization, path) as response:
+        return response.status, json.loads(response.read() or "null")
 
 
 def basic(user, password):

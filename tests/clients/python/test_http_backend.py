@@ -5,7 +5,7 @@ import time
 import pika
 import pytest
 from broker import Broker
-from identity import Service, basic, manage
+from identity import Service, ask, basic, manage
 from pika.exceptions import (
     AMQPConnectionError,
     ChannelClosedByBroker,
@@ -206,6 +206,21 @@ def test_answers_are_remembered(service, lifetime, asked):
             connection.channel().queue_declare("same", auto_delete=True)
     assert service.asked("/resource", name="same", permission="configure") == asked
     assert service.asked("/user") == 3
+    broker.close()
+
+
+def test_a_stream_of_the_api_lasts_no_longer_than_the_word_of_the_service(service, directory):
+    broker = start(service, **{"auth.cache_ttl": "1s"})
+    with ask(broker, basic("ann", SECRET), "/api/events/stream?topic=overview") as response:
+        asked, begun = service.asked("/vhost"), time.monotonic()
+        while service.asked("/vhost") == asked:
+            assert response.readline() and time.monotonic() - begun < 30
+        directory.status, asked = 500, service.asked("/user")
+        while service.asked("/user") < asked + 2:
+            assert response.readline() and time.monotonic() - begun < 45
+        directory.status = 403
+        while response.readline():
+            assert time.monotonic() - begun < 60
     broker.close()
 
 
