@@ -129,7 +129,7 @@ test('tokens are renewed before they end, and a login that ends says so', async 
   await visited.close();
 });
 
-test('a token that ended while the machine slept is renewed when it is refused', async () => {
+test('a token that ended while the machine slept is renewed when it is refused, and the provider is back', async () => {
   const visited = await open({ isRefused: true });
   const { page } = visited;
   await signIn(visited, 'ann');
@@ -141,10 +141,58 @@ test('a token that ended while the machine slept is renewed when it is refused',
     sessionStorage.setItem('warren.session', JSON.stringify({ ...session, authorization: `Bearer ${ended}` }));
   }, ended);
   const before = provider.renewals;
+  await provider.stop();
   await page.reload();
+  await page.getByText('the provider gives no answer').first().waitFor();
+  await provider.startAgain();
   // Headings are there before any answer. A queue is shown only to somebody whose token is taken.
   await page.getByRole('link', { name: 'orders.eu', exact: true }).first().waitFor();
   assert.equal(provider.renewals, before + 1);
+  await visited.close();
+});
+
+test('a tab and its copy both go on with a refresh token that is good for once', async () => {
+  provider.lifetime = 5;
+  const visited = await open({ isRefused: true });
+  const { page } = visited;
+  await signIn(visited, 'ann');
+  await page.getByText('Longest queues').waitFor();
+  const [copy] = await Promise.all([page.waitForEvent('popup'), page.evaluate(() => void open(location.href))]);
+  const before = provider.renewals;
+  await becomes(() => provider.renewals >= before + 3, true, 'no renewal');
+  for (const tab of [page, copy]) await tab.getByRole('link', { name: 'orders.eu', exact: true }).first().waitFor();
+  await visited.close();
+});
+
+test('a tab follows the tags of its user, and shows nothing as well that it is refused', async () => {
+  await api(broker.http, 'PUT', 'users/changing', { password: 'secret', tags: 'administrator' });
+  const { password_hash } = await api(broker.http, 'GET', 'users/changing');
+  const tag = (tags) => api(broker.http, 'PUT', 'users/changing', { password_hash, tags });
+  await api(broker.http, 'PUT', 'permissions/%2F/changing', { configure: '', write: '', read: '' });
+  const visited = await open({ user: 'changing:secret', isRefused: true });
+  const { page } = visited;
+  await page.getByRole('heading', { name: 'Node', exact: false }).waitFor();
+  await tag('management');
+  await page.getByRole('heading', { name: 'Node', exact: false }).waitFor({ state: 'detached' });
+  await page.route(/api\/(attention|events)/, (route) => route.fulfill({ status: 500, body: 'broken' }));
+  await visited.to('queues');
+  await visited.to('now');
+  await page.getByText('It is not known how the broker is').waitFor();
+  await page.getByText('is not kept up to date').waitFor();
+  await tag('');
+  await page.getByText('changing has none of the tags that open this page any more').waitFor();
+  await visited.close();
+});
+
+test('how to sign in is asked until the broker says it', async () => {
+  const visited = await open({ isRefused: true });
+  const { page } = visited;
+  await page.route(/api\/auth$/, (route) => route.fulfill({ status: 502, body: '' }));
+  await page.reload();
+  await page.getByText('Asking how to sign in did not work').waitFor();
+  assert.equal(await page.getByLabel('Password').count(), 0);
+  await page.unrouteAll();
+  await page.getByRole('button', { name: 'Sign in with OAuth 2' }).waitFor();
   await visited.close();
 });
 
@@ -199,6 +247,8 @@ test('it works below a path, and without https on another host', async (context)
   await signIn(below, 'ann');
   await below.page.getByText('Longest queues').waitFor();
   assert.equal(below.page.url(), `${proxy.url}/`);
+  // Another path of that host may be another broker.
+  assert.deepEqual(await below.page.evaluate(() => Object.keys(sessionStorage)), ['warren.session/mq']);
   await signOut(below, 'ann');
   await below.page.getByRole('button', { name: 'Sign in with OAuth 2' }).waitFor();
   await below.close();

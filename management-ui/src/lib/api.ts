@@ -5,7 +5,7 @@ import { visible } from './format';
 import { groupBy } from './group';
 import { parseExactly } from './json';
 import { renewed } from './oauth';
-import { type Session, session, signOut } from './session';
+import { type Session, session, signIn, signOut } from './session';
 
 /** Why no node of the cluster leads, as the last answer said; null while one does. */
 export const noLeader = signal<string | null>(null);
@@ -62,8 +62,12 @@ export class InDoubt extends ApiError {
 }
 
 /** 502 and 504 are how a proxy says that it got no answer. */
-const leavesDoubt = ({ status, body }: ApiError): boolean =>
-  [0, 502, 504].includes(status) || (status === 503 && (body as { error?: unknown } | null)?.error === 'in_doubt');
+export const isUnanswered = ({ status }: ApiError): boolean => [0, 502, 504].includes(status);
+/** Whether the same request may well succeed in a while. */
+export const isPassing = (error: unknown): boolean =>
+  error instanceof ApiError && (isUnanswered(error) || error.status === 503);
+export const leavesDoubt = (error: ApiError): boolean =>
+  isUnanswered(error) || (error.status === 503 && (error.body as { error?: unknown } | null)?.error === 'in_doubt');
 
 /** What can be done to the broker: the request, and the same as a command. */
 export interface Action {
@@ -150,11 +154,36 @@ export async function send(method: string, path: string, body?: unknown, options
   const said = sentence(refusal) ?? (text.slice(0, 300) || `${answer.status} ${answer.statusText}`);
   if (answer.status === 401 && who && !options.as && /^not.authorized$/i.test(said)) {
     // A machine that slept wakes up with a token that has ended.
-    const goesOn = who === session.value ? await renewed().catch(() => false) : session.value !== null;
+    const goesOn = who === session.value ? await renewed().catch(unlessPassing) : session.value !== null;
     if (goesOn && !options.isRepeated) return send(method, path, body, { ...options, isRepeated: true });
-    if (who === session.value) signOut(hasToken(who) ? TOKEN_REFUSED : PASSWORD_REFUSED);
+    // A node without a leader may not have heard of the user, or of its password.
+    if (who === session.value && noLeader.value === null) signOut(hasToken(who) ? TOKEN_REFUSED : PASSWORD_REFUSED);
   }
   throw new ApiError(answer.status, tried, said, refusal);
+}
+
+/** A login does not end because the provider is away for a moment. */
+function unlessPassing(error: unknown): false {
+  if (isPassing(error)) throw error;
+  return false;
+}
+
+/** The time from one look at the tags to the next, at least. */
+const TAGS_MS = 5_000;
+let tagsAskedAt = 0;
+
+/** Asks which tags the user has by now: pages offer and ask for what those allow. */
+export async function lookAtTags(): Promise<void> {
+  const who = session.value;
+  if (!who || Date.now() - tagsAskedAt < TAGS_MS) return;
+  tagsAskedAt = Date.now();
+  try {
+    const { tags } = await get<{ tags: string[] }>('whoami');
+    if (who === session.value && tags.join() !== who.tags.join()) signIn({ ...who, tags });
+  } catch (error) {
+    const hasNone = error instanceof ApiError && error.status === 401 && /not management/i.test(error.said);
+    if (hasNone && who === session.value) signOut(`${who.name} has none of the tags that open this page any more.`);
+  }
 }
 
 export async function get<T>(path: string, options?: Options): Promise<T> {

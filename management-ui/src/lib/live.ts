@@ -3,7 +3,7 @@
 
 import { batch, effect, type Signal, signal } from '@preact/signals';
 import { useEffect, useRef } from 'preact/hooks';
-import { ApiError, get, query, send } from './api';
+import { ApiError, get, isPassing, isUnanswered, lookAtTags, noLeader, query, send } from './api';
 import { forgetEvents, hear, resumeAt } from './events';
 import { may, session } from './session';
 import { hold } from './streams';
@@ -39,6 +39,9 @@ export const heardAt = signal(0);
 /** Topics that one stream has, with one for the broker's events. */
 const TOPICS_MAX = 8;
 const POLL_MS = 2_000;
+const POLL_MAX_MS = 15_000;
+/** After a stream was refused for a reason that may pass. */
+const STREAM_AGAIN_MS = 60_000;
 /** Entries that nobody looks at any more, kept for those who come back. */
 const KEPT_MAX = 60;
 const RETRIES_MS = [1_000, 2_000, 3_000, 5_000];
@@ -82,9 +85,14 @@ async function fetchOne(entry: Entry, signal?: AbortSignal): Promise<void> {
     arrived(entry, await get(entry.path, { signal }));
   } catch (error) {
     if (!(error instanceof ApiError)) return;
-    if (error.status === 0) throw error;
-    entry.error.value = error;
+    if (isUnanswered(error)) throw error;
+    refused(entry, error);
   }
+}
+
+function refused(entry: Entry, error: ApiError): void {
+  entry.error.value = error;
+  if (error.status === 401) void lookAtTags();
 }
 
 const shown = (): Entry[] => [...entries.values()].filter((entry) => entry.users > 0);
@@ -112,7 +120,7 @@ async function follow(signal: AbortSignal): Promise<void> {
       const rest = all.filter((entry) => !streamed.includes(entry));
       await Promise.race([stream(streamed, signal), ...(rest.length ? [poll(rest, signal)] : [])]);
     } else {
-      await poll(all, signal);
+      await poll(all, signal, streamed.length > 0 ? streamFrom : undefined);
     }
   } catch {
     // Told below.
@@ -129,14 +137,17 @@ function connected(): void {
   if (connection.peek().state !== 'live') connection.value = { state: 'live' };
 }
 
-async function poll(some: Entry[], signal: AbortSignal): Promise<void> {
-  while (!signal.aborted) {
+/** `until` is when a stream may be tried again. */
+async function poll(some: Entry[], signal: AbortSignal, until = Number.POSITIVE_INFINITY): Promise<void> {
+  while (!signal.aborted && Date.now() < until) {
     const begun = performance.now();
     for (const entry of some) await fetchOne(entry, signal);
     if (signal.aborted) return;
+    if (noLeader.peek() === null && shown().every((entry) => isPassing(entry.error.peek())))
+      throw new Error('nothing is answered');
     connected();
     // A broker that needs long for an answer is asked less often.
-    const pause = Math.max(POLL_MS, (performance.now() - begun) * 20);
+    const pause = Math.min(POLL_MAX_MS, Math.max(POLL_MS, (performance.now() - begun) * 20));
     await new Promise((resolve) => setTimeout(resolve, pause));
   }
 }
@@ -173,10 +184,11 @@ async function read(some: Entry[], signal: AbortSignal): Promise<void> {
     const options = { headers: { accept: '*/*' }, signal };
     answer = await within(BEGIN_MS, send('GET', `events/stream?${topics.join('&')}`, undefined, options));
   } catch (error) {
-    if (error instanceof ApiError && error.status !== 0) {
+    if (error instanceof ApiError && !isUnanswered(error)) {
       // None here, or too many at once: ask for each thing instead.
-      streamFrom = error.status === 503 ? Date.now() + 60_000 : Number.POSITIVE_INFINITY;
-      return poll(some, signal);
+      streamFrom = [401, 503].includes(error.status) ? Date.now() + STREAM_AGAIN_MS : Number.POSITIVE_INFINITY;
+      if (error.status === 401) void lookAtTags();
+      return poll(some, signal, streamFrom);
     }
     throw error;
   }
@@ -219,7 +231,7 @@ function take(id: string, { topics, failed, events, missed_events }: Batch): voi
       if (entry && status === 413) {
         entry.isTooLong = true;
         restart(0);
-      } else if (entry) entry.error.value = new ApiError(status, `GET api/${path.split('?')[0]}`, reason);
+      } else if (entry) refused(entry, new ApiError(status, `GET api/${path.split('?')[0]}`, reason));
     }
   });
 }
@@ -283,6 +295,7 @@ export function startLive(): void {
     restart(0);
   });
   effect(() => {
+    streamFrom = 0;
     if (session.value) return restart(0);
     // Nobody may see what another user saw.
     entries.clear();

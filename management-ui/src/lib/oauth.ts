@@ -2,8 +2,8 @@
 // checks that the answer is to its own question, and has the tokens renewed while somebody is signed in.
 
 import { effect, signal } from '@preact/signals';
-import { ApiError, get, post } from './api';
-import { type Session, session, signedOutBecause, signIn, signOut, type Tokens } from './session';
+import { ApiError, get, isPassing, leavesDoubt, post } from './api';
+import { ownKey, type Session, session, signedOutBecause, signIn, signOut, type Tokens } from './session';
 
 /** How people may log in, as `GET api/auth` tells it. */
 export interface AuthSettings {
@@ -43,10 +43,12 @@ interface Destination {
   parameters: Record<string, string>;
 }
 
-const KEY = 'warren.sign-in';
+const KEY = ownKey('warren.sign-in');
 const RETRY_MS = 5_000;
 /** Renewal begins so long before the end, or when a fifth of the time is left. */
 const MARGIN_MS = 60_000;
+/** How long copies of a tab are given to hear of new tokens, before one of them may ask for some. */
+const SHARING_MS = 200;
 
 /** Why the last sign-in failed. */
 export const failure = signal<Error | undefined>(undefined);
@@ -105,6 +107,7 @@ async function asked<T>(path: string, question: object, provider: string): Promi
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     if (error.status === 400) throw new Error(`${provider} did not sign you in: ${error.said}.`);
+    if (leavesDoubt(error)) throw new Error('The broker was gone for a moment. Sign in once more.');
     if (error.status === 503) throw new Error(`${provider} cannot sign you in now: ${error.said}.`);
     throw error;
   }
@@ -164,6 +167,7 @@ function tokensOf(server: string, answer: Answer, former?: Tokens): Tokens {
   const ends = Date.now() + lifetime;
   return {
     server,
+    login: former?.login ?? random(),
     refresh: answer.refresh_token ?? former?.refresh ?? null,
     id: answer.id_token ?? former?.id ?? null,
     ends: Number.isFinite(ends) ? ends : null,
@@ -197,22 +201,44 @@ let renewing: Promise<boolean> | undefined;
 
 /** Has the tokens of the session renewed, once for all who ask meanwhile. Whether the session goes on with others. */
 export function renewed(): Promise<boolean> {
-  renewing ??= renew().finally(() => {
+  renewing ??= renewInTurn().finally(() => {
     renewing = undefined;
   });
   return renewing;
 }
 
-async function renew(): Promise<boolean> {
-  const former = session.value;
-  const tokens = former?.tokens;
+/** A tab that was copied has the same refresh token, which may be good for one renewal: whichever has that done tells the others. */
+let copies: BroadcastChannel | undefined;
+
+function hearCopies(login: string | undefined): void {
+  if (copies?.name === login) return;
+  copies?.close();
+  copies = login ? new BroadcastChannel(login) : undefined;
+  if (copies) copies.onmessage = ({ data }) => signIn(data as Session);
+}
+
+async function renewInTurn(): Promise<boolean> {
+  const tokens = session.value?.tokens;
   if (!tokens?.refresh) return false;
+  // Pages without https have no locks.
+  if (!navigator.locks) return renew(tokens);
+  return new Promise((resolve, reject) => {
+    void navigator.locks.request(KEY, async () => {
+      if (session.value?.tokens !== tokens) return resolve(session.value !== null);
+      await renew(tokens).then(resolve, reject);
+      await new Promise((shared) => setTimeout(shared, SHARING_MS));
+    });
+  });
+}
+
+async function renew(tokens: Tokens): Promise<boolean> {
   const question = { resource_server: tokens.server, refresh_token: tokens.refresh };
   const answer = await post<Answer>('auth/token', question);
   const next = await sessionOf(answer.access_token, tokensOf(tokens.server, answer, tokens));
   // Somebody may have signed out in the meantime.
-  if (session.value !== former) return false;
+  if (session.value?.tokens?.login !== tokens.login) return false;
   signIn(next);
+  copies?.postMessage(next);
   return true;
 }
 
@@ -229,8 +255,8 @@ export function watchTokens(): void {
     );
     if (session.value !== former) return;
     const status = error instanceof ApiError ? error.status : undefined;
-    // A machine that wakes up has no network yet: only an answer says that there is no way on.
-    if (Date.now() >= tokens.ends && status !== 0) {
+    // A machine that wakes up has no network yet, and a provider may be away: only its answer says that there is no way on.
+    if (Date.now() >= tokens.ends && !isPassing(error)) {
       signOut(`Your login has ended${error ? `, and was not renewed: ${said(error)}` : ''}. Sign in again to go on.`);
     } else if (status === 400) {
       // The provider wants to see the user again: what there is holds until its end.
@@ -242,6 +268,7 @@ export function watchTokens(): void {
   effect(() => {
     clearTimeout(timer);
     const tokens = session.value?.tokens;
+    hearCopies(tokens?.login);
     const at = tokens?.refresh ? tokens.renewAt : tokens?.ends;
     // Longer times do not fit: 24 days.
     if (at) timer = setTimeout(check, Math.min(Math.max(0, at - Date.now()), 2 ** 31 - 1));

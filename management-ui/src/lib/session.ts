@@ -14,6 +14,8 @@ export interface Session {
 export interface Tokens {
   /** The resource server that the login is for. */
   server: string;
+  /** Random; the same in a copy of this tab, and known to no other. */
+  login: string;
   refresh: string | null;
   id: string | null;
   /** When the token ends and when it is to be renewed, where that is known. */
@@ -21,7 +23,10 @@ export interface Tokens {
   renewAt: number | null;
 }
 
-const KEY = 'warren.session';
+/** One host may serve several brokers below their paths, and none is to be sent the login of another. */
+export const ownKey = (name: string): string => name + new URL('.', document.baseURI).pathname.slice(0, -1);
+
+const KEY = ownKey('warren.session');
 const IDLE_KEY = 'warren.sign-out-after';
 /** Minutes without a touch after which the login is forgotten, unless the user chose others. */
 const IDLE_DEFAULT = 8 * 60;

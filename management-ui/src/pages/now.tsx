@@ -60,7 +60,8 @@ export function NowPage() {
 }
 
 function headline({ data, error }: Live<Attention>): string {
-  if (!data) return error ? 'The broker is running' : 'Checking the broker…';
+  if (error) return 'It is not known how the broker is';
+  if (!data) return 'Checking the broker…';
   const urgent = data.critical + data.warning;
   if (urgent === 0) return 'All is well';
   if (data.critical)

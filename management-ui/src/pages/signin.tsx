@@ -6,12 +6,22 @@ import { type AuthSettings, beginSignIn, failure, isFinishing, type ResourceServ
 import { basic, signedOutBecause, signIn } from '../lib/session';
 import { Failed, TextField } from '../ui/parts';
 
-export function SignIn() {
+const RETRY_MS = 2_000;
+
+/** How people may sign in, which is asked until the broker says it; and why it has not. */
+function useAuthSettings(): [AuthSettings | undefined, Error | undefined] {
   const [settings, setSettings] = useState<AuthSettings>();
+  const [error, setError] = useState<Error>();
   useEffect(() => {
-    // Where there is no answer, the reason is told to whoever signs in.
-    get<AuthSettings>('auth').then(setSettings, () => setSettings({ oauth_enabled: false }));
-  }, []);
+    const ask = () => get<AuthSettings>('auth', { tried: 'Asking how to sign in' }).then(setSettings, setError);
+    const timer = setTimeout(ask, error ? RETRY_MS : 0);
+    return () => clearTimeout(timer);
+  }, [error]);
+  return [settings, settings ? undefined : error];
+}
+
+export function SignIn() {
+  const [settings, error] = useAuthSettings();
   const servers = settings?.oauth_enabled ? Object.values(settings.oauth_resource_servers ?? {}) : [];
   const hasPassword = settings && !(servers.length > 0 && settings.oauth_disable_basic_auth);
   return (
@@ -20,6 +30,7 @@ export function SignIn() {
         <Brand />
         <h1>Sign in to the broker</h1>
         {signedOutBecause.value && <p class="muted">{signedOutBecause.value}</p>}
+        {error && <Failed error={error} />}
         {servers.length > 0 && <Providers servers={servers} />}
         {servers.length > 0 && hasPassword && <p class="muted">Or with a password:</p>}
         {hasPassword && <PasswordForm isAlone={servers.length === 0} />}

@@ -71,22 +71,28 @@ function reasonOf({ status, said, isShortened }: ApiError): string {
 }
 
 /** What was tried, what the broker said, what to do. */
-export function Failed({ error }: { error: ApiError | Error }) {
+export function Failed({ error, below }: { error: ApiError | Error; below?: string }) {
   const told = 'tried' in error ? error : undefined;
   return (
     <div class="failed" role="alert">
       <strong>{told ? told.outcome : 'This did not work'}</strong>
       <p>{told ? reasonOf(told) : error.message}</p>
       {told && <p class="muted">{told.advice}</p>}
+      {below && <p>{below}</p>}
     </div>
   );
 }
 
-/** Data that is there, on its way, or was refused. */
+/** Data that is there, on its way, or was refused. What was there before a refusal stays below it. */
 export function Part<T>({ live, children }: { live: Live<T>; children: (data: T) => ComponentChildren }) {
-  if (live.data !== undefined) return <>{children(live.data)}</>;
-  if (live.error) return <Failed error={live.error} />;
-  return <p class="loading">Loading…</p>;
+  const { data, error } = live;
+  if (data === undefined) return error ? <Failed error={error} /> : <p class="loading">Loading…</p>;
+  return (
+    <>
+      {error && <Failed error={error} below="What follows is from before, and is not kept up to date." />}
+      {children(data)}
+    </>
+  );
 }
 
 export function Empty({ title, children }: { title: ComponentChildren; children?: ComponentChildren }) {

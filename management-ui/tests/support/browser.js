@@ -50,7 +50,7 @@ export async function visit(browser, base, { user = 'guest:guest', isRefused = f
     const [name, password] = user.split(':');
     await page.getByLabel('User').fill(name);
     await page.getByLabel('Password').fill(password);
-    await page.getByRole('button', { name: 'Sign in' }).click();
+    await page.getByRole('button', { name: 'Sign in', exact: true }).click();
     await page.locator('#main').waitFor();
   }
   return {
