@@ -535,7 +535,7 @@ schema! {
 
     /// How many of each there may be. 0 is no limit.
     limits: Limits {
-        /// Connections to this node: all that were accepted on the ports of AMQP, whether or not they have logged in.
+        /// Connections to this node, of AMQP and the stream protocol: each counts from its virtual host to its close.
         connections: Option<u32> = "0", LIMIT;
 
         /// Connections that have not logged in, on the ports of AMQP: in the handshakes of PROXY, TLS and AMQP. At the limit

@@ -18,6 +18,17 @@ pub enum Status {
     Closed,
 }
 
+/// How far a connection is in its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It has asked for no vhost yet, and no limit of the broker counts it.
+    Handshake,
+    /// It has: those limits count it, or refuse it.
+    Open,
+    /// It is closed but for the last words, and counted no more.
+    Over,
+}
+
 /// A protocol as whoever has its socket sees it.
 pub trait FrontEnd {
     /// Handles what the socket had, up to where it has made as many requests as are handled at once: the broker is to do
@@ -61,6 +72,8 @@ pub trait FrontEnd {
     fn set_requests_max(&mut self, requests_max: usize);
 
     fn status(&self) -> Status;
+
+    fn stage(&self) -> Stage;
 
     /// Whether it takes more input.
     fn wants_input(&self) -> bool;

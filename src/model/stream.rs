@@ -348,6 +348,10 @@ pub enum StreamQuestion {
     Resolve(OffsetSpec),
 }
 
+/// The number of a `CheckAgain` that is asked only because time has passed; no other request has it. It is left out where a service would have to
+/// answer: publishes would wait for that, stream after stream, and end whenever it is away.
+pub const ROUTINE: u32 = u32::MAX;
+
 /// What a connection wants of streams by their names. All are answered but `StoreOffset` and `CheckAgain`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum StreamAsk {

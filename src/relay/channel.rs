@@ -32,9 +32,34 @@ pub(super) struct Channel {
     /// It was told of an error: what it has published since then is nowhere, and stays so.
     pub(super) has_failed: bool,
     pub(super) is_closing: bool,
+    /// A broker has answered it, so no limit has refused it.
+    pub(super) is_admitted: bool,
 }
 
 impl Channel {
+    pub(super) fn new(reference: ChannelRef, record: Option<Arc<ChannelRecord>>) -> Self {
+        Self {
+            reference,
+            record,
+            prefetch: None,
+            consumers: Vec::new(),
+            former_reply: None,
+            publishes: Publishes::default(),
+            unasked: Publishes::default(),
+            next_unasked: UNASKED,
+            asked: None,
+            before_removal: [None; 2],
+            has_failed: false,
+            is_closing: false,
+            is_admitted: false,
+        }
+    }
+
+    /// Whether its client waits to hear that it is open: to the next node that leads it is a new one.
+    pub(super) fn is_opening(&self) -> bool {
+        !self.is_admitted && matches!(self.asked, Some(Ask::Proceed))
+    }
+
     /// It is being closed; bytes of the publishes that end with it. The others are kept until its end is answered.
     pub(super) fn close(&mut self) -> usize {
         (self.asked, self.is_closing) = (None, true);

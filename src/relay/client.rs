@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use super::{Frames, Told, append, message_of, tell_numbers};
-use crate::model::front_end::{Departure, FrontEnd, Status};
+use crate::model::front_end::{Departure, FrontEnd, Stage, Status};
 use crate::model::ids::{QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::output::Output;
@@ -279,6 +279,11 @@ impl FrontEnd for RemoteClient {
 
     fn set_requests_max(&mut self, requests_max: usize) {
         self.requests_max = requests_max;
+    }
+
+    fn stage(&self) -> Stage {
+        // Its own node bounds how many are in other stages.
+        Stage::Open
     }
 
     fn status(&self) -> Status {

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::channel::{Channel, settlements_of};
 use super::kept::{Kept, KeptPool};
-use super::publishes::Publishes;
 use super::returns::Returns;
 use super::streams::Streams;
 use super::{BadFrame, Bodies, Frames, Incoming, News, StreamNews, Telling, append};
@@ -596,8 +595,8 @@ impl RemoteSession {
         let (vhost, wanted) = if self.is_open || !self.channels.is_empty() { (vhost, None) } else { (None, vhost) };
         let secret = self.secret.clone().map(|secret| Step::Tell(Request::UpdateSecret(secret)));
         self.steps.extend(login.into_iter().chain(vhost).chain(secret));
-        let opened = self.channels.values().map(|channel| Step::Tell(Request::OpenChannel(channel.reference)));
-        self.steps.extend(opened);
+        let open = |channel: &Channel| Step::Tell(Request::OpenChannel(channel.reference));
+        self.steps.extend(self.channels.values().filter(|channel| !channel.is_opening()).map(open));
         self.steps.extend(self.settled.iter().cloned().map(|settlement| Step::Tell(Request::Settle(settlement))));
         let mut asks = Vec::new();
         for channel @ Channel { reference, prefetch, .. } in self.channels.values() {
@@ -615,6 +614,7 @@ impl RemoteSession {
         self.steps.extend(self.streams.had().map(Step::Tell));
         self.steps.extend(self.resumes.then_some(Step::Ask(Request::Sync { number: RESUMED })));
         self.steps.extend(wanted);
+        self.steps.extend(self.channels.values().filter(|channel| channel.is_opening()).map(open));
         for channel in self.channels.values() {
             let last = channel.resumed_last().filter(|request| !self.offsets.contains_key(&request.consumer.serial));
             let ask = |request: &ConsumeRequest| Request::Ask {
@@ -696,20 +696,7 @@ impl RemoteSession {
             Request::OpenVhost(vhost) => self.vhost = Some(vhost.clone()),
             Request::UpdateSecret(secret) => self.secret = Some(secret.clone()),
             Request::OpenChannel(reference) => {
-                let channel = Channel {
-                    reference: *reference,
-                    record: self.record.channel(reference.number),
-                    prefetch: None,
-                    consumers: Vec::new(),
-                    former_reply: None,
-                    publishes: Publishes::default(),
-                    unasked: Publishes::default(),
-                    next_unasked: UNASKED,
-                    asked: None,
-                    before_removal: [None; 2],
-                    has_failed: false,
-                    is_closing: false,
-                };
+                let channel = Channel::new(*reference, self.record.channel(reference.number));
                 self.channels.insert(reference.serial, channel);
             }
             Request::Publish(publish) => {
@@ -891,6 +878,7 @@ impl RemoteSession {
     /// What a channel asked is done.
     fn answered(&mut self, serial: u32, answer: &Answer) {
         let Some(channel) = self.channels.get_mut(&serial) else { return };
+        channel.is_admitted = true;
         if let Answer::Got { queue, index, redelivered: true, message, .. } = answer {
             self.returns.note_redelivery((*queue, *index), message, channel.reference.number);
         }

@@ -4,6 +4,9 @@
 //! comes when the places are taken gets one of a few more, at the cost of the oldest in them: so a newcomer who is quick
 //! is served however many others hold their places in silence. And since every connection is an open file, listeners leave
 //! some to the log and to each other.
+//!
+//! The broker's limits count a connection from its vhost to its close. Before and after that it is bounded here: so many have logged in and
+//! asked for no vhost, and those that are closed but for the last words make room for newcomers when they are many, or files are short.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -16,6 +19,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::model::front_end::Stage;
 use crate::model::source::network_of;
 
 /// The most descriptors that are kept back.
@@ -180,6 +184,10 @@ struct State {
     next: u64,
     /// Those that have logged in.
     inside: usize,
+    /// Of them, those that have asked for no vhost yet.
+    entering: usize,
+    /// Those of them that are closed, by their turns: the first that was is the first to go.
+    leaving: BTreeMap<u64, Arc<Notify>>,
     /// Those that have not, the oldest first.
     waiting: BTreeMap<u64, Waiting>,
     overflow: BTreeMap<u64, Waiting>,
@@ -203,7 +211,8 @@ pub(super) struct Place {
     admission: Arc<Admission>,
     id: u64,
     leave: Arc<Notify>,
-    is_inside: bool,
+    /// None until it has logged in.
+    stage: Option<Stage>,
 }
 
 impl Admission {
@@ -219,7 +228,9 @@ impl Admission {
     fn enter_with(self: &Arc<Self>, descriptor: RawFd, source: Option<IpAddr>) -> Option<Place> {
         if !self.places.overflow_ceiling.allows(descriptor) {
             // The oldest of those that only have their place until others come may be what is too much.
-            let evicted = self.state.lock().evict();
+            let mut state = self.state.lock();
+            let evicted = state.evict_leaving() || state.evict();
+            drop(state);
             if !evicted {
                 self.turn_away(NO_FILES);
                 return None;
@@ -231,6 +242,9 @@ impl Admission {
         state.next += 1;
         let leave = Arc::new(Notify::new());
         let waiting = Waiting { source, leave: Arc::clone(&leave) };
+        if state.leaving.len() >= self.places.waiting {
+            state.evict_leaving();
+        }
         let refusal = self.refusal(&state, descriptor, source);
         match refusal {
             None => state.wait(id, waiting),
@@ -245,7 +259,7 @@ impl Admission {
         if let Some(reason) = refusal {
             self.turn_away(reason);
         }
-        Some(Place { admission: Arc::clone(self), id, leave, is_inside: false })
+        Some(Place { admission: Arc::clone(self), id, leave, stage: None })
     }
 
     /// Waits a moment where a connection has come for whom another one leaves: that one closes its file first.
@@ -261,7 +275,7 @@ impl Admission {
         let of_source = source.and_then(|source| state.by_source.get(&source)).copied().unwrap_or(0);
         if !places.ceiling.allows(descriptor) {
             Some(NO_FILES)
-        } else if state.inside + state.waiting.len() >= places.total {
+        } else if state.inside - state.leaving.len() + state.waiting.len() >= places.total {
             Some("the limit of connections is reached")
         } else if state.waiting.len() >= places.waiting {
             Some("too many connections have not logged in")
@@ -299,6 +313,11 @@ impl Admission {
 const NO_FILES: &str = "all open files that connections may have are taken";
 
 impl State {
+    /// Asks the one to leave that was closed first. Whether there was one.
+    fn evict_leaving(&mut self) -> bool {
+        self.leaving.pop_first().inspect(|(_, leave)| leave.notify_one()).is_some()
+    }
+
     fn wait(&mut self, id: u64, waiting: Waiting) {
         if let Some(source) = waiting.source {
             *self.by_source.entry(source).or_default() += 1;
@@ -336,19 +355,40 @@ impl Place {
         self.admission.state.lock().overflow.contains_key(&self.id)
     }
 
-    /// Whether the connection has not logged in.
+    /// Whether the connection has the place of one that has not logged in.
     pub(super) fn is_waiting(&self) -> bool {
-        !self.is_inside
+        self.stage.is_none()
     }
 
-    /// The connection has logged in: from now on nobody takes its place.
-    pub(super) fn log_in(&mut self) {
-        let mut state = self.admission.state.lock();
-        // Asked to leave in this very moment, it is on its way out.
-        if state.leave(self.id) {
-            state.inside += 1;
-            self.is_inside = true;
+    /// Whether others can take it.
+    pub(super) fn can_be_taken(&self) -> bool {
+        matches!(self.stage, None | Some(Stage::Over))
+    }
+
+    /// The connection has logged in, and has come so far. Nobody takes its place from now until it is over; but until it asks for a vhost that
+    /// holds for so many only.
+    pub(super) fn advance(&mut self, stage: Stage) {
+        if self.stage == Some(stage) || self.stage == Some(Stage::Over) {
+            return;
         }
+        let (places, mut state) = (&self.admission.places, self.admission.state.lock());
+        if self.stage.is_none() {
+            let has_room = state.entering < places.waiting.div_ceil(2);
+            let may_enter = stage == Stage::Open || stage == Stage::Handshake && has_room;
+            // Asked to leave in this very moment, it is on its way out.
+            if !may_enter || !state.leave(self.id) {
+                return;
+            }
+            state.inside += 1;
+        }
+        state.entering -= usize::from(self.stage == Some(Stage::Handshake));
+        state.entering += usize::from(stage == Stage::Handshake);
+        if stage == Stage::Over {
+            self.id = state.next;
+            state.next += 1;
+            state.leaving.insert(self.id, Arc::clone(&self.leave));
+        }
+        self.stage = Some(stage);
     }
 
     /// The connection comes from elsewhere than it seemed: a proxy has said so.
@@ -380,8 +420,10 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let mut state = self.admission.state.lock();
-        if self.is_inside {
+        if let Some(stage) = self.stage {
             state.inside -= 1;
+            state.entering -= usize::from(stage == Stage::Handshake);
+            state.leaving.remove(&self.id);
         } else {
             state.leave(self.id);
         }
@@ -464,12 +506,12 @@ mod tests {
         let mut above = enter(5);
         assert!(above.is_overflow(), "five have not logged in");
         // Even from there.
-        above.log_in();
-        inside.iter_mut().for_each(Place::log_in);
+        above.advance(Stage::Open);
+        inside.iter_mut().for_each(|place| place.advance(Stage::Open));
         assert!(!above.is_waiting() && !above.is_overflow());
         let mut more: Vec<Place> = (10..14).map(enter).collect();
         assert!(more.iter().all(|place| !place.is_overflow()));
-        more.iter_mut().for_each(Place::log_in);
+        more.iter_mut().for_each(|place| place.advance(Stage::Open));
         assert!(enter(20).is_overflow(), "ten connections in all");
         drop(inside);
         assert!(!enter(21).is_overflow());
@@ -484,10 +526,48 @@ mod tests {
         let mut first = admission.enter_with(50, None).unwrap();
         let second = admission.enter_with(50, None).unwrap();
         assert!(is_taken(&first));
-        first.log_in();
+        first.advance(Stage::Open);
         assert!(first.is_waiting());
         drop((first, second));
         assert_eq!(admission.state.lock().inside, 0);
+    }
+
+    #[test]
+    fn who_is_closed_makes_room_for_a_newcomer_when_they_are_many_or_files_are_short() {
+        for (open, count, descriptor, taken) in [(8, 2, 50, None), (0, 5, 50, Some(0)), (0, 2, 110, Some(0))] {
+            let admission = Admission::new("test", places());
+            let enter = |_| {
+                let mut place = admission.enter_with(50, None).unwrap();
+                place.advance(Stage::Open);
+                place
+            };
+            let (open, mut closed): (Vec<_>, Vec<_>) =
+                ((0..open).map(enter).collect(), (0..count).map(enter).collect());
+            closed.reverse();
+            closed.iter_mut().for_each(|place| place.advance(Stage::Over));
+            assert!(!closed.iter().any(is_taken));
+            let newcomer = admission.enter_with(descriptor, None).unwrap();
+            assert_eq!(closed.iter().rposition(is_taken), taken, "{count} {descriptor}");
+            assert_eq!(newcomer.is_overflow(), descriptor == 110);
+            assert!(!open.iter().any(is_taken));
+            drop((open, closed, newcomer));
+            let state = admission.state.lock();
+            assert_eq!((state.inside, state.leaving.len()), (0, 0));
+        }
+    }
+
+    #[test]
+    fn so_many_are_safe_that_have_logged_in_and_open_no_vhost() {
+        let admission = Admission::new("test", places());
+        let enter = |_| {
+            let mut place = admission.enter_with(50, None).unwrap();
+            place.advance(Stage::Handshake);
+            place
+        };
+        let mut all: Vec<Place> = (0..4).map(enter).collect();
+        assert_eq!(all.iter().position(Place::can_be_taken), Some(3));
+        all.iter_mut().for_each(|place| place.advance(Stage::Open));
+        assert!(!all.iter().any(Place::can_be_taken) && admission.state.lock().entering == 0);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, Interest};
 use tokio::time::{Instant, Sleep};
 
 use crate::broker::{DELIVERY_CREDIT_WORTH, Eventually, Outbox, Pending, Relay, Session, Verdict};
-use crate::model::front_end::{Departure, FrontEnd, Status};
+use crate::model::front_end::{Departure, FrontEnd, Stage, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::request::{Event, Request};
 use crate::model::statistics::{ConnectionFacts, ConnectionRecord, Protocol, TrafficNumber};
@@ -48,7 +48,7 @@ pub(super) const LAST_SILENCE: Duration = Duration::from_millis(20);
 const RELEASING: Duration = Duration::from_secs(20);
 /// How long the large message of a connection that has ended keeps its turn, if the disks do not take it.
 const PASSING_ON: Duration = Duration::from_secs(30);
-pub(super) const DISPLACED: &str = "connection closed before its login: others need its place";
+pub(super) const DISPLACED: &str = "connection closed before its login, or after its end: others need its place";
 /// Lists that grew longer than this are given back after a while.
 pub(super) const LIST_KEEP: usize = 256;
 /// That while. A connection that has done nothing in the second half of it is idle.
@@ -137,9 +137,9 @@ pub(super) async fn serve(
     }
 }
 
-/// Returns when a connection that has not logged in has to make room for others.
+/// Returns when a connection that is not open has to make room for others.
 async fn displaced(place: Option<&Place>) {
-    match place.filter(|place| place.is_waiting()) {
+    match place.filter(|place| place.can_be_taken()) {
         Some(place) => place.is_taken().await,
         None => std::future::pending().await,
     }
@@ -192,7 +192,7 @@ pub(super) async fn converse(
     let mut session = Session::new(&shared.broker, &outbox, id, link.peer.ip(), guest.seed).with_record(&record);
     if guest.resumes {
         // All come at once, and are not to take each other's places.
-        place.iter_mut().for_each(Place::log_in);
+        place.iter_mut().for_each(|place| place.advance(Stage::Open));
         session.resume_connection(!guest.has_left, shared.clock.now());
     }
     Box::pin(drive(shared, (stream, link), (protocol, session), (record, outbox), (place, stay))).await;
@@ -392,6 +392,7 @@ impl<P: FrontEnd> Driver<P> {
                 self.take_leave(until).await?;
                 continue;
             }
+            self.keep_place(self.protocol.stage());
             match self.wait_at_rest().await? {
                 // That has begun during the wait. What it did now could be delivered, and never confirmed.
                 Wake::Readable if self.is_for_next_leader() => {}
@@ -414,9 +415,12 @@ impl<P: FrontEnd> Driver<P> {
                 Wake::Other => {}
             }
             self.tick();
-            if let Some(place) = self.place.as_mut().filter(|it| it.is_waiting() && self.session.user().is_some()) {
-                place.log_in();
-            }
+        }
+    }
+
+    fn keep_place(&mut self, stage: Stage) {
+        if let Some(place) = self.place.as_mut().filter(|_| self.session.user().is_some()) {
+            place.advance(stage);
         }
     }
 
@@ -850,8 +854,13 @@ impl<P: FrontEnd> Driver<P> {
             (None, Err(error)) => tracing::warn!(connection = id.0, %peer, user, name, %error, "connection lost"),
             (None, Ok(())) => tracing::debug!(connection = id.0, %peer, user, name, "connection closed"),
         }
+        self.keep_place(Stage::Over);
         match (&outcome, self.end_of_input) {
-            (Ok(()), false) => self.stream.close().await,
+            (Ok(()), false) => tokio::select! {
+                biased;
+                () = self.stream.close() => {}
+                () = displaced(self.place.as_ref()) => {}
+            },
             (Ok(()), true) => self.stream.answer_close(),
             (Err(_), _) => {}
         }

@@ -84,6 +84,34 @@ fn a_refused_open_is_not_counted() {
     }
 }
 
+/// They are counted no more, and the broker waits half a minute for their close-ok.
+#[test]
+fn connections_that_do_not_answer_their_close_make_room_for_others() {
+    let Some(broker) = own_broker("[limits]\nconnections_without_login = 2\n") else { return };
+    let closed = |_| {
+        let mut client = connect_soon(&broker);
+        client.send(1, &channel::open());
+        client.expect(0, connection::CLOSE);
+        client
+    };
+    let mut all: Vec<Client> = (0..6).map(closed).collect();
+    all[..3].iter_mut().for_each(|client| client.expect_closed_socket(PATIENCE));
+    all[5].expect_silence(0);
+}
+
+#[test]
+fn a_channel_above_the_limit_is_never_open_and_publishes_nothing() {
+    let Some(broker) = own_broker("[limits]\nchannels_per_user = 2\n") else { return };
+    let mut owner = broker.connect();
+    let queue = owner.exclusive_queue(1, &none());
+    let mut client = broker.connect();
+    let mut bytes = channel::open().frame(2);
+    bytes.extend(client.message_bytes(2, &basic::publish("", &queue, 0), &Properties::default(), b"x"));
+    client.send_bytes(&bytes);
+    assert_eq!(client.read_frame(PATIENCE).map(|frame| frame.channel).ok(), Some(0), "the close comes first");
+    assert_eq!(owner.message_count(1, &queue), 0);
+}
+
 fn check_channel_limit(broker: &Broker, text: &str) {
     let mut first = broker.connect();
     first.open_channel(2);

@@ -840,8 +840,21 @@ def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
         with pytest.raises(pika.exceptions.ProbableAccessDeniedError, match="connection limit"):
             connect(node.amqp)
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="user limit of 1"):
-            # Its node opens the channel without asking the leader, whose refusal comes before any answer.
-            connections[0].channel().exchange_declare("amq.direct", passive=True)
+            connections[0].channel()
+
+
+def test_a_channel_that_no_leader_has_admitted_is_new_to_the_next_one():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, node = cluster.leader(), followers(cluster)[0]
+        assert ctl(leader, "set_user_limits", "guest", '{"max-channels": 2}').returncode == 0
+        connections = [connect(node.amqp) for _ in range(3)]
+        connections[0].channel().exchange_declare("amq.direct", passive=True)
+        leader.freeze()
+        with ThreadPoolExecutor() as pool:
+            opened = [pool.submit(connection.channel) for connection in connections[1:]]
+        assert sorted("user limit of 2" in str(it.exception()) for it in opened) == [False, True]
+        assert [it.result().queue_declare("", exclusive=True) for it in opened if not it.exception()]
 
 
 def test_who_acknowledges_nothing_gets_everything_once():

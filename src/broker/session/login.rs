@@ -270,24 +270,18 @@ impl Broker {
         self.change_counts(user, |counts| counts.connections = counts.connections.saturating_sub(1));
     }
 
-    /// Counts a channel even when it is refused: its connection closes and uncounts all of its channels.
+    /// Counts a channel, unless a limit of the node or the user is reached and it is not one that was let in before.
     pub(super) fn count_channel(
         &self,
         record: &ConnectionRecord,
         node: u16,
         user: Option<&User>,
+        was_let_in: bool,
     ) -> Result<(), Exception> {
         let limits = self.limits();
         let mut counts = self.per_node.entry(node).or_default();
-        let open = counts.channels;
-        counts.channels += 1;
-        drop(counts);
-        let mut of_user = 0;
-        self.change_counts(user.map(|user| &user.name), |counts| {
-            of_user = counts.channels;
-            counts.channels += 1;
-        });
-        if limits.channels != 0 && open >= limits.channels {
+        if limits.channels != 0 && counts.channels >= limits.channels && !was_let_in {
+            drop(counts);
             let node = record.facts.lock().node.clone();
             let node = node.as_deref().unwrap_or(&self.settings.node_name);
             return Err(Exception::not_allowed(format!(
@@ -296,12 +290,18 @@ impl Broker {
             )));
         }
         let max = limit_of(user.and_then(|user| user.limits.max_channels), limits.channels_per_user);
-        if let Some(max) = max.filter(|max| of_user >= *max) {
+        let mut reached = None;
+        self.change_counts(user.map(|user| &user.name), |counts| {
+            reached = max.filter(|max| counts.channels >= *max && !was_let_in);
+            counts.channels += usize::from(reached.is_none());
+        });
+        if let Some(max) = reached {
             let user = user.map_or("", |user| user.name.as_str());
             return Err(Exception::not_allowed(format!(
                 "number of channels opened for user '{user}' has reached the maximum allowed user limit of {max}"
             )));
         }
+        counts.channels += 1;
         Ok(())
     }
 

@@ -510,15 +510,14 @@ impl Session {
     }
 
     fn open_channel(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
+        let (node, user) = (self.connection.node(), self.user.as_deref());
+        if let Err(exception) = self.broker.count_channel(&self.record, node, user, self.is_returning) {
+            // A hard error. Until the connection has closed, what comes for a channel that is not known is dropped.
+            return events.push(Event::Exception { channel: Some(channel), exception });
+        }
         let (number, may_be_within_transaction) = (channel.number, self.is_returning);
         let state = SessionChannel { number, may_be_within_transaction, ..SessionChannel::default() };
         self.channels.insert(channel.serial, state);
-        if let Err(exception) = self.broker.count_channel(&self.record, self.connection.node(), self.user.as_deref())
-            && !self.is_returning
-        {
-            // A hard error: the connection closes, and with it everything is uncounted.
-            events.push(Event::Exception { channel: Some(channel), exception });
-        }
         if !self.was_announced {
             self.announce_channel("channel.created", channel.number);
         }

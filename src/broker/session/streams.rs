@@ -11,10 +11,11 @@ use crate::model::ids::{ChannelRef, ConsumerId, QueueId};
 use crate::model::names::{ExchangeName, QueueName, RoutingKey, VhostName};
 use crate::model::request::{Answer, DeclareQueue, Event};
 use crate::model::statistics::StreamTotal;
-use crate::model::stream::{Progress, StreamAnswer, StreamAsk, StreamEvent, StreamOrder, StreamRefusal};
+use crate::model::stream::{Progress, ROUTINE, StreamAnswer, StreamAsk, StreamEvent, StreamOrder, StreamRefusal};
 use crate::model::table::{FieldTable, FieldValue};
 
 use super::super::auth::{Access, ResourceKind};
+use super::super::authority::Authority;
 use super::super::envelope::Envelope;
 use super::super::journal::Held;
 use super::super::metadata::{Existed, NewQueue, Operation, Refusal};
@@ -126,6 +127,9 @@ impl Session {
             StreamAsk::Ask { stream, question } => {
                 self.may(Access::Read, ResourceKind::Queue, stream.as_str())?;
                 self.order_by_name(&stream, StreamOrder::Ask { number, question })
+            }
+            StreamAsk::CheckAgain { .. } if number == ROUTINE && matches!(self.authority, Authority::Remote(_)) => {
+                Ok(None)
             }
             StreamAsk::CheckAgain { stream, publishers, readers } => {
                 events.extend(self.check_again(stream, &publishers, &readers));

@@ -1,5 +1,6 @@
 //! One connection of the stream protocol: greeting, login, commands and their answers, publishers and subscriptions.
 
+mod rechecking;
 mod told;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +10,15 @@ use std::sync::Arc;
 use super::wire::{COMMANDS, Fields, RESPONSE, code, frame, key, put_count, put_map, put_string, total_of};
 use super::{StreamSettings, publish};
 use crate::model::exception::ReplyCode;
-use crate::model::front_end::Status;
+use crate::model::front_end::{Stage, Status};
 use crate::model::ids::{ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::names::{ExchangeName, QueueName, RoutingKey, UserName, VhostName, without_line_ends};
 use crate::model::output::Output;
 use crate::model::request::{Event, Mechanism, Request};
 use crate::model::statistics::{ConnectionRecord, ConnectionState, StreamReader, StreamTotal};
 use crate::model::stream::{
-    Address, Append, GroupMember, Handle, Nodes, OffsetSpec, ReadRequest, StreamAnswer, StreamAsk, StreamOrder,
-    StreamQuestion,
+    Address, Append, GroupMember, Handle, Nodes, OffsetSpec, ROUTINE, ReadRequest, StreamAnswer, StreamAsk,
+    StreamOrder, StreamQuestion,
 };
 use crate::model::table::{ARGUMENTS_MAX, FieldTable, FieldValue};
 use crate::protocol::budget::Charge;
@@ -124,6 +125,8 @@ pub struct Connection {
     publishers: BTreeMap<u8, Publisher>,
     subscriptions: BTreeMap<u8, Subscription>,
     next_update: u32,
+    /// When it is asked next whether the user may still publish.
+    recheck_at: Timestamp,
     /// The version of `Deliver` that the client reads.
     deliver_version: u16,
     /// The serial of the last [`Append`].
@@ -172,6 +175,7 @@ impl Connection {
             publishers: BTreeMap::new(),
             subscriptions: BTreeMap::new(),
             next_update: 0,
+            recheck_at: now.plus(rechecking::RECHECK_MS),
             deliver_version: 1,
             appends: 0,
             has_written: false,
@@ -205,6 +209,14 @@ impl Connection {
 
     pub(super) fn set_requests_max(&mut self, requests_max: usize) {
         self.requests_max = requests_max;
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        match self.state {
+            State::Greeting | State::LoggingIn | State::Tuning | State::Opening => Stage::Handshake,
+            State::OpeningVhost | State::Running => Stage::Open,
+            State::Closing | State::Silent | State::Closed => Stage::Over,
+        }
     }
 
     pub(super) fn status(&self) -> Status {
@@ -467,7 +479,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<()> {
         if matches!(key, key::PUBLISH | key::CREDIT | key::STORE_OFFSET) {
-            return self.unanswered((key, version), fields, requests);
+            return self.unanswered((key, version), fields, now, requests);
         }
         let command = (key, fields.long()?);
         if key == key::CONSUMER_UPDATE | RESPONSE && version == 1 {
@@ -519,10 +531,13 @@ impl Connection {
         &mut self,
         (key, version): (u16, u16),
         mut fields: Fields<'_>,
+        now: Timestamp,
         requests: &mut Vec<Request>,
     ) -> Option<()> {
         match (key, version) {
-            (key::PUBLISH, 1 | 2) => self.publish(fields, version, requests),
+            (key::PUBLISH, 1 | 2) => {
+                self.publish(fields, version, requests).map(|()| self.recheck_if_due(now, requests))
+            }
             (key::CREDIT, 1) => {
                 let (subscription, credit) = (fields.octet()?, fields.short()?.cast_signed());
                 self.credit(subscription, credit, requests)
@@ -634,7 +649,7 @@ impl Connection {
     fn ask(&mut self, command: Option<((u16, u32), Joins)>, ask: StreamAsk, requests: &mut Vec<Request>) {
         let number = self.next_number;
         // 0 is nobody's.
-        self.next_number = self.next_number.checked_add(1).unwrap_or(1);
+        self.next_number = number % (ROUTINE - 1) + 1;
         if let Some(((key, correlation), joins)) = command {
             self.asked = Some((number, Asked { key, correlation, joins }));
         }
@@ -669,16 +684,6 @@ impl Connection {
             }
         }
         Some(())
-    }
-
-    /// Has it asked anew whether the user may have its publishers and subscriptions.
-    fn check_again(&mut self, requests: &mut Vec<Request>) {
-        let mut streams: BTreeMap<QueueId, (Vec<u8>, Vec<ConsumerId>)> = BTreeMap::new();
-        self.publishers.iter().for_each(|(number, it)| streams.entry(it.id).or_default().0.push(*number));
-        self.subscriptions.values().for_each(|it| streams.entry(it.id).or_default().1.push(it.consumer));
-        for (stream, (publishers, readers)) in streams {
-            self.ask(None, StreamAsk::CheckAgain { stream, publishers, readers }, requests);
-        }
     }
 
     fn declare_publisher(

@@ -1,7 +1,7 @@
 //! A connection of the stream protocol as its driver sees it.
 
 use super::Connection;
-use crate::model::front_end::{FrontEnd, Status};
+use crate::model::front_end::{FrontEnd, Stage, Status};
 use crate::model::ids::Timestamp;
 use crate::model::output::Output;
 use crate::model::request::{Event, Request};
@@ -49,6 +49,10 @@ impl FrontEnd for Connection {
 
     fn set_requests_max(&mut self, requests_max: usize) {
         self.set_requests_max(requests_max);
+    }
+
+    fn stage(&self) -> Stage {
+        self.stage()
     }
 
     fn status(&self) -> Status {

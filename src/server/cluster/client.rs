@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
 use crate::broker::{NO_LEADER, OVERDRAFT_MAX};
-use crate::model::front_end::Status;
+use crate::model::front_end::{Stage, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::narrow::narrow;
@@ -257,10 +257,16 @@ impl<P: Relayed> Client<P> {
         // Others may wait for that, and the rest can take half a minute.
         let intake = self.intake.end().then_some(self.intake);
         drop((self.protocol, self.room));
-        let Self { cluster, guest, mut stream, mut session, era, is_broken_off, end_of_input, .. } = *self;
+        let Self { cluster, guest, mut stream, mut session, mut place, era, is_broken_off, end_of_input, .. } = *self;
+        place.advance(Stage::Over);
+        let place = &place;
         let closed = async move {
             match (outcome, end_of_input) {
-                (Ok(()), false) => stream.close().await,
+                (Ok(()), false) => tokio::select! {
+                    biased;
+                    () = stream.close() => {}
+                    () = place.is_taken() => {}
+                },
                 (Ok(()), true) => stream.answer_close(),
                 (Err(_), _) => {}
             }
@@ -320,6 +326,10 @@ impl<P: Relayed> Client<P> {
                 let_others_run().await;
                 continue;
             }
+            let was_logged_in = self.session.is_logged_in();
+            if was_logged_in {
+                self.place.advance(self.protocol.stage());
+            }
             let wake = self.wait(&mut era, ending, &mut outage).await?;
             match wake {
                 Wake::Client | Wake::Link => {
@@ -349,8 +359,7 @@ impl<P: Relayed> Client<P> {
                 }
                 Wake::Time => self.tick(),
             }
-            if self.place.is_waiting() && self.session.is_logged_in() {
-                self.place.log_in();
+            if !was_logged_in && self.session.is_logged_in() {
                 self.leave_if_shunned();
             }
         }
@@ -888,7 +897,7 @@ impl<P: Relayed> Client<P> {
         let needs_room = !matches!(self.link, Some(Stream::Pipe(_))) && waiting < OUTPUT_MAX;
         let incoming = incoming.filter(|_| needs_room);
         let is_admitted = self.room.admits(incoming, waiting);
-        if self.protocol.is_over() {
+        if self.protocol.stage() == Stage::Over {
             self.room.hurry();
         }
         (is_admitted && fits, incoming)
@@ -947,7 +956,7 @@ impl<P: Relayed> Client<P> {
             changed = era.changed() => Ok(if changed.is_ok() { Wake::Era } else { Wake::Ending }),
             _ = ending.changed() => Ok(Wake::Ending),
             _ = outage.changed() => Ok(Wake::Outage),
-            () = self.place.is_taken(), if self.place.is_waiting() => Ok(Wake::Displaced),
+            () = self.place.is_taken(), if self.place.can_be_taken() => Ok(Wake::Displaced),
             () = self.room.take(incoming), if !has_room => Ok(Wake::Time),
             () = self.intake.turn() => Ok(Wake::Time),
             stream = finding => Ok(Wake::Found(stream)),

@@ -31,9 +31,6 @@ pub(super) trait Relayed: FrontEnd + Send + 'static {
     /// Whether it has asked the broker to end the connection, and waits for the answer.
     fn is_ending(&self) -> bool;
 
-    /// Whether it is closed but for the last words.
-    fn is_over(&self) -> bool;
-
     /// What the client has got and not settled.
     fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)>;
 
@@ -62,10 +59,6 @@ impl Relayed for amqp091::Connection {
 
     fn is_ending(&self) -> bool {
         self.is_ending()
-    }
-
-    fn is_over(&self) -> bool {
-        self.is_over()
     }
 
     fn deliveries(&self) -> impl Iterator<Item = (QueueId, ConsumerId, MessageIndex)> {
@@ -99,10 +92,6 @@ impl Relayed for streams::Connection {
     }
 
     fn is_ending(&self) -> bool {
-        false
-    }
-
-    fn is_over(&self) -> bool {
         false
     }
 

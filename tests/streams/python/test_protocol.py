@@ -134,6 +134,21 @@ def test_a_client_that_logs_in_again_loses_what_it_may_not_have_any_more(broker,
         assert broker.get(f"stream/publishers/%2F/{name}") == []
 
 
+def test_a_publisher_ends_soon_after_its_permission(broker, name):
+    def answer() -> int:
+        client.send_batch(range(1))
+        return client.read()[0]
+
+    broker.add_user(name)
+    with broker.client(login=plain(name)) as client:
+        client.create(name)
+        client.declare_publisher(name)
+        client.publish(range(1))
+        broker.ctl("set_permissions", name, ".*", "^$", ".*")
+        eventually(answer, wire.METADATA_UPDATE)
+        assert broker.get(f"stream/publishers/%2F/{name}") == []
+
+
 def test_a_certificate_is_a_login(broker, name):
     # The certificate of the broker does for a client as well.
     broker.add_user("localhost", configure=f"^{name}$")

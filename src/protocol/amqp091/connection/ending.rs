@@ -3,6 +3,7 @@
 
 use super::super::channel::{Channel, Kept};
 use super::{Connection, OUTPUT_MAX, Phase, SILENCE_MS, State, connection_close_ok};
+use crate::model::front_end::Stage;
 use crate::model::ids::Timestamp;
 use crate::model::request::Request;
 
@@ -44,10 +45,13 @@ impl Connection {
         channel.kept.front().map_or_else(|| channel.is_waiting() && !self.is_alarmed(), is_handled_soon)
     }
 
-    /// Whether it is closed but for the last words.
     #[must_use]
-    pub fn is_over(&self) -> bool {
-        matches!(self.state, State::Ended | State::Closing | State::Silent)
+    pub fn stage(&self) -> Stage {
+        match self.state {
+            State::Header | State::Starting | State::LoggingIn | State::Tuning | State::Opening => Stage::Handshake,
+            State::OpeningVhost | State::Running | State::Draining | State::Ending => Stage::Open,
+            State::Ended | State::Closing | State::Silent | State::Closed => Stage::Over,
+        }
     }
 
     /// The broker has ended it.

@@ -37,7 +37,11 @@ impl Connection {
         self.channels.insert(number, Box::new(Channel::new(reference, self.settings.default_prefetch, record, charge)));
         requests.push(Request::OpenChannel(reference));
         let reply = channel_class::AMQPMethod::OpenOk(channel_class::OpenOk {});
-        self.send(number, &AMQPClass::Channel(reply));
+        // The broker's limits may refuse it.
+        self.with_channel(number, now, requests, |channel, turn| {
+            channel.proceed(turn, Some(AMQPClass::Channel(reply)));
+            Ok(())
+        });
     }
 
     /// What one more channel takes, or why there cannot be one.

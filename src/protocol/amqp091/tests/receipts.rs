@@ -28,7 +28,9 @@ impl Client {
             let mut requests = Vec::new();
             let input = [method(number, (20, 10), &short("")), method(number, ids, &fields)].concat();
             connection.receive(&input, NOW, &mut requests);
-            let [Request::OpenChannel(channel), Request::Ask { ask, .. }] = &requests[..] else {
+            let Some(&Request::OpenChannel(channel)) = requests.first() else { panic!("{requests:?}") };
+            connection.handle(Event::Answer { channel, answer: Answer::Done }, NOW, &mut requests);
+            let [Request::OpenChannel(channel), _, Request::Ask { ask, .. }] = &requests[..] else {
                 panic!("{requests:?}")
             };
             channels.push(*channel);

@@ -15,10 +15,11 @@ use crate::model::request::{Answer, Ask, Delivery, Event, Request, SettleOutcome
 fn open(connection: &mut super::Connection, number: u16) -> ChannelRef {
     let mut requests = Vec::new();
     connection.receive(&method(number, (20, 10), &short("")), NOW, &mut requests);
-    match requests[..] {
-        [Request::OpenChannel(reference)] => reference,
-        _ => panic!("{requests:?}"),
-    }
+    let [Request::OpenChannel(channel), Request::Ask { ask: Ask::Proceed, .. }] = requests[..] else {
+        panic!("{requests:?}")
+    };
+    connection.handle(Event::Answer { channel, answer: Answer::Done }, NOW, &mut requests);
+    channel
 }
 
 fn consume(connection: &mut super::Connection, channel: ChannelRef, tag: &str) -> ConsumerId {

@@ -114,7 +114,8 @@ fn input_waits_where_it_is_until_requests_are_handled() {
     for requests_max in [1, 3, 32, usize::MAX] {
         let (bodies, most) = published_in_steps(&bytes, requests_max);
         assert!(bodies == expected, "{requests_max}: all of them, in order");
-        assert!(most <= requests_max, "{most} requests at a time");
+        // To open a channel is two.
+        assert!(most <= requests_max.max(2), "{most} requests at a time");
     }
 }
 
