@@ -147,7 +147,9 @@ impl WalFile {
             if self.length > length {
                 self.file.set_length(length)?;
             }
-            fill(&*self.file, self.length, bytes)?;
+            // Without a header it may be one whose sync has failed: then the disk has its length only once its end is written anew.
+            let sure = if self.salt.is_none() { self.length.min(length - BLOCK) } else { self.length };
+            fill(&*self.file, sure, bytes)?;
             // Its header says that it is so long.
             if self.length < length || self.salt.is_none() {
                 self.file.sync()?;

@@ -143,6 +143,17 @@ fn a_recycled_file_that_finds_no_space_is_removed() {
 }
 
 #[test]
+fn a_file_whose_first_sync_has_failed_is_as_long_as_it_says_when_it_is_used_after_all() {
+    let disk = MemoryDisk::new();
+    disk.fail_next(Operation::Sync, ErrorKind::Other, 0);
+    assert!(WalFile::make(&disk, 1, FILE, Fresh::Allocated).is_err());
+    disk.kill();
+    replayed(&disk, 0).unwrap().0.spare.remove(0).recycle(&disk, 2, FILE).unwrap();
+    disk.crash(&mut Random::new(0));
+    assert_eq!(replayed(&disk, 0).unwrap().0.reports, []);
+}
+
+#[test]
 fn failures_name_the_file() {
     let disk = MemoryDisk::new();
     let mut writer = writer(&disk);
