@@ -831,9 +831,11 @@ def test_limits_refuse_nothing_that_a_client_had_when_another_node_leads():
         cluster.wait_for_voters(3)
         leader, node = cluster.leader(), followers(cluster)[0]
         connections = [connect(node.amqp) for _ in range(2)]
-        channels = [connection.channel() for connection in connections]
+        channels, without_channel = [connection.channel() for connection in connections], connect(node.amqp)
         assert ctl(leader, "set_vhost_limits", '{"max-connections": 1}').returncode == 0
         assert ctl(leader, "set_user_limits", "guest", '{"max-connections": 1, "max-channels": 1}').returncode == 0
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="user limit of 1"):
+            without_channel.channel()
         leader.end()
         for channel in channels:
             channel.queue_declare("", exclusive=True)

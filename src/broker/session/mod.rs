@@ -510,7 +510,9 @@ impl Session {
     }
 
     fn open_channel(&mut self, channel: ChannelRef, events: &mut Vec<Event>) {
-        let (node, user) = (self.connection.node(), self.user.as_deref());
+        // The login has the user of today, with limits that were set since it connected.
+        let user = self.login.as_ref().map(|login| &*login.user).or(self.user.as_deref());
+        let node = self.connection.node();
         if let Err(exception) = self.broker.count_channel(&self.record, node, user, self.is_returning) {
             // A hard error. Until the connection has closed, what comes for a channel that is not known is dropped.
             return events.push(Event::Exception { channel: Some(channel), exception });
