@@ -74,7 +74,8 @@ pub(super) struct Absent {
 
 impl Absent {
     pub(super) fn of(disk: &dyn Storage) -> Result<Self, LogError> {
-        let (lists, there) = (load(disk)?, present(disk)?);
+        // One that cannot be opened is named by whoever reads it.
+        let (lists, there) = (load(disk)?, present(disk, |wal| Ok(wal::is_empty(disk, wal).unwrap_or(false)))?);
         let is_unknown = lists.as_ref().is_none_or(|lists| lists.was_damaged);
         let Listed { numbers, ended } = lists.unwrap_or_default().listed;
         Ok(Self { numbers: [0, 1].map(|kind| &numbers[kind] - &there[kind]), ended, is_unknown })
@@ -141,7 +142,7 @@ impl Manifest {
 
     /// Lists the files that there are. Their names are durable, and so is what has come of those that were absent.
     pub(super) fn renew(&self) -> Result<(), LogError> {
-        let there = Listed { numbers: present(&*self.disk)?, ended: None };
+        let there = Listed { numbers: present(&*self.disk, |wal| wal::is_empty(&*self.disk, wal))?, ended: None };
         let renewed = self.change(|listed| std::mem::replace(listed, there) != *listed);
         renewed.map_err(failed("write"))
     }
@@ -264,13 +265,14 @@ impl Storage for Manifest {
     }
 }
 
-fn present(disk: &dyn Storage) -> Result<Numbers, LogError> {
+/// The files that there are, but for those of the WAL that are empty.
+fn present(disk: &dyn Storage, is_empty: impl Fn(u64) -> Result<bool, LogError>) -> Result<Numbers, LogError> {
     let mut there = Numbers::default();
     for directory in [segment::DIRECTORY, wal::DIRECTORY] {
         let failed = |error| LogError::Io { path: directory.to_owned(), action: "list", error };
         let names = disk.list(directory).map_err(failed)?;
         for (kind, number) in names.iter().filter_map(|name| Kind::of_path(&format!("{directory}/{name}"))) {
-            if !(matches!(kind, Kind::Wal) && wal::is_empty(disk, number)) {
+            if !(matches!(kind, Kind::Wal) && is_empty(number)?) {
                 there[kind as usize].insert(number);
             }
         }

@@ -41,9 +41,10 @@ pub(super) fn sequence_of(name: &str) -> Option<u64> {
     (sequence > 0 && path(sequence).ends_with(&format!("/{name}"))).then_some(sequence)
 }
 
-/// Whether a file is known to be too short for a header: it was never finished, or nothing is left of it.
-pub(super) fn is_empty(disk: &dyn Storage, sequence: u64) -> bool {
-    disk.open(&path(sequence)).and_then(|file| file.length()).is_ok_and(|length| length < BLOCK)
+/// Whether a file is too short for a header: it was never finished, or nothing is left of it.
+pub(super) fn is_empty(disk: &dyn Storage, sequence: u64) -> Result<bool, LogError> {
+    let length = disk.open(&path(sequence)).and_then(|file| file.length());
+    length.map(|length| length < BLOCK).map_err(|error| LogError::Io { path: path(sequence), action: "open", error })
 }
 
 /// Whether a file has less than it was made with, or no header to tell.
@@ -147,9 +148,7 @@ impl WalFile {
             if self.length > length {
                 self.file.set_length(length)?;
             }
-            // Without a header it may be one whose sync has failed: then the disk has its length only once its end is written anew.
-            let sure = if self.salt.is_none() { self.length.min(length - BLOCK) } else { self.length };
-            fill(&*self.file, sure, bytes)?;
+            fill(&*self.file, self.length, bytes)?;
             // Its header says that it is so long.
             if self.length < length || self.salt.is_none() {
                 self.file.sync()?;

@@ -82,6 +82,9 @@ pub(in crate::log) fn replay(
     recovery.cut_off(&candidates)?;
     let mut files = Vec::new();
     for Candidate { file, survey, .. } in candidates {
+        if file.salt.is_none() && survey.found.is_empty() {
+            write_end_again(&file)?;
+        }
         // A process that died may have left what was never synced: the header of a prepared file, too, or its length.
         file.file.sync().map_err(|error| failed(&file, "sync", error))?;
         // One without a header was never finished, and one where all was cut off is better begun anew.
@@ -360,6 +363,13 @@ fn open(disk: &dyn Storage, sequence: u64, flushed: u64) -> Result<Candidate, Lo
     let survey = survey(&file)?;
     is_unknown &= survey.found.is_empty();
     Ok(Candidate { file, survey, is_unknown, given_length })
+}
+
+/// Has the next sync make the length of an unfinished file durable. If its first sync has failed, that length is in the cache alone and no
+/// later sync knows of it; but the manifest and the header that it gets rely on it.
+fn write_end_again(file: &WalFile) -> Result<(), LogError> {
+    let Some(last) = file.length.checked_sub(1) else { return Ok(()) };
+    overwrite(file, last, &Reader::new(file, file.length).bytes(last, 1)?)
 }
 
 fn overwrite(file: &WalFile, offset: u64, bytes: &[u8]) -> Result<(), LogError> {
