@@ -20,6 +20,8 @@ pub mod plugin;
 pub mod policy;
 pub mod random;
 pub mod request;
+#[cfg(test)]
+pub(crate) mod seeds;
 pub mod source;
 pub mod statistics;
 pub mod stream;

@@ -232,8 +232,9 @@ impl Client {
     fn handle(&mut self, event: Event, oracle: &mut Oracle) {
         match event {
             Event::Deliver { queue, delivery } => self.on_deliver(queue, &delivery, oracle),
-            // It has waited for the log, which the end of a channel does not; front ends know it by its serial.
+            // They have waited for the log, which the end of a channel does not; front ends know them by their serials.
             Event::Confirm { channel, .. } if self.closed.contains(&channel.serial) => {}
+            Event::ConsumerCancelled { consumer, .. } if self.closed.contains(&consumer.serial) => {}
             Event::Confirm { channel, first, last, confirmed } => {
                 for sequence in first..=last {
                     self.verdict(channel, sequence, confirmed, oracle);
@@ -269,7 +270,6 @@ impl Client {
                 }
             }
             Event::ConsumerCancelled { consumer, .. } => {
-                assert!(!self.closed.contains(&consumer.serial), "an event of a channel that is closed");
                 self.channels.get_mut(&consumer.channel).unwrap().consumers.remove(&consumer);
             }
             other => panic!("{other:?}"),

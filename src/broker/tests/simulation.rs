@@ -16,6 +16,7 @@ use crate::model::random::Random;
 use crate::model::request::{
     Answer, Ask, BindingRequest, ConsumeRequest, DeclareQueue, Event, Request, SettleOutcome, Settlement,
 };
+use crate::model::seeds;
 use crate::model::table::FieldTable;
 use crate::queue::QueueCounts;
 
@@ -381,25 +382,14 @@ impl Simulation {
     }
 }
 
-/// Runs every seed; one that fails is named.
-fn seeds(seeds: std::ops::Range<u64>, shards: u16) {
-    for seed in seeds {
-        let outcome = std::panic::catch_unwind(|| run(seed, shards));
-        if let Err(panic) = outcome {
-            eprintln!("failed: seed {seed} with {shards} shards");
-            std::panic::resume_unwind(panic);
-        }
-    }
-}
-
 #[test]
 fn random_traffic_on_one_shard() {
-    seeds(0..200, 1);
+    seeds::run(200, |seed| run(seed, 1));
 }
 
 #[test]
 fn random_traffic_on_three_shards() {
-    seeds(1000..1200, 3);
+    seeds::run(200, |seed| run(seed, 3));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::{OPTIONS, head, indexes, losses, payload};
 use crate::log::memory::MemoryDisk;
 use crate::log::{Batch, CommitError, Keeping, Log, LogId, Opened, Options, Range, release_reserve};
 use crate::model::random::Random;
+use crate::model::seeds;
 
 const FILE: u64 = 128 * 1024;
 const ENTRY: usize = 2000;
@@ -80,7 +81,7 @@ impl Life {
 
 #[test]
 fn deaths_make_room_on_a_full_disk() {
-    for seed in 0..300 {
+    seeds::run(300, |seed| {
         let mut life = Life::new(seed);
         while life.live.end < 400 {
             life.append();
@@ -101,7 +102,7 @@ fn deaths_make_room_on_a_full_disk() {
         life.maintain(50);
         assert!(!life.opened.log.is_short(), "seed {seed}: {:?}", life.files());
         life.restart();
-    }
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::repair::among;
 use super::*;
 use crate::log::{Missing, NextEntries, Position, Promise, Proposal, Range};
+use crate::model::seeds;
 
 const GROUP: LogId = LogId(7 << 48);
 /// A log that it keeps besides its own.
@@ -304,7 +305,7 @@ fn settle_proposed(writer: &mut Writer, index: u64, first: u64, last: u64) {
 
 #[test]
 fn damage_is_told_and_breaks_nothing_else() {
-    for seed in 0..400 {
+    seeds::run(400, |seed| {
         let (disk, mut random) = (MemoryDisk::new(), crate::model::random::Random::new(seed));
         let Opened { log, mut writer, .. } = open(&disk);
         for term in 1..6 {
@@ -332,7 +333,7 @@ fn damage_is_told_and_breaks_nothing_else() {
         } else if !losses(&opened.reports).is_empty() {
             assert!(found.is_none_or(|group| group.is_broken), "seed {seed}: {:?}", opened.reports);
         }
-    }
+    });
 }
 
 #[test]

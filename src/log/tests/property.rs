@@ -10,6 +10,7 @@ use super::*;
 use crate::log::memory::Operation;
 use crate::log::{LogError, Range, RecoveredLog};
 use crate::model::random::Random;
+use crate::model::seeds;
 
 const OPERATIONS: [Operation; 9] = [
     Operation::Open,
@@ -67,12 +68,13 @@ struct Run {
 
 #[test]
 fn random_histories_keep_what_was_confirmed() {
-    let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first = variable("WARREN_SEED").unwrap_or(0);
-    for seed in first..first + variable("WARREN_SEEDS").unwrap_or(2_000) {
-        let run = std::panic::catch_unwind(|| run(seed));
-        assert!(run.is_ok(), "failed with WARREN_SEED={seed} WARREN_SEEDS=1");
-    }
+    seeds::run(seeds::asked(2_000), run);
+}
+
+/// An unfinished WAL file was listed: its first sync had failed, or it could not be opened to see that it is empty.
+#[test]
+fn histories_that_told_of_losses_that_were_none() {
+    [5709, 20528, 31156].into_iter().for_each(run);
 }
 
 fn run(seed: u64) {

@@ -8,6 +8,7 @@ use super::super::memory::{MemoryDisk, Operation};
 use super::super::{Batch, CommitError, Copies, Head, Log, LogError, LogId, Opened, Options, Range, Storage, verify};
 use super::{KEEP_ALL, OPTIONS, commit, flush, head, losses, payload, settle};
 use crate::model::random::Random;
+use crate::model::seeds;
 
 pub(super) const STEP: u64 = 7;
 /// An entry fills a block of the WAL.
@@ -220,8 +221,8 @@ fn live(disk: &MemoryDisk, opened: &mut Opened, model: &mut Model, dice: &mut Ra
 
 #[test]
 fn streams_are_whole_wherever_the_power_fails() {
-    let mut with_files = 0;
-    for seed in 0..150 {
+    let with_files = seeds::run(150, |seed| {
+        let mut with_files = 0;
         let (disk, mut dice) = (MemoryDisk::new(), Random::new(seed));
         let mut model = Model::from([(1, (0, 0)), (2, (0, 0))]);
         for _ in 0..8 {
@@ -239,8 +240,9 @@ fn streams_are_whole_wherever_the_power_fails() {
             with_files += u32::from(files(&disk).iter().any(|path| path.ends_with(".wal")));
             if dice.next_bits().is_multiple_of(3) { disk.kill() } else { disk.crash(&mut dice) }
         }
-    }
-    assert!(with_files > 300, "{with_files}");
+        with_files
+    });
+    assert!(with_files.iter().sum::<u32>() > 300, "{with_files:?}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::node::{Process, founding};
 use super::oracle::Oracle;
 use crate::log::memory::MemoryDisk;
 use crate::model::random::Random;
+use crate::model::seeds;
 
 const STEP_MS: u64 = 10;
 const BEAT_MS: u64 = 100;
@@ -278,7 +279,7 @@ fn run(seed: u64, mutation: Mutation) -> u64 {
 
 #[test]
 fn no_two_nodes_speak_at_once() {
-    let mut waits = super::run_seeds(|seed| run(seed, Mutation::None));
+    let mut waits = seeds::run(seeds::asked(super::SEEDS), |seed| run(seed, Mutation::None));
     waits.sort_unstable();
     eprintln!("ms until a node speaks: {:?}", [50, 90, 99, 100].map(|rank| waits[(waits.len() - 1) * rank / 100]));
 }

@@ -11,25 +11,17 @@ mod oracle;
 mod scripts;
 mod world;
 
-use std::panic;
+use crate::model::seeds;
 
 use mutations::Mutation;
 use oracle::Seen;
 use world::World;
 
-/// What comes of each seed that is asked for.
-fn run_seeds<T>(run: fn(u64) -> T) -> Vec<T> {
-    let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first = variable("WARREN_SEED").unwrap_or(0);
-    let run = |seed| {
-        panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("failed with WARREN_SEED={seed} WARREN_SEEDS=1"))
-    };
-    (first..first + variable("WARREN_SEEDS").unwrap_or(2_000)).map(run).collect()
-}
+const SEEDS: u64 = 2_000;
 
 #[test]
 fn groups_keep_what_is_committed() {
-    let seen = run_seeds(|seed| World::new(seed, Mutation::None).run());
+    let seen = seeds::run(seeds::asked(SEEDS), |seed| World::new(seed, Mutation::None).run());
     if seen.len() >= 500 {
         let sum = |what: fn(&Seen) -> u64| seen.iter().map(what).sum::<u64>();
         let rare = [

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::faults::Fault;
 use super::mutations::Mutation;
 use super::tally::{Seen, Tally};
-use super::{AMQP, BEATS, BOTH, Dice, Mood, SEEDS_FOR_ALL, World, node, place, run_all, seeds, watch};
+use super::{AMQP, BEATS, BOTH, Dice, Mood, SEEDS_FOR_ALL, World, node, place, run_all, seed_count, watch};
 use crate::broker::Letter;
 use crate::model::random::Random;
 use crate::raft::link::{BEAT, GROUPS, Receiver, Sender};
@@ -185,11 +185,11 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
 
 #[test]
 fn what_a_cluster_confirmed_survives_whatever_happens_to_its_links() {
-    let count = seeds().div_ceil(4);
+    let count = seed_count().div_ceil(4);
     let tally = run_all(count, |seed| run_with(seed, Mutation::None));
     let mut all =
         vec![Seen::NoCredit, Seen::LostWithLink, Seen::LinkTimedOut, Seen::BeatWentAhead, Seen::FilledFromSegments];
     all.extend(Fault::OF_LINKS.map(Seen::Fault));
     all.retain(|seen| tally.count(*seen) < count / 10);
-    assert!(seeds() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");
+    assert!(seed_count() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");
 }

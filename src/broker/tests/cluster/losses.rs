@@ -7,7 +7,7 @@ use super::faults::Fault;
 use super::machine::End;
 use super::oracle::Kind;
 use super::tally::{Seen, Tally};
-use super::{BEATS, Dice, Mood, SEEDS_FOR_ALL, World, run_all, seeds, watch};
+use super::{BEATS, Dice, Mood, SEEDS_FOR_ALL, World, run_all, seed_count, watch};
 use crate::log::LogId;
 use crate::model::ids::QueueId;
 use crate::model::random::Random;
@@ -90,9 +90,9 @@ fn run(seed: u64) -> Tally {
 
 #[test]
 fn most_nodes_go_on_without_those_that_are_lost() {
-    let count = seeds().div_ceil(4);
+    let count = seed_count().div_ceil(4);
     let tally = run_all(count, run);
     for seen in [Seen::Fault(Fault::BitFlip), Seen::FilledFromSegments] {
-        assert!(seeds() < SEEDS_FOR_ALL || tally.count(seen) >= count / 20, "{seen:?} hardly happens");
+        assert!(seed_count() < SEEDS_FOR_ALL || tally.count(seen) >= count / 20, "{seen:?} hardly happens");
     }
 }

@@ -25,11 +25,13 @@ mod streamer;
 mod tally;
 mod tenants;
 
-use std::panic;
 use std::sync::LazyLock;
+
+use parking_lot::Mutex;
 
 use crate::log::{Keeping, Options, SyncMode};
 use crate::model::random::Random;
+use crate::model::seeds;
 use crate::raft::Node;
 
 use faults::Fault;
@@ -43,7 +45,6 @@ use tally::Tally;
 const SEEDS: u64 = 2000;
 /// So many seeds have everything that can happen.
 const SEEDS_FOR_ALL: u64 = 1000;
-const FAILURES_MAX: usize = 50;
 const BEAT_MS: u64 = 100;
 /// Beats with faults.
 const BEATS: u64 = 80;
@@ -228,13 +229,9 @@ fn run_with(seed: u64, doors: &'static [Door], mutation: Mutation) -> Tally {
     world.oracle.tally
 }
 
-fn variable(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
 /// Tells what happens to nodes (0) and to one message, for finding out why a seed fails: WARREN_WATCH=number.
 fn watch(number: Number, what: &dyn std::fmt::Debug) {
-    static WATCHED: LazyLock<Option<Number>> = LazyLock::new(|| variable("WARREN_WATCH"));
+    static WATCHED: LazyLock<Option<Number>> = LazyLock::new(|| seeds::variable("WARREN_WATCH"));
     if WATCHED.is_some_and(|watched| number == 0 || watched == number) {
         eprintln!("{number}: {what:?}");
     }
@@ -249,36 +246,27 @@ fn place(node: Node) -> usize {
 }
 
 /// How many seeds are asked for.
-fn seeds() -> u64 {
-    variable("WARREN_SEEDS").unwrap_or(SEEDS)
+fn seed_count() -> u64 {
+    seeds::asked(SEEDS)
 }
 
 /// What has happened in so many histories, of which none may fail.
 fn run_all(count: u64, run: fn(u64) -> Tally) -> Tally {
-    let first = variable("WARREN_SEED").unwrap_or(0);
-    let (mut tally, mut failed) = (Tally::default(), Vec::new());
-    for seed in first..first + count {
-        match panic::catch_unwind(|| run(seed)) {
-            Ok(more) => tally.add(&more),
-            Err(_) => {
-                eprintln!("WARREN_SEED={seed} WARREN_SEEDS=1");
-                failed.push(seed);
-            }
-        }
-        if failed.len() == FAILURES_MAX {
-            break;
-        }
-    }
+    let tally = Mutex::new(Tally::default());
+    seeds::run(count, |seed| {
+        let more = run(seed);
+        tally.lock().add(&more);
+    });
+    let tally = tally.into_inner();
     eprintln!("{tally:?}");
-    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
     tally
 }
 
 #[test]
 fn what_a_cluster_confirmed_survives_whatever_happens() {
-    let tally = run_all(seeds(), run);
-    if seeds() >= SEEDS_FOR_ALL {
-        tally.check(seeds());
+    let tally = run_all(seed_count(), run);
+    if seed_count() >= SEEDS_FOR_ALL {
+        tally.check(seed_count());
     }
 }
 

@@ -12,7 +12,7 @@ use super::removals::{self, Removals};
 use super::retries::Retries;
 use super::tally::{Seen, Tally};
 use super::tenants::Tenants;
-use super::{AMQP, BEATS, Dice, Mood, SEEDS_FOR_ALL, World, client, run_all, seeds};
+use super::{AMQP, BEATS, Dice, Mood, SEEDS_FOR_ALL, World, client, run_all, seed_count};
 use crate::broker::{Broker, Relay};
 use crate::model::entity::Destination;
 use crate::model::names::{QueueName, RoutingKey};
@@ -284,12 +284,12 @@ fn seeds_with_routes_that_have_failed() {
 
 #[test]
 fn what_a_cluster_confirmed_survives_whatever_happens_between_its_queues() {
-    let count = seeds().div_ceil(4);
+    let count = seed_count().div_ceil(4);
     let tally = run_all(count, |seed| run_with(seed, Mutation::None));
     let mut all = vec![Seen::Letters, Seen::LettersWaited, Seen::RolledBack, Seen::RemovalInDoubt, Seen::KeptOwnQueues];
     all.extend([Seen::Delayed, Seen::Spent]);
     all.extend([false, true].map(|is_purge| Seen::Removed { is_purge }));
     all.extend([false, true].map(|is_across| Seen::Committed { is_across }));
     all.retain(|seen| tally.count(*seen) < count / 10);
-    assert!(seeds() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");
+    assert!(seed_count() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");
 }

@@ -9,7 +9,7 @@ use super::guest::Door;
 use super::house::Hosted;
 use super::mutations::Mutation;
 use super::tally::{Seen, Tally};
-use super::{BEATS, BOTH, Dice, Mood, SEEDS_FOR_ALL, World, run_all, seeds, watch};
+use super::{BEATS, BOTH, Dice, Mood, SEEDS_FOR_ALL, World, run_all, seed_count, watch};
 use crate::broker::tests::settings;
 use crate::broker::{Broker, BrokerSettings, OpenError};
 use crate::log::{CommitError, LogError};
@@ -89,11 +89,11 @@ pub(super) fn run_with(seed: u64, mutation: Mutation) -> Tally {
 
 #[test]
 fn what_a_cluster_promises_holds_where_minorities_serve_clients() {
-    let count = seeds().div_ceil(4);
+    let count = seed_count().div_ceil(4);
     let tally = run_all(count, |seed| run_with(seed, Mutation::None));
     let left = |(was_turned_away, for_same_leader)| Seen::LeftStandIn { was_turned_away, for_same_leader };
     let mut all = [(false, false), (false, true), (true, false), (true, true)].map(left).to_vec();
     all.extend([Door::Amqp, Door::Streams].map(Seen::ReadStandIn));
     all.retain(|seen| tally.count(*seen) < count / 10);
-    assert!(seeds() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");
+    assert!(seed_count() < SEEDS_FOR_ALL || all.is_empty(), "these hardly happen: {all:?}");
 }

@@ -15,10 +15,8 @@ mod oracle;
 mod scripts;
 mod workload;
 
-use std::ops::Range;
 use std::panic;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::super::Broker;
 use super::{define_guest, settings};
@@ -26,6 +24,7 @@ use crate::log::memory::MemoryDisk;
 use crate::log::{Keeping, Options, SyncMode};
 use crate::model::ids::Timestamp;
 use crate::model::random::Random;
+use crate::model::seeds;
 use clock::Clock;
 use faults::End;
 use mutations::Mutation;
@@ -157,37 +156,14 @@ impl Node<'_> {
     }
 }
 
-/// Seeds to run: as many as WARREN_SEEDS says, from WARREN_SEED on.
-fn seeds(usual: u64) -> Range<u64> {
-    let variable = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let first = variable("WARREN_SEED").unwrap_or(0);
-    first..first + variable("WARREN_SEEDS").unwrap_or(usual)
-}
-
 /// One to four shards.
 fn shards_of(seed: u64) -> u16 {
     1 + u16::try_from(seed % 4).unwrap()
 }
 
-/// Runs all seeds beside each other; the first that fails is named.
-fn run_all(all: &Range<u64>) {
-    let next = AtomicU64::new(all.start);
-    let work = || {
-        while let Some(seed) = Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| all.contains(seed)) {
-            let outcome = panic::catch_unwind(|| run(seed, shards_of(seed), Mutation::None));
-            if let Err(panic) = outcome {
-                eprintln!("WARREN_SEED={seed} WARREN_SEEDS=1");
-                panic::resume_unwind(panic);
-            }
-        }
-    };
-    let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    std::thread::scope(|scope| (0..threads).for_each(|_| _ = scope.spawn(work)));
-}
-
 #[test]
 fn what_was_confirmed_survives_whatever_happens() {
-    run_all(&seeds(10_000));
+    seeds::run(seeds::asked(10_000), |seed| run(seed, shards_of(seed), Mutation::None));
 }
 
 /// Whether one of some seeds finds the fault.

@@ -8,6 +8,7 @@ use super::{Expected, Fresh, Records, below, has_loss, read_back, replayed};
 use crate::log::memory::{MemoryDisk, Operation};
 use crate::log::storage::Storage;
 use crate::model::random::Random;
+use crate::model::seeds;
 
 /// Bytes of a file: a few batches, fewer than large ones have.
 const FILE: u64 = 24 * 1024;
@@ -252,8 +253,7 @@ fn plan_fault(life: &mut Life) {
 
 #[test]
 fn what_was_synced_survives_and_nothing_else_appears() {
-    let (mut cut_off, mut lost, mut recycled) = (0, 0, 0);
-    for seed in 0..3_000 {
+    let counts = seeds::run(3_000, |seed| {
         let mut life = Life::new(seed);
         let mut next_batch = 1;
         for _ in 0..3 {
@@ -270,10 +270,9 @@ fn what_was_synced_survives_and_nothing_else_appears() {
                 life.spare.extend(life.full.drain(..));
             }
         }
-        cut_off += life.cut_off;
-        lost += life.lost;
-        recycled += life.recycled;
-    }
+        [life.cut_off, life.lost, life.recycled]
+    });
+    let [cut_off, lost, recycled] = [0, 1, 2].map(|at| counts.iter().map(|counts| counts[at]).sum::<u64>());
     // Otherwise the lives were too easy.
     assert!(cut_off > 300 && lost > cut_off && recycled > 3_000, "{cut_off} {lost} {recycled}");
 }

@@ -8,6 +8,7 @@ use tokio::io::Interest;
 
 use crate::model::output::Output;
 use crate::model::random::Random;
+use crate::model::seeds;
 use crate::relay::Resend;
 
 use super::*;
@@ -193,7 +194,7 @@ impl World {
 
 #[test]
 fn all_that_is_written_is_read_once_whatever_becomes_of_connections() {
-    (0..SEEDS).for_each(|seed| World::live(seed, Mutation::None));
+    seeds::run(SEEDS, |seed| World::live(seed, Mutation::None));
 }
 
 #[test]
