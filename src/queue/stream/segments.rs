@@ -113,6 +113,10 @@ impl Segments {
     /// Limits may have changed.
     pub(super) fn look_again(&mut self) {
         self.has_rolled = true;
+        // A start divides what came since the last memo by the size that holds then.
+        if self.unnoted.0 > 0 {
+            self.end_open_memo();
+        }
     }
 
     /// Drops segments that are too many or too old, but for the last. The offset behind them, if there were any.
@@ -219,6 +223,21 @@ mod tests {
         };
         let again = Segments::recovered(&found, &options);
         assert_eq!((again.all, again.ended), (segments.all, vec![gone.memo]));
+    }
+
+    #[test]
+    fn what_was_written_is_not_divided_anew_by_a_size_that_was_set_later() {
+        let (mut segments, mut noted) = (Segments::default(), Vec::new());
+        for end in 1..=10 {
+            segments.add(end, 10, Timestamp(0), &options(None, None, 1000));
+            noted.extend(segments.take_memos(|| 1).0);
+        }
+        segments.look_again();
+        noted.extend(segments.take_memos(|| 2).0);
+        let last = noted.pop().unwrap();
+        let pieces = (last.end + 1..=10).map(|end| Piece { end, bytes: 10, since: Timestamp(0) }).collect();
+        let found = RecoveredStream { next: 10, is_exact: true, segments: vec![last], ..found(pieces, 0) };
+        assert_eq!(Segments::recovered(&found, &options(None, None, 10)).len(), 1);
     }
 
     #[test]
