@@ -7,6 +7,8 @@ pub(super) const HEARTBEAT_LENGTH: usize = 8;
 
 /// Checks without a sign of life after which a client is given up: two to three intervals after its last byte.
 const SILENT_CHECKS_MAX: u8 = 2;
+/// Milliseconds between two probes.
+const PROBE_MS: u64 = 2_000;
 
 /// The heartbeats of one connection.
 #[derive(Debug, Default)]
@@ -25,6 +27,8 @@ pub(super) struct Heartbeats {
     took: bool,
     /// Bytes of heartbeats that stand in front of the output.
     beat_bytes: usize,
+    /// When the next heartbeat is due whatever the interval is.
+    next_probe: Option<Timestamp>,
 }
 
 impl Heartbeats {
@@ -41,6 +45,11 @@ impl Heartbeats {
         self.deaf = true;
     }
 
+    /// Has heartbeats sent often from that time on, or no more: that a client has closed a socket which is not read shows only by a write.
+    pub(super) fn probe(&mut self, from: Option<Timestamp>) {
+        self.next_probe = from.map(|from| from.plus(PROBE_MS));
+    }
+
     /// The socket took so many bytes. A heartbeat of ours is no sign of life of the client.
     pub(super) fn note_written(&mut self, bytes: usize) {
         let beats = self.beat_bytes.min(bytes);
@@ -52,16 +61,17 @@ impl Heartbeats {
 
     /// When to look again; none without heartbeats.
     pub(super) fn next(&self) -> Option<Timestamp> {
-        (self.interval != 0).then(|| self.next_beat.min(self.next_check))
+        (self.interval != 0).then(|| self.next_beat.min(self.next_check)).into_iter().chain(self.next_probe).min()
     }
 
     /// Whether to send a heartbeat: nothing waits to be sent, which will tell the client as much once the socket takes it.
     /// What was sent lately keeps none back: until the one after it nearly a whole interval would pass in silence, which
     /// strict clients do not bear.
     pub(super) fn is_due(&mut self, now: Timestamp, waiting: usize) -> bool {
-        if self.interval == 0 || now < self.next_beat {
+        if (self.interval == 0 || now < self.next_beat) && self.next_probe.is_none_or(|probe| now < probe) {
             return false;
         }
+        self.probe(self.next_probe.map(|_| now));
         self.next_beat = now.plus(self.interval / 2);
         let is_due = waiting == 0;
         if is_due {

@@ -259,7 +259,7 @@ impl Connection {
             }
             // What fills memory or disk waits until there is room. Everything else goes on, so that there will be.
             if self.is_alarmed && self.begins_publish(input) {
-                self.is_held = true;
+                self.hold(Some(now));
                 return input;
             }
             if self.partial.is_empty()
@@ -272,6 +272,16 @@ impl Connection {
                 continue;
             }
             input = self.gather(input, now, requests);
+        }
+    }
+
+    /// Has its input wait from that time on, or no more.
+    fn hold(&mut self, from: Option<Timestamp>) {
+        self.is_held = from.is_some();
+        self.heartbeats.probe(from);
+        if self.state == State::Running {
+            self.record.facts.lock().state =
+                if self.is_held { ConnectionState::Blocked } else { ConnectionState::Running };
         }
     }
 
@@ -885,7 +895,10 @@ impl Connection {
             // What is asked for under a number is done.
             Event::Answer { channel, .. } => self.answer(channel.serial, StreamAnswer::Done),
             Event::Blocked { .. } => self.is_alarmed = true,
-            Event::Unblocked => (self.is_alarmed, self.is_held) = (false, false),
+            Event::Unblocked => {
+                self.is_alarmed = false;
+                self.hold(None);
+            }
             // Without a word, as RabbitMQ does: the Java client takes a `Close` for an end that it wanted, and never connects again.
             Event::Shutdown { text } | Event::ForceClose { text } => {
                 (self.reason, self.state) = (Some(text), State::Closed)

@@ -10,6 +10,7 @@ use crate::model::front_end::Status;
 use crate::model::ids::{ConnectionId, QueueId, Timestamp};
 use crate::model::names::QueueName;
 use crate::model::request::{Event, Request};
+use crate::model::statistics::{ConnectionRecord, ConnectionState};
 use crate::model::stream::{ChunkDelivery, Handle, StreamAnswer, StreamAsk, StreamEvent, StreamOrder};
 
 const NOW: Timestamp = Timestamp(1000);
@@ -241,6 +242,26 @@ fn an_alarm_holds_up_publishes_and_what_comes_behind_them() {
         client.goes_on();
         assert!(matches!(client.requests.pop(), Some(Request::OrderOfStream { stream: QueueId(5), .. })));
     }
+}
+
+#[test]
+fn a_publisher_that_an_alarm_holds_up_is_shown_so_and_written_to_lest_it_has_left() {
+    let (mut client, record) = (Client::open(), Arc::new(ConnectionRecord::default()));
+    client.connection = client.connection.with_record(&record);
+    let state = || record.facts.lock().state;
+    client.says(DECLARE_PUBLISHER);
+    client.answered(StreamAnswer::Joined(QueueId(5)));
+    client.hears(Event::Blocked { reason: "low on disk".into() });
+    client.says(PUBLISH);
+    assert_eq!(state(), ConnectionState::Blocked);
+    for ms in [2000, 4000] {
+        assert_eq!(client.connection.deadline(), Some(NOW.plus(ms)));
+        client.connection.tick(NOW.plus(ms));
+        assert_eq!(client.goes_on(), "0000000400170001");
+    }
+    client.hears(Event::Unblocked);
+    assert_eq!(state(), ConnectionState::Running);
+    assert!(client.connection.deadline() > Some(NOW.plus(6000)));
 }
 
 #[test]
