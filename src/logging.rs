@@ -69,8 +69,7 @@ impl Logging {
                 Some((path.clone(), Arc::new(Mutex::new(opened))))
             }
         };
-        // Nobody can be told that nobody reads standard error.
-        let console = log.console.then(|| queue(log.format, |lines| drop(io::stderr().write_all(lines))));
+        let console = log.console.then(|| queue(log.format, |lines| io::stderr().write_all(lines).is_ok()));
         let filed = file.as_ref().map(|(_, file)| {
             let file = Arc::clone(file);
             queue(log.format, move |lines| file.lock().write(lines))
@@ -272,11 +271,11 @@ impl Queue {
     }
 }
 
-/// Starts the thread that hands lines to `put`.
-fn queue(format: LogFormat, put: impl FnMut(&[u8]) + Send + 'static) -> (Queue, WorkerGuard) {
+/// Starts the thread that hands lines to `put`, which says whether they are written.
+fn queue(format: LogFormat, put: impl FnMut(&[u8]) -> bool + Send + 'static) -> (Queue, WorkerGuard) {
     let counts = Arc::new(Counts::default());
     let queue = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(WAITING_LINES).thread_name("logging");
-    let (lines, guard) = queue.finish(Output { put, format, counts: Arc::clone(&counts) });
+    let (lines, guard) = queue.finish(Output { put, format, counts: Arc::clone(&counts), refused: 0 });
     (Queue { lines, counts }, guard)
 }
 
@@ -285,18 +284,25 @@ struct Output<P> {
     put: P,
     format: LogFormat,
     counts: Arc<Counts>,
+    /// Lines that could not be written, and of which the log has not told yet.
+    refused: usize,
 }
 
-impl<P: FnMut(&[u8])> Write for Output<P> {
+impl<P: FnMut(&[u8]) -> bool> Output<P> {
+    /// Says why so many lines are missing. How many that is still to be said of.
+    fn tell(&mut self, count: usize, why: &str) -> usize {
+        let line = || own_line(self.format, &format!("{count} lines of the log were dropped: {why}"));
+        if count == 0 || (self.put)(line().as_bytes()) { 0 } else { count }
+    }
+}
+
+impl<P: FnMut(&[u8]) -> bool> Write for Output<P> {
     /// Takes one line.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.counts.waiting.fetch_sub(weight(line), Relaxed);
-        let count = self.counts.dropped.swap(0, Relaxed);
-        if count > 0 {
-            let text = format!("{count} lines of the log were dropped: they come faster than they are written");
-            (self.put)(own_line(self.format, &text).as_bytes());
-        }
-        (self.put)(line);
+        let untold = self.tell(self.counts.dropped.swap(0, Relaxed), "they come faster than they are written");
+        self.refused = self.tell(self.refused + untold, "they could not be written, as on a full disk");
+        self.refused += usize::from(!(self.put)(line));
         Ok(line.len())
     }
 
@@ -311,19 +317,26 @@ mod tests {
 
     #[test]
     fn what_waits_for_a_place_that_takes_nothing_is_bounded_in_bytes() {
-        let place = Arc::new(Mutex::new(()));
+        let place = Arc::new(Mutex::new(true));
         let (stuck, same) = (place.lock(), Arc::clone(&place));
-        let (mut queue, thread) = queue(LogFormat::Text, move |_| drop(same.lock()));
+        let (mut queue, thread) = queue(LogFormat::Text, move |_| *same.lock());
         (0..WAITING_LINES).for_each(|_| queue.push(&[b'x'; 8 * LINE_BYTES]));
         assert!((WAITING_LINES - 8..=WAITING_LINES).contains(&queue.counts.waiting.load(Relaxed)));
         drop((stuck, thread));
     }
 
     #[test]
-    fn that_lines_were_dropped_is_said_in_the_format_of_the_others() {
-        let (mut lines, counts) = (Vec::new(), Counts { waiting: 1.into(), dropped: 3.into() }.into());
-        let put = |line: &[u8]| lines.push(serde_json::from_slice::<serde_json::Value>(line).unwrap());
-        Output { put, format: LogFormat::Json, counts }.write_all(b"{}\n").unwrap();
-        assert!(lines[0]["message"].as_str().unwrap().starts_with("3 lines"), "{lines:?}");
+    fn that_lines_were_dropped_is_said_in_the_format_of_the_others_as_soon_as_it_can_be() {
+        let (mut lines, counts) = (Vec::new(), Counts { waiting: 4.into(), dropped: 3.into() }.into());
+        let mut has_room = [true, false, false, false, true, true, true].into_iter();
+        let put = |line: &[u8]| {
+            let line = serde_json::from_slice::<serde_json::Value>(line).unwrap();
+            has_room.next().unwrap().then(|| lines.push(line["message"].as_str().unwrap_or("").to_owned())).is_some()
+        };
+        let mut output = Output { put, format: LogFormat::Json, counts, refused: 0 };
+        (0..4).for_each(|_| output.write_all(b"{}\n").unwrap());
+        assert!(lines[0].starts_with("3 lines") && lines[0].contains("faster"), "{lines:?}");
+        assert!(lines[1].starts_with("2 lines") && lines[1].contains("full disk"), "{lines:?}");
+        assert_eq!(lines[2..], ["", ""]);
     }
 }

@@ -24,6 +24,8 @@ struct OpenFile {
     size: u64,
     /// Device and inode.
     identity: (u64, u64),
+    /// It ends in the middle of a line, for the rest of which there was no space.
+    is_torn: bool,
 }
 
 impl LogFile {
@@ -33,18 +35,14 @@ impl LogFile {
         Ok(Self { path: path.to_owned(), rotation_size, rotation_count, open })
     }
 
-    /// Appends lines of the log.
-    pub(super) fn write(&mut self, lines: &[u8]) {
+    /// Appends lines of the log. Whether that was possible.
+    pub(super) fn write(&mut self, lines: &[u8]) -> bool {
         self.follow_name();
         let full = |open: &OpenFile| open.size > 0 && open.size + lines.len() as u64 > self.rotation_size;
         if self.rotation_size > 0 && self.open.as_ref().is_some_and(full) {
             self.rotate();
         }
-        if let Some(open) = &mut self.open
-            && open.file.write_all(lines).is_ok()
-        {
-            open.size += lines.len() as u64;
-        }
+        self.open.as_mut().is_some_and(|open| (!open.is_torn || open.write(b"\n")) && open.write(lines))
     }
 
     /// Makes the file the newest of the older ones and begins another.
@@ -79,7 +77,15 @@ impl OpenFile {
     fn append(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).mode(0o640).open(path)?;
         let found = file.metadata()?;
-        Ok(Self { file, size: found.len(), identity: (found.dev(), found.ino()) })
+        Ok(Self { file, size: found.len(), identity: (found.dev(), found.ino()), is_torn: false })
+    }
+
+    /// Whether all of it was written.
+    fn write(&mut self, lines: &[u8]) -> bool {
+        let written = self.file.write(lines).unwrap_or(0);
+        self.size += written as u64;
+        self.is_torn = if written == 0 { self.is_torn } else { written < lines.len() };
+        written == lines.len()
     }
 }
 
