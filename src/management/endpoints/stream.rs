@@ -30,6 +30,8 @@ const LISTS_MAX: usize = 8 << 20;
 const EVENTS: &str = "events";
 /// After this time something is sent even if nothing has changed, in milliseconds.
 const SILENCE_MS: u64 = 5_000;
+/// So often it is looked whether the reader may go on, also where topics take so long that they are asked for more rarely.
+const CHECK_MS: u64 = 1_000;
 /// After this time the reader has to come again, and to log in again.
 const LIFE_MS: u64 = 600_000;
 
@@ -53,6 +55,8 @@ struct Subscription {
     began_ms: u64,
     sent_ms: u64,
     due_ms: u64,
+    /// How long its topics took the last time.
+    took_ms: u64,
     _place: Place,
 }
 
@@ -84,6 +88,7 @@ pub(crate) async fn follow(call: Call) -> Result<Answer, Failure> {
         began_ms: call.management.now().0,
         sent_ms: 0,
         due_ms: 0,
+        took_ms: 0,
         topics,
         events,
         subscriber: Subscriber::of(&call),
@@ -117,15 +122,23 @@ async fn next(mut subscription: Subscription) -> (Option<String>, Subscription) 
     loop {
         let now = subscription.management.now().0;
         if now < subscription.due_ms {
-            subscription.management.node.pause(subscription.due_ms - now).await;
+            subscription.management.node.pause(CHECK_MS.min(subscription.due_ms - now)).await;
         }
         if !subscription.may_go_on().await {
             return (None, subscription);
         }
         let began = subscription.management.now().0;
-        let batch = subscription.batch(began).await;
+        let is_due = began >= subscription.due_ms;
+        if !is_due && began.saturating_sub(subscription.sent_ms) < SILENCE_MS {
+            continue;
+        }
+        let batch = subscription.batch(began, is_due).await;
         let ended = subscription.management.now().0;
-        subscription.due_ms = ended + subscription.management.streams.pause_ms(ended.saturating_sub(began));
+        if is_due {
+            // The less of two: a thread that had no processor for a moment is not to cost its reader minutes.
+            let before_ms = std::mem::replace(&mut subscription.took_ms, ended.saturating_sub(began));
+            subscription.due_ms = ended + subscription.management.streams.pause_ms(before_ms.min(subscription.took_ms));
+        }
         if batch.is_some() {
             subscription.sent_ms = ended;
             return (batch, subscription);
@@ -142,9 +155,9 @@ impl Subscription {
     }
 
     /// What has changed since the last batch; none when nothing has and the reader knows that all is well.
-    async fn batch(&mut self, now_ms: u64) -> Option<String> {
+    async fn batch(&mut self, now_ms: u64, has_topics: bool) -> Option<String> {
         let (mut changed, mut failed, mut room) = (Vec::new(), Map::new(), LISTS_MAX);
-        for at in 0..self.topics.len() {
+        for at in (0..self.topics.len()).filter(|_| has_topics) {
             let address = self.topics[at].address.clone();
             let answer =
                 ask((&self.management, self.target.clone()), &self.subscriber.identity, self.peer, &address, room)

@@ -209,7 +209,8 @@ def test_answers_are_remembered(service, lifetime, asked):
     broker.close()
 
 
-def test_a_stream_of_the_api_lasts_no_longer_than_the_word_of_the_service(service, directory):
+@pytest.mark.parametrize("at_last", [403, 500])
+def test_a_stream_of_the_api_lasts_no_longer_than_the_word_of_the_service(service, directory, at_last):
     broker = start(service, **{"auth.cache_ttl": "1s"})
     with ask(broker, basic("ann", SECRET), "/api/events/stream?topic=overview") as response:
         asked, begun = service.asked("/vhost"), time.monotonic()
@@ -218,7 +219,7 @@ def test_a_stream_of_the_api_lasts_no_longer_than_the_word_of_the_service(servic
         directory.status, asked = 500, service.asked("/user")
         while service.asked("/user") < asked + 2:
             assert response.readline() and time.monotonic() - begun < 45
-        directory.status = 403
+        directory.status = at_last
         while response.readline():
             assert time.monotonic() - begun < 60
     broker.close()
