@@ -100,8 +100,8 @@ impl Finding {
     /// Whether a caller may know of it: as of listings of queues and connections; of the node who may monitor.
     pub(super) fn is_visible_to(&self, identity: &Identity) -> bool {
         match &self.place {
-            Place::Queue(queue) => identity.has_vhost(&queue.vhost),
-            Place::Exchange(vhost, _) => identity.has_vhost(vhost),
+            Place::Queue(queue) => identity.sees_vhost(&queue.vhost),
+            Place::Exchange(vhost, _) => identity.sees_vhost(vhost),
             Place::Connection { user, .. } | Place::Channel { user, .. } => identity.may_see(user.as_ref()),
             Place::Node | Place::OtherNode(_) | Place::Certificate(_) | Place::User(_) => identity.may_monitor(),
         }

@@ -126,10 +126,10 @@ impl Call {
         Ok((name, vhost))
     }
 
-    /// The same, and 404 as well when the caller has no permissions there.
-    pub(crate) fn own_vhost(&self, at: usize) -> Result<(VhostName, &Arc<VhostTopology>), Failure> {
+    /// The same, and 404 as well when the caller does not see it.
+    pub(crate) fn visible_vhost(&self, at: usize) -> Result<(VhostName, &Arc<VhostTopology>), Failure> {
         let found = self.vhost(at)?;
-        if self.identity.has_vhost(&found.0) { Ok(found) } else { Err(Failure::not_found()) }
+        if self.identity.sees_vhost(&found.0) { Ok(found) } else { Err(Failure::not_found()) }
     }
 
     /// The user that the path names at this place, or 404.
@@ -141,11 +141,11 @@ impl Call {
         Ok(name)
     }
 
-    /// The vhosts that the caller may work in, by name.
+    /// The vhosts that the caller sees, by name.
     #[must_use]
-    pub(crate) fn own_vhosts(&self) -> Vec<(&VhostName, &Arc<VhostTopology>)> {
+    pub(crate) fn visible_vhosts(&self) -> Vec<(&VhostName, &Arc<VhostTopology>)> {
         let vhosts = self.topology.vhosts();
-        vhosts.into_iter().filter(|(name, _)| self.identity.has_vhost(name)).collect()
+        vhosts.into_iter().filter(|(name, _)| self.identity.sees_vhost(name)).collect()
     }
 
     /// The body as a JSON object; nothing, `null` and `[]` count as an empty one.

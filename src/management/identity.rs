@@ -49,12 +49,12 @@ pub(crate) enum Guard {
     Nobody,
     /// Any of the management tags.
     Management,
-    /// The same, and permissions in the vhost that the path names at this place.
+    /// The same, and to see the vhost that the path names at this place.
     Vhost(usize),
     /// As `Vhost`, but who may monitor sees every vhost.
     VisibleVhost(usize),
     Monitoring,
-    /// A policymaker, with permissions in the vhost that the path names at this place, if any.
+    /// A policymaker who sees the vhost that the path names at this place, if any.
     Policymaker(Option<usize>),
     Administrator,
     /// A user, at this place of the path, or somebody who may monitor.
@@ -126,6 +126,12 @@ impl Identity {
 
     fn may_manage(&self) -> bool {
         self.has_any(&["administrator", "monitoring", "policymaker", "management"])
+    }
+
+    /// Whether the caller sees what the vhost has: with permissions there, or as an administrator. What it may do with that is up to the permissions.
+    #[must_use]
+    pub(crate) fn sees_vhost(&self, vhost: &VhostName) -> bool {
+        self.is_administrator() || self.has_vhost(vhost)
     }
 
     /// Whether the caller has permissions in the vhost.
@@ -209,7 +215,7 @@ pub(crate) fn not_administrator() -> Failure {
 
 /// A vhost that is not the caller's looks like one that does not exist. What does not exist the endpoint finds out.
 fn in_vhost(identity: &Identity, vhost: &VhostName, topology: &Topology) -> Result<(), Failure> {
-    if topology.vhost(vhost).is_none() || identity.has_vhost(vhost) {
+    if topology.vhost(vhost).is_none() || identity.sees_vhost(vhost) {
         return Ok(());
     }
     Err(Failure::missing("Not Found"))
@@ -221,7 +227,7 @@ pub(crate) fn check_owner(identity: &Identity, owner: Option<&UserName>) -> Resu
 }
 
 /// What HTTP Basic, or the token of `/login`, which is the same, or a bearer's token say.
-fn credentials(headers: &HeaderMap, peer: IpAddr) -> Result<Option<Credentials>, Failure> {
+pub(super) fn credentials(headers: &HeaderMap, peer: IpAddr) -> Result<Option<Credentials>, Failure> {
     let Some(header) = headers.get(AUTHORIZATION) else { return Ok(None) };
     let header = header.to_str().map_err(|_| Failure::wrong_credentials())?;
     let (scheme, value) = header.split_once(' ').unwrap_or((header, ""));
@@ -242,7 +248,7 @@ fn credentials(headers: &HeaderMap, peer: IpAddr) -> Result<Option<Credentials>,
 const PAUSE_MAX_MS: u64 = 2_000;
 
 impl RequestOrigin {
-    fn address(self) -> IpAddr {
+    pub(super) fn address(self) -> IpAddr {
         match self {
             Self::LocalSocket => IpAddr::from([127, 0, 0, 1]),
             Self::Network(peer) => peer,

@@ -281,7 +281,10 @@ pub(super) static ROUTES: &[Route] = &[
     route("/api/channels/{name}", &[endpoint!("GET", ANY, channels::get, "A channel")]),
     route("/api/vhosts/{vhost}/channels", &[endpoint!("GET", VHOST, channels::of_vhost, "Channels in a vhost")]),
     route("/api/consumers", &[endpoint!("GET", ANY, channels::consumers, "Consumers")]),
-    route("/api/consumers/{vhost}", &[endpoint!("GET", VHOST, channels::consumers_of_vhost, "Consumers in a vhost")]),
+    route(
+        "/api/consumers/{vhost}",
+        &[endpoint!("GET", Guard::VisibleVhost(0), channels::consumers_of_vhost, "Consumers in a vhost")],
+    ),
     route("/api/exchanges", &[endpoint!("GET", ANY, exchanges::list, "Exchanges")]),
     route("/api/exchanges/{vhost}", &[endpoint!("GET", VHOST, exchanges::of_vhost, "Exchanges in a vhost")]),
     route(
@@ -483,11 +486,11 @@ pub(super) static ROUTES: &[Route] = &[
     ),
     route(
         "/api/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}",
-        &[endpoint!("GET", ANY, health::leaders_of_vhost, "Those of a vhost")],
+        &[endpoint!("GET", Guard::VisibleVhost(0), health::leaders_of_vhost, "Those of a vhost")],
     ),
     route(
         "/api/health/checks/quorum-queues-without-elected-leaders/vhost/{vhost}/pattern/{pattern}",
-        &[endpoint!("GET", ANY, health::leaders_of_vhost, "Those of some names in a vhost")],
+        &[endpoint!("GET", Guard::VisibleVhost(0), health::leaders_of_vhost, "Those of some names in a vhost")],
     ),
     route("/api/health/checks/port-listener/{port}", &[endpoint!("GET", ANY, health::port_listener, "A port is open")]),
     route(

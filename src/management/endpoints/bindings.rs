@@ -32,7 +32,7 @@ type Found = (VhostName, Arc<Binding>);
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let found = call.own_vhosts().into_iter().flat_map(|(name, vhost)| of(&call, name, vhost)).collect();
+    let found = call.visible_vhosts().into_iter().flat_map(|(name, vhost)| of(&call, name, vhost)).collect();
     answer(&call, found).await
 }
 

@@ -65,7 +65,7 @@ pub(crate) async fn of_streams(call: Call) -> Result<Answer, Failure> {
 
 pub(crate) async fn of_streams_in_vhost(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let (name, _) = call.own_vhost(0)?;
+    let (name, _) = call.visible_vhost(0)?;
     let is_there = |facts: &ConnectionFacts| facts.protocol == Protocol::Stream && facts.vhost.as_ref() == Some(&name);
     answer(&call, visible(&call, is_there)).await
 }
@@ -152,7 +152,7 @@ pub(crate) fn find(call: &Call, name: &str) -> Result<Registered, Failure> {
 
 /// The connection of the stream protocol that a path names behind its vhost, or 404.
 pub(super) fn find_of_streams(call: &Call) -> Result<Registered, Failure> {
-    let (vhost, _) = call.own_vhost(0)?;
+    let (vhost, _) = call.visible_vhost(0)?;
     let connection = find(call, call.name(1))?;
     let is_there = {
         let facts = connection.record.facts.lock();

@@ -34,7 +34,7 @@ pub(crate) fn exchange_name(name: &str) -> ExchangeName {
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let vhosts = call.own_vhosts();
+    let vhosts = call.visible_vhosts();
     answer(&call, &vhosts).await
 }
 
@@ -143,6 +143,13 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), Failure> {
 
 /// A session in a vhost for whoever calls.
 pub(crate) fn begin(call: &Call, vhost: &VhostName) -> Result<Operation, Failure> {
+    // An administrator has come so far without them.
+    if call.topology.vhost(vhost).is_some() && !call.identity.has_vhost(vhost) {
+        let user = call.identity.user_name();
+        return Err(Failure::not_authorised(format!(
+            "Access refused: user '{user}' has no permissions in vhost '{vhost}'"
+        )));
+    }
     Operation::begin(&call.management.broker, &call.identity, vhost, call.management.now())
         .map_err(|_| Failure::missing("vhost_not_found"))
 }

@@ -128,7 +128,7 @@ pub(crate) async fn quorum_critical(call: Call) -> Result<Answer, Failure> {
 /// What needs a majority, as RabbitMQ lists it: the queues that the caller may see, [`CRITICAL_MAX`] at most, and the definitions.
 fn replicated(call: &Call) -> Vec<Value> {
     let topology = call.management.broker.topology();
-    let is_visible = |vhost: &VhostName| call.identity.may_monitor() || call.identity.has_vhost(vhost);
+    let is_visible = |vhost: &VhostName| call.identity.may_monitor() || call.identity.sees_vhost(vhost);
     let vhosts = topology.vhosts().into_iter().filter(|(name, _)| is_visible(name));
     let queues = vhosts.flat_map(|(_, vhost)| vhost.queues.values()).take(CRITICAL_MAX).map(|queue| {
         let (name, vhost) = (queue.name.as_str(), queue.vhost.as_str());

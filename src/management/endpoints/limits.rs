@@ -15,7 +15,7 @@ use super::users;
 
 pub(crate) async fn list_of_vhosts(call: Call) -> Result<Answer, Failure> {
     let vhosts = call.topology.vhosts();
-    let visible = vhosts.into_iter().filter(|(name, _)| call.identity.may_monitor() || call.identity.has_vhost(name));
+    let visible = vhosts.into_iter().filter(|(name, _)| call.identity.may_monitor() || call.identity.sees_vhost(name));
     let names: Vec<_> = visible.map(|(name, _)| name.as_str().to_owned()).collect();
     listing::answer(names.iter().filter_map(|name| limits_of(&call, name)).collect(), &call.query).await
 }

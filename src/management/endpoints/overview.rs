@@ -71,7 +71,7 @@ fn put_stats(call: &Call, map: &mut Map<String, Value>) -> Result<(), Failure> {
     } else {
         // What goes on in the vhosts of others is theirs.
         let sums = call.management.vhost_sums();
-        for (name, _) in call.own_vhosts() {
+        for (name, _) in call.visible_vhosts() {
             let (subject, row) =
                 (Subject::Vhost(name.as_str()), vhost_row(&sums.get(name).copied().unwrap_or_default()));
             add_up(&mut stats, rates.message_stats(subject, VHOST, &row));
@@ -126,7 +126,8 @@ fn add_up(sums: &mut Map<String, Value>, more: Map<String, Value>) {
 
 fn object_totals(call: &Call, without_stats: bool) -> Value {
     let (mut exchanges, mut queues, mut consumers) = (0, 0, 0);
-    for (_, vhost) in call.own_vhosts() {
+    let vhosts = if call.identity.may_monitor() { call.topology.vhosts() } else { call.visible_vhosts() };
+    for (_, vhost) in vhosts {
         exchanges += vhost.exchanges.size();
         queues += vhost.queues.size();
         consumers +=

@@ -40,7 +40,7 @@ pub(crate) async fn of_component_and_vhost(call: Call) -> Result<Answer, Failure
 /// The parameters of the caller's vhosts that `chosen` picks by component and vhost. Regular policies are not shown here.
 fn all(call: &Call, chosen: impl Fn(&str, &VhostName) -> bool) -> Vec<Value> {
     let mut found = Vec::new();
-    for (name, vhost) in call.own_vhosts() {
+    for (name, vhost) in call.visible_vhosts() {
         for ((component, parameter), value) in &vhost.parameters {
             if &**component != POLICY && chosen(component, name) {
                 found.push(render(name, component, parameter, value));

@@ -91,7 +91,7 @@ impl Wanted {
 /// Shows messages where they are.
 pub(crate) async fn peek(mut call: Call) -> Result<Answer, Failure> {
     call.take_turn(Extent::Payloads).await?;
-    let (name, vhost) = call.own_vhost(0)?;
+    let (name, vhost) = call.visible_vhost(0)?;
     let queue = Arc::clone(vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?);
     let wanted = Wanted::read(&call.object()?, call.management.now(), call.management.settings.messages_max)?;
     let ask = Ask::CheckAccess { reads: queue.name.clone(), writes: None };

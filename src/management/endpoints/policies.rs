@@ -25,7 +25,7 @@ pub(crate) async fn list_operator(call: Call) -> Result<Answer, Failure> {
 }
 
 async fn list_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
-    let vhosts = call.own_vhosts();
+    let vhosts = call.visible_vhosts();
     let found = vhosts.into_iter().flat_map(|(name, vhost)| {
         let mut policies: Vec<_> = vhost.policies.of(kind).iter().collect();
         policies.sort_by(|a, b| a.name.cmp(&b.name));

@@ -43,11 +43,7 @@ pub(crate) async fn preview_operator(call: Call) -> Result<Answer, Failure> {
 }
 
 async fn preview_of(call: &Call, kind: PolicyKind) -> Result<Answer, Failure> {
-    let (name, vhost) = match kind {
-        PolicyKind::Regular => call.own_vhost(0)?,
-        // As where they are set: administrators may do that everywhere.
-        PolicyKind::Operator => call.vhost(0)?,
-    };
+    let (name, vhost) = call.visible_vhost(0)?;
     let change = Change::read(call, kind, &vhost.policies)?;
     let found = Arc::new(OnceLock::new());
     let (place, vhost, management) = (Arc::clone(&found), Arc::clone(vhost), Arc::clone(&call.management));

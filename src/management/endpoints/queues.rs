@@ -47,13 +47,13 @@ const IDLE_MS: u64 = 10_000;
 
 pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let vhosts = call.own_vhosts();
+    let vhosts = call.visible_vhosts();
     answer(&call, &vhosts, Detail::Listed).await
 }
 
 pub(crate) async fn list_detailed(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let vhosts = call.own_vhosts();
+    let vhosts = call.visible_vhosts();
     answer(&call, &vhosts, Detail::Full).await
 }
 

@@ -51,7 +51,7 @@ fn number(object: &Map<String, Value>, key: &str, most: u64) -> Result<Option<u6
 }
 
 pub(crate) async fn begin_job(call: Call) -> Result<Answer, Failure> {
-    let (vhost, found) = call.own_vhost(0)?;
+    let (vhost, found) = call.visible_vhost(0)?;
     let queue = Arc::clone(found.queues.get(call.name(1)).ok_or_else(Failure::not_found)?);
     let object = call.object_with(&["to"])?;
     // Without a misspelt one, all messages would be moved.
@@ -182,7 +182,7 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
 
 /// Administrators see all jobs, and may end them: the places for those are the same for all vhosts.
 fn is_shown(call: &Call, job: &Job) -> bool {
-    call.identity.is_administrator() || call.identity.has_vhost(&job.vhost)
+    call.identity.sees_vhost(&job.vhost)
 }
 
 /// The job that the path names, if the caller may see it.

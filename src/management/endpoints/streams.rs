@@ -43,7 +43,7 @@ pub(super) fn put_stats(map: &mut Map<String, Value>, record: &QueueRecord, node
 
 /// A stream of a vhost that the caller sees.
 fn stream(call: &Call) -> Result<Arc<Queue>, Failure> {
-    let (_, vhost) = call.own_vhost(0)?;
+    let (_, vhost) = call.visible_vhost(0)?;
     let queue = vhost.queues.get(call.name(1)).ok_or_else(Failure::not_found)?;
     if queue.queue_type() != QueueType::Stream {
         return Err(Failure::bad_request(format!(
@@ -231,7 +231,7 @@ pub(crate) async fn publishers(call: Call) -> Result<Answer, Failure> {
 
 pub(crate) async fn publishers_of_vhost(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let (name, _) = call.own_vhost(0)?;
+    let (name, _) = call.visible_vhost(0)?;
     answer_publishers(&call, publishers_where(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
 }
 
@@ -257,7 +257,7 @@ pub(crate) async fn consumers(call: Call) -> Result<Answer, Failure> {
 
 pub(crate) async fn consumers_of_vhost(call: Call) -> Result<Answer, Failure> {
     let call = call.in_turn(Extent::Whole).await?;
-    let (name, _) = call.own_vhost(0)?;
+    let (name, _) = call.visible_vhost(0)?;
     answer_readers(&call, readers_where(&call, |facts| facts.vhost.as_ref() == Some(&name))).await
 }
 

@@ -16,7 +16,7 @@ use super::exchanges::{check_name, exchange_name};
 
 pub(crate) async fn trace(mut call: Call) -> Result<Answer, Failure> {
     call.take_turn(Extent::Payloads).await?;
-    let (vhost, _) = call.own_vhost(0)?;
+    let (vhost, _) = call.visible_vhost(0)?;
     let object = call.object_with(&["exchange"])?;
     let text = |key: &str| match object.get(key) {
         None | Some(Value::Null) => Ok(""),

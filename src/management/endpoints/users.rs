@@ -208,7 +208,7 @@ pub(crate) async fn bulk_delete(call: Call) -> Result<Answer, Failure> {
 pub(crate) async fn queues(call: Call) -> Result<Answer, Failure> {
     let owner = UserName::new(call.name(0));
     let mut found = Vec::new();
-    for (name, vhost) in call.own_vhosts() {
+    for (name, vhost) in call.visible_vhosts() {
         for queue in vhost.queues.values().filter(|queue| queue.exclusive.is_some()) {
             let connection = queue.exclusive.and_then(|owner| call.management.broker.registry.get(owner));
             let user = connection.and_then(|connection| connection.record.facts.lock().user.clone());

@@ -28,7 +28,7 @@ pub(crate) async fn list(call: Call) -> Result<Answer, Failure> {
     let is_counted = !call.query.is_true("disable_stats");
     let sums = if is_counted { call.management.vhost_sums() } else { BTreeMap::default() };
     let mut vhosts = call.topology.vhosts();
-    vhosts.retain(|(name, _)| call.identity.may_monitor() || call.identity.has_vhost(name));
+    vhosts.retain(|(name, _)| call.identity.may_monitor() || call.identity.sees_vhost(name));
     let items: Vec<_> = vhosts.into_iter().map(|(name, vhost)| (name.clone(), Arc::clone(vhost))).collect();
     let listing = Listing { items, name: |(name, _)| name.as_str() };
     let (others, query) = (other_members(&call), call.query.clone());

@@ -208,7 +208,48 @@ class LargePeek(Case):
 
 
 class Strangers(Case):
-    """What somebody with the tag `management` sees of a vhost without permissions there: nothing, whatever is asked."""
+    """What somebody sees of a vhost without permissions there: nothing, whatever is asked, unless it is an administrator."""
+
+    def test_an_administrator_sees_it_and_touches_nothing_but_policies(self):
+        """As RabbitMQ 4.3.6 has it."""
+        v, name = self.vhost, self.user("stranger")
+        self.put(f"queues/{v}/q", QUEUE)
+        self.put(f"queues/{v}/s", QUEUE | {"arguments": {"x-queue-type": "stream"}})
+        self.put(f"exchanges/{v}/e", EXCHANGE)
+        self.post(f"bindings/{v}/e/e/q/q", {"routing_key": "k"})
+        self.publish("e", "k")
+        self.put(f"users/{name}", {"password": name, "tags": "administrator"})
+        self.delete(f"permissions/{v}/{name}")
+
+        def send(method: str, path: str, body: object = None) -> Answer:
+            text = None if body is None else json.dumps(body).encode()
+            return self.broker.client.send(method, f"/api/{path}", login=(name, name), body=text)
+
+        self.assertEqual(send("PUT", f"policies/{v}/p", {"pattern": "", "definition": {"max-length": 9}}).status, 201)
+        for kind in ("queues", "exchanges", "bindings", "policies"):
+            self.assertIn(v, [item["vhost"] for item in send("GET", kind).body], kind)
+            self.assertTrue(send("GET", f"{kind}/{v}").body, kind)
+        message = {"properties": {}, "routing_key": "k", "payload": "", "payload_encoding": "string"}
+        for method, path, body in (
+            ("PUT", f"queues/{v}/new", QUEUE),
+            ("DELETE", f"queues/{v}/q", None),
+            ("DELETE", f"queues/{v}/q/contents", None),
+            ("POST", f"queues/{v}/q/get", {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}),
+            ("POST", f"queues/{v}/q/peek", {}),
+            ("POST", f"queues/{v}/q/redrive", {"to": "origin", "dry_run": True}),
+            ("PUT", f"exchanges/{v}/new", EXCHANGE),
+            ("DELETE", f"exchanges/{v}/e", None),
+            ("POST", f"exchanges/{v}/e/publish", message),
+            ("POST", f"bindings/{v}/e/e/q/q", {"routing_key": "new"}),
+            ("DELETE", f"bindings/{v}/e/e/q/q/k", None),
+            ("PUT", f"stream/{v}/s/tracking", {"reference": "app"}),
+            ("PUT", f"stream/super-streams/{v}/new", {"partitions": 1}),
+            ("DELETE", f"stream/super-streams/{v}/e", None),
+        ):
+            with self.subTest(f"{method} {path}"):
+                self.assertEqual(send(method, path, body).status, 401)
+        self.assertEqual([queue["name"] for queue in send("GET", f"queues/{v}").body], ["q", "s"])
+        self.assertEqual(send("DELETE", f"policies/{v}/p").status, 204)
 
     def test_a_vhost_without_permissions_is_not_there(self):
         self.put(f"queues/{self.vhost}/q", QUEUE)
@@ -231,6 +272,7 @@ class Strangers(Case):
             ("POST", f"queues/{self.vhost}/q/redrive", {"to": "origin", "dry_run": True}),
             ("POST", f"vhosts/{self.vhost}/route", {"exchange": "e"}),
             ("POST", f"policies/{self.vhost}/p/preview", policy),
+            ("GET", f"health/checks/quorum-queues-without-elected-leaders/vhost/{self.vhost}", None),
             ("GET", f"redrives/{job['id']}", None),
             ("PUT", f"redrives/{job['id']}", {"state": "paused"}),
         ):
