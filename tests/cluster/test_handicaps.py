@@ -18,6 +18,13 @@ from traffic import PERSISTENT, connect
 MIB = 1 << 20
 
 
+def set_clock(node: Node, offset: str) -> None:
+    """Has the system's clock of a node be so far off: from its next start on, or within a second if it was started so."""
+    (clock := node.data.with_suffix(".clock")).write_text(offset)
+    node.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
+    node.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+
+
 def put_queue(node: Node, name: str) -> tuple[int, str]:
     return send(node, "PUT", f"queues/%2F/{name}", {"durable": True})
 
@@ -102,7 +109,7 @@ def test_a_wrong_clock_is_told_on_both_sides():
         return {other: hours for other, seconds in found if (hours := round(int(seconds) / 3600))}
 
     with Cluster(begins=False) as cluster:
-        cluster.nodes["c"].environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME": "+1h", "DONT_FAKE_MONOTONIC": "1"}
+        set_clock(cluster.nodes["c"], "+1h")
         for name in cluster.nodes:
             cluster.start(name)
         eventually(lambda: [told(name) for name in "abc"], [{"c": 1}, {"c": 1}, {"a": -1, "b": -1}])
@@ -115,16 +122,13 @@ def test_a_clock_that_is_set_needs_attention():
 
     with Cluster(begins=False) as cluster:
         for name, node in cluster.nodes.items():
-            clock = node.data.with_suffix(".clock")
-            clock.write_text("+0")
-            node.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
-            node.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+            set_clock(node, "+0")
             cluster.start(name)
         cluster.wait_for_voters(3)
         leader = cluster.leader()
         other = next(node for node in cluster.running() if node is not leader)
-        leader.data.with_suffix(".clock").write_text("+2h")
-        other.data.with_suffix(".clock").write_text("+1h")
+        set_clock(leader, "+2h")
+        set_clock(other, "+1h")
         eventually(titles, sorted([f"rabbit@{other.name} is 3600 s behind", f"rabbit@{leader.name} is 7200 s behind"]))
         eventually(lambda: {name for name in "abc" if "clock was set" in cluster.says(name)}, {leader.name, other.name})
 
@@ -132,16 +136,16 @@ def test_a_clock_that_is_set_needs_attention():
 def test_a_node_that_was_started_with_a_wrong_clock_expires_nothing_by_it():
     with Cluster(begins=False) as cluster:
         a, b, c = cluster.nodes.values()
-        (clock := b.data.with_suffix(".clock")).write_text("+1h")
-        b.environment = c.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
-        b.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+        for node in b, c:
+            set_clock(node, "+1h")
         for name in cluster.nodes:
             cluster.start(name)
         cluster.wait_for_voters(3)
         (channel := connect(a.amqp).channel()).confirm_delivery()
         channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-message-ttl": 1_800_000})
         channel.basic_publish("", "q", b"young", PERSISTENT)
-        clock.write_text("+0")
+        for node in b, c:
+            set_clock(node, "+0")
         eventually(lambda: ["the time of this node is wrong" in cluster.says(name) for name in "bc"], [True, True])
         eventually(lambda: "clock_set" in str(get(a, "attention")), False)
         assert "does not lead any more" not in cluster.says("a")
@@ -165,7 +169,7 @@ def test_a_node_whose_clock_stays_wrong_takes_the_time_of_the_others(offset):
         channel.basic_publish("", "q", b"before", PERSISTENT)
         transfer = lambda node: ctl(leader, "transfer_leadership", "q", f"rabbit@{node.name}", "--all-queues")  # noqa: E731
         wrong.end()
-        wrong.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME": offset, "DONT_FAKE_MONOTONIC": "1"}
+        set_clock(wrong, offset)
         # It lacks something, so it does not come to lead. One node against another says nothing.
         channel.queue_declare("lacked", durable=True)
         witness.end()
@@ -196,9 +200,7 @@ def test_a_node_that_is_ahead_and_elected_after_a_power_cut_expires_nothing(witn
         channel.basic_publish("", "q", b"young", PERSISTENT)
         for node in wrong, late:
             node.end()
-        (clock := wrong.data.with_suffix(".clock")).write_text("+1h")
-        wrong.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
-        wrong.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+        set_clock(wrong, "+1h")
         for node in wrong, early:
             cluster.start(node.name)
         eventually(lambda: "it waits before it lets clients in" in cluster.says(wrong.name), True)
@@ -208,12 +210,14 @@ def test_a_node_that_is_ahead_and_elected_after_a_power_cut_expires_nothing(witn
             late.environment = {"WARREN_STORAGE__DISK_FREE_LIMIT": "1000TiB"}
             cluster.start(late.name)
         else:
-            clock.write_text("+0")
+            set_clock(wrong, "+0")
         eventually(lambda: "it begins anew" in cluster.says(wrong.name), True)
         assert connect(cluster.leader().amqp).channel().basic_get("q")[2] == b"young"
 
 
-def test_a_voter_that_is_behind_and_knows_it_keeps_nobody_waiting():
+@pytest.mark.timeout(180)
+@pytest.mark.parametrize("is_set", [True, False])
+def test_a_voter_that_is_behind_keeps_a_leader_waiting_until_it_knows_it_or_for_a_minute(is_set):
     with Cluster() as cluster:
         cluster.wait_for_voters(3)
         right = cluster.leader()
@@ -222,14 +226,14 @@ def test_a_voter_that_is_behind_and_knows_it_keeps_nobody_waiting():
         connect(right.amqp).channel().queue_declare("lacked", durable=True)
         for node in right, away:
             node.end()
-        (clock := behind.data.with_suffix(".clock")).write_text("-1h")
-        behind.environment = {"LD_PRELOAD": fetch("faketime"), "FAKETIME_TIMESTAMP_FILE": str(clock)}
-        behind.environment |= {"FAKETIME_CACHE_DURATION": "1", "DONT_FAKE_MONOTONIC": "1"}
+        set_clock(behind, "-1h")
         for node in right, behind:
             cluster.start(node.name)
         eventually(lambda: "it waits before it lets clients in" in cluster.says(right.name), True)
-        clock.write_text("+0")
-        assert cluster.leader(seconds=30) is right
+        if is_set:
+            set_clock(behind, "+0")
+        assert cluster.leader(seconds=30 if is_set else 90) is right
+        assert ("nobody has said whose time is right" in cluster.says(right.name)) is not is_set
 
 
 def test_disks_are_checked_no_faster_than_allowed():
