@@ -72,16 +72,18 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether it passes: space, descriptors or memory are short.
+    /// What the system has said, if it passes: space, descriptors or memory are short.
     #[must_use]
-    pub fn is_shortage(&self) -> bool {
+    pub fn shortage(&self) -> Option<&std::io::Error> {
         match self {
-            Self::Log(LogError::Io { error, .. }) | Self::Snapshot(FileError::Io { error, .. }) => is_shortage(error),
+            Self::Log(LogError::Io { error, .. }) | Self::Snapshot(FileError::Io { error, .. }) => {
+                Some(error).filter(|error| is_shortage(error))
+            }
             Self::Log(LogError::Version { .. } | LogError::Damaged { .. })
             | Self::Snapshot(FileError::NoSnapshot(_) | FileError::Foreign { .. } | FileError::AllDamaged(_))
             | Self::OfCluster
             | Self::TooLarge(_)
-            | Self::Change { .. } => false,
+            | Self::Change { .. } => None,
         }
     }
 }

@@ -256,6 +256,8 @@ pub struct NodeReport {
     pub client_bytes: Option<u64>,
     /// The certificate that it shows to other nodes is about to end, or has. Earlier releases do not tell.
     pub certificate_ends: bool,
+    /// It was elected a moment ago, and lacked what it takes to open a broker. Earlier releases do not tell.
+    pub has_failed_to_lead: bool,
     /// Its time, in milliseconds since the epoch. Earlier releases do not tell.
     pub time_ms: Option<u64>,
     /// A checksum of the keys that it has fetched for tokens, if it takes any. Earlier releases do not tell.
@@ -284,6 +286,13 @@ impl NodeReport {
     #[must_use]
     pub fn blocks_publishers(&self) -> bool {
         self.facts.memory_alarm && !self.service.stopped
+    }
+
+    /// Whether it could not open a broker if it were elected.
+    #[must_use]
+    pub fn cannot_lead(&self) -> bool {
+        let NodeFacts { open_files, open_files_max, .. } = self.facts;
+        self.has_failed_to_lead || open_files_max > 0 && open_files >= open_files_max
     }
 
     /// Why no majority is to count on the node, in words.

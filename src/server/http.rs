@@ -149,13 +149,13 @@ fn bind_local(data_dir: &Path) -> Result<UnixListener, ServerError> {
 }
 
 /// The places of one Unix socket.
-pub(super) fn local_admission() -> Arc<Admission> {
-    Admission::new(SOCKET, Places::local(Descriptors::of_process(), LOCAL_CONNECTIONS))
+pub(super) fn local_admission(descriptors: Descriptors) -> Arc<Admission> {
+    Admission::new(SOCKET, Places::local(descriptors, LOCAL_CONNECTIONS))
 }
 
 async fn accept_local(host: Host, listener: UnixListener, mut stopped: watch::Receiver<bool>) {
     let mut accepting = Accepting::new(SOCKET);
-    let admission = local_admission();
+    let admission = local_admission(Descriptors::of_process());
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,

@@ -54,7 +54,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -65,7 +65,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::broker::{Broker, DefinitionError, OpenError};
 use crate::config::{Config, Loaded};
 use crate::disk::{Disk, DiskError};
-use crate::log::storage::is_shortage;
+use crate::log::storage::{is_full, is_shortage, wants_descriptors};
 use crate::log::{self, LogError, SyncMode};
 use crate::logging::Logging;
 use crate::management::Management;
@@ -312,12 +312,12 @@ impl Premises<'_> {
     }
 }
 
-/// Opens the broker and makes what all connections share.
-fn open(
+/// Opens the broker and makes what all connections share. None if this node of a cluster cannot, and leads no more.
+async fn open(
     config: &Config,
     premises: &Premises<'_>,
     cluster: Option<(&Arc<Cluster>, &Claims)>,
-) -> Result<Arc<Shared>, ServerError> {
+) -> Result<Option<Arc<Shared>>, ServerError> {
     let (clock, options) = (premises.clock, settings::log(config));
     if options.sync != SyncMode::Always {
         tracing::warn!(
@@ -326,13 +326,13 @@ fn open(
             config.storage.sync.name()
         );
     }
-    let broker = open_broker(config, &premises.disk, options, clock, cluster)?;
+    let Some(broker) = open_broker(config, &premises.disk, options, clock, cluster).await? else { return Ok(None) };
     // Definitions to import take the place of the usual ones.
     if broker.is_new() && config.definitions.load.is_none() {
         definitions::define(&broker, config)?;
     }
     let node = cluster.map(|(cluster, _)| (cluster.observer(), &cluster.lease));
-    Ok(Shared::new(broker, config, (clock, &premises.scrubber, &premises.authentication), node))
+    Ok(Some(Shared::new(broker, config, (clock, &premises.scrubber, &premises.authentication), node)))
 }
 
 /// Waits for space where there is none for as much as a directory.
@@ -340,7 +340,7 @@ fn open_disk(path: &Path) -> Result<Disk, ServerError> {
     let mut waiting = Waiting::default();
     loop {
         match Disk::open(path) {
-            Err(DiskError::Io { error, .. }) if is_shortage(&error) && waiting.pause(&error) => {}
+            Err(DiskError::Io { error, .. }) if is_shortage(&error) && waiting.pause(&error, &error) => {}
             opened => {
                 let disk = opened?;
                 log::missing_wal(&disk).iter().for_each(|report| tracing::error!("{}", report.text));
@@ -350,14 +350,14 @@ fn open_disk(path: &Path) -> Result<Disk, ServerError> {
     }
 }
 
-/// Opens the broker, also on a full disk: with the reserve, or else once there is space.
-fn open_broker(
+/// Opens the broker, also on a full disk: with the reserve, or else once there is space. A node of a cluster has another one lead meanwhile.
+async fn open_broker(
     config: &Config,
     disk: &Arc<Disk>,
     options: log::Options,
     clock: Clock,
     cluster: Option<(&Arc<Cluster>, &Claims)>,
-) -> Result<Arc<Broker>, ServerError> {
+) -> Result<Option<Arc<Broker>>, ServerError> {
     let mut waiting = Waiting::default();
     let mut settings = settings::broker(config).map_err(ServerError::Random)?;
     if let Some((cluster, _)) = cluster {
@@ -371,33 +371,50 @@ fn open_broker(
                 Broker::lead(settings.clone(), Arc::clone(disk) as _, log, claims.clone(), clock.now())
             }
         };
-        match opened {
-            Ok(broker) => return Ok(broker),
-            Err(error) if error.is_shortage() => {
-                if log::release_reserve(&**disk) {
-                    tracing::warn!(%error, "the disk is full: its reserve is used to open the log");
-                } else if !waiting.pause(&error) {
-                    return Err(ServerError::Open { path: config.node.data_dir.clone(), error });
+        let error = match opened {
+            Ok(broker) => return Ok(Some(broker)),
+            Err(error) => error,
+        };
+        match (error.shortage(), cluster) {
+            (Some(cause), _) if is_full(cause) && log::release_reserve(&**disk) => {
+                tracing::warn!(%error, "the disk is full: its reserve is used to open the log");
+            }
+            (Some(cause), Some((cluster, _))) => {
+                let since = waiting.tell(&error, cause);
+                if cluster.stand_aside(since).await.map_err(|error| failed_log(config, error))? {
+                    return Ok(None);
                 }
             }
-            Err(error) => return Err(ServerError::Open { path: config.node.data_dir.clone(), error }),
+            (Some(cause), None) if waiting.pause(&error, cause) => {}
+            _ => return Err(ServerError::Open { path: config.node.data_dir.clone(), error }),
         }
     }
 }
 
-/// A start that waits for space.
+/// A start that waits for space, or whatever else is short.
 #[derive(Default)]
 struct Waiting {
-    told: bool,
+    since: Option<Instant>,
 }
 
 impl Waiting {
+    /// Has the log say it, once. Since when it lasts.
+    fn tell(&mut self, error: &dyn std::fmt::Display, cause: &std::io::Error) -> Instant {
+        *self.since.get_or_insert_with(|| {
+            let what = match cause {
+                _ if is_full(cause) => "space",
+                _ if wants_descriptors(cause) => "a higher limit of open files, or for some to be closed",
+                _ => "memory",
+            };
+            tracing::error!(%error, "the broker cannot start yet: it waits for {what}");
+            Instant::now()
+        })
+    }
+
     /// Nothing else runs yet: the thread may sleep. Whether to try again: not when the broker is to stop.
     #[must_use]
-    fn pause(&mut self, error: &dyn std::fmt::Display) -> bool {
-        if !std::mem::replace(&mut self.told, true) {
-            tracing::error!(%error, "the broker cannot start yet: it waits for space");
-        }
+    fn pause(&mut self, error: &dyn std::fmt::Display, cause: &std::io::Error) -> bool {
+        self.tell(error, cause);
         std::thread::sleep(Duration::from_millis(500));
         !signals::is_to_stop()
     }
@@ -458,7 +475,7 @@ async fn take_part(premises: &Premises<'_>, cluster: &Arc<Cluster>, config: &Con
         // With what has changed while it followed.
         former = match lead(premises, &cluster.observer().loaded(), Some((cluster, claims))).await? {
             Led::Ends(ended) => return Ok(ended),
-            Led::Deposed(retirement) => Some(retirement),
+            Led::Deposed(retirement) => retirement,
         };
     }
 }
@@ -466,8 +483,8 @@ async fn take_part(premises: &Premises<'_>, cluster: &Arc<Cluster>, config: &Con
 /// What became of a node that led.
 enum Led {
     Ends(Ended),
-    /// It follows from now on, and its broker is on its way out.
-    Deposed(Retirement),
+    /// It follows from now on, and its broker, if it has come to have one, is on its way out.
+    Deposed(Option<Retirement>),
 }
 
 /// Has a broker, which goes on with what the log has and clients claim, until the node stops or is deposed.
@@ -478,7 +495,9 @@ async fn lead(
 ) -> Result<Led, ServerError> {
     let (config, (cluster, claims)) = (&loaded.config, cluster.unzip());
     let failed_log = |error| failed_log(config, error);
-    let shared = open(config, premises, cluster.zip(claims.as_ref()))?;
+    let Some(shared) = open(config, premises, cluster.zip(claims.as_ref())).await? else {
+        return Ok(Led::Deposed(None));
+    };
     drop(claims);
     // Before the log is written again: the node may be deposed then.
     let term = shared.broker.term();
@@ -555,7 +574,7 @@ async fn step_back(cluster: &Cluster, mut retirement: Retirement) -> Result<Led,
     }
     tracing::warn!("this node does not lead any more");
     retirement.hand_over_log().await?;
-    Ok(Led::Deposed(retirement))
+    Ok(Led::Deposed(Some(retirement)))
 }
 
 /// Has what is left written.
@@ -760,10 +779,14 @@ fn raise_open_files() {
     }
 }
 
-/// Tells whoever started the broker that it accepts connections. A closed standard output is nobody's loss.
+/// Tells whoever started the broker that it accepts connections. A closed standard output is nobody's loss, and one that is not read keeps only a
+/// thread waiting.
 fn announce(ready: &str) {
-    let mut stdout = std::io::stdout().lock();
-    let _ = writeln!(stdout, "{ready}").and_then(|()| stdout.flush());
+    let line = format!("{ready}\n");
+    let write = move || _ = std::io::stdout().write_all(line.as_bytes());
+    if std::thread::Builder::new().name("ready".to_owned()).spawn(write.clone()).is_err() {
+        write();
+    }
 }
 
 /// Tells the connections of some nodes that this one stops, and waits until they are gone.

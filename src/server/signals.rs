@@ -39,7 +39,8 @@ impl Signals {
     /// The system gives no thread.
     pub fn take() -> std::io::Result<Self> {
         let taken = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]);
-        taken.thread_block()?;
+        // With a limit of the size of files a write is to fail, and the log to say so: the signal would end the process without a word.
+        (taken | Signal::SIGXFSZ).thread_block()?;
         let receive = move || {
             loop {
                 match taken.wait().expect("these are signals that can be waited for") {

@@ -2,7 +2,9 @@
 
 import contextlib
 import os
+import resource
 import shutil
+import signal
 import socket
 import struct
 
@@ -10,8 +12,9 @@ import pika
 import pytest
 
 from nodes import BINARY, Cluster, Node, get, send
+from test_commands import QUORUM
 from test_joining import does, wait_until_it_serves
-from test_operation import eventually, one_that
+from test_operation import ctl, eventually, one_that
 from test_standing_in import channel_at
 from test_streams import resident_mib
 from traffic import PERSISTENT, connect
@@ -39,6 +42,46 @@ def silent(port: int, count: int, addresses: tuple[str, ...] = ("127.0.1.1", "12
 
 def has(node: Node, what: str) -> int:
     return len(os.listdir(f"/proc/{node.process.pid}/{what}"))
+
+
+@contextlib.contextmanager
+def with_few_files(node: Node, more: int):
+    """For a while it may open so many more than it has."""
+    usual = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (max(3, has(node, "fd") + more), usual[1]))
+    yield
+    resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, usual)
+
+
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+def test_nodes_that_are_elected_and_can_open_no_file_let_another_one_lead(names):
+    with Cluster(names) as cluster, contextlib.ExitStack() as limits:
+        cluster.wait_for_voters(len(names))
+        leader = cluster.leader()
+        *short, other = (node for node in cluster.running() if node is not leader)
+        (channel := connect(other.amqp).channel()).confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments=QUORUM)
+        channel.basic_publish("", "q", b"before", PERSISTENT)
+        # So it is chosen last, by a leader that has not heard of their limits yet.
+        does(other, "suspend_listeners")
+        eventually(lambda: [node["name"] for node in get(leader, "nodes") if node["closed_by"]], [f"rabbit@{other.name}"])
+        for node in short:
+            limits.enter_context(with_few_files(node, -1000))
+        leader.end(signal.SIGTERM)
+        channel.basic_publish("", "q", b"after", PERSISTENT)
+        assert [channel.basic_get("q")[2] for _ in range(2)] == [b"before", b"after"]
+        assert not any("the disk is full" in cluster.says(node.name) for node in short)
+        eventually(lambda: str(get(other, "attention")).count("Few more files can be opened"), len(short))
+        assert "can open no more files" in ctl(other, "transfer_leadership", "q", f"rabbit@{short[0].name}", "--all-queues").stderr
+
+
+def test_tools_reach_a_leader_again_whose_limit_of_files_was_low_for_a_while():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, follower = cluster.leader(), one_that(cluster, "follows")
+        with with_few_files(leader, 8):
+            ctl(follower, "list_users")
+        assert "guest" in does(follower, "list_users")
 
 
 def test_a_crowd_at_the_api_of_one_node_keeps_nobody_from_another_or_from_a_socket():

@@ -195,6 +195,7 @@ def test_a_node_whose_name_cannot_be_looked_up_is_tried_where_it_was():
         cluster.wait_for_voters(3)
         hosts.write_text("")
         c.end()
+        eventually(lambda: ["another node has ended" in cluster.says(name) for name in "ab"], [True, True])
         cluster.start("c")
         cluster.wait_for_voters(3)
 

@@ -223,6 +223,18 @@ def test_what_is_there_is_declared_at_once_and_what_needs_a_leader_is_turned_awa
     assert get(node, "definitions") == exported
 
 
+def test_who_comes_back_for_the_same_thing_gets_no_further_than_its_login(cluster):
+    node = one_that(cluster, "follows")
+    write(channel_at(node), range(1))
+    be_alone(cluster, node)
+    reader = Reader(channel_at(node))
+    for _ in range(2):
+        assert outcome(channel_at(node).basic_publish, "", "s", b"") == NOT_PUBLISHED
+    with pytest.raises(AMQPConnectionError, match="try another node"):
+        connect(node.amqp)
+    assert reader.read_until(1) == [0]
+
+
 def test_a_node_that_starts_alone_is_read_unless_it_is_told_not_to(cluster):
     node = one_that(cluster, "follows")
     write(channel_at(node), range(100))

@@ -1,16 +1,18 @@
 """Few file descriptors: idle sockets take none that the log, the API and those who log in need."""
 
+import contextlib
 import json
 import os
 import re
 import socket
+import subprocess
 import time
 import urllib.error
 import urllib.request
 
 import pika
 import pytest
-from broker import Broker
+from broker import Broker, broker_binary
 from conftest import wait_until
 
 LIMIT = 256
@@ -120,3 +122,27 @@ def test_slow_requests_of_one_source_do_not_keep_metrics_and_checks_from_answeri
     wait_until(lambda: status(broker.management, "/api/overview") == 200, "places", 20)
     for one in idle:
         one.close()
+
+
+def test_a_standard_output_that_nobody_reads_does_not_keep_the_broker_from_stopping(tmp_path):
+    reading, writing = os.pipe2(os.O_NONBLOCK)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(writing, bytes(4096))
+    os.set_blocking(writing, True)
+    ports = [word for name in ("amqp", "management", "prometheus") for word in (f"--{name}-port", "0")]
+    with (log := tmp_path / "log").open("w") as stderr:
+        process = subprocess.Popen([broker_binary(), "serve", "--data-dir", tmp_path / "data", *ports], stdout=writing, stderr=stderr)
+    try:
+        wait_until(lambda: " ready " in log.read_text(), "the broker listens")
+        process.terminate()
+        assert process.wait(20) == 0
+    finally:
+        process.kill()
+        os.close(reading)
+        os.close(writing)
+
+
+def test_a_limit_of_the_size_of_files_is_named(tmp_path):
+    code, said = Broker(tmp_path, command=("prlimit", "--fsize=32768")).start_refused()
+    assert code == 1 and "File too large" in said.splitlines()[-1]

@@ -53,8 +53,8 @@ pub(super) struct NodeWatch {
     free: VecDeque<(u64, u64)>,
     logins: BTreeMap<(&'static str, IpAddr, String), (Growth, u64)>,
     certificates: BTreeMap<String, Held>,
-    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, have found damage, are behind, and have another time.
-    others: BTreeMap<String, [Held; 8]>,
+    /// Whether they are away, short of disk space, and of memory, whether their clock was set, whether they miss others, have found damage, are behind, have another time, and few files left.
+    others: BTreeMap<String, [Held; 9]>,
     /// Of the nodes that run, this one included: whether they take no clients.
     closed: BTreeMap<String, Held>,
     /// Of the other members that run: whether they would lead by other rules.
@@ -126,7 +126,7 @@ impl NodeWatch {
             found.push(Finding { trouble: trouble.into(), place: Place::Node, since_ms });
         }
         for node in members {
-            let [away, short, memory, clock, cut, damage, behind, skew] =
+            let [away, short, memory, clock, cut, damage, behind, skew, files] =
                 self.others.entry(node.name.clone()).or_default();
             let facts = node.report.as_ref().filter(|_| node.is_running).map(|report| &report.facts);
             let free = facts.filter(|facts| facts.disk_alarm).map(|facts| facts.disk_free);
@@ -135,6 +135,7 @@ impl NodeWatch {
             let (used, limit) = crowded.unwrap_or_default();
             let ahead_seconds = facts.map_or(0, |facts| facts.clock_ahead_seconds);
             let skew_seconds = node.time_ahead_ms.saturating_add(500).div_euclid(1000);
+            let (open, max) = facts.map(|facts| (facts.open_files, facts.open_files_max)).unwrap_or_default();
             let refusal = node.refusal.clone();
             let absence =
                 if node.has_other_data { NodeTrouble::OtherData } else { NodeTrouble::Away { spare, refusal } };
@@ -157,6 +158,7 @@ impl NodeWatch {
                     NodeTrouble::ClockSkew { ahead_seconds: skew_seconds },
                     skew.see(skew_seconds.abs() >= SKEW_SECONDS, now_ms, 0),
                 ),
+                (NodeTrouble::OpenFiles { open, max }, files.see(are_few_left(open, max), now_ms, 0)),
                 (NodeTrouble::Damage, damage.see(facts.is_some_and(has_found_damage), now_ms, 0)),
             ] {
                 let place = Place::OtherNode(node.name.clone());
@@ -264,8 +266,7 @@ impl NodeWatch {
         let forecast = NodeTrouble::DiskForecast { minutes: minutes.unwrap_or_default() };
         add(forecast, self.filling.see(minutes.is_some(), now_ms, 0));
         let (open, max) = (facts.open_files, facts.open_files_max);
-        let is_short = max > 0 && open.saturating_mul(10) >= max.saturating_mul(9);
-        add(NodeTrouble::OpenFiles { open, max }, self.files.see(is_short, now_ms, 0));
+        add(NodeTrouble::OpenFiles { open, max }, self.files.see(are_few_left(open, max), now_ms, 0));
         let ahead_seconds = facts.clock_ahead_seconds;
         add(NodeTrouble::ClockSet { ahead_seconds }, self.clock.see(ahead_seconds != 0, now_ms, 0));
         add(NodeTrouble::Damage, self.damage.see(has_found_damage(facts), now_ms, 0));
@@ -311,6 +312,11 @@ impl NodeWatch {
 /// A few entries may be many bytes: one that has just started knows whether it has what it missed.
 fn lags(node: &ClusterNode) -> bool {
     node.is_behind() || node.behind > 0 && node.report.as_ref().is_some_and(|report| report.is_catching_up)
+}
+
+/// Of the files that a process may open; `max` is 0 where that is not known.
+fn are_few_left(open: u64, max: u64) -> bool {
+    max > 0 && open.saturating_mul(10) >= max.saturating_mul(9)
 }
 
 fn has_found_damage(facts: &NodeFacts) -> bool {

@@ -558,7 +558,7 @@ impl NodeTrouble {
             Self::OtherDisk { free } => words(
                 format!("{name} has little disk space"),
                 format!("{} MiB are free; without any it lacks what the others write.", mib(*free)),
-                "Make room on its disk. If it has room, its log says why it cannot write.",
+                "Make room on its disk. If it has room, its log says why it cannot write; a file system without inodes (df -i) is full, too.",
             ),
             Self::DiskForecast { minutes } => words(
                 format!("Disk space is short in {minutes} min"),

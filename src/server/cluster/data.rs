@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::broker;
 use crate::config::{NAME_FILE, name_note, noted_name};
 use crate::disk::Disk;
-use crate::log::storage::is_shortage;
+use crate::log::storage::{is_full, is_shortage};
 use crate::log::{self, Batch, CommitError, Copies, GroupState, Log, LogError, Opened, Promise, Writer};
 use crate::raft::{ALL, Members, Node, check_peers};
 
@@ -73,7 +73,8 @@ pub(super) fn open_log(
     let Opened { log, mut writer, reports, logs } = loop {
         match Log::open(Arc::clone(disk) as _, options) {
             Err(LogError::Io { error, .. })
-                if is_shortage(&error) && (log::release_reserve(&**disk) || waiting.pause(&error)) => {}
+                if is_full(&error) && log::release_reserve(&**disk)
+                    || is_shortage(&error) && waiting.pause(&error, &error) => {}
             opened => break opened?,
         }
     };
@@ -417,7 +418,7 @@ fn persist(log: &Log, mut attempt: impl FnMut() -> Result<(), CommitError>) -> R
         };
         match hindrance {
             Some(CommitError::Failed(error)) => return Err(error),
-            Some(CommitError::NoSpace { path, error }) if !waiting.pause(&error) => {
+            Some(CommitError::NoSpace { path, error }) if !waiting.pause(&error, &error) => {
                 return Err(LogError::Io { path, action: "write", error });
             }
             Some(CommitError::NoSpace { .. } | CommitError::Full) | None => {}

@@ -204,6 +204,11 @@ impl Links {
         self.0.lock().get(&node).is_some_and(|link| link.reached.is_some() && link.process != process)
     }
 
+    /// Whether the last connection to a node went to this process.
+    fn was_last(&self, node: u16, process: u64) -> bool {
+        self.0.lock().get(&node).is_some_and(|link| link.process == process)
+    }
+
     pub(super) fn is_reached(&self, node: u16) -> bool {
         self.0.lock().get(&node).is_some_and(|link| link.reached.is_some())
     }
@@ -453,12 +458,18 @@ async fn are_certificates_taken(cluster: &Cluster, node: u16, socket: TcpStream)
     false
 }
 
-/// The connection for frames. Name servers fail when networks do: then the node is tried first where it was.
+/// Where a node was reached last, if its name cannot be looked up: name servers fail when networks do.
+async fn in_place_of(cluster: &Cluster, node: u16, name: &str) -> Option<String> {
+    let was_at = cluster.links.was_at(node)?;
+    dialing::look_up(name, QUICK_LOOKUP).await.is_err().then(|| was_at.to_string())
+}
+
+/// The connection for frames.
 async fn reopen(cluster: &Cluster, node: u16, attempt: usize) -> Result<(TlsStream<TcpStream>, Reply), HelloError> {
-    if let Some((name, was_at)) = cluster.links.address_of(node, attempt).zip(cluster.links.was_at(node))
-        && dialing::look_up(name, QUICK_LOOKUP).await.is_err()
+    if let Some(name) = cluster.links.address_of(node, attempt)
+        && let Some(was_at) = in_place_of(cluster, node, &name).await
         // Somebody else may have the address by now, whose refusal means nothing.
-        && let Ok(opened) = open_at(cluster, node, was_at.to_string(), (Purpose::Frames, None)).await
+        && let Ok(opened) = open_at(cluster, node, was_at, (Purpose::Frames, None)).await
     {
         return Ok(opened);
     }
@@ -711,7 +722,10 @@ async fn listen(cluster: &Arc<Cluster>, greeting: &Greeting, stream: Stream) {
         return;
     }
     cluster.guests.closed(node, serial);
-    if is_refused(&other.address).await
+    // Where another process of that node was reached says nothing of this one.
+    let was_at =
+        in_place_of(cluster, node, &other.address).await.filter(|_| cluster.links.was_last(node, other.process));
+    if is_refused(was_at.as_ref().unwrap_or(&other.address)).await
         && let Some(change) = cluster.detector.lock().ended(node, other.process)
     {
         tracing::warn!(node = other.name, "another node has ended");

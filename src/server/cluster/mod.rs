@@ -152,6 +152,8 @@ pub(super) struct Cluster {
     disk: Arc<Disk>,
     /// What the node that leads sends cannot be written, whatever the system says of free space.
     is_unwritable: AtomicBool,
+    /// Until then (milliseconds) it is known to have failed to open a broker.
+    unfit_until: AtomicU64,
     waits: stall::Waits,
     /// The term and the position of the leader's last entry when this process first heard of that: so much it has missed.
     goal: std::sync::OnceLock<(u64, u64)>,
@@ -263,6 +265,7 @@ impl Cluster {
             unasked: excerpts::Unasked::default(),
             disk: Arc::clone(disk),
             is_unwritable: AtomicBool::new(false),
+            unfit_until: AtomicU64::new(0),
             waits: stall::Waits::default(),
             goal: std::sync::OnceLock::new(),
             links: links.clone(),
@@ -771,6 +774,7 @@ impl Cluster {
         (report.is_broken, report.awaits_repair) = (self.log.is_broken(ALL), self.log.awaits_repair());
         report.has_stalled = self.waits.has_stalled.load(Ordering::Relaxed);
         report.facts.disk_alarm |= report.has_stalled;
+        report.has_failed_to_lead = cluster.is_none() && self.now_ms() < self.unfit_until.load(Ordering::Relaxed);
         if cluster.is_some() {
             let _ = self.goal.set((term, position));
         }

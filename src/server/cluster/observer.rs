@@ -168,6 +168,7 @@ impl Observer {
             voters: None,
             has_samples: Some(cluster.samples.are_current()),
             has_stalled: false,
+            has_failed_to_lead: false,
             slow_ms: Some(cluster.waits.slow_ms.load(Ordering::Relaxed)),
             sluggish_ms: Some(cluster.waits.sluggish_ms.load(Ordering::Relaxed)),
             client_bytes: Some(cluster.clients.traffic.load(Ordering::Relaxed)),

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::broker::Letter;
+use crate::log::{CommitError, LogError};
 use crate::management::{ClusterNode, NodeReport, Part};
-use crate::raft::Node;
+use crate::raft::{Node, Standing};
 
 use super::super::alarms::heed;
 use super::super::{Shared, shards, signals};
@@ -14,10 +15,12 @@ use super::hello::Purpose;
 use super::pace::Pace;
 use super::stall::{QUICK_MS, SLOW_MS};
 use super::timekeeping::ERROR_MIN_MS;
-use super::{Cluster, HAND_OVER, House, OVERSIGHT, links, number_of, short_name};
+use super::{BEAT, Cluster, HAND_OVER, House, OVERSIGHT, RETRY, links, number_of, short_name};
 
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
+/// Milliseconds for which a node that could not open a broker is not chosen: two such would hand the lead to each other, and never to a third.
+const UNFIT_MS: u64 = 10_000;
 /// Bytes above its limit with which a node has more room for sure than one below: the files of two nodes are never the same.
 const AMPLE: u64 = 128 << 20;
 /// Looks for which only the node that leads is short of space before one leads that has little more: ten seconds.
@@ -57,14 +60,14 @@ pub(super) fn alarms(nodes: &[ClusterNode]) -> OtherAlarms {
     }
 }
 
-/// The voter that is to lead next, of those that stay, have disk space and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one with the time of this node, one in service, one that reaches the others, one without damage, one whose disk is quick, one with ample space, then the one that lacks least.
+/// The voter that is to lead next, of those that stay, have disk space, can open a broker and reach most voters: one whose certificate lasts before others, as nobody could connect to those; then one with the time of this node, one in service, one that reaches the others, one without damage, one whose disk is quick, one with ample space, then the one that lacks least.
 pub(super) fn heir(nodes: &[ClusterNode]) -> Option<(&ClusterNode, &NodeReport)> {
     let voters = || nodes.iter().filter(|node| node.part.is_voter());
     let can_be_elected = |node: &ClusterNode| {
         voters().filter(|it| it.is_running && !node.would_lose(it, nodes)).count() > voters().count() / 2
     };
     let able = heard(nodes).filter(|(node, report)| node.part == Part::Votes && report.trouble().is_none());
-    able.filter(|(node, _)| can_be_elected(node)).min_by_key(|(node, report)| {
+    able.filter(|(node, report)| !report.cannot_lead() && can_be_elected(node)).min_by_key(|(node, report)| {
         (
             report.certificate_ends,
             node.time_ahead_ms.unsigned_abs() >= ERROR_MIN_MS,
@@ -176,7 +179,7 @@ impl Cluster {
             let is_in_vain = is_short && asked < ANSWERING && self.log.awaits_repair();
             let is_short = is_short && !is_in_vain && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
-                "the disk is full here, or cannot be read"
+                "the disk is full here, or its files cannot be opened or read"
             } else if report.service.drained || report.awaits_repair || house.shared.broker.is_stopping() {
                 continue;
             } else if is_drained {
@@ -208,6 +211,38 @@ impl Cluster {
                 self.begins_anew.send_replace(true);
             }
         }
+    }
+
+    /// Has another node lead, as this one is elected and has lacked since then what it takes to open a broker: all clients would wait for it. It
+    /// writes meanwhile. Whether it is to follow now; otherwise it is time to try again.
+    ///
+    /// # Errors
+    ///
+    /// The log has failed.
+    pub(in crate::server) async fn stand_aside(&self, since: Instant) -> Result<bool, LogError> {
+        if self.unfit_until.swap(self.now_ms() + UNFIT_MS, Ordering::Relaxed) <= self.now_ms() {
+            self.report();
+        }
+        let heir = heir(&self.nodes()).map(|(heir, _)| Node(number_of(short_name(&heir.name))));
+        heir.into_iter().for_each(|heir| self.journal.tell(Letter::HandOver(heir)));
+        let (leads, until) = (|| matches!(self.standing(), Standing::Leads(_)), Instant::now() + TRANSFER);
+        while leads() && Instant::now() < until {
+            self.journal.wait(BEAT).await;
+            tokio::task::yield_now().await;
+            match self.journal.follow() {
+                Ok(_) => {}
+                Err(CommitError::Failed(error)) => return Err(error),
+                Err(CommitError::Full | CommitError::NoSpace { .. }) => tokio::time::sleep(RETRY).await,
+            }
+        }
+        if !leads() {
+            tracing::warn!("this node has no broker, and does not lead any more");
+        } else if heir.is_some() && since.elapsed() >= RELIEF && others_can_elect(&self.nodes()) {
+            // To hand over is to write, and to read what the heir lacks.
+            tracing::error!("the lead cannot be handed over: this node begins anew, and the others choose who leads");
+            self.begins_anew.send_replace(true);
+        }
+        Ok(!leads() || self.is_ending())
     }
 
     /// Lets a node lead, with all that was done here: deliveries and acknowledgements are written lazily, and nothing is proposed
@@ -265,7 +300,7 @@ impl Cluster {
     /// Nothing more is to be expected of an heir then, and another one can be chosen.
     async fn wait_until_gone(&self, heir: Node) {
         while self.stays(heir) {
-            tokio::time::sleep(super::BEAT).await;
+            tokio::time::sleep(BEAT).await;
         }
     }
 
@@ -355,6 +390,8 @@ pub(super) fn obstacle(node: &ClusterNode) -> Option<&'static str> {
         Some("does not vote: it is catching up, or one more than an odd number")
     } else if report.facts.disk_alarm {
         Some(SHORT)
+    } else if report.cannot_lead() {
+        Some("can open no more files, or has just failed to lead: its log says why")
     } else if report.awaits_repair {
         Some("waits for the repair of a damaged file")
     } else if report.certificate_ends {
@@ -381,7 +418,8 @@ mod tests {
             let mut report = NodeReport::default();
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
             (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
-            report.facts.is_stopping = word == "stopping";
+            (report.facts.is_stopping, report.has_failed_to_lead) = (word == "stopping", word == "unfit");
+            (report.facts.open_files, report.facts.open_files_max) = (50, if word == "files" { 50 } else { 100 });
             report.slow_ms = (word != "earlier").then_some(if word == "slow" { SLOW_MS } else { QUICK_MS });
             report.sluggish_ms = if word == "sluggish" { Some(SLOW_MS) } else { report.slow_ms };
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };
@@ -395,7 +433,7 @@ mod tests {
 
     #[test]
     fn operators_cannot_choose_a_node_that_is_unwell() {
-        let nodes = nodes("well behind away drained disk memory ending stopping slow early");
+        let nodes = nodes("well behind away drained disk memory ending stopping slow early unfit");
         let chosen = nodes[1..].iter().filter(|node| objection(node).is_none());
         assert_eq!(chosen.map(|node| &*node.name).collect::<Vec<_>>(), ["well", "behind"]);
     }
@@ -446,6 +484,8 @@ mod tests {
             ("tight behind", false, false, Some("behind")),
             ("disk drained", false, false, Some("drained")),
             ("stopping drained", false, false, Some("drained")),
+            ("unfit drained", false, false, Some("drained")),
+            ("unfit files", false, false, None),
             ("disk disk", false, true, None),
             ("disk away", false, true, None),
             ("away away", false, false, None),

@@ -102,7 +102,7 @@ impl Cluster {
         self.begin_anew_at(time, Some(TakenTime::new(time)));
     }
 
-    fn is_ending(&self) -> bool {
+    pub(super) fn is_ending(&self) -> bool {
         signals::is_to_stop() || *self.begins_anew.borrow()
     }
 

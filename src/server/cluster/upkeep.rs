@@ -10,10 +10,13 @@ use crate::broker;
 use crate::log::{CommitError, Log, LogError};
 
 use super::super::ripening::Ripening;
+use super::super::wal_writer;
 use super::RETRY;
 
 /// How long the log is left alone when there is nothing to do.
 const REST: Duration = Duration::from_secs(1);
+/// How often the log says what is short, at most: on a disk that is nearly full some steps succeed in between.
+const TELLING: Duration = Duration::from_secs(60);
 
 /// See the module's documentation. The thread has ended when this is dropped.
 #[derive(Default)]
@@ -73,17 +76,23 @@ impl Drop for Upkeep {
 }
 
 fn maintain(log: &Log, Flags { is_ending, is_short }: &Flags, look_at_disk: impl Fn()) -> Result<(), LogError> {
-    let mut ripening = Ripening::new(Instant::now());
+    let (mut ripening, mut told) = (Ripening::new(Instant::now()), None);
     while !is_ending.load(Ordering::Acquire) {
         ripening.wait(log);
         let maintained = log.maintain();
         let was_short = is_short.swap(matches!(maintained, Err(CommitError::NoSpace { .. })), Ordering::Relaxed);
         // Others hear of a disk alarm, whatever the reason is.
         if let Err(CommitError::NoSpace { path, error }) = &maintained
-            && error.kind() == ErrorKind::NotConnected
             && !was_short
         {
-            tracing::error!("{path}; {error}: until one has, the WAL fills up, and then this node has a disk alarm");
+            if error.kind() == ErrorKind::NotConnected {
+                tracing::error!(
+                    "{path}; {error}: until one has, the WAL fills up, and then this node has a disk alarm"
+                );
+            } else if told.is_none_or(|told: Instant| told.elapsed() >= TELLING) {
+                told = Some(Instant::now());
+                tracing::error!(path, %error, "{}: the log waits until that is over", wal_writer::shortage(error));
+            }
         }
         look_at_disk();
         match maintained {
