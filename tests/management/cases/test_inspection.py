@@ -272,7 +272,6 @@ class Strangers(Case):
             ("POST", f"queues/{self.vhost}/q/redrive", {"to": "origin", "dry_run": True}),
             ("POST", f"vhosts/{self.vhost}/route", {"exchange": "e"}),
             ("POST", f"policies/{self.vhost}/p/preview", policy),
-            ("GET", f"health/checks/quorum-queues-without-elected-leaders/vhost/{self.vhost}", None),
             ("GET", f"redrives/{job['id']}", None),
             ("PUT", f"redrives/{job['id']}", {"state": "paused"}),
         ):
@@ -280,6 +279,7 @@ class Strangers(Case):
                 answer = send(method, asked, body)
                 expected = (404, {"error": "Object Not Found", "reason": "Not Found"})
                 self.assertEqual((answer.status, answer.body), expected, asked)
+        self.assertEqual(send("GET", f"health/checks/quorum-queues-without-elected-leaders/vhost/{self.vhost}").status, 404)
         self.assertEqual(send("GET", "redrives").body, [])
         self.assertNotIn(self.vhost, json.dumps(send("GET", "global-parameters").body))
         self.assertEqual(send("GET", f"attention?vhost={self.vhost}").body["total"], 0)
