@@ -46,7 +46,8 @@ def publish(node: Node, lengths: list[int]) -> None:
 
 
 def lead(cluster: Cluster, node: Node) -> None:
-    assert ctl(node, "transfer_leadership", "any", f"rabbit@{node.name}", "--all-queues").returncode == 0
+    # One that has just come back is taken for cut off until the others have told that they reach it.
+    eventually(lambda: ctl(node, "transfer_leadership", "any", f"rabbit@{node.name}", "--all-queues").returncode, 0)
     eventually(cluster.leader, node)
 
 
