@@ -27,8 +27,6 @@ mod tenants;
 
 use std::sync::LazyLock;
 
-use parking_lot::Mutex;
-
 use crate::log::{Keeping, Options, SyncMode};
 use crate::model::random::Random;
 use crate::model::seeds;
@@ -252,12 +250,8 @@ fn seed_count() -> u64 {
 
 /// What has happened in so many histories, of which none may fail.
 fn run_all(count: u64, run: fn(u64) -> Tally) -> Tally {
-    let tally = Mutex::new(Tally::default());
-    seeds::run(count, |seed| {
-        let more = run(seed);
-        tally.lock().add(&more);
-    });
-    let tally = tally.into_inner();
+    let mut tally = Tally::default();
+    seeds::run(count, |seed| tally.add(&run(seed)));
     eprintln!("{tally:?}");
     tally
 }
