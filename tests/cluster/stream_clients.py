@@ -80,6 +80,9 @@ class StreamClient(Client):
             elif command == wire.QUERY_OFFSET and code in (OK, NO_OFFSET):
                 self.heard_at, self.is_asking = time.monotonic(), False
                 self.answered(int.from_bytes(body[6:]) if code == OK else None)
+            elif key == wire.HEARTBEAT:
+                # It has asked for none, but an alarm holds it up.
+                continue
             elif command not in (wire.DECLARE_PUBLISHER, wire.SUBSCRIBE) or code != OK:
                 self.hear(key, body)
             if not self.link:

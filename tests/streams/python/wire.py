@@ -60,7 +60,7 @@ class Client:
     """An open connection, with at most one publisher and one subscription: both have the number 1."""
 
     def __init__(self, port: int, login=plain("guest"), vhost="/", heartbeat=0, tls: ssl.SSLContext | None = None, host="127.0.0.1"):
-        self.port = port
+        self.port, self.heartbeat = port, heartbeat
         self.socket = socket.create_connection((host, port), timeout=20)
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_hostname="localhost")
@@ -82,6 +82,9 @@ class Client:
 
     def read(self, version: int = 1) -> tuple[int, bytes]:
         frame = self._take(struct.unpack(">I", self._take(4))[0])
+        if int.from_bytes(frame[:2]) == HEARTBEAT and not self.heartbeat:
+            # One that an alarm holds up gets them all the same.
+            return self.read(version)
         assert int.from_bytes(frame[2:4]) == version, frame[:4]
         return int.from_bytes(frame[:2]), frame[4:]
 
