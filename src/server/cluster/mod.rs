@@ -49,6 +49,7 @@ mod readers;
 mod relayed;
 mod relief;
 mod samples;
+mod shortage;
 mod snapshots;
 mod space;
 mod stall;

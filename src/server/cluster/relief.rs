@@ -13,6 +13,7 @@ use super::super::alarms::heed;
 use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
 use super::pace::Pace;
+use super::shortage::{Heir, Look, Own, Shortage};
 use super::stall::{QUICK_MS, SLOW_MS};
 use super::timekeeping::ERROR_MIN_MS;
 use super::{BEAT, Cluster, HAND_OVER, House, OVERSIGHT, RETRY, links, number_of, short_name};
@@ -23,10 +24,6 @@ const RELIEF: Duration = Duration::from_secs(5);
 const UNFIT_MS: u64 = 10_000;
 /// Bytes above its limit with which a node has more room for sure than one below: the files of two nodes are never the same.
 const AMPLE: u64 = 128 << 20;
-/// Looks for which only the node that leads is short of space before one leads that has little more: ten seconds.
-const ALONE_SHORT: u32 = 40;
-/// Looks after which a node that was asked for what is damaged here has given it, or told that it has the same damage: two seconds.
-const ANSWERING: u32 = 8;
 /// Looks for which a drained node waits for clients that do not answer its close: five seconds.
 const DRAINING: u32 = 20;
 /// Looks for which a node whose certificate ends waits to hear the same of the others: three seconds.
@@ -141,13 +138,19 @@ impl Cluster {
         self.house().into_iter().for_each(|house| heed(&house.shared, self.other_alarms()));
     }
 
+    fn own_disk(&self, shared: &Shared) -> Own {
+        if !shared.alarms.is_own_disk_short() {
+            Own::Well
+        } else if self.log.awaits_repair() {
+            Own::Damaged
+        } else {
+            Own::Short
+        }
+    }
+
     /// While this node leads: heeds the alarms of the others, and has one of them lead if this one should not.
     pub(super) async fn oversee(self: Arc<Self>, house: Arc<House>) {
-        let (mut drained, mut ending, mut was_short, mut alone_short) = (0_u32, 0_u32, false, 0);
-        // Looks for which this node is short and another one without damage could lead.
-        let mut asked = 0;
-        // Looks since the disks of the others have blocked publishers.
-        let mut relieved = ALONE_SHORT;
+        let (mut drained, mut ending, mut shortage) = (0_u32, 0_u32, Shortage::new());
         loop {
             self.clock.next_multiple(OVERSIGHT).await;
             let nodes = self.nodes();
@@ -165,19 +168,15 @@ impl Cluster {
             if drained == 0 && ending == 0 && !is_slow {
                 PACE.forget();
             }
-            let is_short = std::mem::replace(&mut was_short, house.shared.alarms.is_own_disk_short()) && was_short;
-            alone_short = if is_short && others_can_elect(&nodes) { alone_short + 1 } else { 0 };
-            relieved = if alarms(&nodes).disk { 0 } else { ALONE_SHORT.min(relieved + 1) };
             let heir = heir(&nodes);
-            let is_whole = heir.is_some_and(|(_, report)| !report.awaits_repair);
-            asked = if is_short && is_whole { ANSWERING.min(asked + 1) } else { 0 };
+            let is_short = shortage.gives_way(Look {
+                own: self.own_disk(&house.shared),
+                heir: heir
+                    .map(|(_, it)| Heir { has_ample_space: has_ample_space(it), awaits_repair: it.awaits_repair }),
+                others_can_elect: others_can_elect(&nodes),
+                others_are_short: alarms(&nodes).disk,
+            });
             let Some((heir, report)) = heir else { continue };
-            // Disks that are alike run short together, and have room again within moments of each other: the lead would go round, and
-            // each time keep all clients waiting.
-            let is_better = has_ample_space(report) && relieved == ALONE_SHORT;
-            // One that has the same damage would wait likewise, and one that has just come back is about to end the wait.
-            let is_in_vain = is_short && asked < ANSWERING && self.log.awaits_repair();
-            let is_short = is_short && !is_in_vain && (is_better || alone_short >= ALONE_SHORT);
             let why = if is_short {
                 "the disk is full here, or its files cannot be opened or read"
             } else if report.service.drained || report.awaits_repair || house.shared.broker.is_stopping() {
