@@ -65,7 +65,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::broker::{Broker, DefinitionError, OpenError};
 use crate::config::{Config, Loaded};
 use crate::disk::{Disk, DiskError};
-use crate::log::storage::{is_full, is_shortage, wants_descriptors};
+use crate::log::storage::{is_full, is_shortage};
 use crate::log::{self, LogError, SyncMode};
 use crate::logging::Logging;
 use crate::management::Management;
@@ -401,12 +401,7 @@ impl Waiting {
     /// Has the log say it, once. Since when it lasts.
     fn tell(&mut self, error: &dyn std::fmt::Display, cause: &std::io::Error) -> Instant {
         *self.since.get_or_insert_with(|| {
-            let what = match cause {
-                _ if is_full(cause) => "space",
-                _ if wants_descriptors(cause) => "a higher limit of open files, or for some to be closed",
-                _ => "memory",
-            };
-            tracing::error!(%error, "the broker cannot start yet: it waits for {what}");
+            tracing::error!(%error, "{}: the start waits until that is over", wal_writer::shortage(cause));
             Instant::now()
         })
     }

@@ -257,7 +257,7 @@ def test_a_new_broker_on_a_disk_without_a_byte_waits_for_some(tmp_path, small_di
     broker.data = filler.parent / "other"
     try:
         lines = broker.launch()
-        wait_until(lambda: "it waits for space" in broker.log(), "a line about the wait")
+        wait_until(lambda: "no space left on the disk: the start waits" in broker.log(), "a line about the wait")
         assert broker.is_running() and lines.empty()
         if then == "space":
             filler.unlink()
