@@ -430,7 +430,7 @@ async fn probe(cluster: &Cluster, node: u16, mut shown: Shown) {
         // With the beats, so that an idle node is not woken for it.
         cluster.clock.next_multiple(if has_connected { TRYING } else { RETRY }).await;
         if let Some(address) = cluster.links.was_at(node) {
-            has_connected = match dialing::connect(address, TRYING).await {
+            has_connected = match dialing::connect_to(&[address], TRYING).await {
                 Ok(socket) => are_certificates_taken(cluster, node, socket).await,
                 Err(_) => false,
             };
