@@ -233,6 +233,7 @@ def test_who_comes_back_for_the_same_thing_gets_no_further_than_its_login(cluste
     with pytest.raises(AMQPConnectionError, match="try another node"):
         connect(node.amqp)
     assert reader.read_until(1) == [0]
+    assert cluster.says(node.name).count("it is kept out") == 1 and "try another node" not in cluster.says(node.name)
 
 
 def test_a_node_that_starts_alone_is_read_unless_it_is_told_not_to(cluster):

@@ -67,6 +67,8 @@ const LEAVING: Duration = Duration::from_secs(2);
 const BACKLOG_MAX: usize = 16 << 20;
 /// What the log says of connections has one name, on lone nodes and in clusters.
 const TARGET: &str = "warren::server::connection";
+/// How the text ends with which a client is closed that is kept out.
+const SHUNNED: &str = "that this one reaches: try another node";
 const EARLIER: &str = "another node leads, which is of an earlier release";
 const BROKEN: &str = "the connection between this node and the one that leads was broken";
 
@@ -244,6 +246,10 @@ impl<P: Relayed> Client<P> {
         let (peer, name) = (self.guest.peer, self.protocol.connection_name().unwrap_or_default());
         let user = self.session.user().map_or("", |user| user.as_str());
         match (self.protocol.take_reason(), &outcome) {
+            // It was told once for all of them, and they come back many times a second.
+            (Some(reason), _) if reason.ends_with(SHUNNED) => {
+                tracing::debug!(target: TARGET, connection = id.0, %peer, user, name, reason, "connection closed")
+            }
             (Some(reason), _) => {
                 tracing::warn!(target: TARGET, connection = id.0, %peer, user, name, reason, "connection closed")
             }
@@ -689,8 +695,7 @@ impl<P: Relayed> Client<P> {
     fn leave_if_shunned(&mut self) {
         let is_idle = self.is_with_stand_in && !self.session.reads();
         if is_idle && self.cluster.stand_in.insistence.lock().shuns(&self.source(), self.clock.now()) {
-            self.events
-                .push(Event::ForceClose { text: format!("{NO_LEADER} that this one reaches: try another node") });
+            self.events.push(Event::ForceClose { text: format!("{NO_LEADER} {SHUNNED}") });
         }
     }
 
