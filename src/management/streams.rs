@@ -13,6 +13,8 @@ const STREAMS_OF_USER_MAX: usize = 8;
 const BATCH_MS: u64 = 1_000;
 /// All streams together take one part in so many of the time of one processor.
 const SHARE: u64 = 10;
+/// Batches of a stream of which one may take far longer than the one before it, and is not paid for.
+const FORGIVING: u32 = 16;
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
@@ -24,6 +26,28 @@ pub struct Streams {
 pub(super) struct Place {
     management: Arc<Management>,
     user: String,
+}
+
+/// What the batches of one stream cost. A thread that had no processor for a moment is not to cost its reader minutes, and topics that are cheap
+/// and dear in turns are not to be free.
+#[derive(Debug, Default)]
+pub(super) struct Cost {
+    before_ms: u64,
+    /// Batches until another one is forgiven.
+    owed: u32,
+}
+
+impl Cost {
+    /// The milliseconds that count of a batch that took so many.
+    pub(super) fn of(&mut self, took_ms: u64) -> u64 {
+        let before_ms = std::mem::replace(&mut self.before_ms, took_ms);
+        self.owed = self.owed.saturating_sub(1);
+        if self.owed > 0 || took_ms <= (2 * before_ms).max(BATCH_MS / SHARE) {
+            return took_ms;
+        }
+        self.owed = FORGIVING;
+        before_ms
+    }
 }
 
 impl Streams {
@@ -74,6 +98,17 @@ impl Drop for Place {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_batch_in_sixteen_may_be_slow_for_nothing() {
+        let counted = |took: &[u64]| {
+            let mut cost = Cost::default();
+            took.iter().map(|ms| cost.of(*ms)).collect::<Vec<_>>()
+        };
+        assert_eq!(counted(&[5, 20, 3000, 5]), [5, 20, 20, 5]);
+        assert_eq!(counted(&[900, 900, 900]), [0, 900, 900]);
+        assert_eq!(counted(&[0, 900].repeat(16)).iter().sum::<u64>(), 14 * 900);
+    }
 
     #[test]
     fn places_are_few_and_come_back() {

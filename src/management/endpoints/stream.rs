@@ -20,7 +20,7 @@ use super::super::dispatch::ask;
 use super::super::fields::table_to_json;
 use super::super::identity::not_administrator;
 use super::super::node::Target;
-use super::super::streams::Place;
+use super::super::streams::{Cost, Place};
 use super::super::subscriber::Subscriber;
 
 const TOPICS_MAX: usize = 8;
@@ -55,8 +55,7 @@ struct Subscription {
     began_ms: u64,
     sent_ms: u64,
     due_ms: u64,
-    /// How long its topics took the last time.
-    took_ms: u64,
+    cost: Cost,
     _place: Place,
 }
 
@@ -88,7 +87,7 @@ pub(crate) async fn follow(call: Call) -> Result<Answer, Failure> {
         began_ms: call.management.now().0,
         sent_ms: 0,
         due_ms: 0,
-        took_ms: 0,
+        cost: Cost::default(),
         topics,
         events,
         subscriber: Subscriber::of(&call),
@@ -135,9 +134,8 @@ async fn next(mut subscription: Subscription) -> (Option<String>, Subscription) 
         let batch = subscription.batch(began, is_due).await;
         let ended = subscription.management.now().0;
         if is_due {
-            // The less of two: a thread that had no processor for a moment is not to cost its reader minutes.
-            let before_ms = std::mem::replace(&mut subscription.took_ms, ended.saturating_sub(began));
-            subscription.due_ms = ended + subscription.management.streams.pause_ms(before_ms.min(subscription.took_ms));
+            let took_ms = subscription.cost.of(ended.saturating_sub(began));
+            subscription.due_ms = ended + subscription.management.streams.pause_ms(took_ms);
         }
         if batch.is_some() {
             subscription.sent_ms = ended;
