@@ -209,9 +209,9 @@ impl History {
     pub fn samples(&self, subject: Subject<'_>, fields: &[usize], range: &Range) -> Option<Samples> {
         let mut memory = self.memory.lock();
         let ahead_ms = memory.ahead_ms;
-        let (entry, timelines) = memory.find(subject)?;
+        let (mut entry, timelines) = memory.find(subject)?;
         entry.settle(timelines);
-        Some(samples::sample(entry, timelines, (ahead_ms, self.sampling), fields, range))
+        Some(samples::sample(&entry, timelines, (ahead_ms, self.sampling), fields, range))
     }
 
     /// Writes what is new to the disk, and removes there what is too old. To be called every minute and at the end; what

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
+use std::ops::{Deref, DerefMut};
 
 use super::entry::{HistoryEntry, Timelines};
 use super::subject::{self, Subject};
@@ -35,6 +36,33 @@ pub(super) struct Memory {
     /// The newest round of which something is not kept that it had.
     incomplete_through: u32,
     swept: usize,
+}
+
+/// An entry that may change, also by being read: what it takes more or less is counted when this ends.
+pub(super) struct Lent<'a> {
+    entry: &'a mut HistoryEntry,
+    before: usize,
+    used_bytes: &'a mut usize,
+}
+
+impl Deref for Lent<'_> {
+    type Target = HistoryEntry;
+
+    fn deref(&self) -> &HistoryEntry {
+        self.entry
+    }
+}
+
+impl DerefMut for Lent<'_> {
+    fn deref_mut(&mut self) -> &mut HistoryEntry {
+        self.entry
+    }
+}
+
+impl Drop for Lent<'_> {
+    fn drop(&mut self) {
+        *self.used_bytes = *self.used_bytes - self.before + self.entry.bytes();
+    }
 }
 
 impl Memory {
@@ -100,20 +128,18 @@ impl Memory {
     /// Takes the values of one subject in the round begun last.
     pub(super) fn observe(&mut self, key: &[u8], values: &[u64], round: u32) {
         let hash = self.hasher.hash_one(key);
-        let place = self.places.get(&hash).copied();
-        let entry = place.and_then(|place| self.entries[place as usize].as_mut());
-        match entry {
-            Some(entry) if *entry.key != *key => self.refused += 1,
-            Some(entry) if entry.fields() == values.len() => {
-                let before = entry.bytes();
-                entry.observe(values, round, &self.timelines);
-                self.used_bytes = self.used_bytes - before + entry.bytes();
-            }
-            Some(_) => {
-                self.remove(place.unwrap_or(0));
-                self.create(hash, key, values, round);
-            }
-            None => self.create(hash, key, values, round),
+        let Some(&place) = self.places.get(&hash) else { return self.create(hash, key, values, round) };
+        let (mut entry, timelines) = self.at(place).expect("a place that is known is taken");
+        let is_same = *entry.key == *key;
+        if is_same && entry.fields() == values.len() {
+            return entry.observe(values, round, timelines);
+        }
+        drop(entry);
+        if is_same {
+            self.remove(place);
+            self.create(hash, key, values, round);
+        } else {
+            self.refused += 1;
         }
     }
 
@@ -164,12 +190,12 @@ impl Memory {
     }
 
     /// The entry at a place, with the timelines to read it.
-    pub(super) fn at(&mut self, place: u32) -> Option<(&mut HistoryEntry, &Timelines)> {
+    pub(super) fn at(&mut self, place: u32) -> Option<(Lent<'_>, &Timelines)> {
         let entry = self.entries.get_mut(place as usize)?.as_mut()?;
-        Some((entry, &self.timelines))
+        Some((Lent { before: entry.bytes(), entry, used_bytes: &mut self.used_bytes }, &self.timelines))
     }
 
-    pub(super) fn find(&mut self, subject: Subject<'_>) -> Option<(&mut HistoryEntry, &Timelines)> {
+    pub(super) fn find(&mut self, subject: Subject<'_>) -> Option<(Lent<'_>, &Timelines)> {
         let place = self.place(&subject.key())?;
         self.at(place)
     }
@@ -218,14 +244,12 @@ impl Memory {
             }
             let place = self.swept as u32;
             self.swept += 1;
-            let Some(entry) = self.entries[place as usize].as_mut() else { continue };
-            if round.saturating_sub(entry.seen) > MISSED_MAX {
+            if self.entries[place as usize].as_ref().is_some_and(|entry| round.saturating_sub(entry.seen) > MISSED_MAX)
+            {
                 self.remove(place);
-                continue;
+            } else if let Some((mut entry, timelines)) = self.at(place) {
+                entry.expire(timelines);
             }
-            let before = entry.bytes();
-            entry.expire(&self.timelines);
-            self.used_bytes = self.used_bytes - before + entry.bytes();
         }
         *done += count;
         count > 0
@@ -247,10 +271,9 @@ impl Memory {
                 if self.used_bytes <= target {
                     return;
                 }
-                let Some(entry) = self.entries[place as usize].as_mut() else { continue };
-                let before = entry.bytes();
-                entry.drop_tier(tier, &self.timelines);
-                self.used_bytes = self.used_bytes - before + entry.bytes();
+                if let Some((mut entry, timelines)) = self.at(place) {
+                    entry.drop_tier(tier, timelines);
+                }
             }
         }
         for (_, _, place) in order.into_iter().filter(|(essential, _, _)| !essential) {

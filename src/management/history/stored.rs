@@ -89,18 +89,18 @@ impl Gathered {
     /// Adds the subjects at some places. What they did in rounds after [`Gathered::begin`] is left for the next time.
     pub(super) fn gather(&mut self, memory: &mut Memory, places: std::ops::Range<usize>) {
         for place in places {
-            let Some((entry, timelines)) = memory.at(place as u32) else { continue };
+            let Some((mut entry, timelines)) = memory.at(place as u32) else { continue };
             // A number of the next time: the subject is younger than what is written now.
             if entry.id == 0 || entry.id >= self.meta.next_id {
                 continue;
             }
             entry.settle(timelines);
-            let values = values_at(entry, self.meta.last[0]);
-            self.gather_rows(entry, &values);
+            let values = values_at(&entry, self.meta.last[0]);
+            self.gather_rows(&entry, &values);
             // The rows with its newest change are about to expire, or have without having been written.
             let is_idle = !entry.is_anchored && entry.changed <= timelines[0].first();
             if self.every_subject || !entry.is_stored || is_idle {
-                self.subjects.push((entry.id, subject_value(entry, self.meta.last[0], &values)));
+                self.subjects.push((entry.id, subject_value(&entry, self.meta.last[0], &values)));
                 entry.is_stored = true;
                 entry.is_anchored = entry.changed <= self.meta.last[0];
             }
@@ -325,7 +325,7 @@ impl Restoring {
         let place = self.memory.restore(entry)?;
         self.subjects.insert(id, (place, round));
         if known_from.iter().any(|round| *round > 0) {
-            let (entry, timelines) = self.memory.at(place)?;
+            let (mut entry, timelines) = self.memory.at(place)?;
             let rows = &mut entry.activate(timelines).rows;
             rows.iter_mut().zip(known_from).for_each(|(rows, round)| rows.set_known_from(round));
         }
@@ -357,7 +357,7 @@ impl Restoring {
         let bytes = content.get(*at..at.checked_add(length)?)?;
         *at += length;
         let Some((place, round)) = self.subjects.get_mut(&id) else { return Some(()) };
-        let (entry, timelines) = self.memory.at(*place)?;
+        let (mut entry, timelines) = self.memory.at(*place)?;
         let fields = entry.fields();
         entry.is_anchored &= *round >= values_round;
         (values.len() == fields).then_some(())?;

@@ -41,6 +41,18 @@ fn a_queue_that_falls_idle_gives_its_memory_back() {
 }
 
 #[test]
+fn what_a_subject_grows_by_when_it_is_read_is_counted() {
+    let history = History::new(BUDGET);
+    // They are deleted just before a minute ends, so that no round makes their coarser rows.
+    (0..14).for_each(|step| record_queues(&history, step, if step < 12 { 200 } else { 0 }, |_| step * 1_000));
+    let (before, range) = (history.usage().bytes, down(600, 60, START_MS + 13 * 5_000));
+    (0..200).for_each(|index| _ = history.samples(queue(&format!("queue-{index}")), &[0], &range).unwrap());
+    assert!(history.usage().bytes > before);
+    history.clear();
+    assert!(history.usage().bytes < before / 10);
+}
+
+#[test]
 fn the_budget_is_kept_and_idle_subjects_lose_their_finest_samples_first() {
     let budget = 600_000;
     let history = History::new(budget);
