@@ -237,6 +237,14 @@ fn update_secret_is_accepted() {
 }
 
 #[test]
+fn secrets_that_come_at_once_are_all_answered() {
+    let mut client = broker().connect();
+    (0..30).for_each(|_| client.send(0, &connection::update_secret("guest")));
+    (0..30).for_each(|_| _ = client.expect(0, (10, 71)));
+    client.exclusive_queue(1, &none());
+}
+
+#[test]
 fn unknown_client_properties_are_accepted() {
     let mut client = Client::new(broker().socket());
     let odd = table([

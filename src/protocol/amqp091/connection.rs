@@ -2,6 +2,7 @@
 
 mod ending;
 mod kept;
+mod secret;
 mod unopened;
 
 use std::borrow::Cow;
@@ -13,7 +14,7 @@ use amq_protocol::protocol::{AMQPClass, basic, channel as channel_class, connect
 
 use super::channel::{Channel, Kept, Phase, Turn, channel_close, take_off, unexpected_frame};
 use super::codec::{BODY, Decoded, Decoder, FRAME_END, Frame, FrameError, HEADER, HEARTBEAT, METHOD, Octets};
-use super::consumers::{Consumer, Consumers};
+use super::consumers::Consumers;
 use super::content::{PayloadMax, WholePublish};
 use super::read_ahead::Permit;
 use super::start::{self, ClientProperties, INITIAL_FRAME_MAX, Opening, Tuned};
@@ -114,6 +115,7 @@ pub struct Connection {
     held_back: Vec<u16>,
     deadline: Option<Timestamp>,
     heartbeats: Heartbeats,
+    updates: secret::Updates,
     /// What the log should say of the end of this connection.
     reason: Option<String>,
     record: Arc<ConnectionRecord>,
@@ -152,6 +154,7 @@ impl Connection {
             held_back: Vec::new(),
             deadline,
             heartbeats: Heartbeats::default(),
+            updates: secret::Updates::default(),
             reason: None,
             record: Arc::default(),
         }
@@ -202,6 +205,7 @@ impl Connection {
         self.kept < self.kept_max()
             && self.output.uncredited() < OUTPUT_MAX
             && !matches!(self.state, State::LoggingIn | State::OpeningVhost | State::Silent | State::Closed)
+            && !self.holds_secret()
     }
 
     /// Whether an alarm holds publishes back, so that the socket can be read although they have no credit.
@@ -236,7 +240,7 @@ impl Connection {
             // The limit was changed by a tune-ok among the frames.
             self.decoder.payload_max = limit;
         }
-        if matches!(self.state, State::LoggingIn | State::OpeningVhost) {
+        if matches!(self.state, State::LoggingIn | State::OpeningVhost) || self.holds_secret() {
             self.held.extend_from_slice(rest);
             return &[];
         }
@@ -265,7 +269,7 @@ impl Connection {
                 | State::Draining
                 | State::Ending
                 | State::Closing => {
-                    if requests.len() >= self.requests_max {
+                    if requests.len() >= self.requests_max || self.holds_secret() {
                         return input;
                     }
                 }
@@ -623,7 +627,7 @@ impl Connection {
                 requests.push(Request::OpenVhost(VhostName::new(open.virtual_host.as_str())));
             }
             (State::Running, connection::AMQPMethod::UpdateSecret(update)) => {
-                requests.push(Request::UpdateSecret(update.new_secret.as_bytes().to_vec()));
+                self.on_update_secret(update.new_secret.as_bytes().to_vec(), now, requests);
             }
             (State::Tuning | State::Opening | State::Running, connection::AMQPMethod::Close(_)) => {
                 self.state = State::Draining;
@@ -707,9 +711,8 @@ impl Connection {
             | Event::Stream(_) => {}
             Event::Blocked { reason } => self.alarm = Some(reason),
             Event::Unblocked => self.unblock(now, requests),
-            Event::LoggedIn | Event::LoginRefused | Event::VhostOpened | Event::SecretUpdated => {
-                self.on_login_event(&event, now, requests);
-            }
+            Event::LoggedIn | Event::LoginRefused | Event::VhostOpened => self.on_login_event(&event, now, requests),
+            Event::SecretUpdated => self.on_secret_updated(now, requests),
             Event::ConnectionClosed => self.on_closed(now),
             Event::Shutdown { text } | Event::ForceClose { text } => {
                 self.fail(Exception::new(ReplyCode::ConnectionForced, text), (0, 0), now, requests);
@@ -851,11 +854,6 @@ impl Connection {
                 self.record.facts.lock().state = ConnectionState::Running;
                 self.deadline = None;
             }
-            (State::Running, Event::SecretUpdated) => {
-                let reply = connection::AMQPMethod::UpdateSecretOk(connection::UpdateSecretOk {});
-                self.send(0, &AMQPClass::Connection(reply));
-                self.check_consumers(requests);
-            }
             _ => return,
         }
         let held = mem::take(&mut self.held);
@@ -863,16 +861,6 @@ impl Connection {
             let rest = self.receive(&held, now, requests);
             self.keep_input(rest);
         }
-    }
-
-    /// Whether the user may read from a queue is asked anew for every consumer.
-    fn check_consumers(&self, requests: &mut Vec<Request>) {
-        let requests_of = |Consumer { id, tag, queue, .. }: &Consumer| Request::CheckConsumer {
-            consumer: *id,
-            tag: tag.clone(),
-            queue: queue.clone(),
-        };
-        requests.extend(self.consumers.all().map(requests_of));
     }
 
     /// Whether the client is past its login, and nobody has closed the connection.
@@ -941,7 +929,7 @@ impl Connection {
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let beat = if self.beats() { self.heartbeats.next() } else { None };
-        self.deadline.into_iter().chain(beat).min()
+        self.deadline.into_iter().chain(beat).chain(self.updates.deadline()).min()
     }
 
     fn beats(&self) -> bool {
@@ -950,6 +938,7 @@ impl Connection {
 
     /// Time has passed: sends heartbeats, gives up on peers that are silent, ends waits.
     pub fn tick(&mut self, now: Timestamp) {
+        self.updates.tick(now);
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             if matches!(self.state, State::LoggingIn | State::OpeningVhost) {
                 // Libraries take a socket that just ends at this point for a wrong password, and some do not try again.

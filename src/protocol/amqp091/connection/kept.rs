@@ -21,12 +21,13 @@ impl Connection {
     #[must_use]
     pub fn can_go_on(&self) -> bool {
         let has_frames = self.has_frames() && self.output.uncredited() < OUTPUT_MAX;
-        has_frames || !self.held.is_empty() && self.state != State::Header && self.wants_input()
+        has_frames || self.is_secret_due() || !self.held.is_empty() && self.state != State::Header && self.wants_input()
     }
 
     /// Handles frames that were kept for want of credit, as far as they make requests to be handled at once. Returns input
     /// that was kept and is to be received before any other, once no frames are left; to be called while `can_go_on`.
     pub fn go_on(&mut self, now: Timestamp, requests: &mut Vec<Request>) -> Vec<u8> {
+        self.update_secret_if_due(requests);
         self.replay_held_back(now, requests);
         if self.has_frames() || !self.wants_input() { Vec::new() } else { mem::take(&mut self.held) }
     }

@@ -294,3 +294,29 @@ fn few_connections_are_read_far_behind_a_request_that_waits() {
     first.handle(Event::Exception { channel: None, exception: Exception::not_allowed("no") }, NOW, &mut Vec::new());
     assert!(flood(0).1, "one that keeps nothing any more has made room");
 }
+
+#[test]
+fn secrets_that_come_at_once_are_taken_one_at_a_time_with_a_pause() {
+    let mut connection = running();
+    let channel = open(&mut connection, 1);
+    ["a", "b", "c"].into_iter().for_each(|tag| _ = consume(&mut connection, channel, tag));
+    written(&mut connection);
+    let update = |number: u8| method(0, (10, 70), &[0, 0, 0, 1, number, 0]);
+    let input = [(0..50).flat_map(update).collect(), method(2, (20, 10), &short(""))].concat();
+    let (mut requests, mut now) = (Vec::new(), NOW);
+    assert!(connection.receive(&input, now, &mut requests).is_empty());
+    for number in 0..49 {
+        assert!(matches!(&requests[..], [Request::UpdateSecret(secret)] if *secret == [number]), "{requests:?}");
+        requests.clear();
+        connection.handle(Event::SecretUpdated, now, &mut requests);
+        assert_eq!((std::mem::take(&mut requests).len(), methods(&written(&mut connection))), (3, vec![(0, 10, 71)]));
+        assert!(!connection.can_go_on() && !connection.wants_input());
+        now = connection.deadline().unwrap();
+        connection.tick(now);
+        assert!(connection.can_go_on());
+        let input = connection.go_on(now, &mut requests);
+        assert!(connection.receive(&input, now, &mut requests).is_empty());
+    }
+    assert!(matches!(requests[..], [Request::UpdateSecret(_), Request::OpenChannel(_), _]), "{requests:?}");
+    assert!(connection.wants_input() && now.0 < NOW.0 + 1000);
+}
