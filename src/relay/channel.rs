@@ -1,5 +1,6 @@
 //! One channel of a client, as its node remembers it for the next node that leads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::publishes::Publishes;
@@ -18,7 +19,8 @@ pub(super) struct Channel {
     pub(super) record: Option<Arc<ChannelRecord>>,
     /// The channel-wide limit, once there was one.
     pub(super) prefetch: Option<u16>,
-    pub(super) consumers: Vec<ConsumeRequest>,
+    /// By their serials, and so in the order in which they came.
+    pub(super) consumers: BTreeMap<u32, Box<ConsumeRequest>>,
     /// The consumer of direct replies that it has cancelled last while publishes were under way.
     pub(super) former_reply: Option<Box<ConsumeRequest>>,
     pub(super) publishes: Publishes,
@@ -42,7 +44,7 @@ impl Channel {
             reference,
             record,
             prefetch: None,
-            consumers: Vec::new(),
+            consumers: BTreeMap::new(),
             former_reply: None,
             publishes: Publishes::default(),
             unasked: Publishes::default(),
@@ -77,13 +79,16 @@ impl Channel {
     /// The consumers that the next node that leads gets. Publishes that ask for a direct reply need theirs to the last.
     pub(super) fn resumed(&self) -> impl Iterator<Item = &ConsumeRequest> {
         let ends = |request: &ConsumeRequest| self.is_closing || self.is_cancelling(request);
-        self.consumers.iter().filter(move |request| !ends(request) || request.queue.as_str() == REPLY_TO)
+        self.consumers
+            .values()
+            .map(AsRef::as_ref)
+            .filter(move |request| !ends(request) || request.queue.as_str() == REPLY_TO)
     }
 
     /// One whose cancel is under way may have ended already, and would take the place of its successor. So it comes when all others are back,
     /// and only for its queue to end with it, if that is auto-delete.
     pub(super) fn resumed_last(&self) -> Option<&ConsumeRequest> {
-        let cancelled = self.consumers.iter().find(|request| self.is_cancelling(request));
+        let cancelled = self.consumers.values().map(AsRef::as_ref).find(|request| self.is_cancelling(request));
         // A leader of an earlier release might refuse one that is exclusive.
         cancelled.filter(|request| !request.exclusive && request.queue.as_str() != REPLY_TO)
     }
@@ -94,9 +99,9 @@ impl Channel {
 
     /// A consumer has ended, which may be one of this channel's.
     pub(super) fn forget(&mut self, consumer: ConsumerId) {
-        let ended = self.consumers.extract_if(.., |request| request.consumer == consumer).next();
+        let ended = self.consumers.remove(&consumer.serial);
         if let Some(request) = ended.filter(|request| request.queue.as_str() == REPLY_TO) {
-            self.former_reply = self.has_publishes().then(|| Box::new(request));
+            self.former_reply = self.has_publishes().then_some(request);
         }
     }
 

@@ -38,12 +38,14 @@ impl Default for KeptPool {
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     own: usize,
+    /// The part of them that is of open transactions.
+    doubted: usize,
     all: KeptPool,
 }
 
 impl Kept {
     pub(super) fn in_pool(pool: &KeptPool) -> Self {
-        Self { own: 0, all: pool.clone() }
+        Self { own: 0, doubted: 0, all: pool.clone() }
     }
 
     pub(super) fn add(&mut self, bytes: usize) {
@@ -54,6 +56,16 @@ impl Kept {
     pub(super) fn remove(&mut self, bytes: usize) {
         self.own = self.own.checked_sub(bytes).expect("what is dropped was kept");
         self.all.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Has so many bytes of open transactions count from now on; no more than stop the client, as they would stop others too.
+    pub(super) fn doubt(&mut self, bytes: usize) {
+        let (before, bytes) = (self.doubted, bytes.min(OWN_MAX));
+        if bytes != before {
+            self.remove(before);
+            self.add(bytes);
+            self.doubted = bytes;
+        }
     }
 
     /// Whether all together have more than half of their room.

@@ -12,6 +12,8 @@ pub(super) struct Publishes {
     first: u64,
     /// With when it was sent first. None is confirmed; the first never is.
     window: VecDeque<Place>,
+    /// See [`Self::uncommitted`].
+    uncommitted: usize,
 }
 
 type Place = Option<(Timestamp, PublishRequest)>;
@@ -24,7 +26,15 @@ impl Publishes {
         }
         assert_eq!(self.first + self.window.len() as u64, sequence, "a channel's publishes are numbered in order");
         self.window.push_back(Some((now, publish.clone())));
+        if publish.transactional {
+            self.uncommitted += size_of_kept(publish);
+        }
         cost_of(publish)
+    }
+
+    /// Bytes of those that were published since the last commit or rollback.
+    pub(super) fn uncommitted(&self) -> usize {
+        self.uncommitted
     }
 
     /// Drops those that are confirmed, or refused for good; bytes that they took.
@@ -45,7 +55,7 @@ impl Publishes {
     /// The same with all of them.
     pub(super) fn clear(&mut self) -> usize {
         let bytes = self.iter().map(cost_of).sum();
-        self.window = VecDeque::new();
+        (self.window, self.uncommitted) = (VecDeque::new(), 0);
         bytes
     }
 
@@ -74,6 +84,7 @@ impl Publishes {
 
     /// Their transaction is committed: those that are sent again have no commit behind them. Bytes that they take more from now on.
     pub(super) fn note_committed(&mut self) -> usize {
+        self.uncommitted = 0;
         let mut bytes = 0;
         for (_, publish) in self.window.iter_mut().flatten().filter(|(_, publish)| publish.transactional) {
             publish.transactional = false;
@@ -105,5 +116,9 @@ impl Publishes {
 /// Bytes of room that a publish takes until it is confirmed. None in a transaction: a client that waited for room there would wait for
 /// its own commit. The node that leads has the limit of those.
 fn cost_of(publish: &PublishRequest) -> usize {
-    if publish.transactional { 0 } else { publish.message.cost() + size_of::<Place>() }
+    if publish.transactional { 0 } else { size_of_kept(publish) }
+}
+
+fn size_of_kept(publish: &PublishRequest) -> usize {
+    publish.message.cost() + size_of::<Place>()
 }

@@ -263,6 +263,14 @@ impl RemoteSession {
         self.takes_all_but_publishes() && self.kept.has_room()
     }
 
+    /// Whether the node that leads is listened to. It has the limit of transactions, but its refusal may be behind what the client does not read:
+    /// meanwhile their publishes take room like others. Whether that changes [`Self::takes_requests`].
+    pub fn note_listening(&mut self, listens: bool) -> bool {
+        let had_room = self.kept.has_room();
+        self.kept.doubt(if listens { 0 } else { self.channels.values().map(|it| it.publishes.uncommitted()).sum() });
+        had_room != self.kept.has_room()
+    }
+
     /// Whether this node keeps so much for its clients that a large read may find no room for most of what it has.
     #[must_use]
     pub fn is_crowded(&self) -> bool {
@@ -891,7 +899,9 @@ impl RemoteSession {
                     }
                     self.offsets.insert(request.consumer.serial, *offset);
                 }
-                channel.consumers.push(ConsumeRequest { resumes: true, ..request });
+                channel
+                    .consumers
+                    .insert(request.consumer.serial, Box::new(ConsumeRequest { resumes: true, ..request }));
             }
             Some(Ask::Cancel { consumer, .. }) => self.forget(consumer),
             Some(Ask::Commit { .. }) => self.kept.add(channel.publishes.note_committed()),
@@ -945,16 +955,17 @@ impl RemoteSession {
     fn forget(&mut self, consumer: ConsumerId) {
         self.readers.remove(&consumer.serial);
         self.offsets.remove(&consumer.serial);
-        self.channels.values_mut().for_each(|channel| channel.forget(consumer));
+        let own = self.channels.values_mut().filter(|channel| channel.reference.number == consumer.channel);
+        own.for_each(|channel| channel.forget(consumer));
     }
 
     fn remove(&mut self, serial: u32) -> Option<Channel> {
         let mut channel = self.channels.remove(&serial)?;
         self.returns.forget_channel(channel.reference.number);
         self.kept.remove(channel.publishes.clear() + channel.unasked.clear());
-        for ConsumeRequest { consumer, .. } in &channel.consumers {
-            self.readers.remove(&consumer.serial);
-            self.offsets.remove(&consumer.serial);
+        for serial in channel.consumers.keys() {
+            self.readers.remove(serial);
+            self.offsets.remove(serial);
         }
         Some(channel)
     }

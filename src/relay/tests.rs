@@ -456,3 +456,28 @@ mod receipts {
         }
     }
 }
+
+#[test]
+fn a_transaction_takes_room_only_while_its_refusal_would_not_be_heard() {
+    let channel = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
+    let mut session = RemoteSession::new(ConnectionId(1));
+    session.meet(Timestamp(0), &mut Vec::new());
+    let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), &vec![7; 1 << 20]);
+    let submit = |session: &mut RemoteSession, request| {
+        session.submit(&mut vec![request], Timestamp(0));
+        session.output().drain(|slices| Ok::<_, ()>(slices.iter().map(|slice| slice.len()).sum())).unwrap();
+    };
+    submit(&mut session, Request::OpenChannel(channel));
+    for sequence in 1..=40 {
+        let (message, sequence) = (message.clone(), Some(sequence));
+        let publish = PublishRequest { channel, message, mandatory: false, sequence, transactional: true };
+        submit(&mut session, Request::Publish(publish));
+        assert_eq!(
+            (session.note_listening(false), session.takes_requests()),
+            (sequence >= Some(32), sequence < Some(32))
+        );
+        assert_eq!((session.note_listening(true), session.takes_requests()), (sequence >= Some(32), true));
+    }
+    submit(&mut session, Request::Ask { channel, ask: Ask::Rollback });
+    assert!(!session.note_listening(false) && session.takes_requests());
+}

@@ -71,7 +71,7 @@ impl RemoteSession {
         let only_reads = |channel: &Channel| {
             channel.publishes.last().is_none()
                 && channel.unasked.last().is_none()
-                && channel.consumers.iter().all(|request| reads_stream(request.consumer))
+                && channel.consumers.values().all(|request| reads_stream(request.consumer))
                 && channel.asked.as_ref().is_none_or(|ask| removal_of(ask).is_none() && !takes_or_settles(ask))
         };
         self.is_detached()
@@ -121,9 +121,10 @@ impl RemoteSession {
     pub(super) fn note_reader(&mut self, consumer: ConsumerId, stream: QueueId, since: Option<Timestamp>) {
         self.readers.insert(consumer.serial, stream);
         let Some(since) = since else { return };
-        for channel in self.channels.values_mut() {
+        for channel in self.channels.values_mut().filter(|channel| channel.reference.number == consumer.channel) {
             let asked = if let Some(Ask::Consume(request)) = &mut channel.asked { Some(request) } else { None };
-            let readers = asked.into_iter().chain(&mut channel.consumers).filter(|it| it.consumer == consumer);
+            let known = channel.consumers.get_mut(&consumer.serial).map(AsMut::as_mut);
+            let readers = asked.into_iter().chain(known).filter(|it| it.consumer == consumer);
             readers.for_each(|reader| begin_at(reader, FieldValue::Timestamp(since.0 / 1000)));
         }
     }

@@ -923,6 +923,9 @@ impl<P: Relayed> Client<P> {
             return Ok(Wake::Client);
         }
         let (has_room, incoming) = self.look_for_room();
+        if self.session.note_listening(has_room) {
+            return Ok(Wake::Time);
+        }
         if !has_room && !is_heard {
             // Its credit is behind a delivery, whose room a client may have that reads again when it has published.
             self.intake.make_way();
