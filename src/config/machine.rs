@@ -1,7 +1,11 @@
 //! What the broker takes from the machine it runs on: the host name, how much memory there is and how many threads.
 
+use std::cell::Cell;
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rustix::io::Errno;
 
 /// Of control groups, with the files that have its limit.
 struct Controller {
@@ -22,27 +26,53 @@ pub(crate) fn host_name() -> String {
 }
 
 /// The memory this process may use, in bytes: that of the machine, or the lowest limit of its
-/// control groups (version 1 or 2). None where the system does not tell.
+/// control groups (version 1 or 2). None where the system does not tell. While no file can be opened it is what it was last.
 #[must_use]
 pub fn machine_memory() -> Option<u64> {
-    memory_under(Path::new("/"))
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    let files = Files::under(Path::new("/"));
+    let found = memory_in(&files);
+    // Or a node that comes to lead just then would have no watermark, or that of the machine in place of its container's.
+    if !files.was_short.get() {
+        LAST.store(found.unwrap_or(0), Ordering::Relaxed);
+    }
+    Some(LAST.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0).or(found)
 }
 
 /// The lowest limit that the control groups of this process have for processes and threads together; none without any.
 #[must_use]
 pub fn machine_tasks() -> Option<u64> {
-    lowest_limit(Path::new("/"), &PIDS)
+    lowest_limit(&Files::under(Path::new("/")), &PIDS)
 }
 
-fn memory_under(root: &Path) -> Option<u64> {
-    let information = fs::read_to_string(root.join("proc/meminfo")).ok();
-    let machine = information.as_deref().and_then(total_memory);
-    machine.into_iter().chain(lowest_limit(root, &MEMORY)).min()
+/// The files in which the system tells such things.
+struct Files<'a> {
+    root: &'a Path,
+    /// One could not be read for want of descriptors or memory: it may be there.
+    was_short: Cell<bool>,
 }
 
-fn lowest_limit(root: &Path, controller: &Controller) -> Option<u64> {
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    groups.lines().flat_map(|line| group_limits(root, line, controller)).min()
+impl<'a> Files<'a> {
+    fn under(root: &'a Path) -> Self {
+        Self { root, was_short: Cell::new(false) }
+    }
+
+    fn read(&self, path: impl AsRef<Path>) -> Option<String> {
+        let read = fs::read_to_string(self.root.join(path));
+        if let Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) = read.as_ref().err().and_then(Errno::from_io_error) {
+            self.was_short.set(true);
+        }
+        read.ok()
+    }
+}
+
+fn memory_in(files: &Files<'_>) -> Option<u64> {
+    let machine = files.read("proc/meminfo").as_deref().and_then(total_memory);
+    machine.into_iter().chain(lowest_limit(files, &MEMORY)).min()
+}
+
+fn lowest_limit(files: &Files<'_>, controller: &Controller) -> Option<u64> {
+    files.read("proc/self/cgroup")?.lines().flat_map(|line| group_limits(files, line, controller)).min()
 }
 
 /// The first line of meminfo: `MemTotal:       16384256 kB`.
@@ -55,20 +85,21 @@ fn total_memory(information: &str) -> Option<u64> {
 /// The limits of one control group and of those around it. A line is `0::/path` in version 2 and
 /// `5:memory:/path` in version 1. Inside a container the path may be that of the host: then the
 /// group's own limit is at the top of what can be seen.
-fn group_limits(root: &Path, line: &str, controller: &Controller) -> Vec<u64> {
+fn group_limits(files: &Files<'_>, line: &str, controller: &Controller) -> Vec<u64> {
     let mut fields = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (fields.next(), fields.next()) else {
         return Vec::new();
     };
+    let groups = Path::new("sys/fs/cgroup");
     let (top, file) = match controllers {
-        "" => (root.join("sys/fs/cgroup"), controller.version_2),
+        "" => (groups.to_owned(), controller.version_2),
         names if names.split(',').any(|name| name == controller.name) => {
-            (root.join("sys/fs/cgroup").join(controller.name), controller.version_1)
+            (groups.join(controller.name), controller.version_1)
         }
         _ => return Vec::new(),
     };
     let inner = Path::new(path.trim_start_matches('/'));
-    let limit = |group: &Path| fs::read_to_string(top.join(group).join(file)).ok();
+    let limit = |group: &Path| files.read(top.join(group).join(file));
     // Without a limit the file says `max`, which is no number.
     inner.ancestors().filter_map(limit).filter_map(|text| text.trim().parse().ok()).collect()
 }
@@ -100,6 +131,10 @@ mod tests {
         }
     }
 
+    fn memory_under(root: &Path) -> Option<u64> {
+        memory_in(&Files::under(root))
+    }
+
     const MACHINE: (&str, &str) = ("proc/meminfo", "MemTotal:    1000 kB\nMemFree:  1 kB\n");
 
     #[test]
@@ -114,7 +149,10 @@ mod tests {
     fn the_limit_of_tasks_in_both_versions() {
         for (line, file) in [("0::/a/b", "sys/fs/cgroup/a/pids.max"), ("3:pids:/a", "sys/fs/cgroup/pids/a/pids.max")] {
             let root = Root::with("tasks", &[("proc/self/cgroup", line), (file, "100\n")]);
-            assert_eq!([&PIDS, &MEMORY].map(|controller| lowest_limit(&root.0, controller)), [Some(100), None]);
+            assert_eq!(
+                [&PIDS, &MEMORY].map(|controller| lowest_limit(&Files::under(&root.0), controller)),
+                [Some(100), None]
+            );
         }
     }
 

@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import struct
+import time
 
 import pika
 import pytest
@@ -73,6 +74,18 @@ def test_nodes_that_are_elected_and_can_open_no_file_let_another_one_lead(names)
         assert not any("the disk is full" in cluster.says(node.name) for node in short)
         eventually(lambda: str(get(other, "attention")).count("Few more files can be opened"), len(short))
         assert "can open no more files" in ctl(other, "transfer_leadership", "q", f"rabbit@{short[0].name}", "--all-queues").stderr
+
+
+def test_a_node_that_can_open_no_file_still_knows_its_memory():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        leader, follower = cluster.leader(), one_that(cluster, "follows")
+        memory = lambda: [get(leader, f"nodes/rabbit@{follower.name}")[key] for key in ("mem_total", "mem_limit")]
+        before = memory()
+        with with_few_files(follower, -1000):
+            # It looks every ten seconds.
+            time.sleep(12)
+            assert memory() == before != [0, 0]
 
 
 def test_tools_reach_a_leader_again_whose_limit_of_files_was_low_for_a_while():
