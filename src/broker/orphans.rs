@@ -19,7 +19,7 @@ pub(super) fn keep(
     is_complete: bool,
     metadata: &mut Metadata,
 ) -> Result<(), LogError> {
-    let failed = |action| move |error| LogError::Io { path: DIRECTORY.to_owned(), action, error };
+    let failed = |action| move |error| LogError::Io { path: format!("the directory {DIRECTORY}/"), action, error };
     let noted: BTreeSet<String> = disk.list(DIRECTORY).map_err(failed("list"))?.into_iter().collect();
     let of_queues: Vec<u64> = logs.keys().copied().filter(|log| !memos::is_log(LogId(*log))).collect();
     for log in of_queues {

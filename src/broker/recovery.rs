@@ -59,6 +59,8 @@ pub enum OpenError {
     #[error(transparent)]
     Log(#[from] LogError),
     #[error(transparent)]
+    Unopened(#[from] log::Unopened),
+    #[error(transparent)]
     Snapshot(#[from] FileError),
     #[error(
         "these are the data of a node of a cluster: cluster.peers has to say with whom it keeps them. The only node of one still \
@@ -76,11 +78,12 @@ impl OpenError {
     #[must_use]
     pub fn shortage(&self) -> Option<&std::io::Error> {
         match self {
-            Self::Log(LogError::Io { error, .. }) | Self::Snapshot(FileError::Io { error, .. }) => {
-                Some(error).filter(|error| is_shortage(error))
-            }
+            Self::Log(LogError::Io { error, .. })
+            | Self::Unopened(log::Unopened { error: LogError::Io { error, .. }, .. })
+            | Self::Snapshot(FileError::Io { error, .. }) => Some(error).filter(|error| is_shortage(error)),
             Self::Log(LogError::Version { .. } | LogError::Damaged { .. })
             | Self::Snapshot(FileError::NoSnapshot(_) | FileError::Foreign { .. } | FileError::AllDamaged(_))
+            | Self::Unopened(_)
             | Self::OfCluster
             | Self::TooLarge(_)
             | Self::Change { .. } => None,
@@ -117,7 +120,7 @@ impl Broker {
             return Err(OpenError::OfCluster);
         }
         let mut replayed = Replayed::alone(stored, &opened.log, &opened.logs, &settings)?;
-        if opened.log.take_loss() {
+        if opened.log.has_lost() {
             replayed.doubt_the_end(&opened.logs);
         }
         let journal = Arc::new(Journal::new(opened.writer));
@@ -144,7 +147,7 @@ impl Broker {
         tell(&reports);
         logs.retain(|found| found.log != ALL);
         let mut replayed = Replayed::shared(&*disk, &log, &logs, &settings)?;
-        if log.take_loss() {
+        if log.has_lost() {
             replayed.doubt_the_end(&logs);
         }
         let metadata = &mut replayed.metadata;
@@ -163,6 +166,8 @@ impl Broker {
         let (is_behind_files, taken) = (replayed.is_behind_files, Taken::of(&claims.connections));
         let found = Found { replayed, log, logs, journal, claims, known, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
+        // Not before: an attempt that has failed is made again.
+        broker.log().forget_loss();
         broker.resumption.lock().wait_for(returning);
         broker.resumption.lock().has_removed_transient = has_removed_transient;
         broker.note_leading(&taken, now);

@@ -19,8 +19,8 @@ use super::tail;
 use super::wal::{Fresh, WalFile};
 use super::writer::Writer;
 use super::{
-    CommitError, Copies, LogError, Maintained, Options, RecoveredLog, Report, Usage, finds_no_room, flush, merge,
-    recovery, wal,
+    CommitError, Copies, LogError, Maintained, Options, RecoveredLog, Report, Unopened, Usage, finds_no_room, flush,
+    merge, recovery, wal,
 };
 use crate::model::statistics::WalStatistics;
 
@@ -75,9 +75,14 @@ impl Log {
     /// # Errors
     ///
     /// When a file cannot be read or written, and when one is of a later version. Damage is no error but a report.
-    pub fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Opened, LogError> {
-        let recovery::Recovered { shared, writer, logs, reports } = recovery::open(disk, options)?;
-        Ok(Opened { log: Self { shared }, writer, logs, reports })
+    pub fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Opened, Unopened> {
+        let mut reports = Vec::new();
+        match recovery::open(disk, options, &mut reports) {
+            Ok(recovery::Recovered { shared, writer, logs }) => {
+                Ok(Opened { log: Self { shared }, writer, logs, reports })
+            }
+            Err(error) => Err(Unopened { error, reports }),
+        }
     }
 
     #[cfg(test)]
@@ -269,10 +274,15 @@ impl Log {
         self.shared.state.lock().index.group(group).is_some_and(|group| group.known.is_broken)
     }
 
-    /// Whether it was found at the start that something is lost, for the first who asks. The last entries of a log leave no gap then.
+    /// Whether it was found at the start that something is lost, until that is forgotten. The last entries of a log leave no gap then.
     #[must_use]
-    pub fn take_loss(&self) -> bool {
-        self.shared.has_lost.swap(false, Ordering::Relaxed)
+    pub fn has_lost(&self) -> bool {
+        self.shared.has_lost.load(Ordering::Relaxed)
+    }
+
+    /// A broker has taken account of that.
+    pub fn forget_loss(&self) {
+        self.shared.has_lost.store(false, Ordering::Relaxed);
     }
 
     /// A number of the commit that waits for the disk at this moment, if one does; no other has the same.

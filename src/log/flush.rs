@@ -13,6 +13,7 @@ use super::gathered::Gathered;
 use super::group::Position;
 use super::index::Survivors;
 use super::mending;
+use super::repair::GivenUp;
 use super::repair::unreadable;
 use super::segment::{self, Entries, Fate, Footer, Identity, Layout, Reading, SegmentWriter, Written};
 use super::state::{Appended, Full, LOGS_AT_ONCE, Shared};
@@ -184,6 +185,11 @@ pub(super) fn flush(
         shared.check(&reports)?;
         lose(shared, &gathered);
     }
+    let given_up = GivenUp::new(shared, reports);
+    if given_up.losses().next().is_some() {
+        // Another attempt would not come to the damage, and the file would be used again.
+        shared.note_damaged_wal(sequence);
+    }
     let (flushed, keeps_wal) = (flushed.max(sequence), layout.is_some());
     let identity = Identity { number, wal: sequence, flushed, keeps_wal, ..Identity::default() };
     let reading = if keeps_wal { Reading::Soon } else { shared.reading() };
@@ -197,7 +203,7 @@ pub(super) fn flush(
     let kept = source.filter(|_| is_kept).map(|source| (path.as_str(), source.file().length));
     let finished = writer.finish(logs, kept, &mut || shared.sync_current());
     let mut footer = finished.inspect_err(|_| shared.state.lock().index.unnoted.extend(noted))?;
-    footer.damaged = is_kept && !reports.is_empty();
+    footer.damaged = is_kept && !given_up.reports.is_empty();
     let is_read_later = |source: &FlushSource<'_>| !source.file().is_reread && shared.reading() == Reading::Later;
     if let Some(source) = source.filter(|source| is_kept && is_read_later(source)) {
         source.file().file.release_cache();
@@ -209,7 +215,7 @@ pub(super) fn flush(
     drop(state);
     shared.repair.count(replaced);
     shared.repair.given.lock().take_if(|(of, _)| *of == sequence);
-    Ok(Flushed { footer, flushed: touched, reports, is_kept })
+    Ok(Flushed { footer, flushed: touched, reports: given_up.take(), is_kept })
 }
 
 /// What a flush of the file with that sequence would look for, as of now.

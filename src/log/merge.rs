@@ -9,7 +9,7 @@ use parking_lot::MutexGuard;
 use super::abridged;
 use super::entry::{Header, LogId, RecordKind, put_record};
 use super::index::{Candidate, Extent, Survivors};
-use super::repair::{has_loss, rewritten};
+use super::repair::{GivenUp, has_loss, rewritten};
 use super::segment::{self, ChunkPlace, Damage, Identity, Part, Reference, SegmentWriter, Written};
 use super::state::{LOGS_AT_ONCE, Shared};
 use super::storage::File;
@@ -113,7 +113,7 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
     for log in &logs {
         copy.log(*log)?;
     }
-    let Copying { mut writer, mut reports, replaced, .. } = copy;
+    let Copying { mut writer, mut given_up, replaced, .. } = copy;
     abridged::note_members(shared, writer.footers()?);
     let mut damaged = {
         let state = shared.state.lock();
@@ -127,16 +127,16 @@ pub(super) fn merge(shared: &Shared, number: u64, inputs: &[u64]) -> Result<Vec<
     let finished = writer.finish(checkpoints, None, &mut || shared.sync_current());
     let footer = finished.inspect_err(|_| shared.state.lock().index.unnoted.extend(unnoted))?;
     shared.state.lock().index.install(number, &footer, inputs, &[]);
-    if shared.has_replicas() && !has_loss(&reports) {
+    if shared.has_replicas() && !has_loss(&given_up.reports) {
         shared.repair.count(replaced);
-        reports.extend(damaged.drain(..).map(|number| rewritten(&segment::path(number), replaced)));
+        given_up.reports.extend(damaged.drain(..).map(|number| rewritten(&segment::path(number), replaced)));
     }
     for number in &damaged {
         keep_damaged(shared, *number)?;
     }
     let gone: Vec<u64> = inputs.iter().copied().filter(|input| !damaged.contains(input)).collect();
     remove_files(shared, &gone)?;
-    Ok(reports)
+    Ok(given_up.take())
 }
 
 /// Adds what lives in some chunks of one log to a segment; with the damage that was met.
@@ -150,7 +150,7 @@ pub(super) fn copy<'a>(
     inputs.dedup();
     let mut copy = Copying::new(shared, &inputs, writer);
     extents.iter().try_for_each(|extent| copy.chunk(log, extent.segment, extent.place))?;
-    Ok((copy.writer, copy.reports))
+    Ok((copy.writer, copy.given_up.take()))
 }
 
 /// Removes segments' files, durably.
@@ -214,7 +214,7 @@ struct Copying<'a> {
     writer: SegmentWriter<'a>,
     /// Payloads that live entries share in the old segments.
     payloads: IdMap<PayloadPlace, SharedPayload>,
-    reports: Vec<Report>,
+    given_up: GivenUp<'a>,
     /// Entries that other nodes have given.
     replaced: u64,
 }
@@ -248,7 +248,15 @@ struct Found {
 impl<'a> Copying<'a> {
     fn new(shared: &'a Shared, inputs: &[u64], writer: SegmentWriter<'a>) -> Self {
         let (inputs, payloads) = (inputs.to_vec(), IdMap::default());
-        Self { shared, windows: Vec::new(), inputs, writer, payloads, reports: Vec::new(), replaced: 0 }
+        Self {
+            shared,
+            windows: Vec::new(),
+            inputs,
+            writer,
+            payloads,
+            given_up: GivenUp::new(shared, Vec::new()),
+            replaced: 0,
+        }
     }
 
     /// Counts the live entries of a log that share payloads with others: only what several have is worth a reference.
@@ -326,7 +334,9 @@ impl<'a> Copying<'a> {
     /// Where other nodes make up for damage the first place is told: there may be thousands.
     fn tell(&mut self, reports: Vec<Report>) {
         let is_told = self.replaced > 0;
-        self.reports.extend(reports.into_iter().filter(|report| !is_told || report.severity != Severity::Replaced));
+        self.given_up
+            .reports
+            .extend(reports.into_iter().filter(|report| !is_told || report.severity != Severity::Replaced));
     }
 
     fn alive(&self, log: LogId, place: &ChunkPlace) -> Option<Survivors> {

@@ -128,6 +128,14 @@ pub enum LogError {
     Damaged { text: String, are_there: bool },
 }
 
+/// Why the log was not opened, and what was found before that. The next attempt may not find it again: what is damaged is set aside.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+pub struct Unopened {
+    pub error: LogError,
+    pub reports: Vec<Report>,
+}
+
 /// Whether other nodes have what this log has. Then nothing that is damaged here counts as lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Copies {

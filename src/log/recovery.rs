@@ -42,28 +42,31 @@ pub(super) struct Recovered {
     pub(super) writer: Writer,
     /// Ascending by id.
     pub(super) logs: Vec<RecoveredLog>,
-    pub(super) reports: Vec<Report>,
 }
 
-pub(super) fn open(disk: Arc<dyn Storage>, options: Options) -> Result<Recovered, LogError> {
+pub(super) fn open(disk: Arc<dyn Storage>, options: Options, reports: &mut Vec<Report>) -> Result<Recovered, LogError> {
     sync_names(&*disk)?;
     let absent = Absent::of(&*disk)?;
-    let recovered = recover(Arc::new(Manifest::open(disk)?), options, &absent)?;
+    let recovered = recover(Arc::new(Manifest::open(disk)?), options, &absent, reports)?;
     recovered.shared.manifest.renew()?;
     Ok(recovered)
 }
 
-fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Recovered, LogError> {
-    let mut reports = Vec::new();
-    let mut adopted = adopt::segments(&*disk, absent, &mut reports)?;
+fn recover(
+    disk: Arc<Manifest>,
+    options: Options,
+    absent: &Absent,
+    reports: &mut Vec<Report>,
+) -> Result<Recovered, LogError> {
+    let mut adopted = adopt::segments(&*disk, absent, reports)?;
     reports.extend(absent.reports(adopted.index.flushed));
-    let (mut replay, touched, uncommitted) = replay(&*disk, absent.ended, &mut adopted.index, &mut reports)?;
+    let (mut replay, touched, uncommitted) = replay(&*disk, absent.ended, &mut adopted.index, reports)?;
     reports
         .extend(adopted.bare.iter().filter(|log| adopted.index.logs.contains_key(log)).copied().map(lost_checkpoint));
     // The next start may not find the damage any more.
     let is_broken = |log: &&LogId| adopted.index.group(**log).is_some_and(|group| group.known.is_broken);
     let broken: Vec<LogId> = adopted.index.logs.keys().filter(is_broken).copied().collect();
-    let has_lost = AtomicBool::new(!broken.is_empty() || has_loss(&reports));
+    let has_lost = AtomicBool::new(!broken.is_empty() || has_loss(reports));
     adopted.changed.extend(broken);
     let shared = Shared {
         has_peers: Mutex::new(peers::are_noted(&*disk)?),
@@ -91,7 +94,7 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
         repair: Repair::default(),
     };
     let shared = Arc::new(shared);
-    adopted.changed.extend(chunks::lose_missing(&shared, &mut reports)?);
+    adopted.changed.extend(chunks::lose_missing(&shared, reports)?);
     shared.state.lock().index.touched.clear();
     let next_batch = replay.next_batch;
     let changed = adopted.changed.into_iter().map(|log| (log, 0)).collect();
@@ -121,12 +124,12 @@ fn recover(disk: Arc<Manifest>, options: Options, absent: &Absent) -> Result<Rec
     }
     let mut ids: Vec<LogId> = shared.state.lock().index.logs.keys().copied().collect();
     ids.sort_unstable();
-    let logs = chunks::recovered(&shared, &ids, adopted.summaries, &mut reports)?;
+    let logs = chunks::recovered(&shared, &ids, adopted.summaries, reports)?;
     let writer = match begun {
         Some(writer) => writer,
         None => begin(&shared, first_file(&shared, options.wal_file_bytes)?),
     };
-    Ok(Recovered { shared, writer, logs, reports })
+    Ok(Recovered { shared, writer, logs })
 }
 
 fn lost_checkpoint(log: LogId) -> Report {

@@ -88,7 +88,7 @@ pub(super) struct Repair {
     pub(super) unanswered: AtomicU16,
     /// The node that has helped last is asked first: one whose disk hangs is not waited for with each chunk.
     helper: AtomicU16,
-    /// Losses that were met on behalf of another node: maintenance tells them.
+    /// Losses that were met on behalf of another node, or by a step that has failed behind them: maintenance tells them.
     untold: Mutex<Vec<Report>>,
     /// Entries of other nodes that were written here.
     entries: AtomicU64,
@@ -117,9 +117,13 @@ impl Repair {
     }
 
     pub(super) fn tell_losses(&self, reports: &[Report]) {
+        self.tell_later(reports.iter().filter(|report| report.severity == Severity::LostEverywhere));
+    }
+
+    fn tell_later<'a>(&self, reports: impl Iterator<Item = &'a Report>) {
         let mut untold = self.untold.lock();
         let room = FILES_MAX.saturating_sub(untold.len());
-        untold.extend(reports.iter().filter(|report| report.severity == Severity::LostEverywhere).take(room).cloned());
+        untold.extend(reports.take(room).cloned());
     }
 
     pub(super) fn note_file(&self, log: LogId, file: StreamFile) {
@@ -498,6 +502,34 @@ impl Shared {
             }
             done => Ok(Some(Maintained { reports: done?, ..Maintained::default() })),
         }
+    }
+}
+
+/// The reports of a step that has given entries up. If it fails behind that, the next attempt misses nothing: so the losses among those
+/// that nobody has taken are told by maintenance.
+pub(super) struct GivenUp<'a> {
+    repair: &'a Repair,
+    pub(super) reports: Vec<Report>,
+}
+
+impl<'a> GivenUp<'a> {
+    pub(super) fn new(shared: &'a Shared, reports: Vec<Report>) -> Self {
+        Self { repair: &shared.repair, reports }
+    }
+
+    pub(super) fn losses(&self) -> impl Iterator<Item = &Report> {
+        self.reports.iter().filter(|report| matches!(report.severity, Severity::Loss | Severity::LostEverywhere))
+    }
+
+    /// The step has succeeded, and tells them itself.
+    pub(super) fn take(mut self) -> Vec<Report> {
+        std::mem::take(&mut self.reports)
+    }
+}
+
+impl Drop for GivenUp<'_> {
+    fn drop(&mut self) {
+        self.repair.tell_later(self.losses());
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) struct Shared {
     pub(super) rebuilt: Mutex<Option<(Name, Arc<Load>)>>,
     /// There is something in `State::again`.
     pub(super) has_again: AtomicBool,
-    /// See `Log::take_loss`.
+    /// See `Log::has_lost`.
     pub(super) has_lost: AtomicBool,
     /// The current WAL file is damaged or has too much, and the writer is not to wait for the next batch to leave it.
     pub(super) is_to_roll: AtomicBool,

@@ -291,8 +291,10 @@ impl NodeReport {
     /// Whether it could not open a broker if it were elected.
     #[must_use]
     pub fn cannot_lead(&self) -> bool {
+        /// Files that a broker opens at once when it begins.
+        const NEEDED: u64 = 4;
         let NodeFacts { open_files, open_files_max, .. } = self.facts;
-        self.has_failed_to_lead || open_files_max > 0 && open_files >= open_files_max
+        self.has_failed_to_lead || open_files_max > 0 && open_files + NEEDED > open_files_max
     }
 
     /// Why no majority is to count on the node, in words.

@@ -358,12 +358,13 @@ async fn open_broker(
     clock: Clock,
     cluster: Option<(&Arc<Cluster>, &Claims)>,
 ) -> Result<Option<Arc<Broker>>, ServerError> {
-    let mut waiting = Waiting::default();
+    let (mut waiting, mut transfers) = (Waiting::default(), 0);
     let mut settings = settings::broker(config).map_err(ServerError::Random)?;
     if let Some((cluster, _)) = cluster {
         settings.connections = cluster.connection_numbers();
     }
     loop {
+        let begun = Instant::now();
         let opened = match cluster {
             None => Broker::open(settings.clone(), Arc::clone(disk) as _, options, clock.now()),
             Some((cluster, claims)) => {
@@ -375,13 +376,20 @@ async fn open_broker(
             Ok(broker) => return Ok(Some(broker)),
             Err(error) => error,
         };
+        if let OpenError::Unopened(unopened) = &error {
+            waiting.tell_found(&unopened.reports);
+        }
         match (error.shortage(), cluster) {
             (Some(cause), _) if is_full(cause) && log::release_reserve(&**disk) => {
                 tracing::warn!(%error, "the disk is full: its reserve is used to open the log");
             }
             (Some(cause), Some((cluster, _))) => {
-                let since = waiting.tell(&error, cause);
-                if cluster.stand_aside(since).await.map_err(|error| failed_log(config, error))? {
+                waiting.tell(&error, cause);
+                if cluster
+                    .stand_aside(begun.elapsed(), &mut transfers)
+                    .await
+                    .map_err(|error| failed_log(config, error))?
+                {
                     return Ok(None);
                 }
             }
@@ -394,16 +402,23 @@ async fn open_broker(
 /// A start that waits for space, or whatever else is short.
 #[derive(Default)]
 struct Waiting {
-    since: Option<Instant>,
+    was_told: bool,
+    /// The reports of attempts that have failed.
+    found: BTreeSet<String>,
 }
 
 impl Waiting {
-    /// Has the log say it, once. Since when it lasts.
-    fn tell(&mut self, error: &dyn std::fmt::Display, cause: &std::io::Error) -> Instant {
-        *self.since.get_or_insert_with(|| {
+    /// Has the log say it, once.
+    fn tell(&mut self, error: &dyn std::fmt::Display, cause: &std::io::Error) {
+        if !std::mem::replace(&mut self.was_told, true) {
             tracing::error!(%error, "{}: the start waits until that is over", wal_writer::shortage(cause));
-            Instant::now()
-        })
+        }
+    }
+
+    /// Has the log say what an attempt has found, unless an earlier one has found the same.
+    fn tell_found(&mut self, reports: &[log::Report]) {
+        let news: Vec<_> = reports.iter().filter(|report| self.found.insert(report.text.clone())).cloned().collect();
+        crate::broker::tell(&news);
     }
 
     /// Nothing else runs yet: the thread may sleep. Whether to try again: not when the broker is to stop.

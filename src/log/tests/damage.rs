@@ -2,9 +2,11 @@
 //! comes up.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 
 use super::*;
 use crate::log::MANIFEST;
+use crate::log::memory::Operation;
 use crate::log::verify;
 use crate::model::random::Random;
 
@@ -307,6 +309,64 @@ fn what_is_damaged_at_the_end_of_a_log_that_was_ended_is_missed() {
         assert_eq!(indexes(&opened, 7), [1]);
         // Otherwise it may never have been there.
         assert_eq!(!losses(&opened.reports).is_empty(), is_ended, "{:?}", opened.reports);
+    }
+}
+
+#[test]
+fn a_loss_is_told_although_the_start_that_has_found_it_fails() {
+    let damaged = MemoryDisk::new();
+    let Opened { mut writer, .. } = open(&damaged);
+    (1..4).for_each(|index| append(&mut writer, 7, index..index + 1, 100));
+    writer.end().expect("the disk works");
+    damage_entry(&damaged, 7, 2);
+    damaged.kill();
+    let mut told_once = 0;
+    for operation in [Operation::Open, Operation::Create, Operation::Write, Operation::SetLength] {
+        for after in 0..40 {
+            let disk = damaged.copy();
+            disk.fail_next(operation, ErrorKind::StorageFull, after);
+            let Err(unopened) = Log::open(Arc::new(disk.clone()), OPTIONS) else { continue };
+            let is_told_again = !losses(&open(&disk).reports).is_empty();
+            assert!(is_told_again || !losses(&unopened.reports).is_empty(), "{operation:?} {after}");
+            told_once += usize::from(!is_told_again);
+        }
+    }
+    assert!(told_once > 0, "no start has failed behind the damage");
+}
+
+#[test]
+fn a_loss_is_told_although_the_flush_that_has_found_it_fails() {
+    let mut failures = 0;
+    for (operation, after) in
+        [Operation::Create, Operation::Write].into_iter().flat_map(|it| (0..4).map(move |n| (it, n)))
+    {
+        let disk = MemoryDisk::new();
+        let Opened { log, mut writer, .. } = open(&disk);
+        maintain(&log);
+        (1..4).for_each(|index| append(&mut writer, 7, index..index + 1, 100));
+        damage_entry(&disk, 7, 2);
+        log.seal();
+        append(&mut writer, 7, 4..5, 100);
+        disk.fail_next(operation, ErrorKind::StorageFull, after);
+        let mut reports = Vec::new();
+        for _ in 0..20 {
+            match log.maintain() {
+                Ok(done) => reports.extend(done.reports),
+                Err(_) => failures += 1,
+            }
+        }
+        assert!(!losses(&reports).is_empty(), "{operation:?} {after}");
+        assert!(disk.paths().iter().any(|path| path.starts_with("damaged/")), "{operation:?} {after}");
+    }
+    assert!(failures > 0);
+}
+
+/// Flips a bit of an entry of 100 bytes, wherever it is.
+fn damage_entry(disk: &MemoryDisk, log: u64, index: u64) {
+    let payload = payload(log, index, 100);
+    for path in disk.paths() {
+        let at = disk.bytes(&path).and_then(|bytes| bytes.windows(100).position(|some| some == payload));
+        assert!(at.is_none_or(|at| disk.flip_bit(&path, at as u64, 3)));
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::model::{Model, ModelEntry, ModelLog, Step};
 use super::*;
 use crate::log::memory::Operation;
-use crate::log::{LogError, Range, RecoveredLog};
+use crate::log::{Range, RecoveredLog};
 use crate::model::random::Random;
 use crate::model::seeds;
 
@@ -398,7 +398,7 @@ impl Run {
             }
         }
         let opened = Log::open(Arc::new(self.disk.clone()), self.options);
-        let Opened { log, writer, logs, reports } = opened.unwrap_or_else(|error: LogError| panic!("{error}"));
+        let Opened { log, writer, logs, reports } = opened.unwrap_or_else(|error| panic!("{error}"));
         assert_eq!(losses(&reports), [""; 0]);
         let mut possible = vec![self.durable.clone()];
         for steps in self.pending.drain(..).chain(self.uncertain.take()) {

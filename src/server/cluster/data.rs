@@ -71,7 +71,8 @@ pub(super) fn open_log(
     }
     let mut waiting = Waiting::default();
     let Opened { log, mut writer, reports, logs } = loop {
-        match Log::open(Arc::clone(disk) as _, options) {
+        let opened = Log::open(Arc::clone(disk) as _, options).inspect_err(|it| waiting.tell_found(&it.reports));
+        match opened.map_err(|unopened| unopened.error) {
             Err(LogError::Io { error, .. })
                 if is_full(&error) && log::release_reserve(&**disk)
                     || is_shortage(&error) && waiting.pause(&error, &error) => {}

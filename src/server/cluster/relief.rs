@@ -10,6 +10,7 @@ use crate::management::{ClusterNode, NodeReport, Part};
 use crate::raft::{Node, Standing};
 
 use super::super::alarms::heed;
+use super::super::settings::millis;
 use super::super::{Shared, shards, signals};
 use super::hello::Purpose;
 use super::pace::Pace;
@@ -20,8 +21,12 @@ use super::{BEAT, Cluster, HAND_OVER, House, OVERSIGHT, RETRY, links, number_of,
 
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
-/// Milliseconds for which a node that could not open a broker is not chosen: two such would hand the lead to each other, and never to a third.
-const UNFIT_MS: u64 = 10_000;
+/// For so long a node that could not open a broker is not chosen: two such would hand the lead to each other, and never to a third. And
+/// for as long as so many others may take to fail likewise.
+const UNFIT: Duration = Duration::from_secs(10);
+const UNFIT_OTHERS: u32 = 4;
+/// Transfers in a row that such a node tries before it begins anew: five seconds.
+const TRANSFERS: u32 = 6;
 /// Bytes above its limit with which a node has more room for sure than one below: the files of two nodes are never the same.
 const AMPLE: u64 = 128 << 20;
 /// Looks for which a drained node waits for clients that do not answer its close: five seconds.
@@ -212,18 +217,21 @@ impl Cluster {
         }
     }
 
-    /// Has another node lead, as this one is elected and has lacked since then what it takes to open a broker: all clients would wait for it. It
-    /// writes meanwhile. Whether it is to follow now; otherwise it is time to try again.
+    /// Has another node lead, as this one is elected and lacks what it takes to open a broker, which it `took` so long to find out: all clients
+    /// would wait for it. It writes meanwhile, and counts its `transfers`. Whether it is to follow now; otherwise it is time to try again.
     ///
     /// # Errors
     ///
     /// The log has failed.
-    pub(in crate::server) async fn stand_aside(&self, since: Instant) -> Result<bool, LogError> {
-        if self.unfit_until.swap(self.now_ms() + UNFIT_MS, Ordering::Relaxed) <= self.now_ms() {
+    pub(in crate::server) async fn stand_aside(&self, took: Duration, transfers: &mut u32) -> Result<bool, LogError> {
+        if self.unfit_until.swap(self.now_ms() + millis(UNFIT + took * UNFIT_OTHERS), Ordering::Relaxed)
+            <= self.now_ms()
+        {
             self.report();
         }
         let heir = heir(&self.nodes()).map(|(heir, _)| Node(number_of(short_name(&heir.name))));
         heir.into_iter().for_each(|heir| self.journal.tell(Letter::HandOver(heir)));
+        *transfers = if heir.is_some() { transfers.saturating_add(1) } else { 0 };
         let (leads, until) = (|| matches!(self.standing(), Standing::Leads(_)), Instant::now() + TRANSFER);
         while leads() && Instant::now() < until {
             self.journal.wait(BEAT).await;
@@ -236,7 +244,7 @@ impl Cluster {
         }
         if !leads() {
             tracing::warn!("this node has no broker, and does not lead any more");
-        } else if heir.is_some() && since.elapsed() >= RELIEF && others_can_elect(&self.nodes()) {
+        } else if *transfers >= TRANSFERS && others_can_elect(&self.nodes()) {
             // To hand over is to write, and to read what the heir lacks.
             tracing::error!("the lead cannot be handed over: this node begins anew, and the others choose who leads");
             self.begins_anew.send_replace(true);
@@ -390,7 +398,7 @@ pub(super) fn obstacle(node: &ClusterNode) -> Option<&'static str> {
     } else if report.facts.disk_alarm {
         Some(SHORT)
     } else if report.cannot_lead() {
-        Some("can open no more files, or has just failed to lead: its log says why")
+        Some("can open no more files, or has just failed to lead and its log says why")
     } else if report.awaits_repair {
         Some("waits for the repair of a damaged file")
     } else if report.certificate_ends {
@@ -418,7 +426,7 @@ mod tests {
             (report.facts.memory_alarm, report.facts.disk_alarm) = (word == "memory", word == "disk");
             (report.service.drained, report.certificate_ends) = (word == "drained", word == "ending");
             (report.facts.is_stopping, report.has_failed_to_lead) = (word == "stopping", word == "unfit");
-            (report.facts.open_files, report.facts.open_files_max) = (50, if word == "files" { 50 } else { 100 });
+            (report.facts.open_files, report.facts.open_files_max) = (50, if word == "files" { 53 } else { 100 });
             report.slow_ms = (word != "earlier").then_some(if word == "slow" { SLOW_MS } else { QUICK_MS });
             report.sluggish_ms = if word == "sluggish" { Some(SLOW_MS) } else { report.slow_ms };
             report.facts.disk_free = if word == "tight" { AMPLE - 1 } else { AMPLE };

@@ -333,7 +333,8 @@ impl World {
     fn start(&mut self, at: usize) -> Result<(), LogError> {
         self.lives += 1;
         let (life, drive) = (self.lives, &mut self.machines[at].drive);
-        let Opened { log, mut writer, logs, reports } = Log::open(Arc::new(drive.disk.clone()), self.options)?;
+        let Opened { log, mut writer, logs, reports } =
+            Log::open(Arc::new(drive.disk.clone()), self.options).map_err(|it| it.error)?;
         check_peers(&log, node(at));
         if log.group(ALL).is_none() && logs.iter().any(|log| log.next_index > 1) {
             assert!(self.oracle.latest_term() == 0, "a member founds a cluster of its own: {reports:?}");
