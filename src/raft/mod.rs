@@ -262,12 +262,12 @@ impl Groups {
         members != *group.members() && group.change(&members, &mut self.work)
     }
 
-    /// Takes a node out of a group; not the leader, who is to hand over before.
+    /// Takes a node out of a group; not the leader, who is to hand over before, and none without which most voters would be gone.
     pub fn remove(&mut self, log: LogId, node: Node) -> bool {
         let Some(group) = self.groups.get_mut(&log) else { return false };
         let Some((member, _)) = group.members().of(node) else { return false };
         let members = group.members().with(member, None);
-        group.change(&members, &mut self.work)
+        self.work.reaches_most_of(&members) && group.change(&members, &mut self.work)
     }
 
     /// Makes a member a learner or a non-voter, if it still has the role that it is named with; not the leader. It keeps what it has.
@@ -276,7 +276,8 @@ impl Groups {
         assert_ne!(to, Role::Voter, "only catching up makes a voter");
         let Some(group) = self.groups.get_mut(&log) else { return false };
         let members = group.members().with(member, Some(to));
-        from != to && group.members().role(member) == Some(from) && group.change(&members, &mut self.work)
+        let is_so = from != to && group.members().role(member) == Some(from);
+        is_so && self.work.reaches_most_of(&members) && group.change(&members, &mut self.work)
     }
 
     /// This process stands for no election from now on. It votes, follows, and leads what it does.

@@ -2,12 +2,11 @@
 //! but the owner of all groups carries it out.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-
-use super::member::{Member, Node};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::member::{Member, Members, Node};
 use super::message::Letter;
 use super::pace;
 use crate::log::{Batch, Committed, Log, LogError, LogId, Missing, NextEntries};
@@ -211,6 +210,11 @@ pub(super) struct Work {
 }
 
 impl Work {
+    /// Whether these members could commit. A change holds as soon as it is proposed, and may have waited since somebody has looked.
+    pub(super) fn reaches_most_of(&self, members: &Members) -> bool {
+        members.most(|voter| !self.gone.contains(&voter.node))
+    }
+
     pub(super) fn begin() -> Self {
         Self { turn: 1, ..Self::default() }
     }

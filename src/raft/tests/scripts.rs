@@ -456,6 +456,30 @@ fn who_misses_the_leader_first_keeps_its_turn() {
     assert!(cluster.awake().all(|member| member.groups.leader(LOADED) == Some(Node(2))));
 }
 
+#[test]
+fn no_voter_is_given_up_that_is_needed_for_a_majority() {
+    let mut cluster = led(3, 3, OPTIONS);
+    let groups = &mut cluster.0[0].groups;
+    groups.gone(Node(2));
+    let needed = groups.groups[&LOADED].members().of(Node(3)).unwrap();
+    assert!(!groups.remove(LOADED, Node(3)) && !groups.reassign(LOADED, needed, Role::NonVoter));
+    assert!(groups.remove(LOADED, Node(2)));
+}
+
+#[test]
+fn of_those_who_miss_the_leader_at_once_one_campaigns() {
+    let mut cluster = led(5, 5, OPTIONS);
+    let term = |member: &Member| member.groups.groups[&LOADED].promise.term;
+    let before = term(&cluster.0[0]);
+    cluster.run_only(&[2, 3, 4, 5]);
+    cluster.awake().for_each(|member| member.groups.gone(Node(1)));
+    cluster.beats(20);
+    let outcome = |member: &mut Member| (member.groups.leader(LOADED), term(member));
+    assert_eq!(cluster.awake().map(outcome).collect::<Vec<_>>(), [(Some(Node(2)), before + 1); 4]);
+    let voted = |member: &mut Member| member.groups.groups[&LOADED].promise.candidate;
+    assert_eq!(cluster.awake().map(voted).collect::<BTreeSet<_>>().len(), 1, "nobody else has stood");
+}
+
 /// A leader whose proposals are on its disk alone, and a member that lacks them.
 struct Filling {
     group: Group,

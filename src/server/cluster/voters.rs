@@ -64,6 +64,19 @@ fn remaining<'a>(nodes: &'a [ClusterNode], name: &'a str) -> impl Iterator<Item 
     nodes.iter().filter(move |node| node.name != name && node.part.is_voter())
 }
 
+/// What a node is that has not shown that it can write, since the nodes were as `before` and the log ended at that position.
+fn why_not_heard(node: &ClusterNode, before: &[ClusterNode], position: u64) -> Option<&'static str> {
+    let uptime = |node: &ClusterNode| node.report.as_ref().map(|report| report.facts.uptime_ms);
+    match &node.report {
+        // Its last report stays, and may be newer than the question.
+        _ if !node.is_running => Some("away"),
+        Some(report) if report.trouble().is_some() => report.trouble(),
+        _ if before.iter().any(|old| old.name == node.name && uptime(old) == uptime(node)) => Some("silent"),
+        Some(report) if report.position >= position => None,
+        Some(_) | None => Some("behind"),
+    }
+}
+
 /// Whether the other voters could go on without a node.
 ///
 /// # Errors
@@ -251,13 +264,9 @@ impl Cluster {
         let (name, position, until) =
             (format!("rabbit@{name}"), self.position(), tokio::time::Instant::now() + HEARING);
         let before = self.nodes();
-        let uptime = |node: &ClusterNode| node.report.as_ref().map(|report| report.facts.uptime_ms);
-        let objection = |node: &ClusterNode| match &node.report {
-            _ if node.part == Part::Leads => signals::is_to_stop().then_some("stopping"),
-            Some(report) if node.is_running && report.trouble().is_some() => report.trouble(),
-            _ if before.iter().any(|old| old.name == node.name && uptime(old) == uptime(node)) => Some("silent"),
-            Some(report) if report.position >= position => None,
-            Some(_) | None => Some("behind"),
+        let objection = |node: &ClusterNode| match node.part {
+            Part::Leads => signals::is_to_stop().then_some("stopping"),
+            _ => why_not_heard(node, &before, position),
         };
         loop {
             let nodes = self.nodes();
@@ -279,6 +288,8 @@ impl Cluster {
         let node = Node(number_of(name));
         self.wait_until_filled(name).await?;
         self.hear_others(name).await?;
+        // It may have been started meanwhile.
+        self.wait_until_filled(name).await?;
         self.change(|| Letter::Remove(node), |members| members.of(node).is_none())
             .await
             .ok_or_else(|| format!("{UNANSWERED}: {name} may be out all the same, as cluster_status will show"))?;
@@ -347,6 +358,18 @@ mod tests {
         let (name, address, report) =
             (name.to_owned(), String::new(), NodeReport { position: 7, ..NodeReport::default() });
         ClusterNode { address, part, report: Some(report), ..ClusterNode::reaching(&name, "") }
+    }
+
+    #[test]
+    fn a_voter_that_has_answered_and_ended_is_not_counted_on() {
+        let before = [node("b", Part::Votes)];
+        let mut now = before[0].clone();
+        assert_eq!(why_not_heard(&now, &before, 7), Some("silent"));
+        now.report.as_mut().unwrap().facts.uptime_ms += 1;
+        assert_eq!([7, 8].map(|position| why_not_heard(&now, &before, position)), [None, Some("behind")]);
+        now.report.as_mut().unwrap().facts.is_stopping = true;
+        assert_eq!(why_not_heard(&now, &before, 7), Some("stopping"));
+        assert_eq!(why_not_heard(&ClusterNode { is_running: false, ..now }, &before, 7), Some("away"));
     }
 
     #[test]
