@@ -122,7 +122,7 @@ impl Replicas for Others {
 impl Cluster {
     /// Whether others have what this node has, and can do without it.
     pub(super) fn copies(&self, members: &Members) -> Copies {
-        let voters = members.voters().filter(|voter| self.detector.lock().has_data(voter.node.0)).count();
+        let voters = members.voters().filter(|voter| self.is_whole(voter.node.0)).count();
         match members.iter().count() {
             0 | 1 => Copies::None,
             _ if members.voters().map(|voter| voter.node.0).eq([number_of(&self.own.0)]) => Copies::Dependent,
@@ -159,6 +159,12 @@ impl Cluster {
         let mut nodes = self.links.speaking(hello::EXCERPTS);
         nodes.retain(|node| self.detector.lock().has_data(*node));
         nodes
+    }
+
+    /// Whether a node is there and says that it has lost nothing. One that has takes no part: if this one gave up its data too, nobody might lead.
+    fn is_whole(&self, node: u16) -> bool {
+        let has_data = self.detector.lock().has_data(node);
+        has_data && self.is_filled(node) && self.reports.lock().get(&node).is_some_and(|(report, _)| !report.is_broken)
     }
 
     fn is_filled(&self, node: u16) -> bool {

@@ -9,9 +9,10 @@ use crate::management::{ClusterNode, NodeReport};
 use super::super::alarms;
 use super::{Cluster, data, number_of, short_name};
 
-/// For so long all has to speak for it before a node gives up what it has.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two looks at that.
+/// Looks at which all has to speak for it before a node gives up what it has: ten seconds. Not by the clock: a process that was frozen
+/// for so long knows nothing new of the others.
+const PATIENCE: u32 = 20;
+/// Between two of them.
 const LOOK: Duration = Duration::from_millis(500);
 /// Bytes that are to be free by it, at least: room for the WAL and the reserve.
 const GAIN_MIN: u64 = 64 << 20;
@@ -47,8 +48,8 @@ impl Cluster {
 
 /// A disk that is full of messages which are gone on the other nodes. That they are gone is behind what there is no room for.
 pub(super) struct Clog {
-    /// What has spoken for itself, since when.
-    remedy: Option<(Remedy, Instant)>,
+    /// What has spoken for itself, and at how many looks since the first.
+    remedy: Option<(Remedy, u32)>,
     looked: Option<Instant>,
     /// The last entry of the log when the node began to follow.
     first_position: u64,
@@ -78,11 +79,12 @@ impl Clog {
         if self.looked.is_some_and(|looked| looked.elapsed() < LOOK) {
             return None;
         }
-        let now = *self.looked.insert(Instant::now());
+        self.looked = Some(Instant::now());
         let (remedy, before) = (self.what_helps(cluster), self.remedy.take());
         let remedy = remedy?;
-        let (_, since) = *self.remedy.insert(before.filter(|(other, _)| *other == remedy).unwrap_or((remedy, now)));
-        if now - since < PATIENCE {
+        let looks = before.filter(|(other, _)| *other == remedy).map_or(0, |(_, looks)| looks + 1);
+        self.remedy = Some((remedy, looks));
+        if looks < PATIENCE {
             return None;
         }
         let what = match remedy {
@@ -139,7 +141,11 @@ fn is_clogged(own: &NodeReport, nodes: &[ClusterNode]) -> bool {
         nodes.iter().filter(|node| node.is_running && voters.contains(&number(node))).flat_map(|node| &node.report);
     let well: Vec<_> =
         heard.filter(|report| !report.facts.disk_alarm && !report.is_broken && report.is_ahead_of(own)).collect();
-    well.len() > voters.len() / 2 && would_gain(own, well.iter().find_map(|report| report.filling_bytes), GAIN_MIN)
+    // If all of them have damage, what they lack may be here alone. They ask for it, but for an only voter.
+    let is_one_sound = voters.len() == 1 || well.iter().any(|report| !report.awaits_repair);
+    well.len() > voters.len() / 2
+        && is_one_sound
+        && would_gain(own, well.iter().find_map(|report| report.filling_bytes), GAIN_MIN)
 }
 
 fn voters(nodes: &[ClusterNode]) -> impl Iterator<Item = &ClusterNode> {
@@ -165,6 +171,8 @@ mod tests {
             ("leader away", 1000, 0, false),
             ("leader full", 1000, 0, false),
             ("leader broken", 1000, 0, false),
+            ("leader damaged", 1000, 0, true),
+            ("damaged-leader damaged", 1000, 0, false),
             ("leader behind", 1000, 0, false),
             ("leader deposed", 1000, 0, false),
             ("leader learner", 1000, 0, false),
@@ -175,8 +183,8 @@ mod tests {
                 let mut report = report(if word == "behind" { 9 } else { 11 }, 0);
                 report.facts.disk_alarm = word == "full";
                 report.term = if word == "deposed" { 1 } else { 2 };
-                report.is_broken = word == "broken";
-                report.filling_bytes = (word == "leader").then_some(needed << 20);
+                (report.is_broken, report.awaits_repair) = (word == "broken", word.starts_with("damaged"));
+                report.filling_bytes = word.ends_with("leader").then_some(needed << 20);
                 ClusterNode {
                     part: if word == "learner" { Part::Learns } else { Part::Votes },
                     is_running: word != "away",
