@@ -109,6 +109,15 @@ impl Cluster {
         (group.term_of(group.last).unwrap_or(0), group.last)
     }
 
+    /// Whether those that have answered are most voters, have lost nothing, and are not to go on alone themselves.
+    fn could_elect(&self, others: &[Introduction]) -> bool {
+        let members = self.members();
+        let is_able =
+            |it: &&Introduction| it.cluster == members.id() && it.whole_at.is_some() && it.forced_at.is_none();
+        let able: Vec<u16> = others.iter().filter(is_able).map(|it| number_of(&it.name)).collect();
+        members.voters().filter(|voter| able.contains(&voter.node.0)).count() > members.voters().count() / 2
+    }
+
     /// Why this node is not to go on alone. The others are asked: they may not reach it yet, or have nothing to say to it any more.
     async fn objection(self: &Arc<Self>) -> Option<String> {
         let until = Instant::now() + LOOKING;
@@ -120,21 +129,32 @@ impl Cluster {
                 asked.spawn(async move {
                     let greeting = || Greeting::new(cluster.introduction(), Purpose::Order, None);
                     match links::ask_at(&cluster, &address, greeting).await {
-                        Ok((_, reply)) => {
-                            objection_of(&reply.from, &cluster.introduction()).filter(|_| reply.from.name == name)
-                        }
-                        Err(error @ (HelloError::Secret | HelloError::Certificate(_))) => Some(format!(
+                        Ok((_, reply)) => Ok(Some(reply.from).filter(|from| from.name == name)),
+                        Err(error @ (HelloError::Secret | HelloError::Certificate(_))) => Err(format!(
                             "a node answers at {address}, where {name} is, and may lead, but {error}; correct that, or keep \
                              this node from reaching it and say force_boot again"
                         )),
-                        Err(_) => None,
+                        Err(_) => Ok(None),
                     }
                 });
             }
+            let mut others = Vec::new();
             while let Some(answer) = asked.join_next().await {
-                if let Ok(Some(why)) = answer {
-                    return Some(why);
+                match answer {
+                    Ok(Ok(Some(other))) => match objection_of(&other, &self.introduction()) {
+                        Some(why) => return Some(why),
+                        None => others.push(other),
+                    },
+                    Ok(Err(why)) => return Some(why),
+                    Ok(Ok(None)) | Err(_) => {}
                 }
+            }
+            if self.could_elect(&others) {
+                return Some(
+                    "most voters are there without this node, and about to choose one that leads; if their data are not wanted, stop \
+                     them and say force_boot again"
+                        .to_owned(),
+                );
             }
             if self.leader().is_some() || self.detector.lock().has_leader() {
                 return Some(MOST.to_owned());

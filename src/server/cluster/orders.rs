@@ -63,9 +63,14 @@ impl TargetNode for Follower {
 
     fn order(&self, order: Order) -> Eventually<Result<Value, String>> {
         let (cluster, name) = (Arc::clone(&self.cluster), self.name.clone());
+        let is_known = cluster.reports.lock().contains_key(&number_of(&name));
         Box::pin(async move {
             let asked = async {
                 let node = number_of(&name);
+                // That is all of the state, and was made of the one that it has told.
+                if matches!(order, Order::SetService(_)) && !is_known {
+                    return Err(HelloError::Refused("it has not told yet how it is".to_owned()));
+                }
                 let (mut stream, reply) = links::open(&cluster, node, 0, (Purpose::Order, None)).await?;
                 if order == Order::Scrub && reply.version < hello::SCRUBS {
                     return Err(HelloError::Refused("its version cannot do that yet".to_owned()));
