@@ -212,7 +212,10 @@ fn transfer_leadership(call: &Call<'_>) -> Done {
     let (queue, node) = (call.argument(0), &*call.node_argument(1));
     call.banner(&format!("Transferring leadership of quorum queue {queue} to node {node}..."));
     let other = |_: &str| "Cannot transfer leadership of a non-quorum queue".to_owned();
-    let found = quorum_queue(call, no_target, other)?;
+    // A broker may have nothing but streams, and they move with the rest.
+    let stream = call.client.find(&path(&["queues", call.vhost(), queue]))?.filter(|it| it["type"] == "stream");
+    let found =
+        stream.filter(|_| call.arguments.has("all-queues")).map_or_else(|| quorum_queue(call, no_target, other), Ok)?;
     let is_member = found["members"].as_array().is_some_and(|members| members.iter().any(|member| member == node));
     let refusal = match found["leader"].as_str().unwrap_or_default() {
         leader if leader == node => "The target node is already the leader of this queue".to_owned(),
@@ -284,7 +287,7 @@ fn await_lead(call: &Call<'_>, node: &str) -> Result<bool, CtlError> {
             Ok(found) if is_out(&found) && began.elapsed() > GIVEN_UP => return Ok(false),
             // It has left the cluster.
             Err(CtlError::Refused { status: 404, .. }) => return Ok(false),
-            Ok(_) => format!("{node} has not taken over: see cluster_status"),
+            Ok(_) => format!("{node} has not taken over, or has given the lead back: see cluster_status, and its log"),
             Err(_) => format!("it is not known whether {node} has taken over: ask that node for cluster_status"),
         };
         if began.elapsed() > HAND_OVER {

@@ -70,8 +70,9 @@ pub(crate) const VERBS: &[Verb] = &[
     verb(
         "list_stream_connections",
         "[--no-table-headers] [<column> ...]",
-        "Lists the connections of the stream protocol. Columns: conn_name, user, vhost, peer_host, peer_port, state, and \
-         the others of list_connections",
+        "Lists the connections of the stream protocol. Columns: conn_name, pid, node, user, vhost, host, port, peer_host, \
+         peer_port, connection_state, subscriptions, auth_mechanism, heartbeat, frame_max, client_properties, connected_at, \
+         and those of list_connections that begin with ssl or peer_cert",
         list_connections,
     )
     .of(PLUGIN),
@@ -285,9 +286,20 @@ fn print(call: &Call<'_>, items: &[Value], columns: &[(&str, &str)], default: &[
 
 fn list_connections(call: &Call<'_>) -> Done {
     call.banner("Listing stream connections ...");
-    let found = call.client.get("/api/stream/connections")?;
+    let mut found = call.client.get("/api/stream/connections")?;
+    if call.arguments.positional.iter().any(|columns| columns.contains("subscriptions")) {
+        let (consumers, mut counts) = (call.client.get("/api/stream/consumers")?, BTreeMap::new());
+        for consumer in consumers.as_array().into_iter().flatten() {
+            *counts.entry(consumer["connection_details"]["name"].as_str()).or_insert(0_u64) += 1;
+        }
+        for connection in found.as_array_mut().into_iter().flatten() {
+            let name = connection["name"].as_str().map(str::to_owned);
+            connection["subscriptions"] = counts.get(&name.as_deref()).copied().unwrap_or(0).into();
+        }
+    }
     let columns = [
         ("conn_name", "/name"),
+        ("pid", "/name"),
         ("port", "/port"),
         ("peer_port", "/peer_port"),
         ("host", "/host"),
@@ -297,6 +309,9 @@ fn list_connections(call: &Call<'_>) -> Done {
         ("ssl", "/ssl"),
         ("ssl_protocol", "/ssl_protocol"),
         ("ssl_cipher", "/ssl_cipher"),
+        ("ssl_hash", "/ssl_hash"),
+        ("ssl_key_exchange", "/ssl_key_exchange"),
+        ("peer_cert_serial_number", "/peer_cert_serial_number"),
         ("peer_cert_subject", "/peer_cert_subject"),
         ("peer_cert_issuer", "/peer_cert_issuer"),
         ("peer_cert_validity", "/peer_cert_validity"),
@@ -307,6 +322,8 @@ fn list_connections(call: &Call<'_>) -> Done {
         ("connected_at", "/connected_at"),
         ("node", "/node"),
         ("state", "/state"),
+        ("connection_state", "/state"),
+        ("subscriptions", "/subscriptions"),
     ];
     print(call, found.as_array().map_or(&[], Vec::as_slice), &columns, &["conn_name"])
 }

@@ -92,7 +92,9 @@ fn wait_for_heir(call: &Call<'_>, name: &str) -> Done {
             _ if is_silent && began.elapsed() > HAND_OVER => {
                 "the node has taken the order, and does not answer any more: ask another one for cluster_status"
             }
-            _ if began.elapsed() > HAND_OVER => "the node is under maintenance, but no other one leads yet",
+            _ if began.elapsed() > HAND_OVER => {
+                "the node is under maintenance, but no other one leads yet: transfer_leadership says why one cannot"
+            }
             _ => {
                 call.client.pause(std::time::Duration::from_millis(100));
                 continue;

@@ -239,3 +239,12 @@ def test_a_connection_counts_as_closed_when_its_node_has_heard_so():
         for connection in connections:
             with pytest.raises(ConnectionClosedByBroker):
                 connection.sleep(5)
+
+
+def test_the_lead_is_moved_by_the_name_of_a_stream():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        follower = one_that(cluster, "follows")
+        connect(follower.amqp).channel().queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+        assert ctl(follower, "transfer_leadership", "s", f"rabbit@{follower.name}", "--all-queues").returncode == 0
+        assert cluster.leader() is follower

@@ -57,6 +57,8 @@ def test_connections_are_listed(scene):
     assert pick(shown, "name", "protocol", "user", "vhost", "state") == [(name, "stream", "guest", "/", "running") for name in names]
     rows = scene.broker.rows("list_stream_connections", "conn_name", "auth_mechanism", "frame_max")
     assert pick(rows, "conn_name", "auth_mechanism", "frame_max") == [(name, "PLAIN", 1 << 20) for name in names]
+    rows = scene.broker.rows("list_stream_connections", "pid", "connection_state", "subscriptions")
+    assert pick(rows, "pid", "connection_state", "subscriptions") == [(name, "running", int(name != scene.writer)) for name in names]
 
 
 def test_publishers_are_listed(scene):
