@@ -499,8 +499,18 @@ def test_the_example_runs(tmp_path):
     with (tmp_path / "output").open("w") as output:
         process = subprocess.Popen([example, tmp_path / "data"], env=environment, stdout=output, stderr=output)
     try:
-        for port in (5672, 5673, 5674):
-            patiently(port).close()
+        with patiently(5672) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("q", durable=True)
+            for port in 5673, 5674:
+                channel.basic_publish("", "q", b"for %d" % port, PERSISTENT)
+        status = [BINARY, "ctl", "--data-dir", tmp_path / "data/a", "cluster_status", "--json"]
+        running = lambda: sorted(json.loads(subprocess.run(status, capture_output=True).stdout or "{}").get("running_nodes", []))
+        eventually(running, ["rabbit@a", "rabbit@b", "rabbit@c"])
+        for port in 5673, 5674:
+            with patiently(port) as connection:
+                assert connection.channel().basic_get("q", auto_ack=True)[2] == b"for %d" % port
     finally:
         process.terminate()
         process.wait(30)

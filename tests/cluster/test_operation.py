@@ -97,6 +97,8 @@ COMMANDS = [
     "check_port_connectivity",
     "check_virtual_hosts",
     "check_if_node_is_quorum_critical",
+    "check_if_metadata_store_is_initialized",
+    "check_if_metadata_store_is_initialized_with_data",
     "await_online_quorum_plus_one",
 ]
 
@@ -105,6 +107,14 @@ def test_all_is_well(cluster):
     for node in cluster.running():
         assert {name: check(node, name) for name in CHECKS} == dict.fromkeys(CHECKS, 200), node.name
         assert {name: ctl(node, name).returncode for name in COMMANDS} == dict.fromkeys(COMMANDS, 0), node.name
+
+
+def test_a_node_that_waits_for_the_others_to_begin_has_no_definitions():
+    with Cluster(begins=False) as cluster:
+        cluster.start("a")
+        eventually(lambda: ctl(cluster.nodes["a"], "ping").returncode, 0)
+        for name in "check_if_metadata_store_is_initialized", "check_if_metadata_store_is_initialized_with_data":
+            assert ctl(cluster.nodes["a"], name).returncode == UNAVAILABLE, name
 
 
 def test_a_node_that_is_away_makes_the_others_critical():
