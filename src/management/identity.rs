@@ -213,7 +213,7 @@ pub(crate) fn not_administrator() -> Failure {
     Failure::not_authorised("Not administrator user")
 }
 
-/// A vhost that is not the caller's looks like one that does not exist. What does not exist the endpoint finds out.
+/// A vhost that is not the caller's is not found. As with RabbitMQ, the body tells it from one that does not exist, which the endpoint finds out.
 fn in_vhost(identity: &Identity, vhost: &VhostName, topology: &Topology) -> Result<(), Failure> {
     if topology.vhost(vhost).is_none() || identity.sees_vhost(vhost) {
         return Ok(());
