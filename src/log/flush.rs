@@ -187,7 +187,7 @@ pub(super) fn flush(
     }
     let given_up = GivenUp::new(shared, reports);
     if given_up.losses().next().is_some() {
-        // Another attempt would not come to the damage, and the file would be used again.
+        // Another attempt may not come to the damage, and the file would be used again.
         shared.note_damaged_wal(sequence);
     }
     let (flushed, keeps_wal) = (flushed.max(sequence), layout.is_some());

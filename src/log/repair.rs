@@ -90,6 +90,8 @@ pub(super) struct Repair {
     helper: AtomicU16,
     /// Losses that were met on behalf of another node, or by a step that has failed behind them: maintenance tells them.
     untold: Mutex<Vec<Report>>,
+    /// The losses that steps have told which failed: the next attempt may meet the same damage, and fail likewise.
+    told: Mutex<BTreeSet<String>>,
     /// Entries of other nodes that were written here.
     entries: AtomicU64,
     /// See [`Log::lost_entries`].
@@ -505,7 +507,7 @@ impl Shared {
     }
 }
 
-/// The reports of a step that has given entries up. If it fails behind that, the next attempt misses nothing: so the losses among those
+/// The reports of a step that has given entries up. If it fails behind that, the next attempt may miss nothing: so the losses among those
 /// that nobody has taken are told by maintenance.
 pub(super) struct GivenUp<'a> {
     repair: &'a Repair,
@@ -523,13 +525,16 @@ impl<'a> GivenUp<'a> {
 
     /// The step has succeeded, and tells them itself.
     pub(super) fn take(mut self) -> Vec<Report> {
+        self.losses().for_each(|report| _ = self.repair.told.lock().remove(&report.text));
         std::mem::take(&mut self.reports)
     }
 }
 
 impl Drop for GivenUp<'_> {
     fn drop(&mut self) {
-        self.repair.tell_later(self.losses());
+        let mut told = self.repair.told.lock();
+        self.repair
+            .tell_later(self.losses().filter(|report| told.len() < FILES_MAX && told.insert(report.text.clone())));
     }
 }
 

@@ -361,6 +361,22 @@ fn a_loss_is_told_although_the_flush_that_has_found_it_fails() {
     assert!(failures > 0);
 }
 
+#[test]
+fn a_flush_that_meets_damage_and_a_full_disk_again_and_again_waits_for_space() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    maintain(&log);
+    append(&mut writer, 7, 1..4, 100);
+    append(&mut writer, 7, 4..5, 100);
+    damage_entry(&disk, 7, 2);
+    log.seal();
+    append(&mut writer, 7, 5..6, 100);
+    (0..200).for_each(|_| disk.fail_next(Operation::Create, ErrorKind::StorageFull, 0));
+    let outcomes: Vec<_> = (0..20).map(|_| log.maintain()).collect();
+    assert_eq!(outcomes.iter().flatten().filter(|done| !losses(&done.reports).is_empty()).count(), 1);
+    assert!(outcomes[10..].iter().all(|outcome| matches!(outcome, Err(CommitError::NoSpace { .. }))), "{outcomes:?}");
+}
+
 /// Flips a bit of an entry of 100 bytes, wherever it is.
 fn damage_entry(disk: &MemoryDisk, log: u64, index: u64) {
     let payload = payload(log, index, 100);
