@@ -130,6 +130,8 @@ pub struct Connection {
     is_alarmed: bool,
     /// The next of its frames is a publish, and has to wait for the end of the alarm.
     is_held: bool,
+    /// It has logged in again, and that is not answered yet.
+    is_renewing: bool,
     /// It has asked for something that takes long: others are first.
     is_tired: bool,
     deadline: Option<Timestamp>,
@@ -174,6 +176,7 @@ impl Connection {
             nodes: None,
             is_alarmed: false,
             is_held: false,
+            is_renewing: false,
             is_tired: false,
             deadline,
             last_words: Vec::new(),
@@ -219,6 +222,7 @@ impl Connection {
     fn waits(&self) -> bool {
         matches!(self.state, State::LoggingIn | State::OpeningVhost | State::Silent | State::Closed)
             || self.asked.is_some()
+            || self.is_renewing && self.state == State::Running
             || self.is_tired
             || self.is_held
     }
@@ -420,7 +424,10 @@ impl Connection {
                 self.record.facts.lock().state = ConnectionState::Running;
                 (self.state, self.deadline) = (State::Running, None);
             }
-            Event::SecretUpdated => self.respond(self.awaited, code::OK, |_| {}),
+            Event::SecretUpdated => {
+                self.is_renewing = false;
+                self.respond(self.awaited, code::OK, |_| {});
+            }
             // The broker stops: that is nothing that the client is not allowed.
             Event::Exception { exception, .. } if exception.code == ReplyCode::ConnectionForced => {
                 (self.reason, self.state) = (Some(exception.text), State::Closed);

@@ -379,3 +379,16 @@ fn an_end_is_answered_when_what_was_written_before_is_there() {
         assert_eq!(client.connection.status(), status);
     }
 }
+
+#[test]
+fn logins_that_are_repeated_at_once_are_answered_one_after_the_other() {
+    let mut client = Client::open();
+    let login =
+        |number: u8| format!("0000001f00130001000000{number:02x}0005504c41494e0000000c006775657374006775657374");
+    assert_eq!(client.says(&(login(5) + &login(6))), "");
+    for number in [5, 6] {
+        assert_eq!(client.goes_on(), "");
+        assert!(matches!(std::mem::take(&mut client.requests)[..], [Request::UpdateSecret(_)]));
+        assert_eq!(client.hears(Event::SecretUpdated), format!("0000000a80130001000000{number:02x}0001"));
+    }
+}

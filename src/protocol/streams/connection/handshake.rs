@@ -107,13 +107,15 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<()> {
         let (mechanism, response) = (fields.string()?, fields.bytes()?);
-        self.awaited = command;
+        // All its publishers and subscriptions are checked again.
+        (self.awaited, self.is_tired) = (command, true);
         if mechanism != self.mechanism {
             self.refuse_slowly(code::OTHER_MECHANISM, "another mechanism than before", now);
             return Some(());
         }
         match login::parse(mechanism, &self.mechanisms(), response, self.external.as_ref()).ok()? {
             Mechanism::Password { user, password, .. } if self.user.as_ref() == Some(&user) => {
+                self.is_renewing = true;
                 requests.push(Request::UpdateSecret(password));
                 self.check_again(requests);
             }
