@@ -83,7 +83,7 @@ pub use metadata::{Existed, Kept, Outcome, Refusal, cost, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, OVERDRAFT_MAX, Outbox, Relay};
 pub use recall::Recalled;
 pub use registry::{Registered, Registry};
-pub use session::{Pending, Session, Verdict};
+pub use session::{Pending, Session, TRANSACTIONS_MAX, Verdict};
 pub use stirred::Stirred;
 pub use topology::{Topology, VhostTopology};
 pub use vhost_defaults::VhostDefaults;

@@ -263,11 +263,11 @@ impl RemoteSession {
         self.takes_all_but_publishes() && self.kept.has_room()
     }
 
-    /// Whether the node that leads is listened to. It has the limit of transactions, but its refusal may be behind what the client does not read:
-    /// meanwhile their publishes take room like others. Whether that changes [`Self::takes_requests`].
-    pub fn note_listening(&mut self, listens: bool) -> bool {
+    /// If open transactions have more bytes than that, their publishes take room like others. Whether that changes [`Self::takes_requests`].
+    pub fn limit_transactions(&mut self, bytes_max: Option<u64>) -> bool {
         let had_room = self.kept.has_room();
-        self.kept.doubt(if listens { 0 } else { self.channels.values().map(|it| it.publishes.uncommitted()).sum() });
+        let all = || self.channels.values().map(|channel| channel.publishes.uncommitted()).sum::<usize>();
+        self.kept.doubt(bytes_max.and_then(|max| Some(all()).filter(|all| *all as u64 > max)).unwrap_or(0));
         had_room != self.kept.has_room()
     }
 

@@ -458,7 +458,7 @@ mod receipts {
 }
 
 #[test]
-fn a_transaction_takes_room_only_while_its_refusal_would_not_be_heard() {
+fn a_transaction_takes_room_only_above_its_limit() {
     let channel = ChannelRef { connection: ConnectionId(1), serial: 1, number: 1 };
     let mut session = RemoteSession::new(ConnectionId(1));
     session.meet(Timestamp(0), &mut Vec::new());
@@ -473,11 +473,13 @@ fn a_transaction_takes_room_only_while_its_refusal_would_not_be_heard() {
         let publish = PublishRequest { channel, message, mandatory: false, sequence, transactional: true };
         submit(&mut session, Request::Publish(publish));
         assert_eq!(
-            (session.note_listening(false), session.takes_requests()),
+            (session.limit_transactions(Some(0)), session.takes_requests()),
             (sequence >= Some(32), sequence < Some(32))
         );
-        assert_eq!((session.note_listening(true), session.takes_requests()), (sequence >= Some(32), true));
+        assert_eq!((session.limit_transactions(None), session.takes_requests()), (sequence >= Some(32), true));
     }
+    assert!(!session.limit_transactions(Some(41 << 20)) && session.limit_transactions(Some(40 << 20)));
+    session.limit_transactions(None);
     submit(&mut session, Request::Ask { channel, ask: Ask::Rollback });
-    assert!(!session.note_listening(false) && session.takes_requests());
+    assert!(!session.limit_transactions(Some(0)) && session.takes_requests());
 }

@@ -51,6 +51,7 @@ use routes::RouteCache;
 use transaction::{Commit, HeldBytes, Transaction};
 use waiting::Waiting;
 
+pub use transaction::TRANSACTIONS_MAX;
 pub use waiting::{Pending, Verdict};
 
 /// A publish that costs more than this many bytes of credit is costly.

@@ -12,7 +12,7 @@ use super::super::headroom::Earmark;
 use super::publishing::HeldPublish;
 
 /// Bytes of publishes that the transactions of a connection may hold.
-const HELD_MAX: u64 = 256 * 1024 * 1024;
+pub const TRANSACTIONS_MAX: u64 = 256 * 1024 * 1024;
 /// So many it may hold whatever others do.
 const HELD_MIN: u64 = 1024 * 1024;
 
@@ -80,8 +80,8 @@ impl Transaction {
         let is_first = self.routes.insert(place);
         let bytes = publish.memory() + if is_first { memory } else { 0 };
         let (own, all_max) = (self.held.own(), self.held.of_all.all.bytes_max());
-        if own + bytes > HELD_MAX {
-            return Err(format!("the transactions of a connection may hold {HELD_MAX} bytes of publishes"));
+        if own + bytes > TRANSACTIONS_MAX {
+            return Err(format!("the transactions of a connection may hold {TRANSACTIONS_MAX} bytes of publishes"));
         }
         let counted = if may_have_taken {
             // Small ones that came after it may be back before it. Their excess was within the limit in any order.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep};
 
-use crate::broker::{NO_LEADER, OVERDRAFT_MAX};
+use crate::broker::{NO_LEADER, OVERDRAFT_MAX, TRANSACTIONS_MAX};
 use crate::model::front_end::{Stage, Status};
 use crate::model::ids::{ConnectionId, Timestamp};
 use crate::model::names::UserName;
@@ -923,7 +923,9 @@ impl<P: Relayed> Client<P> {
             return Ok(Wake::Client);
         }
         let (has_room, incoming) = self.look_for_room();
-        if self.session.note_listening(has_room) {
+        // The node that leads bounds them, but its refusal may be behind what the client does not read. Twice that, as it counts otherwise.
+        let bytes_max = || if is_memory_short(&self.cluster) { 0 } else { 2 * TRANSACTIONS_MAX };
+        if self.session.limit_transactions((!has_room).then(bytes_max)) {
             return Ok(Wake::Time);
         }
         if !has_room && !is_heard {
