@@ -30,6 +30,8 @@ const LIFETIME_MS: u64 = 60_000;
 const KNOWN_MS: u64 = 600_000;
 /// Bytes of entries that are kept, however young they are.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The latest so many clients that were given up are known for the whole term: their nodes may be frozen for any time.
+const EVICTIONS_MAX: usize = 16 * 1024;
 
 /// Publishes of one channel, one behind the other, that went to one queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +47,17 @@ impl Run {
     fn way(&self) -> (ConnectionId, u32, QueueId) {
         (self.connection, self.channel, self.queue)
     }
+
+    fn is_eviction(&self) -> bool {
+        (self.channel, self.queue, self.last) == (0, QueueId::NONE, EVICTED)
+    }
+}
+
+/// The entry for some runs.
+fn encoded(runs: &[Run]) -> Vec<u8> {
+    let mut payload = vec![RUNS];
+    postcard::to_extend(runs, &mut payload).expect("numbers can always be written");
+    payload
 }
 
 /// Sorts runs, and makes one of those that touch.
@@ -155,6 +168,11 @@ pub(super) struct Origins {
     bytes: usize,
     /// Up to here they have ended.
     ended: u64,
+    /// The entry by which this node has begun to lead, with its index. It is written again when it ends: without it the next one would honour
+    /// claims of any term, and give their clients messages that have got the same indexes since.
+    beginning: Option<(u64, Vec<u8>)>,
+    /// Those of this term. They are written again with that entry, and so before they end.
+    evictions: VecDeque<Run>,
 }
 
 impl Origins {
@@ -166,22 +184,42 @@ impl Origins {
         let (until, chunks) = (now.plus(LIFETIME_MS), recovered.into_iter().flat_map(|log| &log.chunks));
         let found = chunks.map(|chunk| (until, chunk.last, narrow(chunk.cost, "a chunk is read into memory")));
         let kept: VecDeque<(Timestamp, u64, usize)> = found.chain([(until, next_index - 1, 0)]).collect();
-        Self { next_index, bytes: kept.iter().map(|(.., bytes)| bytes).sum(), kept, ended: first - 1 }
+        Self {
+            next_index,
+            bytes: kept.iter().map(|(.., bytes)| bytes).sum(),
+            kept,
+            ended: first - 1,
+            beginning: None,
+            evictions: VecDeque::new(),
+        }
     }
 
     /// Adds an entry for the messages of a batch to it, and ends old ones.
     pub(super) fn append(&mut self, batch: &mut Batch, runs: &mut Vec<Run>, now: Timestamp) {
-        let mut payload = vec![RUNS];
-        postcard::to_extend(&*runs, &mut payload).expect("numbers can always be written");
+        self.evictions.extend(runs.iter().filter(|run| run.is_eviction()));
+        self.evictions.drain(..self.evictions.len().saturating_sub(EVICTIONS_MAX));
+        self.put(batch, &encoded(runs), now);
         runs.clear();
-        self.put(batch, &payload, now);
+        if let Some((_, beginning)) = self.beginning.take_if(|(index, _)| *index <= self.ended) {
+            self.put_beginning(batch, beginning, now);
+        }
     }
 
     /// Notes that a node leads. What clients have of others from before is void once this is committed, unless it is named here.
     pub(super) fn begin(&mut self, batch: &mut Batch, term: u64, taken: &Taken, now: Timestamp) {
         let mut payload = [&[BEGINS][..], &term.to_le_bytes()].concat();
         postcard::to_extend(taken, &mut payload).expect("numbers can always be written");
+        self.put_beginning(batch, payload, now);
+    }
+
+    fn put_beginning(&mut self, batch: &mut Batch, payload: Vec<u8>, now: Timestamp) {
+        let index = self.next_index;
         self.put(batch, &payload, now);
+        self.beginning = Some((index, payload));
+        if !self.evictions.is_empty() {
+            let evictions = encoded(self.evictions.make_contiguous());
+            self.put(batch, &evictions, now);
+        }
     }
 
     fn put(&mut self, batch: &mut Batch, payload: &[u8], now: Timestamp) {
@@ -229,7 +267,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// Reads what the log has; none if that is nothing. Also the last node that led, if that was lately.
+    /// Reads what the log has; none if that is nothing. Also the last node that led; of an earlier release, only if that was lately.
     pub(super) fn read(
         log: &Log,
         recovered: &RecoveredLog,
@@ -298,8 +336,12 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use super::super::recovery::UNUSED;
     use super::*;
-    use crate::log::Chunk;
+    use crate::log::memory::MemoryDisk;
+    use crate::log::{Chunk, Options, SyncMode};
 
     #[test]
     fn publishes_are_found_in_whatever_order_they_were_noted() {
@@ -320,6 +362,31 @@ mod tests {
         let later = asked.map(|(serial, sequence)| known.has_later(channel(serial), QueueId(9), sequence));
         assert_eq!(later, [true, false, true, true, false, false, false]);
         assert!(known.cancellations().is_cancelled(consumer) && known.cancellations().runs.len() == 1);
+    }
+
+    #[test]
+    fn the_next_leader_knows_the_term_and_the_evictions_of_one_that_has_led_for_long() {
+        let (disk, options) =
+            (MemoryDisk::new(), Options { sync: SyncMode::Always, wal_file_bytes: 8 << 20, ..UNUSED });
+        let mut writer = Log::open(Arc::new(disk.clone()), options).unwrap().writer;
+        let (mut origins, mut batch) = (Origins::open(None, Timestamp(0)), Batch::default());
+        origins.begin(&mut batch, 2, &Taken(BTreeSet::from([(ConnectionId(7), 1)])), Timestamp(0));
+        let now = Timestamp(5 * LIFETIME_MS);
+        for at_ms in (0..=now.0).step_by(20_000) {
+            let mut runs = Vec::new();
+            note_leaving(&mut runs, ConnectionId(at_ms), QueueId(9));
+            if at_ms == 20_000 {
+                (0..=EVICTIONS_MAX as u64).for_each(|number| note_evicted(&mut runs, ConnectionId(number)));
+            }
+            origins.append(&mut batch, &mut runs, Timestamp(at_ms));
+            writer.commit(&[&std::mem::take(&mut batch)]).unwrap();
+        }
+        disk.kill();
+        let opened = Log::open(Arc::new(disk), options).unwrap();
+        let (known, led) = Known::read(&opened.log, &opened.logs[0], now).unwrap();
+        let known = known.unwrap();
+        assert_eq!((known.runs.len(), known.is_evicted(ConnectionId(1))), (3 + EVICTIONS_MAX, true));
+        assert_eq!(led.map(|led| (led.term, led.taken.0.len())), Some((2, 1)));
     }
 
     #[test]

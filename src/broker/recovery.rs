@@ -44,7 +44,7 @@ use super::weighing;
 use super::{Broker, BrokerSettings, ShardCell, tell};
 
 /// Of a log that nothing is written to.
-const UNUSED: log::Options = log::Options {
+pub(super) const UNUSED: log::Options = log::Options {
     sync: SyncMode::Os,
     wal_file_bytes: 64 << 10,
     reserve_bytes: 0,
