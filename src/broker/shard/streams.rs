@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::log::{LogId, Range};
+use crate::log::{Batch, LogId, Range};
 use crate::model::entity::Queue;
 use crate::model::ids::{MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
@@ -46,6 +46,20 @@ pub(super) struct OwnedStream {
 }
 
 impl OwnedStream {
+    /// Adds what has come to the batch of a turn. Whether there was anything.
+    fn write_arrivals(&mut self, batch: &mut Batch, turn: u64, now: Timestamp) -> bool {
+        let before = self.written.len();
+        while let Some(chunk) = self.machine.seal(now) {
+            let bytes = chunks::append(batch, self.definition.id, &chunk);
+            self.machine.note_written(chunk.end(), bytes);
+            // What comes behind `first` waits for this turn.
+            self.written.push_back((chunk.first(), turn));
+            batch.set_urgent();
+            batch.set_reread();
+        }
+        self.written.len() > before
+    }
+
     /// Brings the shard's sums up to date.
     fn note_memory(&mut self, total: &mut u64, replays: &mut Replays) {
         let held = self.machine.memory();
@@ -159,12 +173,17 @@ impl Shard {
                 let gone = StreamEvent::Gone { stream: definition.name.clone(), id: queue };
                 self.tell_durably(connection, Event::Stream(Box::new(gone)));
             }
-            self.remove_stream(queue, self.user_of(channel));
+            self.remove_stream(queue, self.user_of(channel), now);
         }
     }
 
-    fn remove_stream(&mut self, queue: QueueId, user: Option<UserName>) {
+    fn remove_stream(&mut self, queue: QueueId, user: Option<UserName>, now: Timestamp) {
         let Some(mut owned) = self.streams.remove(&queue) else { return };
+        // The log may end before the deletion, and behind what says that these have arrived: their origins, and the ends of their sources.
+        if owned.write_arrivals(&mut self.batch, self.turns.current, now) {
+            self.last_logged = None;
+        }
+        memos::append_of_stream(&mut self.batch, queue, &mut owned.machine);
         self.common.tracking.note(&mut owned.tracking, 0);
         self.forget_refused(queue);
         self.pageable_streams.remove(&queue);
@@ -244,13 +263,7 @@ impl Shard {
             let Some(owned) = self.streams.get_mut(&queue) else { continue };
             owned.is_touched = false;
             owned.forget_written(self.turns.durable);
-            while let Some(chunk) = owned.machine.seal(now) {
-                let bytes = chunks::append(&mut self.batch, queue, &chunk);
-                owned.machine.note_written(chunk.end(), bytes);
-                // What comes behind `first` waits for this turn.
-                owned.written.push_back((chunk.first(), self.turns.current));
-                self.batch.set_urgent();
-                self.batch.set_reread();
+            if owned.write_arrivals(&mut self.batch, self.turns.current, now) {
                 self.last_logged = None;
             }
             if let Some(first) = owned.machine.drop_old(now) {

@@ -1,11 +1,15 @@
 //! A queue that is deleted, and made anew, while a request is on its way to it.
 
+use std::sync::Arc;
+
 use super::NOW;
 use super::client::{Client, Mode, Oracle};
 use super::fan_out::Bench;
 use crate::model::ids::{ConsumerId, MessageIndex};
-use crate::model::request::{Ask, ConsumeRequest};
-use crate::model::table::FieldTable;
+use crate::model::message::{Envelope, Message, Properties};
+use crate::model::request::{Ask, ConsumeRequest, PublishRequest, Request};
+use crate::model::statistics::WalNumber;
+use crate::model::table::{FieldTable, FieldValue};
 
 /// A client that has asked to consume from `q`, and has not heard yet that the queue it meant is gone; there is another `q` by now.
 fn consumer_that_came_too_late(bench: &mut Bench) -> Client {
@@ -58,4 +62,29 @@ fn a_channel_that_has_ended_does_not_ask_again() {
     late.close(1, &mut Oracle::default());
     assert_eq!(delivered(&mut bench, &mut late), 0);
     assert!(late.channels.is_empty());
+}
+
+#[test]
+fn what_comes_to_a_stream_in_the_turn_of_its_deletion_is_written_before_that() {
+    const BODY: [u8; 40_000] = [7; _];
+
+    let mut bench = Bench::new(1);
+    bench.declare("s", true, &[("x-queue-type", FieldValue::string("stream"))]);
+    let broker = Arc::clone(&bench.broker);
+    let written = || broker.log().statistics().get(WalNumber::WrittenBytes);
+    let (before, busy) = (written(), broker.shards[0].state.lock());
+    let address = Envelope { exchange: b"", routing_key: b"s" };
+    let (channel, message) = (bench.channel, Message::new(&mut Vec::new(), address, &Properties::default(), &BODY));
+    let publish = PublishRequest { channel, message, mandatory: false, sequence: None, transactional: false };
+    let ask = Ask::DeleteQueue { queue: "s".into(), if_unused: false, if_empty: false };
+    bench.client.session.submit(
+        &mut vec![Request::Publish(publish), Request::Ask { channel, ask }],
+        &mut Vec::new(),
+        NOW,
+    );
+    drop(busy);
+    while broker.finish_turns(NOW) {}
+    bench.write();
+    assert!(broker.topology.load().vhost(&"/".into()).unwrap().queues.get("s").is_none());
+    assert!(written() - before > BODY.len() as u64);
 }
