@@ -256,9 +256,11 @@ fn choose(job: &mut Job, walk: &mut Walk, part: &[Seen], vhost: &VhostTopology, 
         }
         walk.pass_by(seen);
         if seen.index > job.through {
-            // It came after the job began, as did all behind it in its lane.
-            walk.pass_lane();
-            break;
+            // It came after the job began.
+            if walk.pass_newer() {
+                break;
+            }
+            continue;
         }
         if let Some(message) = job.choose(seen, vhost, walk.queue, now_ms) {
             bytes += seen.message.cost();

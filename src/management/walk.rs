@@ -112,13 +112,18 @@ impl Walk {
         position
     }
 
-    /// Leaves out what is left of the lane. At the end of the last lane nothing is left.
-    pub(crate) fn pass_lane(&mut self) {
+    /// Leaves out what is left of the lane, if that is all newer than the message that was passed last; whether it is. Returned messages
+    /// are in the order of their returns. At the end of the last lane nothing is left.
+    pub(crate) fn pass_newer(&mut self) -> bool {
         let spot = &mut self.cursor.spot;
+        if spot.lane == Spot::RETURNS {
+            return false;
+        }
         *spot = match spot.lane.checked_sub(1) {
             Some(lane) => Spot { lane, at: 0 },
             None => Spot { lane: 0, at: u64::MAX },
         };
+        true
     }
 
     /// The first of these messages, whole: those in memory, or as many as are read at once.

@@ -129,8 +129,10 @@ async fn dry_run(call: &Call, mut job: Job, queue: &Queue) -> Result<Answer, Fai
             }
             walk.pass_by(&seen);
             if seen.index > job.through {
-                walk.pass_lane();
-                break;
+                if walk.pass_newer() {
+                    break;
+                }
+                continue;
             }
             if let Some(mut chosen) = job.choose(&seen, vhost, queue.id, now_ms) {
                 chosen.queues.retain(|queue| rooms.take(vhost, *queue, seen.message.body_length() as u64));

@@ -176,6 +176,28 @@ class Redrive(Case):
         texts = [line["text"] for line in self.get(path)["log"]]
         self.assertEqual(texts[:3], ["started by guest", "paused by guest", "the broker was restarted"])
 
+    def test_old_messages_are_moved_that_were_returned_behind_a_new_one(self):
+        self.put(f"queues/{self.vhost}/held", {"durable": True, "arguments": {"x-queue-type": "quorum"}})
+        (channel := self.connect().channel()).confirm_delivery()
+        for _ in range(10):
+            channel.basic_publish("", "held", b"old")
+
+        def return_the_last_first() -> None:
+            held = list(iter(lambda: channel.basic_get("held")[0], None))
+            for method in reversed(held):
+                channel.basic_nack(method.delivery_tag)
+            self.wait_until("all are back", lambda: channel.queue_declare("held", passive=True).method.message_count == len(held))
+
+        return_the_last_first()
+        job = self.post(f"queues/{self.vhost}/held/redrive", {"to": {"queue": "mail"}, "rate": 1}).body
+        self.put(f"redrives/{job['id']}", {"state": "paused"})
+        # A step that is under way ends.
+        time.sleep(0.8)
+        channel.basic_publish("", "held", b"new")
+        return_the_last_first()
+        self.put(f"redrives/{job['id']}", {"state": "running", "rate": 1000})
+        self.assertEqual((self.ended(job)["state"], self.depth("mail"), self.depth("held")), ("done", 10, 1))
+
     def test_what_cannot_be_done_is_refused(self):
         path = f"queues/{self.vhost}/dead/redrive"
         self.refused("POST", path, {"to": {"queue": "dead"}}, 400, "the messages are in that queue")
