@@ -90,7 +90,7 @@ pub(super) struct Repair {
     helper: AtomicU16,
     /// Losses that were met on behalf of another node, or by a step that has failed behind them: maintenance tells them.
     untold: Mutex<Vec<Report>>,
-    /// The losses that steps have told which failed: the next attempt may meet the same damage, and fail likewise.
+    /// The losses of the last step that has failed behind some: the next attempt may meet the same damage, and fail likewise.
     told: Mutex<BTreeSet<String>>,
     /// Entries of other nodes that were written here.
     entries: AtomicU64,
@@ -525,16 +525,17 @@ impl<'a> GivenUp<'a> {
 
     /// The step has succeeded, and tells them itself.
     pub(super) fn take(mut self) -> Vec<Report> {
-        self.losses().for_each(|report| _ = self.repair.told.lock().remove(&report.text));
         std::mem::take(&mut self.reports)
     }
 }
 
 impl Drop for GivenUp<'_> {
     fn drop(&mut self) {
-        let mut told = self.repair.told.lock();
-        self.repair
-            .tell_later(self.losses().filter(|report| told.len() < FILES_MAX && told.insert(report.text.clone())));
+        let texts: BTreeSet<String> = self.losses().map(|report| report.text.clone()).collect();
+        if !texts.is_empty() {
+            let told = std::mem::replace(&mut *self.repair.told.lock(), texts);
+            self.repair.tell_later(self.losses().filter(|report| !told.contains(&report.text)));
+        }
     }
 }
 
