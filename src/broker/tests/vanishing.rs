@@ -66,7 +66,7 @@ fn a_channel_that_has_ended_does_not_ask_again() {
 
 #[test]
 fn what_comes_to_a_stream_in_the_turn_of_its_deletion_is_written_before_that() {
-    const BODY: [u8; 40_000] = [7; _];
+    static BODY: [u8; 40_000] = [7; _];
 
     let mut bench = Bench::new(1);
     bench.declare("s", true, &[("x-queue-type", FieldValue::string("stream"))]);
