@@ -257,7 +257,7 @@ fn choose(job: &mut Job, walk: &mut Walk, part: &[Seen], vhost: &VhostTopology, 
         walk.pass_by(seen);
         if seen.index > job.through {
             // It came after the job began.
-            if walk.pass_newer() {
+            if walk.pass_newer(job.looked_at) {
                 break;
             }
             continue;

@@ -16,6 +16,8 @@ use super::answer::Failure;
 
 /// Messages that a shard shows at once.
 const AT_ONCE: usize = 256;
+/// Newer messages that are passed among the returned ones: each gets another place with each return, so consumers can keep that lane going.
+const NEWER_MAX: u64 = 100_000;
 /// Likewise of a stream, whose chunks are read whole for that.
 const OF_STREAM_AT_ONCE: usize = 8192;
 /// Bytes that are read from the disk at once, about.
@@ -113,10 +115,11 @@ impl Walk {
     }
 
     /// Leaves out what is left of the lane, if that is all newer than the message that was passed last; whether it is. Returned messages
-    /// are in the order of their returns. At the end of the last lane nothing is left.
-    pub(crate) fn pass_newer(&mut self) -> bool {
+    /// are in the order of their returns: their lane is left only behind [`NEWER_MAX`] beside the `older` ones that were passed. At the end of
+    /// the last lane nothing is left.
+    pub(crate) fn pass_newer(&mut self, older: u64) -> bool {
         let spot = &mut self.cursor.spot;
-        if spot.lane == Spot::RETURNS {
+        if spot.lane == Spot::RETURNS && self.cursor.position.saturating_sub(older) < NEWER_MAX {
             return false;
         }
         *spot = match spot.lane.checked_sub(1) {
@@ -203,5 +206,14 @@ mod tests {
         for bad in ["", "r", "r.1.2", "x.1.2.3", "r.257.1.1", "r.1.2.3.4", "r.-1.2.3", "r.1.18446744073709551616.3"] {
             assert_eq!(Cursor::parse(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn returns_that_keep_coming_do_not_keep_a_walk_going() {
+        let mut walk = Walk { queue: QueueId(1), cursor: Cursor::first_ready(), skip: 0 };
+        walk.cursor.position = 7 + NEWER_MAX - 1;
+        assert_eq!((walk.pass_newer(7), walk.cursor.spot.lane), (false, Spot::RETURNS));
+        walk.cursor.position += 1;
+        assert_eq!((walk.pass_newer(7), walk.cursor.spot.lane), (true, Spot::RETURNS - 1));
     }
 }

@@ -129,7 +129,7 @@ async fn dry_run(call: &Call, mut job: Job, queue: &Queue) -> Result<Answer, Fai
             }
             walk.pass_by(&seen);
             if seen.index > job.through {
-                if walk.pass_newer() {
+                if walk.pass_newer(job.looked_at) {
                     break;
                 }
                 continue;
