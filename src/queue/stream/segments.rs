@@ -6,7 +6,7 @@ use super::RecoveredStream;
 use crate::model::entity::QueueOptions;
 use crate::model::ids::Timestamp;
 
-/// Segments that a stream has at most. With more, two become one.
+/// Segments that a stream has at most. With more, some are joined.
 const SEGMENTS_MAX: usize = 16 * 1024;
 /// With so many chunks or bytes more, the segment that grows gets another memo. What came since the last one is read at a start.
 const UNNOTED_CHUNKS: u64 = 16;
@@ -34,7 +34,7 @@ pub struct Segment {
     pub bytes: u64,
     /// When its last chunk was written, or later.
     pub until: Timestamp,
-    /// It may be several, of which nobody knows where they end: it was found at a start without a memo, or made of two.
+    /// It may be several, of which nobody knows where they end: it was found at a start without a memo, or made of several.
     pub is_joined: bool,
 }
 
@@ -97,17 +97,17 @@ impl Segments {
         }
     }
 
-    /// Makes one of two each.
+    /// Joins neighbours, so that about half of the places are free. Only small ones: if the oldest took in its neighbour each time, it would
+    /// never be old, and never be more than may stay.
     fn join(&mut self) {
         self.ended.extend(self.all.iter().map(|segment| segment.memo).filter(|memo| *memo != 0));
-        let joined = self.all.make_contiguous().chunks(2).map(|pair| Segment {
-            memo: 0,
-            end: pair[pair.len() - 1].end,
-            bytes: pair.iter().map(|segment| segment.bytes).sum(),
-            until: pair[pair.len() - 1].until,
-            is_joined: true,
-        });
-        self.all = joined.collect();
+        let most = self.bytes.div_ceil(SEGMENTS_MAX as u64 / 4);
+        for next in std::mem::take(&mut self.all) {
+            match self.all.back_mut().filter(|last| last.bytes + next.bytes <= most) {
+                Some(last) => *last = Segment { memo: 0, bytes: last.bytes + next.bytes, is_joined: true, ..next },
+                None => self.all.push_back(Segment { memo: 0, ..next }),
+            }
+        }
     }
 
     /// Limits may have changed.
@@ -291,6 +291,18 @@ mod tests {
             assert!(segments.len() <= SEGMENTS_MAX);
         }
         assert_eq!(segments.bytes(), 100_000);
+    }
+
+    #[test]
+    fn limits_hold_that_span_many_times_as_many_segments_as_there_may_be() {
+        for options in [options(Some(200_000), None, 1), options(None, Some(200_000), 1)] {
+            let mut segments = Segments::default();
+            for end in 1..=700_000 {
+                segments.add(end, 1, Timestamp(end), &options);
+                segments.drop_old(Timestamp(end), &options);
+                assert!((end.min(199_998)..=200_100).contains(&segments.bytes()), "{} of {end}", segments.bytes());
+            }
+        }
     }
 
     #[test]
