@@ -214,3 +214,29 @@ fn a_queue_is_not_empty_while_a_message_is_being_moved() {
     stored.apply(Command::Settle { consumer: MOVER, indexes, outcome: SettleOutcome::Ack });
     assert!(matches!(stored.apply(delete()), Reply::Deleted(0)));
 }
+
+#[test]
+fn a_message_that_comes_back_between_blocks_that_are_being_read_is_not_taken_for_lost() {
+    let fifo = Fifo::new(Arc::default(), Durability::Durable, Timestamp(0));
+    let mut stored = Stored { fifo, messages: BTreeMap::new() };
+    for number in 1..=512 {
+        let message = message_of(&number.to_string(), 0, Some(2), 100);
+        stored.messages.insert(number, message.clone());
+        let origin = PublishOrigin::Untracked;
+        stored.apply(Command::Enqueue(Publish { message, expiration_ms: None, origin, deaths: None }));
+    }
+    let home = stored.walk(&mut Random::new(1), 255)[0];
+    stored.lift(home);
+    stored.fifo.flushed(MessageIndex(512));
+    let mut loads = Vec::new();
+    let mut ask = |fifo: &mut Fifo| {
+        fifo.page_out(u64::MAX, Reach::Head);
+        fifo.apply(Timestamp(0), Command::Get { holder: HOLDER, no_ack: true }, &mut OpenGate, &mut loads);
+    };
+    ask(&mut stored.fifo);
+    stored.put_back(home);
+    ask(&mut stored.fifo);
+    assert_eq!(loads.iter().filter(|effect| matches!(effect, Effect::Load { .. })).count(), 2);
+    stored.load(loads);
+    assert_eq!(stored.walk(&mut Random::new(1), 0).len(), 512);
+}

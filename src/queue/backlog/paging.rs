@@ -214,8 +214,14 @@ impl Backlog {
         None
     }
 
-    /// Turns the loading blocks in `range` hot with what was found of them. `entries` ascend.
-    pub(in crate::queue) fn load(&mut self, range: IndexRange, entries: Vec<Loaded>) -> Warmed {
+    /// Turns the loading blocks hot that were `asked` for, with what was found of them. Both ascend. Another block may have come between
+    /// them since, whose messages are not lost because this load does not have them.
+    pub(in crate::queue) fn load(&mut self, asked: &[u64], entries: Vec<Loaded>) -> Warmed {
+        let range = IndexRange { first: asked[0], last: asked[asked.len() - 1] };
+        let was_asked = |block: &ColdBlock| {
+            let mut rest = asked[asked.partition_point(|index| *index < block.first)..].iter();
+            block.indexes().all(|index| rest.any(|other| *other == index))
+        };
         let mut warmed = Warmed::default();
         let mut entries = entries.into_iter().peekable();
         let mut at = self.block_of(range.first);
@@ -227,7 +233,7 @@ impl Backlog {
         while let Some(block) = self.blocks.get_mut(at) {
             match block {
                 Block::Cold(cold) if cold.first > range.last => break,
-                Block::Cold(cold) if cold.state == ColdState::Loading => {
+                Block::Cold(cold) if cold.state == ColdState::Loading && was_asked(cold) => {
                     let before = latest;
                     let hot = warm(cold, &mut entries, before, &mut warmed);
                     warmed.cold += Totals::of(cold);

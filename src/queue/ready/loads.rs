@@ -221,7 +221,7 @@ impl Ready {
         let Some(at) = self.loads.under_way.iter().position(|(_, loading)| *loading == range) else { return 0 };
         let (number, _) = self.loads.under_way.swap_remove(at);
         let Some(lane) = self.lanes.get_mut(usize::from(number)) else { return 0 };
-        let warmed = lane.backlog.load(range, entries);
+        let warmed = lane.backlog.load(indexes, entries);
         self.cold -= warmed.cold;
         self.len -= warmed.cold.messages - warmed.messages;
         self.weight = self.weight - warmed.cold.weight + warmed.weight;
