@@ -184,11 +184,14 @@ impl Log {
         while read.entries.is_empty() {
             let (file, last) = {
                 let index = &self.shared.state.lock().index;
-                (index.file_from(log, first), index.reach(log, first, bytes_max))
+                // What cannot be read now is not passed over: it may be flushed in a moment.
+                let readable = index.readable_through(log).max(first.saturating_sub(1));
+                (index.file_from(log, first), index.reach(log, first, bytes_max).min(readable))
             };
             let last = file.map_or(last, |file| file.last);
             read.add(match file {
                 Some(file) => self.shared.read_file((log, file), Range { first, last }, bytes_max, Cache::Used)?,
+                None if last < first => Read::default(),
                 None => self.read(log, first, last)?,
             });
             // What is damaged, or has died meanwhile, hides nothing behind it.
@@ -322,6 +325,8 @@ impl Log {
         let mut state = self.shared.state.lock();
         let mut unknown: Vec<LogId> = state.index.logs.keys().copied().filter(|log| !keep(*log)).collect();
         unknown.sort_unstable();
+        // No record says so, and checkpoints name their entries: a note has to be on the disk before those go.
+        state.index.unnoted.extend(unknown.iter().map(|log| (*log, ())));
         unknown.retain(|log| state.index.drop_log(*log));
         unknown
     }

@@ -261,9 +261,7 @@ fn look_at_groups(
             *highest = last.max(*highest);
         }
         if state.index.with_void.contains_key(&sequence) {
-            // What was cut off behind the last one has no term either, as long as nothing took its place.
-            let behind = Position { term: u64::MAX, index: group.known.last + 1 };
-            terms.insert(log, group.known.terms.iter().copied().chain([behind]).collect::<Vec<_>>());
+            terms.insert(log, group.valid_terms());
         }
         MutexGuard::unlock_fair(state);
     }

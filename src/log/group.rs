@@ -14,7 +14,7 @@ use super::batch::{Batch, LogChange, Range};
 use super::entry::{Header, LogId, RecordKind};
 use super::index::Index;
 use super::inherited::Inherited;
-use super::outcome::Outcome;
+use super::outcome::{LogOutcome, Outcome};
 use super::proposal::Proposal;
 use super::wal::BatchPlace;
 
@@ -217,6 +217,17 @@ impl Group {
     pub(super) fn entries_in(&self, file: u64) -> impl Iterator<Item = (LogId, Range)> {
         let inside = self.tail.iter().take_while(move |placed| placed.place.file <= file);
         inside.flat_map(|placed| placed.entries.iter().copied())
+    }
+
+    /// Where terms begin, for all proposals in the WAL that hold. One that has another term by this is void.
+    pub(super) fn valid_terms(&self) -> Vec<Position> {
+        let none_behind = |index: u64| Position { term: u64::MAX, index: index + 1 };
+        // An outcome brings the terms that the leader remembers, and this member may have been away for longer.
+        let remembered = self.known.terms.first().map_or(u64::MAX, |start| start.index);
+        let earlier = self.tail.iter().map(|placed| placed.position).take_while(|it| it.index < remembered);
+        let earlier = earlier.flat_map(|position| [position, none_behind(position.index)]);
+        // What was cut off behind the last one has no term either, as long as nothing took its place.
+        earlier.chain(self.known.terms.iter().copied()).chain([none_behind(self.known.last)]).collect()
     }
 
     /// What a checkpoint says when everything in WAL files up to `file` is in segments.
@@ -512,6 +523,14 @@ impl Index {
         let group = self.group_mut(log);
         (group.known.is_broken, group.has_gap) = (false, false);
         self.unnoted.insert(log, ());
+        self.forget_later_commits(log);
+    }
+
+    /// The group goes on from what is here: the proposals that were committed behind that never come, and others get their indexes.
+    pub(super) fn forget_later_commits(&mut self, log: LogId) {
+        if let Some(group) = self.logs.get_mut(&log).and_then(|state| state.group.as_deref_mut()) {
+            group.told = group.told.min(group.known.last);
+        }
     }
 
     pub(super) fn promise(&mut self, log: LogId, promise: Promise) {
@@ -531,6 +550,10 @@ impl Index {
             }
         }
         for (other, there) in &outcome.logs {
+            // The proposal that would begin it may turn out void.
+            if !self.logs.contains_key(other) && *there == LogOutcome::default() {
+                continue;
+            }
             let state = self.logs.entry(*other).or_default();
             let mut dead = &state.live - &there.live;
             dead.remove_range(there.through + 1..);

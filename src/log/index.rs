@@ -353,8 +353,13 @@ impl Index {
         let (state, next) = (self.logs.get(&log)?, index.checked_add(1)?);
         let mut live = state.live.iter();
         live.advance_to(next);
-        let live = live.next().filter(|live| *live <= state.through || self.is_grouped(log));
+        let live = live.next().filter(|live| *live <= self.readable_through(log));
         self.file_from(log, next).map(|_| next).or(live)
+    }
+
+    /// Up to where a log can be read: in the WAL only where several nodes keep it.
+    pub(super) fn readable_through(&self, log: LogId) -> u64 {
+        if self.is_grouped(log) { u64::MAX } else { self.logs.get(&log).map_or(0, |state| state.through) }
     }
 
     /// Whether segments say nothing but how far groups were committed.

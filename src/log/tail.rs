@@ -238,7 +238,7 @@ impl Log {
     #[must_use]
     pub fn founding(&self, group: LogId, members: &Bytes) -> Batch {
         let base = Position { term: 1, index: 1 };
-        let logs = self.shared().state.lock().outcomes(group).unwrap_or_default();
+        let logs = self.shared().state.lock().outcomes(group);
         let outcome = Outcome { base, settled: 1, terms: vec![base], members: members.clone(), logs };
         let mut batch = Batch::default();
         batch.promise(group, Promise::of_term(1));
@@ -252,6 +252,7 @@ impl Log {
     #[must_use]
     pub fn taking_over(&self, group: LogId, members: &Bytes) -> Option<Batch> {
         let known = self.group(group)?;
+        self.shared().state.lock().index.forget_later_commits(group);
         let term = known.promise.term.max(known.terms.last().map_or(0, |start| start.term)) + 1;
         let position = Position { term, index: known.last + 1 };
         let mut records = Batch::default();
@@ -401,20 +402,25 @@ impl State {
     fn outcome(&self, group: LogId) -> Option<Box<Outcome>> {
         let at = self.index.group(group)?.at(self.index.flushed);
         let members = at.members.last().map(|(_, members)| members.clone()).unwrap_or_default();
-        let logs = self.outcomes(group)?;
+        let logs = self.outcomes(group);
         Some(Box::new(Outcome { base: at.base, settled: at.commit, terms: at.terms, members, logs }))
     }
 
-    fn outcomes(&self, group: LogId) -> Option<BTreeMap<LogId, LogOutcome>> {
-        let mut logs = BTreeMap::new();
+    /// Also of logs on which a group is about to be founded.
+    fn outcomes(&self, group: LogId) -> BTreeMap<LogId, LogOutcome> {
+        // The member is not to drop a log of which it will get entries, as none ever comes back: one that is dropped behind them, or one
+        // whose beginning is committed elsewhere and not here yet.
+        let coming =
+            self.index.group(group).into_iter().flat_map(|group| &group.tail).flat_map(|placed| &placed.entries);
+        let mut logs: BTreeMap<_, _> = coming.map(|(log, _)| (*log, LogOutcome::default())).collect();
         for log in self.index.logs_of_group(group) {
-            let state = self.index.logs.get(&log)?;
+            let state = &self.index.logs[&log];
             let (through, delivered, mut live) =
                 (state.through, state.delivered, abridged::up_to(&state.live, state.through));
             state.filed().into_iter().for_each(|filed| _ = live.insert_range(filed));
             logs.insert(log, LogOutcome { through, delivered, live });
         }
-        Some(logs)
+        logs
     }
 
     fn wal_file(&self, sequence: u64) -> Option<&WalFile> {
@@ -459,9 +465,13 @@ pub(super) fn proposals(
             // The file was used again since, or is damaged.
             return Ok(None);
         }
-        bytes += found[found.len() - same.len()..].iter().map(|proposal| proposal.bytes.len()).sum::<usize>();
-        if bytes >= bytes_max {
-            break;
+        // One batch has all that were written again, which may be more than a frame takes.
+        for count in found.len() - same.len() + 1..=found.len() {
+            bytes += found[count - 1].bytes.len();
+            if bytes >= bytes_max {
+                found.truncate(count);
+                return Ok(Some(found));
+            }
         }
     }
     Ok(Some(found))

@@ -186,6 +186,21 @@ fn logs_nobody_knows_are_dropped() {
 }
 
 #[test]
+fn what_is_removed_of_them_is_no_loss_at_the_next_start() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    append(&mut writer, 7, 1..4, 3000);
+    flush(&log, &mut writer);
+    append(&mut writer, 7, 4..5, 100);
+    disk.kill();
+    let log = open(&disk).log;
+    assert_eq!(log.retain(&|id| id != LogId(7)), [LogId(7)]);
+    maintain(&log);
+    disk.kill();
+    assert_eq!(losses(&open(&disk).reports), [""; 0]);
+}
+
+#[test]
 fn chunks_tell_classes_costs_and_deadlines() {
     let disk = MemoryDisk::new();
     let mut opened = open(&disk);

@@ -247,6 +247,109 @@ fn a_log_that_a_new_leader_has_not_committed_yet_is_not_told_dead() {
 }
 
 #[test]
+fn nor_does_its_outcome_drop_that_log() {
+    let (mut leader, mut member, mut records) = (Member::new(KEPT), Member::new(KEPT), Batch::default());
+    let (log, mut batch) = (LogId(GROUP.0 + 1), Batch::default());
+    leader.propose(&Batch::default());
+    flush(&leader.log, &mut leader.writer);
+    records.append(&head(log.0, 1), &[b"body"], &[]);
+    batch.propose(GROUP, &Proposal::new(GROUP, Position { term: 1, index: 2 }, 1, &[&records]));
+    commit(&mut leader.writer, &batch);
+    let mut staged = Batch::default();
+    staged.stage(GROUP, &Bytes::from(records.pieces().collect::<Vec<_>>().concat())).unwrap();
+    commit(&mut member.writer, &staged);
+    flush(&member.log, &mut member.writer);
+    member.fill_from(&leader.log, usize::MAX);
+    assert_eq!(member.log.live(GROUP).unwrap().0, [(log, 1)]);
+}
+
+#[test]
+fn what_a_member_has_of_a_term_that_the_leader_has_forgotten_is_not_void() {
+    let (mut leader, mut member) = (Member::new(KEPT), Member::new(KEPT));
+    let (log, mut first, mut void) = (GROUP.0 + 1, Batch::default(), Batch::default());
+    first.append(&head(log, 1), &[b"first"], &[]);
+    leader.propose(&first);
+    member.propose(&first);
+    void.append(&head(log, 2), &[b"void"], &[]);
+    let mut batch = Batch::default();
+    batch.propose(GROUP, &Proposal::new(GROUP, Position { term: 1, index: 2 }, 1, &[&void]));
+    batch.cut(GROUP, 2);
+    commit(&mut member.writer, &batch);
+    let mut contents = Contents::from([((log, 1), Bytes::from("first"))]);
+    for index in 2..100 {
+        let (mut records, mut batch) = (Batch::default(), Batch::default());
+        records.append(&head(log, index), &[b"later"], &[]);
+        batch.propose(GROUP, &Proposal::new(GROUP, Position { term: index, index }, index, &[&records]));
+        commit(&mut leader.writer, &batch);
+        contents.insert((log, index), Bytes::from("later"));
+    }
+    flush(&leader.log, &mut leader.writer);
+    member.fill_from(&leader.log, usize::MAX);
+    flush(&member.log, &mut member.writer);
+    member.restart();
+    member.check(&contents);
+}
+
+#[test]
+fn proposals_that_were_written_together_are_not_sent_together_if_they_are_large() {
+    let (mut leader, mut batch) = (Member::new(KEPT), Batch::default());
+    for index in 1..=5 {
+        let mut records = Batch::default();
+        records.append(&head(GROUP.0 + 1, index), &[&[0; 10_000]], &[]);
+        batch.propose(GROUP, &Proposal::new(GROUP, Position { term: 1, index }, 0, &[&records]));
+    }
+    commit(&mut leader.writer, &batch);
+    let missing = leader.log.missing(GROUP, 0, None, 15_000).unwrap();
+    assert!(matches!(missing, Some(Missing::Proposals(some)) if some.len() == 2));
+}
+
+#[test]
+fn a_member_that_goes_on_alone_takes_no_new_proposal_for_one_that_was_committed() {
+    let (mut leader, mut member, nothing) = (Member::new(KEPT), Member::new(KEPT), Batch::default());
+    leader.propose(&nothing);
+    flush(&leader.log, &mut leader.writer);
+    (0..4).for_each(|_| leader.propose(&nothing));
+    member.fill_from(&leader.log, usize::MAX);
+    member.restart();
+    let mut batch = member.log.taking_over(GROUP, &Bytes::new()).unwrap();
+    batch.propose(GROUP, &Proposal::new(GROUP, Position { term: 2, index: 3 }, 2, &[&nothing]));
+    commit(&mut member.writer, &batch);
+    assert_eq!(member.log.group(GROUP).unwrap().commit, 2);
+}
+
+#[test]
+fn a_stream_that_is_dropped_behind_the_outcome_does_not_come_back_without_its_files() {
+    let (mut leader, mut member, log) = (Member::new(streams::KEPT), Member::new(streams::KEPT), GROUP.0 + 1);
+    let (mut trim, mut end) = (Batch::default(), Batch::default());
+    trim.settle(LogId(log), &[Range { first: 1, last: 40 }]);
+    end.drop_log(LogId(log));
+    for one in [&mut leader, &mut member] {
+        (1..=120).for_each(|index| one.propose(&streams::entry(log, index)));
+        one.propose(&trim);
+        flush(&one.log, &mut one.writer);
+    }
+    assert!(member.disk.paths().iter().any(|path| path.starts_with("streams/")));
+    leader.propose(&Batch::default());
+    flush(&leader.log, &mut leader.writer);
+    [streams::entry(log, 121), end].iter().for_each(|records| leader.propose(records));
+    member.fill_from(&leader.log, usize::MAX);
+    let (position, mut batch) = (Position { term: 1, index: 123 }, Batch::default());
+    batch.propose(GROUP, &Proposal::new(GROUP, position, 123, &[&streams::entry(log, 121)]));
+    commit(&mut member.writer, &batch);
+    (0..2).for_each(|_| member.restart());
+}
+
+#[test]
+fn a_group_is_founded_on_all_that_was_there() {
+    let disk = MemoryDisk::new();
+    append(&mut open(&disk).writer, GROUP.0 + 1, 1..2, 100);
+    disk.kill();
+    let Opened { log, mut writer, .. } = open(&disk);
+    commit(&mut writer, &log.founding(GROUP, &Bytes::new()));
+    assert_eq!(log.live(GROUP).unwrap().0, [(LogId(GROUP.0 + 1), 1)]);
+}
+
+#[test]
 fn a_member_with_room_keeps_what_it_had_until_the_outcome() {
     for (capacity, keeps) in [(1 << 30, true), (4 << 20, false)] {
         let ((from, _), mut to, mut records) =

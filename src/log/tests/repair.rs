@@ -420,6 +420,26 @@ fn entries_that_are_filed_while_their_reader_asks_for_others_are_not_taken_for_d
 }
 
 #[test]
+fn entries_that_are_flushed_while_their_reader_finds_damage_are_not_passed_over() {
+    let disk = MemoryDisk::new();
+    let Opened { log, mut writer, .. } = open(&disk);
+    append(&mut writer, 1, 1..4, 100);
+    flush(&log, &mut writer);
+    rot(&disk, 1, 3);
+    append(&mut writer, 1, 4..41, 100);
+    log.seal();
+    append(&mut writer, 2, 1..2, 100);
+    let meanwhile = Mutex::new(Some(log.clone()));
+    scripted(&log, move |_, _, _| {
+        let own = meanwhile.lock().take();
+        own.inspect(|own| _ = maintain(own));
+        Some(Bytes::from_static(&[1]))
+    });
+    log.set_copies(Copies::Dependent);
+    assert_eq!(log.read_from(LogId(1), 3, u64::MAX).unwrap().entries[0].head.index, 4);
+}
+
+#[test]
 fn whoever_begins_to_lead_is_told_of_all_entries_of_a_segment_that_is_gone() {
     let (disk, _) = filled(COPIED, 100);
     let (other, log) = (opened(&disk.copy(), COPIED), opened(&disk, COPIED));
