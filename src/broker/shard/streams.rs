@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use crate::log::{Batch, LogId, Range};
 use crate::model::entity::Queue;
-use crate::model::ids::{MessageIndex, QueueId, Timestamp};
+use crate::model::ids::{ConnectionId, MessageIndex, QueueId, Timestamp};
 use crate::model::names::UserName;
 use crate::model::request::Event;
 use crate::model::statistics::QueueNumber;
@@ -184,6 +184,11 @@ impl Shard {
             self.last_logged = None;
         }
         memos::append_of_stream(&mut self.batch, queue, &mut owned.machine);
+        for wanted in owned.machine.take_wanted() {
+            if let Wanted::Start { connection, number, .. } = wanted {
+                self.tell_of_no_stream(connection, number);
+            }
+        }
         self.common.tracking.note(&mut owned.tracking, 0);
         self.forget_refused(queue);
         self.pageable_streams.remove(&queue);
@@ -201,13 +206,18 @@ impl Shard {
         });
     }
 
+    /// Answers a question that has waited for the log until its stream is gone.
+    fn tell_of_no_stream(&mut self, connection: ConnectionId, number: u32) {
+        let answer = StreamAnswer::Refused(StreamRefusal::NoStream);
+        self.tell(connection, Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
+    }
+
     /// Takes what the log had for a stream.
     pub(super) fn found(&mut self, queue: QueueId, found: Found) {
         self.output.loaded += 1;
         let Some(owned) = self.streams.get_mut(&queue) else {
             if let Found::Start { connection, number, .. } = found {
-                let answer = StreamAnswer::Refused(StreamRefusal::NoStream);
-                self.tell(connection, Event::Stream(Box::new(StreamEvent::Answer { number, answer })));
+                self.tell_of_no_stream(connection, number);
             }
             return;
         };

@@ -88,3 +88,37 @@ fn what_comes_to_a_stream_in_the_turn_of_its_deletion_is_written_before_that() {
     assert!(broker.topology.load().vhost(&"/".into()).unwrap().queues.get("s").is_none());
     assert!(written() - before > BODY.len() as u64);
 }
+
+#[test]
+fn a_question_for_the_log_is_answered_whose_stream_goes_in_the_same_turn() {
+    use crate::broker::Broker;
+    use crate::model::request::Event;
+    use crate::model::stream::{OffsetSpec, StreamAnswer, StreamEvent, StreamOrder, StreamQuestion, StreamRefusal};
+    let disk = crate::log::memory::MemoryDisk::default();
+    let open = || Broker::open(super::settings(1), Arc::new(disk.clone()), super::OPTIONS, NOW).unwrap();
+    let broker = open();
+    super::define_guest(&broker);
+    let mut bench = Bench::of(broker);
+    bench.declare("s", true, &[("x-queue-type", FieldValue::string("stream"))]);
+    for _ in 0..3 {
+        let publish = bench.request("", "s", &[0, 0]);
+        bench.client.session.submit(&mut vec![publish], &mut Vec::new(), NOW);
+        bench.write();
+    }
+    disk.kill();
+    let mut bench = Bench::of(open());
+    let (mut asker, queue) = (Client::new(&bench.broker), bench.id_of("s"));
+    let order = Box::new(StreamOrder::Ask { number: 7, question: StreamQuestion::Resolve(OffsetSpec::At(1)) });
+    let broker = Arc::clone(&bench.broker);
+    let busy = broker.shards[0].state.lock();
+    asker.session.submit(&mut vec![Request::OrderOfStream { stream: queue, order }], &mut Vec::new(), NOW);
+    bench.client.ask(1, Ask::DeleteQueue { queue: "s".into(), if_unused: false, if_empty: false });
+    bench.client.work(&mut Oracle::default());
+    drop(busy);
+    while broker.finish_turns(NOW) || broker.serve_load(std::time::Duration::ZERO).unwrap() {}
+    bench.write();
+    let mut events = Vec::new();
+    asker.outbox.take(&mut events);
+    let refused = StreamEvent::Answer { number: 7, answer: StreamAnswer::Refused(StreamRefusal::NoStream) };
+    assert!(matches!(&events[..], [Event::Stream(event)] if **event == refused), "{events:?}");
+}

@@ -30,6 +30,7 @@ mod tracking;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::ops::Range;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -170,8 +171,10 @@ pub struct Stream {
     /// Older ones, by first offset.
     loaded: BTreeMap<u64, Arc<Chunk>>,
     loaded_memory: u64,
-    /// Offsets from which chunks are being read.
-    loading: Vec<u64>,
+    /// Offsets from which chunks are being read, up to where the log had all when that began.
+    loading: Vec<Range<u64>>,
+    /// The place of the first reader of this round for which nothing could be read, as too much is.
+    unserved: Option<usize>,
     /// Readers for which the log looks for a time.
     searches: Vec<(ConsumerId, Timestamp)>,
     wanted: Vec<Wanted>,
@@ -207,6 +210,8 @@ impl Stream {
     pub fn recovered(name: QueueName, options: Arc<QueueOptions>, found: RecoveredStream) -> Self {
         let segments = Segments::recovered(&found, &options);
         let RecoveredStream { next, first, written, last_chunk, held, tracked, next_tracked, is_replica, .. } = found;
+        // A node that goes on alone may have heard what was dropped, and not have got it.
+        let next = next.max(first);
         Self {
             name,
             options,
@@ -224,6 +229,7 @@ impl Stream {
             loaded: BTreeMap::new(),
             loaded_memory: 0,
             loading: Vec::new(),
+            unserved: None,
             searches: Vec::new(),
             wanted: Vec::new(),
             segments,
@@ -515,12 +521,17 @@ impl Stream {
     }
 
     /// Has chunks read from an offset on, unless some are under way that may have it: then it is asked again when they are there.
-    fn want(&mut self, from: u64) {
-        let is_near = |loading: &u64| *loading <= from && from - loading < NEAR;
-        if self.loading.len() < WANTED_MAX && !self.loading.iter().any(is_near) {
-            self.loading.push(from);
+    /// Whether either is so.
+    fn want(&mut self, from: u64) -> bool {
+        if self.loading.iter().any(|loading| loading.start <= from && from - loading.start < NEAR) {
+            return true;
+        }
+        let has_room = self.loading.len() < WANTED_MAX;
+        if has_room {
+            self.loading.push(from..self.recent_first());
             self.wanted.push(Wanted::Chunks { from });
         }
+        has_room
     }
 
     /// A reader has come here: what follows is to be there before it is needed.
@@ -557,8 +568,9 @@ impl Stream {
         let mut lost = 0;
         match found {
             Found::Chunks { from, chunks } => {
-                self.loading.retain(|loading| *loading != from);
-                let there = chunks.first().map_or_else(|| self.recent_first(), |chunk| chunk.first());
+                // What has left memory since, the read may not have seen yet.
+                let asked = self.loading.extract_if(.., |loading| loading.start == from).last();
+                let there = chunks.first().map(|chunk| chunk.first()).or(asked.map(|it| it.end)).unwrap_or(from);
                 // Readers go on behind what is not there.
                 let gap = from.max(self.first)..there;
                 for reader in self.readers.iter_mut() {

@@ -22,10 +22,15 @@ impl Stream {
     /// told: nothing else hands out messages to clients of AMQP.
     pub fn serve_round(&mut self, left: &mut usize, gate: &mut impl Gate, effects: &mut Vec<Effect>) -> bool {
         let mut turns = self.readers.len();
+        self.unserved = None;
         while turns > 0 && *left > 0 {
             turns -= 1;
             self.served = (self.served + 1) % self.readers.len();
             *left = left.saturating_sub(self.serve(self.served, *left, gate, effects));
+        }
+        // The next round begins with it, or those before it would take each read that ends.
+        if let Some(place) = self.unserved.filter(|_| turns == 0) {
+            self.served = place + self.readers.len() - 1;
         }
         self.trim_loaded();
         *left > 0 || self.readers.is_empty()
@@ -59,7 +64,9 @@ impl Stream {
                 break;
             }
             let Some(chunk) = self.find(next) else {
-                self.want(next);
+                if !self.want(next) {
+                    self.unserved.get_or_insert(place);
+                }
                 break;
             };
             let reader = &mut self.readers[place];

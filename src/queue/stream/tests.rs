@@ -781,6 +781,12 @@ fn read_at(next: u64, offsets: impl IntoIterator<Item = u64>) -> Stream {
     stream
 }
 
+#[test]
+fn a_stream_goes_on_behind_what_was_dropped_and_never_came() {
+    let found = RecoveredStream { next: 5, first: 9, ..RecoveredStream::default() };
+    assert_eq!(Stream::recovered(QueueName::new("s"), Arc::default(), found).offsets(), (9, 9));
+}
+
 fn large_chunk(offset: u64) -> Arc<Chunk> {
     let message = Message::new(&mut Vec::new(), Envelope::default(), &Properties::default(), &vec![0; 1 << 20]);
     Arc::new(Chunk::new(offset, Timestamp(0), Content::Messages(vec![message])))
@@ -791,6 +797,35 @@ fn what_one_reader_finds_lost_does_not_move_another_that_is_before_it() {
     let mut stream = read_at(100, [3, 50]);
     assert_eq!(stream.found(Found::Chunks { from: 50, chunks: vec![large_chunk(52)] }), 2);
     assert!(stream.readers.iter().filter_map(Reader::offset).eq([3, 52]));
+}
+
+#[test]
+fn an_empty_answer_says_nothing_of_what_has_left_memory_since_the_question() {
+    let mut stream = read_at(100, [50]);
+    stream.serve_round(&mut 100, &mut Limited { credit: 1, ..Limited::default() }, &mut Vec::new());
+    assert_eq!(stream.take_wanted().count(), 1);
+    stream.end = 200;
+    assert_eq!(stream.found(Found::Chunks { from: 50, chunks: Vec::new() }), 50);
+    assert!(stream.readers.iter().filter_map(Reader::offset).eq([100]));
+}
+
+#[test]
+fn more_readers_than_reads_take_turns() {
+    let (offsets, mut asked) = ((0..6).map(|reader| reader * 100_000), VecDeque::new());
+    let mut stream = read_at(1_000_000, offsets.clone());
+    for _ in 0..20 {
+        stream.serve_round(&mut 1000, &mut Limited { credit: 100, ..Limited::default() }, &mut Vec::new());
+        for reader in stream.readers.iter_mut() {
+            if let Pace::Messages { unsettled, .. } = &mut reader.pace {
+                *unsettled = 0;
+            }
+        }
+        asked.extend(stream.take_wanted());
+        let Some(Wanted::Chunks { from }) = asked.pop_front() else { panic!("they want chunks") };
+        let chunk = Chunk::new(from, Timestamp(0), Content::Messages(vec![message(from)]));
+        stream.found(Found::Chunks { from, chunks: vec![Arc::new(chunk)] });
+    }
+    assert!(stream.readers.iter().filter_map(Reader::offset).zip(offsets).all(|(now, before)| now > before + 1));
 }
 
 #[test]
