@@ -11,7 +11,8 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 const PATIENCE: Duration = Duration::from_millis(10);
 
 /// See the module's documentation.
-pub(super) struct LongMutex<T> {
+#[derive(Default)]
+pub struct LongMutex<T> {
     /// Fair: an import takes it again at once, for one change after the other.
     mutex: FairMutex<T>,
     /// Somebody has lost patience with who holds it: the next ones need not find that out again.
@@ -23,7 +24,8 @@ impl<T> LongMutex<T> {
         Self { mutex: FairMutex::new(value), is_held_long: AtomicBool::new(false) }
     }
 
-    pub(super) fn lock(&self) -> FairMutexGuard<'_, T> {
+    /// Waits for it as long as that takes.
+    pub fn lock(&self) -> FairMutexGuard<'_, T> {
         let patience = if self.is_held_long.load(Ordering::Relaxed) { PATIENCE / 20 } else { PATIENCE };
         let guard = self.mutex.try_lock_for(patience).unwrap_or_else(|| {
             self.is_held_long.store(true, Ordering::Relaxed);

@@ -79,6 +79,7 @@ pub use authority::{
 pub use budget::room_in_transit;
 pub use chunks::{predecessor as chunk_before, read_from as read_chunks};
 pub use link::RELAYED_OVERDRAFT_MAX;
+pub use long_mutex::LongMutex;
 pub use metadata::{Existed, Kept, Outcome, Refusal, cost, is_predeclared};
 pub use outbox::{CreditPool, DELIVERY_CREDIT_WORTH, OVERDRAFT_MAX, Outbox, Relay};
 pub use recall::Recalled;
@@ -234,7 +235,7 @@ pub struct Broker {
     limits: ArcSwap<Limits>,
     vhost_defaults: ArcSwap<VhostDefaults>,
     shards: Vec<ShardCell>,
-    metadata: long_mutex::LongMutex<Metadata>,
+    metadata: LongMutex<Metadata>,
     /// Locked under the metadata.
     definitions: Mutex<DefinitionsLog>,
     /// Held from taking a snapshot of definitions until it is stored, and locked before the metadata: a start and maintenance both store
@@ -784,7 +785,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `NoSpace`: descriptors or memory are short; to be called again later, the request is kept.
+    /// `NoSpace`: descriptors or memory are short; the request is kept until [`Self::retry_loads`].
     pub fn serve_load(&self, timeout: Duration) -> Result<bool, CommitError> {
         let read = self.read_load(timeout)?;
         let any = read.is_some();
@@ -794,17 +795,24 @@ impl Broker {
         Ok(any)
     }
 
-    /// The same, without telling the queue's shard.
+    /// Gives the requests that have failed another turn. Whether one of them is not served yet.
+    pub fn retry_loads(&self) -> bool {
+        self.loads.retry();
+        self.loads.are_stalled()
+    }
+
+    /// [`Self::serve_load`] without telling the queue's shard.
     fn read_load(&self, timeout: Duration) -> Result<Option<(u16, Envelope)>, CommitError> {
-        let Some(request) = self.loads.take(timeout, || self.credit_pool().room_for_large()) else { return Ok(None) };
-        let answer = match request {
+        let Some(load) = self.loads.take(timeout, || self.credit_pool().room_for_large()) else { return Ok(None) };
+        let answer = match load.request {
             LoadRequest::Messages { queue, ref indexes, .. } => self
                 .read_back(queue, indexes)
                 .map(|entries| (self.shard_of(queue), Envelope::Loaded { queue, indexes: indexes.clone(), entries })),
             LoadRequest::Stream { queue, wanted, bytes, .. } => self.find_in_stream(queue, wanted, bytes),
         };
-        if answer.is_err() {
-            self.loads.put_back(request);
+        match answer {
+            Ok(_) => self.loads.note_served(&load),
+            Err(_) => self.loads.put_back(load),
         }
         answer.map(Some)
     }

@@ -8,10 +8,8 @@ mod job;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
-use crate::broker::VhostTopology;
 use crate::broker::moving::{Chosen, Moved};
+use crate::broker::{LongMutex, VhostTopology};
 use crate::model::browse::Seen;
 
 use super::Management;
@@ -43,7 +41,8 @@ pub(super) fn is_job(parameter: &str) -> bool {
 /// See the module's documentation.
 #[derive(Default)]
 pub struct Redrives {
-    jobs: Mutex<BTreeMap<u64, Running>>,
+    /// Who has it may wait for the definitions.
+    jobs: LongMutex<BTreeMap<u64, Running>>,
 }
 
 /// A job, and what of it does not outlive the process.

@@ -129,27 +129,31 @@ fn take_back_memory(shared: &Shared) {
 }
 
 fn read(shared: &Arc<Shared>) -> Result<(), LogError> {
-    let (mut stalled, mut reclaimed) = (false, Instant::now());
+    // When what has failed is tried again, as long as anything has.
+    let (mut retry, mut reclaimed) = (None::<Instant>, Instant::now());
     while !shared.written.load(Ordering::Acquire) {
         if reclaimed.elapsed() >= RECLAIMING {
             take_back_memory(shared);
             reclaimed = Instant::now();
         }
-        match shared.broker.serve_load(WAIT) {
-            Ok(_) => {
-                if std::mem::take(&mut stalled) && shared.stalled_readers.fetch_sub(1, Ordering::AcqRel) == 1 {
-                    shared.alarms.set(Cause::ReadsStalled, false, &shared.broker);
-                    tracing::info!("queues are read from the disk again");
-                }
+        if retry.is_some_and(|due| due <= Instant::now()) {
+            retry = shared.broker.retry_loads().then(|| Instant::now() + FULL);
+            if retry.is_none() && shared.stalled_readers.fetch_sub(1, Ordering::AcqRel) == 1 {
+                shared.alarms.set(Cause::ReadsStalled, false, &shared.broker);
+                tracing::info!("queues are read from the disk again");
             }
+        }
+        match shared.broker.serve_load(if retry.is_some() { FULL } else { WAIT }) {
+            Ok(_) => {}
             Err(CommitError::NoSpace { path, error }) => {
-                if !std::mem::replace(&mut stalled, true) && shared.stalled_readers.fetch_add(1, Ordering::AcqRel) == 0
+                // From the end of this attempt: one that takes long is not to come back at once.
+                if retry.replace(Instant::now() + FULL).is_none()
+                    && shared.stalled_readers.fetch_add(1, Ordering::AcqRel) == 0
                 {
                     let what = wal_writer::shortage(&error);
                     tracing::error!(path, %error, "{what}: queues wait for their messages on the disk");
                     shared.alarms.set(Cause::ReadsStalled, true, &shared.broker);
                 }
-                thread::sleep(FULL);
             }
             Err(CommitError::Full) => unreachable!("reading needs no room in the WAL"),
             Err(CommitError::Failed(error)) => return Err(error),

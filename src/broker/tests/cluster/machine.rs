@@ -301,6 +301,7 @@ impl World {
         if self.survives(at, worked.map(drop))
             && let Some(house) = &self.process(at).house
         {
+            house.broker.retry_loads();
             let read = (0..3).try_for_each(|_| house.broker.serve_load(Duration::ZERO).map(drop));
             self.survives(at, read);
         }

@@ -54,6 +54,7 @@ impl World {
         let (now, process) = (self.machines[at].now, self.machines[at].process.as_mut().unwrap());
         let StandIn { broker, hosted } = process.stand_in.as_mut().unwrap();
         hosted.retain_mut(|hosted| hosted.serve(self.dice.below(5000), self.mutation, now));
+        broker.retry_loads();
         let read = broker.serve_load(Duration::ZERO);
         broker.finish_turns(now);
         assert!(!broker.log_is_due() && broker.journal.bytes() == 0, "a stand-in waits for a log");

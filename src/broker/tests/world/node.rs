@@ -174,7 +174,7 @@ impl<'b> Node<'b> {
             None => match self.broker.read_load(Duration::ZERO) {
                 Ok(read) => self.read = read,
                 Err(CommitError::Failed(_)) => return Err(Failed),
-                Err(CommitError::NoSpace { .. } | CommitError::Full) => {}
+                Err(CommitError::NoSpace { .. } | CommitError::Full) => _ = self.broker.retry_loads(),
             },
         }
         Ok(())
