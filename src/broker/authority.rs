@@ -124,6 +124,9 @@ pub trait Authenticate: Send + Sync {
         credentials: Credentials,
         occasion: Occasion,
     ) -> Eventually<Result<Identity, AuthError>>;
+
+    /// Whether the password of one of the broker's own users is enough, with nobody else asked.
+    fn takes_own_users(&self) -> bool;
 }
 
 /// Why there is no login: for the log, never for the client. It contains no secret.
@@ -205,6 +208,11 @@ impl Broker {
         self.authenticator.get().is_some()
     }
 
+    /// See [`Authenticate::takes_own_users`].
+    pub(super) fn takes_own_users(&self) -> bool {
+        self.authenticator.get().is_none_or(|authenticator| authenticator.takes_own_users())
+    }
+
     /// Finds out who presents the credentials, and counts the attempt for the protocol. `now` is the present.
     pub fn authenticate(
         self: &Arc<Self>,
@@ -236,15 +244,15 @@ impl Broker {
         let user = self.topology.load().user(&credentials.user).cloned();
         let user = user.ok_or("no such user")?;
         user.check_login(&credentials.secret, credentials.peer)?;
+        self.check_origin(&user.name, credentials.peer)?;
         Ok(Identity::internal(user))
     }
 
     /// Whether a user of this name may come from there; the reason why not is for the log. It counts for those of other
     /// backends as well.
     pub fn check_origin(&self, name: &UserName, peer: IpAddr) -> Result<(), &'static str> {
-        if let Some(own) = self.own_user(name) {
-            return own.check_origin(peer);
-        }
+        // Both: a node without a leader has its users as they were before its configuration was changed.
+        self.own_user(name).map_or(Ok(()), |own| own.check_origin(peer))?;
         let is_local = self.settings.loopback_users.contains(name);
         if is_local && !peer.to_canonical().is_loopback() {
             return Err("user can only connect via localhost");

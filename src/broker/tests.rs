@@ -114,6 +114,20 @@ fn messages_whose_queue_is_lost_stay_until_somebody_lets_them_go() {
 }
 
 #[test]
+fn a_user_whom_the_configuration_limits_to_this_host_is_so_before_any_leader_has_stored_that() {
+    let disk = MemoryDisk::default();
+    let broker = Broker::open(settings(1), Arc::new(disk.clone()), OPTIONS, NOW).unwrap();
+    define_guest(&broker);
+    broker.write_log().unwrap();
+    disk.kill();
+    let limited = BrokerSettings { loopback_users: vec!["guest".into()], ..settings(1) };
+    let broker = Broker::open(limited, Arc::new(disk), OPTIONS, NOW).unwrap();
+    let from = |peer| super::Credentials { user: "guest".into(), secret: b"guest".into(), peer };
+    let are_let_in = [PEER, [10, 0, 0, 1].into()].map(|peer| broker.authenticate_own(&from(peer)).is_ok());
+    assert_eq!(are_let_in, [true, false]);
+}
+
+#[test]
 fn nobody_finds_a_part_of_a_super_stream() {
     use crate::model::names::{QueueName, RoutingKey};
     use crate::model::request::Request;

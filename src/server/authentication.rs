@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::clock::{Clock, wall_clock};
+use super::clock::Clock;
 use super::http_backend::{HttpBackend, HttpBackendError, Refusal};
 use super::http_client::{CertificatesError, HttpClient, check_certificates};
 use super::introspection::{Introspection, IntrospectionError};
@@ -63,7 +63,7 @@ fn chain(config: &Config, clock: Clock) -> Result<Option<Chain>, AuthenticationE
     let links: Vec<Link> = backends.iter().map(|backend| link(*backend)).collect();
     let is_used = |backend| links.iter().any(|link| link.who == backend || link.what == backend);
     let tokens = is_used(Backend::OAuth2).then(|| TokenKeys::open(config)).transpose()?.map(Arc::new);
-    let introspection = if tokens.is_some() { Introspection::open(config)? } else { None };
+    let introspection = if tokens.is_some() { Introspection::open(config, clock)? } else { None };
     let http = is_used(Backend::Http).then(|| HttpBackend::open(config)).transpose()?.map(Arc::new);
     if let Some(tokens) = &tokens {
         tokens.start();
@@ -140,6 +140,10 @@ struct Known {
 }
 
 impl Authenticate for Chain {
+    fn takes_own_users(&self) -> bool {
+        self.0.links.iter().any(|link| link.who == Backend::Internal && link.what == Backend::Internal)
+    }
+
     fn authenticate(
         &self,
         broker: &Arc<Broker>,
@@ -220,7 +224,7 @@ impl Backends {
                 let grant = self.grant(tokens, &credentials.secret, occasion).await?;
                 let known = named(grant.user().clone(), grant.tags().to_vec());
                 // The broker's clock may have fallen behind the world's, by which the token was issued.
-                let left_ms = grant.expires().0.saturating_sub(wall_clock().0);
+                let left_ms = grant.expires().0.saturating_sub(self.clock.world().0);
                 Ok(Known { expires: Some(self.clock.now().plus(left_ms)), grant: Some(grant), ..known })
             }
             (Backend::Http, _, Some(http)) => {
@@ -247,7 +251,7 @@ impl Backends {
                 })
             }
             _ => {
-                let verified = tokens.verify(secret, wall_clock()).await;
+                let verified = tokens.verify(secret, self.clock.world()).await;
                 verified.map(Arc::new).map_err(|refusal| match refusal {
                     TokenRefusal::Refused(_) => refused(refusal),
                     TokenRefusal::NoKeys(_) => AuthError::Unanswered(refusal.to_string()),

@@ -22,6 +22,8 @@ pub(super) struct Clock {
     /// The same moment since the machine's start, with that time.
     booted: Duration,
     epoch_ms: u64,
+    /// It is the time of other nodes, as the system's clock was wrong.
+    is_taken: bool,
 }
 
 /// A time that later processes on this machine can go on with, whatever the system's clock says by then.
@@ -45,7 +47,7 @@ impl Clock {
 
     pub(super) fn start_at(time: TakenTime) -> Self {
         let clock = Self::start();
-        Self { epoch_ms: time.epoch_ms + millis(clock.booted.saturating_sub(time.booted)), ..clock }
+        Self { epoch_ms: time.epoch_ms + millis(clock.booted.saturating_sub(time.booted)), is_taken: true, ..clock }
     }
 
     fn start_by(uptime: fn() -> Duration) -> Self {
@@ -59,11 +61,22 @@ impl Clock {
             started: now.checked_sub(fraction).unwrap_or(now),
             booted: booted.saturating_sub(fraction),
             epoch_ms: millis(epoch),
+            is_taken: false,
         }
     }
 
     pub(super) fn now(self) -> Timestamp {
         Timestamp(self.epoch_ms + millis(self.elapsed()))
+    }
+
+    /// Whether it is the time of other nodes.
+    pub(super) fn is_taken(self) -> bool {
+        self.is_taken
+    }
+
+    /// The world's time, by which tokens are issued: that of the system's clock, unless most nodes have said that this is wrong. It may go back.
+    pub(super) fn world(self) -> Timestamp {
+        if self.is_taken { self.now() } else { wall_clock() }
     }
 
     /// Whole seconds that it is ahead of the system's clock, or behind, because that was set since the start or the time is that of other nodes; 0 below [`ERROR_MIN`].
@@ -117,7 +130,7 @@ impl Clock {
     }
 }
 
-/// The world's time, by which tokens are issued; it may go back.
+/// The time of the system's clock; it may go back.
 pub(super) fn wall_clock() -> Timestamp {
     Timestamp(millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()))
 }
@@ -137,7 +150,7 @@ mod tests {
     #[test]
     fn timers_lie_ahead_however_long_the_broker_has_run() {
         let ran = Duration::from_secs(500 * 24 * 3600);
-        let clock = Clock { started: Instant::now().checked_sub(ran).unwrap(), booted: uptime(), epoch_ms: 7 };
+        let clock = Clock { started: Instant::now().checked_sub(ran).unwrap(), epoch_ms: 7, ..Clock::start() };
         for at in [Timestamp(millis(ran) + 600_000), Timestamp(u64::MAX)] {
             assert!(clock.instant(at) > tokio::time::Instant::now());
         }

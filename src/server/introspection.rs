@@ -12,7 +12,7 @@ use hyper::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
-use super::clock::wall_clock;
+use super::clock::Clock;
 use super::http_client::{CertificatesError, HttpClient, HttpError, encoded, form};
 use crate::broker::Occasion;
 use crate::config::{Config, IntrospectionAuth, OAuth2};
@@ -54,6 +54,7 @@ pub(super) struct Introspection {
     /// The same in the form: names and values.
     parameters: Vec<(&'static str, String)>,
     cache: Mutex<Cache>,
+    clock: Clock,
 }
 
 /// The SHA-256 of a token: tokens themselves are not kept.
@@ -65,7 +66,7 @@ struct Cache(HashMap<Fingerprint, (Arc<Grant>, Instant)>);
 
 impl Introspection {
     /// None where no endpoint is configured.
-    pub(super) fn open(config: &Config) -> Result<Option<Self>, IntrospectionError> {
+    pub(super) fn open(config: &Config, clock: Clock) -> Result<Option<Self>, IntrospectionError> {
         let settings = &config.oauth2;
         if settings.introspection_endpoint.is_empty() {
             return Ok(None);
@@ -75,7 +76,7 @@ impl Introspection {
         let client = HttpClient::new(settings.cacertfile.as_deref(), settings.timeout);
         let (headers, parameters) = credentials(settings);
         let client = client.map_err(IntrospectionError::Certificates)?;
-        Ok(Some(Self { client, endpoint, headers, parameters, cache: Mutex::default() }))
+        Ok(Some(Self { client, endpoint, headers, parameters, cache: Mutex::default(), clock }))
     }
 
     /// What the token allows. The endpoint is asked, but for requests whose token it knew within the last 10 seconds.
@@ -92,7 +93,7 @@ impl Introspection {
             return Ok(grant);
         }
         let grant = self.ask(verifier, token).await?;
-        let left_ms = grant.expires().0.saturating_sub(wall_clock().0);
+        let left_ms = grant.expires().0.saturating_sub(self.clock.world().0);
         let lifetime = CACHE_LIFETIME.min(Duration::from_millis(left_ms));
         self.cache.lock().put(fingerprint, Arc::clone(&grant), Instant::now(), lifetime);
         Ok(grant)
@@ -102,7 +103,7 @@ impl Introspection {
         let own = self.parameters.iter().map(|(name, value)| (*name, value.as_str()));
         let parameters: Vec<(&str, &str)> = std::iter::once(("token", token)).chain(own).collect();
         let answer = self.client.post_form_with(&self.endpoint, form(&parameters), &self.headers).await?;
-        Ok(Arc::new(verifier.introspected(&answer, wall_clock())?))
+        Ok(Arc::new(verifier.introspected(&answer, self.clock.world())?))
     }
 }
 
@@ -172,7 +173,9 @@ mod tests {
             default_key: None,
         };
         let answer = r#"{ "active": true, "sub": "ann", "aud": "rabbitmq", "exp": 1e12 }"#;
-        Arc::new(Verifier::new(settings, KeySet::default()).introspected(answer.as_bytes(), wall_clock()).unwrap())
+        Arc::new(
+            Verifier::new(settings, KeySet::default()).introspected(answer.as_bytes(), Clock::start().world()).unwrap(),
+        )
     }
 
     #[test]

@@ -65,14 +65,15 @@ def test_the_secret_may_be_in_a_file():
         eventually(lambda: "another node is there" in cluster.says("a"), True)
 
 
-def test_a_withdrawn_key_opens_nothing_at_the_next_leader():
-    def is_let_in(node: Node, token: str) -> bool:
-        try:
-            pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", node.amqp, credentials=pika.PlainCredentials("", token))).close()
-        except AMQPConnectionError:
-            return False
-        return True
+def is_let_in(node: Node, token: str) -> bool:
+    try:
+        pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", node.amqp, credentials=pika.PlainCredentials("", token))).close()
+    except AMQPConnectionError:
+        return False
+    return True
 
+
+def test_a_withdrawn_key_opens_nothing_at_the_next_leader():
     (issuer := Issuer()).add("first")
     service = Service(lambda *_: json.dumps(issuer.jwks()))
     with Cluster(begins=False) as cluster:

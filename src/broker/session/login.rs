@@ -35,6 +35,9 @@ impl Session {
         let user = name.and_then(|name| self.topology.user(name)).cloned();
         let former = self.incarnations.and_then(|former| former.user);
         let outcome = match (&user, password) {
+            _ if matches!(mechanism, Mechanism::Known { .. }) && !self.broker.takes_own_users() => {
+                Err("another node has taken its password, and auth.backends of this one does not have internal alone")
+            }
             // Who that is, each node that leads says by itself.
             (Some(user), _)
                 if matches!(mechanism, Mechanism::Anonymous) && former.is_some_and(|it| it != user.incarnation) =>
@@ -49,6 +52,7 @@ impl Session {
             (Some(user), None) => user.check_origin(self.peer),
             (None, _) => Err("no such user"),
         };
+        let outcome = outcome.and_then(|()| name.map_or(Ok(()), |name| self.broker.check_origin(name, self.peer)));
         let name = name.map_or("", UserName::as_str).to_owned();
         match outcome {
             Ok(()) => {
@@ -187,12 +191,12 @@ impl Session {
                 let refused = || Event::Exception { channel: None, exception: vhost_refusal(&user.name, &login.vhost) };
                 events.push(if may_stay { Event::SecretUpdated } else { refused() });
             }
-            Authority::Remote(service) => {
+            Authority::Remote(service) if self.expires.is_none() => {
                 service.forget();
                 self.ask_whether_to_stay(Identity { user, authority: self.authority.clone(), expires: self.expires });
             }
-            // With `oauth2+internal` it is a token that says who it is, and it ends.
-            Authority::Internal | Authority::Token(_) => self.ask_whose(&user.name, secret),
+            // With `oauth2+internal` and `oauth2+http` it is a token that says who it is, and it ends.
+            Authority::Internal | Authority::Remote(_) | Authority::Token(_) => self.ask_whose(&user.name, secret),
             Authority::Ended => events.push(secret_refused()),
         }
     }

@@ -31,6 +31,10 @@ struct Directory {
 struct Handle(Arc<Directory>);
 
 impl Authenticate for Handle {
+    fn takes_own_users(&self) -> bool {
+        true
+    }
+
     fn authenticate(
         &self,
         _: &Arc<Broker>,

@@ -409,6 +409,22 @@ def test_an_issuer_that_is_down_harms_nobody_else(issuer):
     broker.close()
 
 
+def test_a_token_for_a_user_of_a_service_is_renewed_and_checked(keys, issuer):
+    service = Service(lambda *_: "allow")
+    paths = {f"auth_http.{path}_path": f"{service.url}/{path}" for path in ("user", "vhost", "resource", "topic")}
+    broker = start(**{"auth.backends": "oauth2+http", "oauth2.jwks_uri": f"{keys.url}/keys"} | paths)
+    connection = login(broker, issuer.token(exp=(expires := int(time.time()) + 3)))
+    connection.update_secret(issuer.token(), "soon expired")
+    while time.time() < expires + 1:
+        connection.process_data_events(time_limit=0.2)
+    connection.channel().queue_declare("", exclusive=True)
+    with pytest.raises(ConnectionClosedByBroker, match=f"530.*{REFUSED}"):
+        connection.update_secret(issuer.token(user="eve"), "")
+        connection.process_data_events(time_limit=10)
+    broker.close()
+    service.close()
+
+
 def test_a_token_for_a_user_of_the_broker(keys, issuer):
     """The token says who it is, the broker what they may do."""
     settings = {"auth.backends": "oauth2+internal", "oauth2.jwks_uri": f"{keys.url}/keys"}
