@@ -847,6 +847,12 @@ impl PublishRun {
     }
 }
 
+/// How many of the bytes of so many messages are those of the persistent ones. They are not told apart: a queue's messages are mostly alike.
+#[must_use]
+pub fn persistent_bytes(bytes: u64, persistent: u64, messages: u64) -> u64 {
+    u64::try_from(u128::from(bytes) * u128::from(persistent) / u128::from(messages.max(1))).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

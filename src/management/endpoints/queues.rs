@@ -14,7 +14,7 @@ use crate::model::ids::Timestamp;
 use crate::model::message::{Body, Message};
 use crate::model::names::{QueueName, VhostName, without_line_ends};
 use crate::model::request::{Ask, DeclareQueue, SettleOutcome};
-use crate::model::statistics::{QueueNumber, QueueStatistics};
+use crate::model::statistics::{QueueNumber, QueueStatistics, persistent_bytes};
 
 use super::super::answer::{Answer, Failure};
 use super::super::call::{Call, boolean};
@@ -244,8 +244,7 @@ fn put_classic_stats(map: &mut Map<String, Value>, numbers: &QueueStatistics) {
     let (ready, unacked, cold) = (get(Number::Ready), get(Number::Unacked), get(Number::Cold));
     let bytes = get(Number::ReadyBytes) + get(Number::UnackedBytes);
     let persistent = get(Number::Persistent).min(ready + unacked);
-    // Bytes are not told apart by persistence: a queue's messages are mostly alike.
-    let persistent_bytes = bytes.saturating_mul(persistent).checked_div(ready + unacked).unwrap_or_default();
+    let persistent_bytes = persistent_bytes(bytes, persistent, ready + unacked);
     let mut put = |key: &str, value: Value| _ = map.insert(key.to_owned(), value);
     put("message_bytes", bytes.into());
     put("message_bytes_persistent", persistent_bytes.into());

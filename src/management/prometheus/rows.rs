@@ -4,7 +4,7 @@
 
 use crate::model::statistics::{
     ChannelNumber, ChannelStatistics, ExchangeNumber, ExchangeStatistics, QueueNumber, QueueStatistics, TrafficNumber,
-    TrafficStatistics,
+    TrafficStatistics, persistent_bytes,
 };
 
 use super::text::{FamilyKind, Number};
@@ -66,10 +66,8 @@ impl QueueRow {
         self.get(QueueNumber::Persistent).min(self.messages())
     }
 
-    /// Bytes are not told apart by persistence: a queue's messages are mostly alike.
     fn persistent_bytes(&self) -> u64 {
-        let bytes = u128::from(self.bytes()) * u128::from(self.persistent()) / u128::from(self.messages().max(1));
-        u64::try_from(bytes).unwrap_or(u64::MAX)
+        persistent_bytes(self.bytes(), self.persistent(), self.messages())
     }
 
     /// Seconds since the epoch.
