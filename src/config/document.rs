@@ -8,7 +8,8 @@ use super::rabbitmq::names_of;
 use super::schema::{Config, KEYS, Key, SECTIONS};
 
 /// See [`Loaded::leading_values`]. No secrets, and no paths or addresses, which may differ from machine to machine.
-const LEADING: [&str; 44] = [
+const LEADING: [&str; 45] = [
+    "storage.sync",
     "cluster.replicate_transient",
     "amqp.mechanisms",
     "amqp.max_message_size",

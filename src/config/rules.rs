@@ -11,7 +11,7 @@ use super::rabbitmq::is_rabbitmq;
 use super::raw::Raw;
 use super::schema::Config;
 use super::sources::reason;
-use super::types::{Mechanism, Replicated, Secret, TlsVerify};
+use super::types::{Mechanism, Replicated, Secret, Sync, TlsVerify};
 use super::written::ReadSecrets;
 
 /// Why a file with a password is not empty.
@@ -444,6 +444,10 @@ pub(crate) fn warnings(config: &Config) -> Vec<String> {
         warnings.push(format!("oauth2.introspection_endpoint is not https: {risk}"));
     }
     warnings.extend(logins::warnings(config));
+    if config.storage.sync != Sync::Always {
+        let risk = "messages are confirmed before they are on the disk, and a power failure loses them";
+        warnings.push(format!("storage.sync is \"{}\": UNSAFE: {risk}", config.storage.sync.name()));
+    }
     if config.cluster.balance_after.is_some() && config.cluster.replicate_transient != Replicated::All {
         let why = "each change of the leader could lose messages";
         warnings

@@ -42,6 +42,8 @@ pub struct NodeFacts {
     pub balance_after_ms: Option<u64>,
     /// How far its time is ahead of the system's clock, which was set since its start; negative when it is behind.
     pub clock_ahead_seconds: i64,
+    /// That is not as its system's clock was set, but as it has taken the time of other nodes. Earlier releases do not tell.
+    pub has_taken_time: bool,
     /// Bytes in use: of those resident, without what the allocator keeps of messages that are gone.
     pub memory_used: u64,
     /// Bytes resident.

@@ -16,15 +16,26 @@ const OWN_MIN: usize = 64 * 1024;
 #[derive(Clone, Debug)]
 pub struct KeptPool {
     bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    bytes_max: Arc<AtomicUsize>,
 }
 
 impl KeptPool {
     /// Of a node with this watermark, in bytes.
     #[must_use]
     pub fn below(watermark: u64) -> Self {
+        let pool = Self { bytes: Arc::default(), bytes_max: Arc::default() };
+        pool.limit(watermark);
+        pool
+    }
+
+    /// The node has this watermark from now on.
+    pub fn limit(&self, watermark: u64) {
         let share = usize::try_from(watermark / WATERMARK_SHARE).unwrap_or(usize::MAX);
-        Self { bytes: Arc::default(), bytes_max: share.clamp(OWN_MAX, ALL_MAX) }
+        self.bytes_max.store(share.clamp(OWN_MAX, ALL_MAX), Ordering::Relaxed);
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.bytes_max.load(Ordering::Relaxed)
     }
 }
 
@@ -70,12 +81,12 @@ impl Kept {
 
     /// Whether all together have more than half of their room.
     pub(super) fn is_crowded(&self) -> bool {
-        self.all.bytes.load(Ordering::Relaxed) > self.all.bytes_max / 2
+        self.all.bytes.load(Ordering::Relaxed) > self.all.bytes_max() / 2
     }
 
     /// Whether more may come.
     pub(super) fn has_room(&self) -> bool {
-        self.own < OWN_MIN || self.own < OWN_MAX && self.all.bytes.load(Ordering::Relaxed) < self.all.bytes_max
+        self.own < OWN_MIN || self.own < OWN_MAX && self.all.bytes.load(Ordering::Relaxed) < self.all.bytes_max()
     }
 }
 
@@ -91,8 +102,10 @@ mod tests {
 
     #[test]
     fn all_clients_together_have_a_limit_and_each_has_a_little() {
+        let pool = KeptPool::default();
         for (watermark, all_max) in [(0, OWN_MAX), (1 << 30, 128 << 20), (u64::MAX, ALL_MAX)] {
-            fill(&KeptPool::below(watermark), all_max);
+            pool.clone().limit(watermark);
+            fill(&pool, all_max);
         }
     }
 

@@ -95,6 +95,19 @@ impl Adjustments {
         }
     }
 
+    /// Those that take the place of the configuration's, as [`Loaded::values`] has them.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&'static str, String, String)> {
+        let level = self.log_level.as_ref().map(|level| format!("\"{level}\""));
+        [
+            ("memory.high_watermark", self.memory_limit.map(|it| it.to_string()), "set_vm_memory_high_watermark"),
+            ("storage.disk_free_limit", self.disk_limit.map(|it| it.to_string()), "set_disk_free_limit"),
+            ("log.levels", level.as_ref().map(|_| "{}".to_owned()), "set_log_level"),
+            ("log.level", level, "set_log_level"),
+        ]
+        .into_iter()
+        .filter_map(|(key, value, command)| Some((key, value?, command.to_owned())))
+    }
+
     pub(super) fn set_level(&self, logging: &Logging) {
         if let Some(Err(error)) = self.log_level.as_ref().map(|level| logging.set_level(level)) {
             tracing::warn!(error, "the level of the log is that of the configuration again");

@@ -267,11 +267,6 @@ fn check_memory(shared: &Shared) {
     }
 }
 
-/// Whether fewer bytes than that are known to be free where a directory is.
-pub(super) fn is_below(directory: &Path, limit: u64) -> bool {
-    free_space(directory).is_ok_and(|free| free < limit)
-}
-
 /// What the system has said of the free space.
 #[derive(Debug, Default)]
 struct DiskCheck {

@@ -66,7 +66,7 @@ use crate::broker::{Broker, DefinitionError, OpenError};
 use crate::config::{Config, Loaded};
 use crate::disk::{Disk, DiskError};
 use crate::log::storage::{is_full, is_shortage};
-use crate::log::{self, LogError, SyncMode};
+use crate::log::{self, LogError};
 use crate::logging::Logging;
 use crate::management::Management;
 use crate::model::claim::Claims;
@@ -319,13 +319,6 @@ async fn open(
     cluster: Option<(&Arc<Cluster>, &Claims)>,
 ) -> Result<Option<Arc<Shared>>, ServerError> {
     let (clock, options) = (premises.clock, settings::log(config));
-    if options.sync != SyncMode::Always {
-        tracing::warn!(
-            "storage.sync is \"{}\": UNSAFE: messages are confirmed before they are on the disk, and a power failure \
-             loses them",
-            config.storage.sync.name()
-        );
-    }
     let Some(broker) = open_broker(config, &premises.disk, options, clock, cluster).await? else { return Ok(None) };
     // Definitions to import take the place of the usual ones.
     if broker.is_new() && config.definitions.load.is_none() {
@@ -453,7 +446,7 @@ async fn serve(
     between.spawn(clock.watch());
     let cluster = tokio::select! {
         biased;
-        joined = Cluster::join(config, &disk, settings::log(config), observer, between) => joined?,
+        joined = Cluster::join(config, &disk, settings::log(config), observer, [http, between]) => joined?,
         _ = signals::stopping() => return Ok(Ended::Stopped),
     };
     tls::watch(&certificates);
@@ -482,11 +475,13 @@ async fn take_part(premises: &Premises<'_>, cluster: &Arc<Cluster>, config: &Con
             Followed::Ends(ended) => return Ok(ended),
             Followed::Leads(claims) => claims,
         };
+        cluster.observer().has_broker.store(true, Ordering::SeqCst);
         // With what has changed while it followed.
         former = match lead(premises, &cluster.observer().loaded(), Some((cluster, claims))).await? {
             Led::Ends(ended) => return Ok(ended),
             Led::Deposed(retirement) => retirement,
         };
+        cluster.observer().has_broker.store(false, Ordering::SeqCst);
     }
 }
 
@@ -565,13 +560,19 @@ async fn stop(
     notify::Supervisor::from_environment().stopping(patience);
     shared.broker.suspend_leases();
     premises.stop.send_replace(true);
-    premises.charts.persist();
     let since = tokio::time::Instant::now();
+    persist_charts(premises).await;
     if let Some(cluster) = cluster {
         cluster.end_clients().await;
     }
     let left = patience.saturating_sub(since.elapsed()).max(LAST_MOMENT.min(patience));
     close_connections(shared, shard_tasks, left).await;
+}
+
+/// They are not worth waiting for a slow disk.
+async fn persist_charts(premises: &Premises<'_>) {
+    let charts = Arc::clone(&premises.charts);
+    let _ = tokio::time::timeout(LAST_MOMENT, tokio::task::spawn_blocking(move || charts.persist())).await;
 }
 
 /// Has a broker promise nothing more: what it has promised is on the disks. Its clients go on with the next one.
@@ -655,9 +656,9 @@ async fn follow(
     let hangups = async {
         loop {
             signals::hangup().await;
-            if let Err(error) = tokio::task::block_in_place(|| cluster.observer().reload()) {
-                tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is");
-            }
+            // Not in this task, which writes what comes. The log tells what has come of it.
+            let cluster = Arc::clone(cluster);
+            let _ = tokio::task::spawn_blocking(move || cluster.observer().reload()).await;
         }
     };
     let stopping = async {
@@ -668,8 +669,7 @@ async fn follow(
         premises.stop.send_replace(true);
         // It follows meanwhile: what they have sent may not be committed without it.
         cluster.end_clients().await;
-        let charts = Arc::clone(&premises.charts);
-        let _ = tokio::time::timeout(LAST_MOMENT, tokio::task::spawn_blocking(move || charts.persist())).await;
+        persist_charts(premises).await;
     };
     // It ends with this function: a node that leads imports for itself.
     let mut importing = tokio::task::JoinSet::new();

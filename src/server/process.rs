@@ -12,7 +12,6 @@ use tokio::task::spawn_blocking;
 use crate::allocator;
 use crate::broker::Eventually;
 use crate::config::{Config, Loaded, machine_memory};
-use crate::disk::free_space;
 use crate::log::Log;
 use crate::logging::Logging;
 use crate::management::{
@@ -90,7 +89,7 @@ impl TargetNode for Process {
         let seen = seen(
             &self.loaded.lock(),
             &self.logging,
-            (broker.log(), &self.shared.scrubber),
+            (broker.log(), &self.shared.scrubber, disk_free),
             self.cluster
                 .as_ref()
                 .map_or_else(|| ClientFacts::of(&broker.registry.churn), |cluster| cluster.client_facts()),
@@ -157,7 +156,7 @@ impl TargetNode for Process {
                     Ok(Value::Null)
                 }
                 Order::Reset | Order::ForceReset => Err("this node leads".to_owned()),
-                Order::Configuration => Ok(describe(&process.loaded.lock())),
+                Order::Configuration => Ok(describe(&process.loaded.lock(), &process.adjustments.lock())),
                 Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
                     order_log(Arc::clone(&process.logging), order).await
                 }
@@ -359,7 +358,7 @@ impl Machine {
 pub(super) fn seen(
     loaded: &Loaded,
     logging: &Logging,
-    (log, scrubber): (&Log, &Scrubber),
+    (log, scrubber, disk_free): (&Log, &Scrubber, u64),
     clients: ClientFacts,
     (clock, started_ms): (Clock, u64),
 ) -> NodeFacts {
@@ -368,12 +367,12 @@ pub(super) fn seen(
     let Machine { memory_total, processors, .. } = Machine::lately();
     let memory_limit = config.memory.high_watermark.bytes(memory_total);
     let disk_limit = config.storage.disk_free_limit.bytes(memory_total);
-    let disk_free = free_space(&config.node.data_dir).unwrap_or(u64::MAX);
     NodeFacts {
         uptime_ms: clock.now().0.saturating_sub(started_ms),
         is_stopping: signals::is_to_stop(),
         balance_after_ms: settings::balance_after(config).and_then(|time| u64::try_from(time.as_millis()).ok()),
         clock_ahead_seconds: clock.seconds_ahead(),
+        has_taken_time: clock.is_taken(),
         memory_used: resident,
         memory_resident: resident,
         memory_code,
@@ -421,9 +420,9 @@ fn log_facts(log: &Log) -> LogFacts {
 }
 
 /// Every key with its value and where that comes from.
-pub(super) fn describe(loaded: &Loaded) -> Value {
+pub(super) fn describe(loaded: &Loaded, adjustments: &Adjustments) -> Value {
     let mut keys = Map::new();
-    for (path, value, origin) in loaded.values() {
+    for (path, value, origin) in loaded.values().chain(adjustments.values()) {
         keys.insert(path.to_owned(), json!({"value": value, "origin": origin}));
     }
     Value::Object(keys)

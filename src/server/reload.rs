@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 
 use crate::config::{Config, Loaded, machine_memory};
@@ -12,6 +13,10 @@ use crate::management::Reloaded;
 use super::process::Process;
 use super::tls::Certificates;
 use super::{ServerError, Shared, alarms, settings, signals};
+
+/// Held while the sources are read, or an earlier reading could undo a later one. The configuration is not locked meanwhile: files may take
+/// their time, and the beats of a node need it.
+static READING: Mutex<()> = Mutex::new(());
 
 /// Takes one key's value over.
 type Take = fn(&mut Config, &Config);
@@ -96,8 +101,7 @@ pub(super) fn with_certificates(
 /// # Errors
 /// All that is wrong with them; then nothing has changed.
 pub(super) fn reload(shared: &Shared, process: &Process) -> Result<Reloaded, String> {
-    let mut loaded = process.loaded.lock();
-    let reloaded = read_again(&mut loaded, &process.logging)?;
+    let (loaded, reloaded) = read_again(&process.loaded, &process.logging, || Ok(()))?;
     process.adjustments.lock().note_reload(&reloaded, &loaded);
     let merged = &loaded.config;
     let settings = settings::broker(merged).map_err(|error| ServerError::Random(error).to_string())?;
@@ -117,13 +121,29 @@ pub(super) fn reload(shared: &Shared, process: &Process) -> Result<Reloaded, Str
     Ok(reloaded)
 }
 
-/// Reads the sources of the configuration again, and takes over what can change.
+/// Reads the sources of the configuration again, and takes over what can change. It is locked until the caller has put that in force.
 ///
 /// # Errors
-/// All that is wrong with them; then nothing has changed.
-pub(super) fn read_again(loaded: &mut Loaded, logging: &Logging) -> Result<Reloaded, String> {
-    let new = Config::load(&loaded.sources)
-        .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))?;
+/// All that is wrong with them, or what `is_in_time` says once they are read. That is logged, and nothing has changed.
+pub(super) fn read_again<'a>(
+    loaded: &'a Mutex<Loaded>,
+    logging: &Logging,
+    is_in_time: impl FnOnce() -> Result<(), String>,
+) -> Result<(MutexGuard<'a, Loaded>, Reloaded), String> {
+    let _alone = READING.lock();
+    let sources = loaded.lock().sources.clone();
+    let take = |new| {
+        let mut loaded = loaded.lock();
+        is_in_time()?;
+        take_over(&mut loaded, new, logging).map(|reloaded| (loaded, reloaded))
+    };
+    Config::load(&sources)
+        .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+        .and_then(take)
+        .inspect_err(|error| tracing::error!(error, "the configuration was read again, and stays as it is"))
+}
+
+fn take_over(loaded: &mut Loaded, new: Loaded, logging: &Logging) -> Result<Reloaded, String> {
     let (merged, reloaded) = merge(loaded, &new);
     if has_log_levels(&reloaded) {
         logging.configure_levels(&merged.log)?;
@@ -160,9 +180,8 @@ pub(super) fn watch(shared: &Arc<Shared>, process: &Arc<Process>) {
             signals::hangup().await;
             let (shared, process) = (Arc::clone(&shared), Arc::clone(&process));
             let read = move || {
-                if let Err(error) = reload(&shared, &process) {
-                    tracing::error!(error, "SIGHUP: the configuration cannot be used and stays as it is");
-                }
+                // The log tells what has come of it.
+                let _ = reload(&shared, &process);
                 process.tls.read_again();
             };
             if let Err(error) = spawn_blocking(read).await {

@@ -105,10 +105,10 @@ def test_nodes_say_which_keys_would_change_with_the_leader():
         assert not any("configured otherwise" in cluster.says(name) for name in "abc")
         node = one_that(cluster, "follows")
         node.end()
-        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "oauth2.verify_aud=false", "queues.expire=head", "amqp.heartbeat=7s"
+        keys = "defaults.loopback_only=nobody", "auth.password_min_length=12", "oauth2.verify_aud=false", "queues.expire=head", "amqp.heartbeat=7s", "storage.sync=os"
         node.options = [word for key in keys for word in ("--set", key)]
         cluster.start(node.name)
-        differing = "auth.password_min_length", "defaults.loopback_only", "oauth2.verify_aud", "queues.expire"
+        differing = "auth.password_min_length", "defaults.loopback_only", "oauth2.verify_aud", "queues.expire", "storage.sync"
         told = lambda name: cluster.says(name).count(f'keys="{" ".join(differing)}"')
         expected = [2 if name == node.name else 1 for name in "abc"]
         eventually(lambda: [told(name) for name in "abc"], expected)
@@ -117,6 +117,7 @@ def test_nodes_say_which_keys_would_change_with_the_leader():
         items = lambda: [item for item in get(node, "attention")["items"] if item["kind"] == "node_other_configuration"]
         eventually(lambda: [item["target"]["name"] for item in items()], [f"rabbit@{node.name}"])
         assert ", ".join(differing) in items()[0]["why"]
+        assert cluster.says(node.name).count("UNSAFE") == 1, "it counts for a majority although it does not lead"
         node.end()
         node.options = []
         cluster.start(node.name)
@@ -162,6 +163,22 @@ def test_an_anonymous_client_does_not_become_another_user():
         channel = pika.BlockingConnection(pika.ConnectionParameters(port=node.amqp, credentials=Anonymous("", ""))).channel()
         eventually(lambda: hand_to(heir), 0)
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+            channel.basic_get("q")
+
+
+@pytest.mark.parametrize(("backends", "stays"), [("oauth2", False), ("oauth2,internal", True)])
+def test_a_password_counts_only_as_long_as_the_leader_takes_own_users(backends, stays):
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        (keys := cluster.folder / "keys.json").write_text(json.dumps({"keys": [{"kty": "oct", "kid": "a", "k": "A" * 43}]}))
+        leader, heir = cluster.leader(), one_that(cluster, "follows")
+        heir.end()
+        heir.options = [f"--set={key}" for key in (f"auth.backends={backends}", "oauth2.resource_server_id=warren", f"oauth2.jwks_file={keys}")]
+        cluster.start(heir.name)
+        eventually(lambda: check(heir, "is-in-service"), 200)
+        (channel := connect(heir.amqp).channel()).queue_declare("q", durable=True, arguments={"x-queue-type": "quorum"})
+        eventually(lambda: ctl(leader, "transfer_leadership", "q", f"rabbit@{heir.name}", "--all-queues").returncode, 0)
+        with contextlib.nullcontext() if stays else pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
             channel.basic_get("q")
 
 

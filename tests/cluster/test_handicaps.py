@@ -1,5 +1,6 @@
 """Nodes that are alone, slow, or wrong about the time."""
 
+import json
 import re
 import signal
 import statistics
@@ -13,7 +14,10 @@ from nodes import Cluster, Node, fetch, get, send
 from test_commands import LED, QUORUM
 from test_operation import UNAVAILABLE, check, ctl, eventually, facts, one_that
 from test_streams import resident_mib
+from test_trust import is_let_in
 from traffic import PERSISTENT, connect
+
+from identity import RESOURCE_SERVER, Issuer  # isort: skip
 
 MIB = 1 << 20
 
@@ -160,7 +164,13 @@ def test_a_node_whose_clock_stays_wrong_takes_the_time_of_the_others(offset):
     def kinds(node: Node) -> set[str]:
         return set(re.findall(r"clock_\w+", str(get(node, "attention"))))
 
-    with Cluster() as cluster:
+    (issuer := Issuer()).add("first")
+    with Cluster(begins=False) as cluster:
+        (keys := cluster.folder / "keys.json").write_text(json.dumps(issuer.jwks()))
+        settings = "auth.backends=internal,oauth2", f"oauth2.resource_server_id={RESOURCE_SERVER}", f"oauth2.jwks_file={keys}"
+        for name, node in cluster.nodes.items():
+            node.options = [f"--set={setting}" for setting in settings]
+            cluster.start(name)
         cluster.wait_for_voters(3)
         leader = cluster.leader()
         wrong, witness = (node for node in cluster.running() if node is not leader)
@@ -181,6 +191,8 @@ def test_a_node_whose_clock_stays_wrong_takes_the_time_of_the_others(offset):
         eventually(lambda: transfer(wrong).returncode, 0)
         eventually(cluster.leader, wrong)
         channel.basic_publish("", "q", b"after", PERSISTENT)
+        tokens = issuer.token("read:*/*"), issuer.token("read:*/*", seconds=-600)
+        assert [is_let_in(witness, token) for token in tokens] == [True, False]
         eventually(lambda: transfer(leader).returncode, 0)
         eventually(cluster.leader, leader)
         assert [channel.basic_get("q")[2] for _ in range(2)] == [b"before", b"after"]
@@ -234,6 +246,29 @@ def test_a_voter_that_is_behind_keeps_a_leader_waiting_until_it_knows_it_or_for_
             set_clock(behind, "+0")
         assert cluster.leader(seconds=30 if is_set else 90) is right
         assert ("nobody has said whose time is right" in cluster.says(right.name)) is not is_set
+
+
+def test_a_voter_that_has_taken_the_time_speaks_for_that_and_not_for_its_clock():
+    with Cluster() as cluster:
+        cluster.wait_for_voters(3)
+        right = cluster.leader()
+        corrected, wrong = (node for node in cluster.running() if node is not right)
+        for node in corrected, wrong:
+            node.end()
+            set_clock(node, "+1h")
+            cluster.start(node.name)
+            eventually(lambda: "it begins anew with theirs" in cluster.says(corrected.name), True)
+            eventually(lambda: ctl(right, "await_online_nodes", "3").returncode, 0)
+            cluster.wait_for_voters(3)
+        # It lacks something, so the other one is elected.
+        corrected.freeze()
+        (channel := connect(right.amqp).channel()).confirm_delivery()
+        channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-message-ttl": 1_800_000})
+        for _ in range(32):
+            channel.basic_publish("", "q", bytes(MIB), PERSISTENT)
+        right.end()
+        corrected.signal(signal.SIGCONT)
+        eventually(lambda: "it waits before it lets clients in" in cluster.says(wrong.name), True)
 
 
 def test_disks_are_checked_no_faster_than_allowed():

@@ -1,13 +1,16 @@
 """Disks that take seconds for a sync, or for ever."""
 
 import contextlib
+import os
 import shutil
+import signal
 import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from pika.exceptions import ConnectionClosedByBroker
 
 from nodes import BINARY, Cluster, Node, fetch, scrape
 from test_cluster import patiently
@@ -43,6 +46,38 @@ def test_one_is_elected_although_that_takes_a_slow_disk(cluster: Cluster):
     with slow(follower, 1.5):
         leader.end()
         cluster.leader(60)
+
+
+def test_a_leader_that_stops_does_not_wait_for_its_charts(cluster: Cluster):
+    leader = cluster.leader()
+    with slow(leader, FOR_EVER, "history"), pytest.raises(ConnectionClosedByBroker, match="320"):
+        connection = connect(leader.amqp)
+        leader.signal(signal.SIGTERM)
+        connection.sleep(20)
+
+
+@pytest.mark.parametrize("part", ["leads", "follows"])
+def test_a_configuration_that_takes_long_to_read_holds_up_nobody(part):
+    with Cluster(begins=False) as cluster:
+        for name, node in cluster.nodes.items():
+            node.data.with_suffix(".toml").touch()
+            node.options = ["--config", node.data.with_suffix(".toml")]
+            cluster.start(name)
+        cluster.wait_for_voters(3)
+        node, leader = one_that(cluster, part), cluster.leader()
+        (channel := connect(node.amqp).channel()).confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        (file := node.data.with_suffix(".toml")).unlink()
+        os.mkfifo(file)
+        node.signal(signal.SIGHUP)
+        with open(file, "w") as pipe:
+            time.sleep(3)
+            assert not any("nothing is heard" in cluster.says(name) for name in "abc")
+            # No majority is without it.
+            next(other for other in cluster.running() if other not in (node, leader)).end()
+            channel.basic_publish("", "q", b"meanwhile", PERSISTENT)
+            pipe.write("[limits]\nvhosts = 7\n")
+        eventually(lambda: 'key="limits.vhosts"' in cluster.says(node.name), True)
 
 
 def test_nobody_counts_on_a_node_that_follows_while_its_disk_hangs(cluster: Cluster):

@@ -99,6 +99,13 @@ class Configured(CtlTest):
         self.assertIn("debug", str(values["log.level"]))
         self.assertNotIn("3", str(values["queues.shards"]["value"]))
 
+    def test_the_environment_has_what_operators_have_set(self):
+        self.works("set_vm_memory_high_watermark", "absolute", "900000000")
+        self.works("set_log_level", "debug")
+        values = self.works("environment", "--json").json()
+        self.assertEqual(values["memory.high_watermark"], {"value": "900000000", "origin": "set_vm_memory_high_watermark"})
+        self.assertEqual(values["log.level"], {"value": '"debug"', "origin": "set_log_level"})
+
     def test_the_levels_of_parts_hold_whichever_is_read_again(self):
         def is_told() -> bool:
             before = (self.broker.path / "log").stat().st_size

@@ -90,8 +90,10 @@ impl Transaction {
             self.held.of_all.all.bytes() + bytes
         };
         if own + bytes > HELD_MIN && counted > all_max {
+            // Its watermark may have been higher.
+            let doubt = if may_have_taken { "; a commit that was under way may have been made" } else { "" };
             return Err(format!(
-                "all transactions together may hold {all_max} bytes of publishes, half of memory.high_watermark (a quarter in a cluster)"
+                "all transactions together may hold {all_max} bytes of publishes, half of memory.high_watermark (a quarter in a cluster){doubt}"
             ));
         }
         self.bytes += bytes;

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use crate::config::Config;
 use crate::log::{CommitError, LogError, SyncMode};
 use crate::model::claim::Claims;
+use crate::model::ids::Timestamp;
 use crate::raft::ALL;
 
 use super::super::{ServerError, failed_log, settings, signals, wal_writer};
 use super::custody::Custody;
 use super::space::{Clog, Remedy};
-use super::timekeeping::DOUBTING;
+use super::timekeeping::{DOUBTING, Doubt};
 use super::upkeep::Upkeep;
 use super::{BEAT, Cluster, RETRY, data, forcing, number_of};
 
@@ -27,8 +28,7 @@ const CLAIMING: Duration = Duration::from_secs(2);
 struct Claiming {
     /// The term, and when the wait ends.
     wait: Option<(u64, Instant)>,
-    /// Since when another voter speaks against the time of this node. A new term does not prolong that wait.
-    doubted: Option<Instant>,
+    doubt: Doubt,
     /// That wait was in vain, and the log has been told.
     has_given_up: bool,
 }
@@ -38,6 +38,7 @@ impl Claiming {
         let (is_to_lead, term) = (cluster.is_to_lead() && !signals::is_to_stop(), cluster.view().borrow().term);
         self.wait.take_if(|(of, _)| !is_to_lead || *of != term);
         if !is_to_lead {
+            self.doubt.pause();
             return false;
         }
         let (_, until) = *self.wait.get_or_insert_with(|| {
@@ -48,24 +49,24 @@ impl Claiming {
         let trusts_time = match cluster.doubters_of_time() {
             _ if cluster.is_outvoted_in_time() => false,
             None => true,
-            Some(nodes) if nodes.is_empty() => is_late,
-            Some(nodes) => self.has_waited_beside(&nodes),
+            // That a witness has begun anew, and not spoken yet, is no answer.
+            Some(nodes) if nodes.is_empty() && !self.doubt.has_begun() => is_late,
+            Some(nodes) => self.has_waited_beside(&nodes, cluster.clock.now()),
         };
         trusts_time && (is_late || cluster.missing_claims().is_none())
     }
 
-    fn has_waited_beside(&mut self, behind: &[String]) -> bool {
+    fn has_waited_beside(&mut self, behind: &[String], now: Timestamp) -> bool {
         let behind = behind.join(", ");
-        let since = self.doubted.get_or_insert_with(|| {
+        if !self.doubt.has_begun() {
             tracing::warn!(
                 behind,
                 seconds = DOUBTING.as_secs(),
                 "the time of this node is far ahead of another's, and if it is wrong messages expire early: it waits before it lets \
                  clients in; set the clock that is wrong, or start another voter"
             );
-            Instant::now()
-        });
-        let has_waited = since.elapsed() >= DOUBTING;
+        }
+        let has_waited = self.doubt.is_over(now);
         if has_waited && !std::mem::replace(&mut self.has_given_up, true) {
             tracing::error!(
                 behind,

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -32,9 +33,7 @@ const PATIENCE_EACH: Duration = Duration::from_secs(1);
 /// The room of all connections.
 #[derive(Clone, Debug)]
 pub(super) struct Budget {
-    left: Arc<Semaphore>,
-    all: u32,
-    turns: Arc<Semaphore>,
+    shares: Arc<ArcSwap<Shares>>,
     /// Has a receiver for each connection that waits for room.
     waiters: watch::Sender<()>,
 }
@@ -42,10 +41,35 @@ pub(super) struct Budget {
 impl Budget {
     /// Of a node with this watermark, in bytes. One message alone may be larger.
     pub(super) fn new(watermark: u64) -> Self {
-        let all = u32::try_from(watermark / WATERMARK_SHARE / LARGE as u64).unwrap_or(u32::MAX).clamp(1, 1 << 24);
+        Self { shares: Arc::new(ArcSwap::from_pointee(Shares::new(watermark))), waiters: watch::Sender::default() }
+    }
+
+    /// The node has this watermark from now on. What has room, or waits for it, ends with what it began with: a smaller budget might never have enough.
+    pub(super) fn limit(&self, watermark: u64) {
+        if self.shares.load().all != Shares::all_of(watermark) {
+            self.shares.store(Arc::new(Shares::new(watermark)));
+        }
+    }
+}
+
+/// What there is under one watermark.
+#[derive(Debug)]
+struct Shares {
+    left: Arc<Semaphore>,
+    all: u32,
+    turns: Arc<Semaphore>,
+}
+
+impl Shares {
+    fn new(watermark: u64) -> Self {
+        let all = Self::all_of(watermark);
         let [left, turns] =
             [all, (all / TURN_COST).clamp(1, TURNS_MAX)].map(|count| Arc::new(Semaphore::new(count as usize)));
-        Self { left, all, turns, waiters: watch::Sender::default() }
+        Self { left, all, turns }
+    }
+
+    fn all_of(watermark: u64) -> u32 {
+        u32::try_from(watermark / WATERMARK_SHARE / LARGE as u64).unwrap_or(u32::MAX).clamp(1, 1 << 24)
     }
 
     /// What a frame of so many bytes takes of it.
@@ -66,6 +90,8 @@ enum Turn {
 /// The room of one connection: for one frame at a time.
 pub(super) struct Room {
     budget: Budget,
+    /// Those of which it has something, or waits for it.
+    shares: Arc<Shares>,
     /// With the number of its frame.
     taken: Option<(u64, OwnedSemaphorePermit)>,
     /// Likewise.
@@ -78,7 +104,8 @@ pub(super) struct Room {
 
 impl Room {
     pub(super) fn new(budget: &Budget) -> Self {
-        Self { budget: budget.clone(), taken: None, awaited: None, turn: None, due: None }
+        let shares = budget.shares.load_full();
+        Self { budget: budget.clone(), shares, taken: None, awaited: None, turn: None, due: None }
     }
 
     /// Whether more may be read of what comes, while so many bytes wait for the client. Gives back what is not needed any more.
@@ -93,6 +120,9 @@ impl Room {
         self.due = unread.map(|(_, taken)| self.due.unwrap_or_else(|| Instant::now() + patience(taken)));
         self.awaited.take_if(|(number, _)| !is_taken(*number));
         self.turn.take_if(|(number, _)| !is_taken(*number));
+        if self.taken.is_none() && self.awaited.is_none() && incoming.is_some_and(|it| it.length >= MEDIUM) {
+            self.shares = self.budget.shares.load_full();
+        }
         match incoming {
             Some(Incoming { length: LARGE.., .. }) => self.taken.as_ref().is_some_and(|(number, _)| is_taken(*number)),
             Some(Incoming { length: MEDIUM.., number }) => self.has_turn(number),
@@ -108,7 +138,7 @@ impl Room {
         let Some(Incoming { number, length: length @ LARGE.. }) = incoming else { return true };
         // What was put aside for it is free again.
         self.awaited = None;
-        let Ok(mut room) = Arc::clone(&self.budget.left).try_acquire_many_owned(self.budget.count(length)) else {
+        let Ok(mut room) = Arc::clone(&self.shares.left).try_acquire_many_owned(self.shares.count(length)) else {
             return false;
         };
         // The client has no time to read what came before.
@@ -119,7 +149,7 @@ impl Room {
 
     /// Or waits for one from now on.
     fn has_turn(&mut self, number: u64) -> bool {
-        let turns = &self.budget.turns;
+        let turns = &self.shares.turns;
         let (_, turn) = self.turn.get_or_insert_with(|| match Arc::clone(turns).try_acquire_owned() {
             Ok(permit) => (number, Turn::Had { _permit: permit }),
             Err(_) => (number, Turn::Awaited(Box::pin(Arc::clone(turns).acquire_owned()))),
@@ -154,9 +184,9 @@ impl Room {
         }
         let wanted = incoming.filter(|incoming| incoming.length >= LARGE && self.taken.is_none());
         let Some(Incoming { number, length }) = wanted else { return std::future::pending().await };
-        let budget = &self.budget;
+        let (budget, shares) = (&self.budget, &self.shares);
         let (_, awaited) = self.awaited.get_or_insert_with(|| {
-            let (left, count, waits) = (Arc::clone(&budget.left), budget.count(length), budget.waiters.subscribe());
+            let (left, count, waits) = (Arc::clone(&shares.left), shares.count(length), budget.waiters.subscribe());
             let awaited = async move {
                 let _waits = waits;
                 left.acquire_many_owned(count).await
@@ -216,6 +246,18 @@ mod tests {
         assert!(is_admitted(&mut first, frame).await && !is_admitted(&mut busy, frame).await);
         drop(first);
         assert!(!is_admitted(&mut late, frame).await && is_admitted(&mut busy, frame).await);
+    }
+
+    #[tokio::test]
+    async fn another_watermark_holds_for_what_comes_next_and_strands_nobody() {
+        let budget = Budget::new(4 * WATERMARK_SHARE * LARGE as u64);
+        let frame = |number, count| Some(Incoming { number, length: count * LARGE });
+        let [mut first, mut waiting, mut late] = [(); 3].map(|()| Room::new(&budget));
+        assert!(is_admitted(&mut first, frame(1, 2)).await && !is_admitted(&mut waiting, frame(1, 4)).await);
+        budget.limit(0);
+        assert!(is_admitted(&mut first, frame(2, 1)).await && is_admitted(&mut waiting, frame(1, 4)).await);
+        drop(waiting);
+        assert!(!is_admitted(&mut late, frame(1, 1)).await);
     }
 
     #[tokio::test]

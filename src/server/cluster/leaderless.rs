@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use serde_json::Value;
+use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
@@ -64,10 +65,13 @@ impl Api {
         self.answers_at_once.store(is_hopeless || fruitless >= FRUITLESS_BEATS, Ordering::Relaxed);
     }
 
-    /// A node leads: the memory is given back, unless somebody has just asked.
-    pub(super) fn forget(&self, now_ms: u64) {
-        if let Ok(mut made) = self.made.try_lock() {
-            made.take_if(|made| made.used_ms + KEPT_MS < now_ms);
+    /// A node leads: the memory is given back, unless somebody has just asked. A thread of that runtime does it: with a million definitions it takes
+    /// longer than the others wait for a beat.
+    pub(super) fn forget(&self, now_ms: u64, runtime: &Handle) {
+        if let Ok(mut made) = self.made.try_lock()
+            && let Some(old) = made.take_if(|made| made.used_ms + KEPT_MS < now_ms)
+        {
+            runtime.spawn_blocking(|| drop(old));
         }
     }
 

@@ -635,7 +635,8 @@ async fn serve(cluster: &Arc<Cluster>, mut stream: Stream, greeting: Greeting, t
         }
         Purpose::Excerpts => excerpts::give(cluster, stream).await,
         purpose => {
-            let _entered = cluster.others.enter();
+            let is_of_api = matches!(purpose, Purpose::Http | Purpose::Local | Purpose::Definitions);
+            let _entered = if is_of_api { &cluster.http } else { &cluster.others }.enter();
             let Ok(stream) = stream.moved() else { return };
             if let Purpose::Trunk { serial, is_new } = purpose {
                 cluster.trunks.accept(cluster, &greeting, (serial, is_new), stream);

@@ -135,6 +135,8 @@ pub(super) struct Cluster {
     clock: Clock,
     /// Where nodes speak with each other: whatever clients ask for, they are heard.
     runtime: Handle,
+    /// Where requests over HTTP are answered.
+    http: Handle,
     /// Where everything else runs.
     others: Handle,
     /// Its name and the address where others reach it.
@@ -231,7 +233,7 @@ impl Cluster {
         disk: &Arc<Disk>,
         options: log::Options,
         observer: Observer,
-        runtime: &Handle,
+        [http, runtime]: [&Handle; 2],
     ) -> Result<Option<Arc<Self>>, ServerError> {
         let (name, data_dir, failed) = (&config.node.name, &config.node.data_dir, |error| failed_log(config, error));
         let is_reset = data::give_up_as_ordered(data_dir).map_err(failed)?;
@@ -252,6 +254,7 @@ impl Cluster {
             itself: itself.clone(),
             clock,
             runtime: runtime.clone(),
+            http: http.clone(),
             others: Handle::current(),
             own: (name.clone(), address),
             process,
@@ -615,6 +618,7 @@ impl Cluster {
             if heard > heard_before {
                 self.report();
             }
+            self.measure_disk_before_report(count);
             if count.is_multiple_of(REPORT_BEATS) {
                 self.links.read_meters(now);
                 self.report();
@@ -658,7 +662,7 @@ impl Cluster {
     /// No node has led for so many beats.
     fn note_leaderless(&self, beats: u64) {
         if beats == 0 {
-            self.api.forget(self.now_ms());
+            self.api.forget(self.now_ms(), &self.others);
         } else if beats == LEADERLESS_BEATS {
             tracing::warn!("{}", self.why_nobody_leads());
         }

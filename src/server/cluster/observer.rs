@@ -1,7 +1,7 @@
 //! What can be seen of a node from outside while it follows: what it says of itself to the others.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -22,6 +22,8 @@ use super::super::signals::{self, Reason};
 use super::super::tls::Certificates;
 use super::super::{Adjustments, ServerError, advertising, process, reload, settings};
 use super::Cluster;
+use super::orders::TOO_LATE;
+use super::space::FreeSpace;
 
 const UNSCRUBBED: &str =
     "this node is damaged, and gets everything anew as soon as another one leads: its log says what is lost";
@@ -34,6 +36,8 @@ pub(in crate::server) struct Observer {
     /// Without the limits that operators have set: a reload would take those for changes of the files.
     pub(in crate::server) loaded: Arc<Mutex<Loaded>>,
     pub(in crate::server) adjustments: Arc<Mutex<Adjustments>>,
+    /// A broker has taken the configuration, or is about to.
+    pub(in crate::server) has_broker: AtomicBool,
     logging: Arc<Logging>,
     certificates: Certificates,
     /// For connections that are new.
@@ -45,6 +49,7 @@ pub(in crate::server) struct Observer {
     alarms: Mutex<(bool, bool)>,
     /// Bytes, as of the last report.
     disk_limit: AtomicU64,
+    pub(super) free_space: Arc<FreeSpace>,
     pub(in crate::server) sockets: Arc<Sockets>,
 }
 
@@ -73,6 +78,7 @@ impl Observer {
             authentication: Authentication::open(&loaded.config, clock)?,
             loaded: Arc::new(Mutex::new(loaded.clone())),
             adjustments: Arc::clone(adjustments),
+            has_broker: AtomicBool::new(false),
             logging: Arc::clone(logging),
             certificates: certificates.clone(),
             amqp: Arc::new(ArcSwap::from_pointee(settings::amqp(&loaded.config))),
@@ -81,6 +87,7 @@ impl Observer {
             charts: Charts::new(&loaded.config),
             alarms: Mutex::default(),
             disk_limit: AtomicU64::new(0),
+            free_space: FreeSpace::new(&loaded.config.node.data_dir),
             sockets: Arc::new(Sockets::new(service)),
         })
     }
@@ -103,11 +110,13 @@ impl Observer {
 
     /// Reads the configuration and the certificates again.
     pub(in crate::server) fn reload(&self) -> Result<Reloaded, String> {
-        let mut loaded = self.loaded.lock();
-        let reloaded = reload::read_again(&mut loaded, &self.logging);
-        self.amqp.store(Arc::new(settings::amqp(&loaded.config)));
-        reloaded.iter().for_each(|reloaded| self.adjustments.lock().note_reload(reloaded, &loaded));
-        drop(loaded);
+        // The files may take so long that a broker has begun with the values before, and this knows of none.
+        let is_in_time = || if self.has_broker.load(Ordering::SeqCst) { Err(TOO_LATE.to_owned()) } else { Ok(()) };
+        let reloaded = reload::read_again(&self.loaded, &self.logging, is_in_time).map(|(loaded, reloaded)| {
+            self.amqp.store(Arc::new(settings::amqp(&loaded.config)));
+            self.adjustments.lock().note_reload(&reloaded, &loaded);
+            reloaded
+        });
         reload::with_certificates(reloaded, &self.certificates)
     }
 
@@ -127,7 +136,7 @@ impl Observer {
             }
             Order::Reset => unreachable!("that is for the node as a part of its cluster"),
             Order::ForceReset => Err("that is for a node without a leader".to_owned()),
-            Order::Configuration => Ok(process::describe(&self.loaded.lock())),
+            Order::Configuration => Ok(process::describe(&self.loaded.lock(), &self.adjustments.lock())),
             Order::SetLogLevel(_) | Order::LogTail(_) | Order::RotateLogs => {
                 process::order_log(Arc::clone(&self.logging), order).await
             }
@@ -145,7 +154,7 @@ impl Observer {
     /// All but its position in the log.
     pub(super) fn report(&self, cluster: &Cluster) -> NodeReport {
         let listeners = self.sockets.open();
-        let log = (&cluster.log, &*self.scrubber);
+        let log = (&cluster.log, &*self.scrubber, self.free_space.bytes());
         let seen =
             process::seen(&self.loaded(), &self.logging, log, cluster.client_facts(), (self.clock, self.started_ms));
         NodeReport {

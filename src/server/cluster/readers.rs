@@ -41,14 +41,25 @@ pub(super) struct Reading {
     turns: Arc<Semaphore>,
     /// Bytes of chunks that they hold.
     held: AtomicU64,
-    held_max: u64,
+    held_max: AtomicU64,
 }
 
 impl Reading {
     /// Of a node with this watermark, in bytes.
     pub(super) fn new(watermark: u64) -> Self {
-        let held_max = NODE_MAX.min(watermark / WATERMARK_SHARE);
-        Self { turns: Arc::new(Semaphore::new(READS_MAX)), held: AtomicU64::new(0), held_max }
+        let reading =
+            Self { turns: Arc::new(Semaphore::new(READS_MAX)), held: AtomicU64::new(0), held_max: AtomicU64::new(0) };
+        reading.limit(watermark);
+        reading
+    }
+
+    /// The node has this watermark from now on.
+    pub(super) fn limit(&self, watermark: u64) {
+        self.held_max.store(NODE_MAX.min(watermark / WATERMARK_SHARE), Ordering::Relaxed);
+    }
+
+    fn left(&self) -> u64 {
+        self.held_max.load(Ordering::Relaxed).saturating_sub(self.held.load(Ordering::Relaxed))
     }
 }
 
@@ -156,7 +167,7 @@ impl Readers {
 
     async fn read_in_turn(&self, stream: QueueId, from: u64, wanted: u64) -> Option<Vec<Arc<Chunk>>> {
         let turn = Arc::clone(&self.cluster.reading.turns).acquire_owned().await.ok()?;
-        let left = self.cluster.reading.held_max.saturating_sub(self.cluster.reading.held.load(Ordering::Relaxed));
+        let left = self.cluster.reading.left();
         if left == 0 || self.held >= CONNECTION_MAX || self.cluster.observer.is_short_of_memory() {
             return None;
         }

@@ -135,6 +135,11 @@ impl Cluster {
         // All that comes in here goes there.
         self.clients.intakes.limit(if is_short_there { u64::MAX } else { used }, own.facts.memory_limit);
         self.clients.intakes.limit_backlog(self.house().is_none().then_some(own.facts.memory_limit));
+        if let watermark @ 1.. = own.facts.memory_limit {
+            self.clients.kept.limit(watermark);
+            self.clients.large.limit(watermark);
+            self.reading.limit(watermark);
+        }
     }
 
     /// Puts the alarms of other nodes in force.

@@ -1,13 +1,15 @@
 //! The disk of a node that follows: the others hear at once that it runs short, and it does not stay full of what they have dropped.
 
-use std::sync::atomic::Ordering;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::disk::free_space;
 use crate::log::Copies;
 use crate::management::{ClusterNode, NodeReport};
 
-use super::super::alarms;
-use super::{Cluster, data, number_of, short_name};
+use super::{Cluster, REPORT_BEATS, data, number_of, short_name};
 
 /// Looks at which all has to speak for it before a node gives up what it has: ten seconds. Not by the clock: a process that was frozen
 /// for so long knows nothing new of the others.
@@ -39,10 +41,50 @@ impl Cluster {
 
     /// Tells the others of a disk alarm that is new: until the next report a fast disk takes more than its limit leaves.
     pub(super) fn look_at_disk(&self) {
-        let is_short = |limit| self.log.is_short() || alarms::is_below(&self.data_dir, limit);
+        let is_short = |limit| self.observer.free_space.measure() < limit || self.log.is_short();
         if self.observer.unreached_disk_limit().is_some_and(is_short) {
             self.report();
         }
+    }
+
+    /// To be called with each beat.
+    pub(super) fn measure_disk_before_report(&self, beats: u64) {
+        let space = &self.observer.free_space;
+        if (beats + 1).is_multiple_of(REPORT_BEATS) && !space.is_asked.swap(true, Ordering::Relaxed) {
+            let space = Arc::clone(space);
+            self.others.spawn_blocking(move || {
+                space.measure();
+                space.is_asked.store(false, Ordering::Relaxed);
+            });
+        }
+    }
+}
+
+/// What the system has said last of the free space. A file system across a network takes its time for that, and no beat is to wait.
+pub(super) struct FreeSpace {
+    directory: PathBuf,
+    bytes: AtomicU64,
+    /// A thread is about to measure it for the next report.
+    is_asked: AtomicBool,
+}
+
+impl FreeSpace {
+    pub(super) fn new(directory: &Path) -> Arc<Self> {
+        let space =
+            Self { directory: directory.to_owned(), bytes: AtomicU64::new(0), is_asked: AtomicBool::new(false) };
+        space.measure();
+        Arc::new(space)
+    }
+
+    /// As many as there can be if the system does not say.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    fn measure(&self) -> u64 {
+        let bytes = free_space(&self.directory).unwrap_or(u64::MAX);
+        self.bytes.store(bytes, Ordering::Relaxed);
+        bytes
     }
 }
 

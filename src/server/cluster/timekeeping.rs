@@ -20,6 +20,31 @@ const AGREEMENT_MS: u64 = 10_000;
 /// How long an elected node waits for voters that can tell whether it is ahead: machines come back one by one after a power cut.
 pub(super) const DOUBTING: Duration = Duration::from_secs(60);
 
+/// That wait. A new term does not begin it anew, and it stands still while the node is not elected: no voter that was away has been waited for then.
+#[derive(Default)]
+pub(super) struct Doubt {
+    /// None until another voter has spoken against the time of this node.
+    waited: Option<Duration>,
+    /// Up to when that is counted.
+    looked: Option<Timestamp>,
+}
+
+impl Doubt {
+    pub(super) fn has_begun(&self) -> bool {
+        self.waited.is_some()
+    }
+
+    pub(super) fn is_over(&mut self, now: Timestamp) -> bool {
+        let waited = self.waited.get_or_insert_default();
+        *waited += Duration::from_millis(self.looked.replace(now).map_or(0, |then| now.0 - then.0));
+        *waited >= DOUBTING
+    }
+
+    pub(super) fn pause(&mut self) {
+        self.looked = None;
+    }
+}
+
 /// Those of the other voters whose time lies far back, unless most voters are known to have one that does not. Then this node may be ahead, and
 /// its broker would drop messages and segments as it begins. One that is away counts by what was heard of it last.
 fn behind_in_doubt(others: &[u16], times_ahead: &BTreeMap<u16, i64>) -> Option<Vec<u16>> {
@@ -65,7 +90,7 @@ impl Cluster {
         let own = number_of(&self.own.0);
         let others: Vec<u16> = self.members().voters().map(|voter| voter.node.0).filter(|node| *node != own).collect();
         let mut times_ahead = self.links.times_ahead();
-        for (node, (report, _)) in &*self.reports.lock() {
+        for (node, (report, _)) in self.reports.lock().iter().filter(|(_, (report, _))| !report.facts.has_taken_time) {
             // One whose system's clock has been put forward since its start does not speak against that time.
             let set_ms = report.facts.clock_ahead_seconds.min(0).saturating_mul(-1000);
             times_ahead.entry(*node).and_modify(|ms| *ms = ms.saturating_add(set_ms));
@@ -209,6 +234,15 @@ mod tests {
             let nodes: Vec<u16> = words().map(|(node, _)| node).collect();
             assert_eq!(behind_in_doubt(&nodes, &times), expected, "{others}");
         }
+    }
+
+    #[test]
+    fn only_the_time_counts_in_which_a_node_is_elected() {
+        let mut doubt = Doubt::default();
+        assert!(!doubt.is_over(Timestamp(0)) && !doubt.is_over(Timestamp(5000)) && doubt.has_begun());
+        doubt.pause();
+        assert!(!doubt.is_over(Timestamp(200_000)) && !doubt.is_over(Timestamp(254_999)));
+        assert!(doubt.is_over(Timestamp(255_000)));
     }
 
     #[test]
