@@ -53,7 +53,14 @@ pub struct Moved {
     pub gone: u64,
 }
 
-type Held = (Chosen, Message, Option<Arc<DeathHistory>>);
+/// A message that is out of its place.
+#[derive(Debug)]
+pub(super) struct Held {
+    pub(super) chosen: Chosen,
+    pub(super) message: Message,
+    pub(super) deaths: Option<Arc<DeathHistory>>,
+    pub(super) has_record: bool,
+}
 
 /// A move under way, as shards see it.
 #[derive(Debug)]
@@ -92,8 +99,9 @@ pub(super) struct Landing {
     pub(super) queues: Vec<QueueId>,
     pub(super) message: Message,
     pub(super) deaths: Option<Arc<DeathHistory>>,
-    /// No other shard gets it after this one.
-    pub(super) is_last: bool,
+    /// No other shard gets it after this one, and it has a record. An index without one may be given to another message by the next
+    /// leader, which a node that is being filled may have before it reads that the first is settled.
+    pub(super) ends_record: bool,
 }
 
 /// While it lives, a broker that winds down waits: messages may be in some of their new queues, and still in their old one.
@@ -136,9 +144,9 @@ impl Broker {
         moved.told(1).await;
         let mut lifted = std::mem::take(&mut *moved.lifted.lock());
         // Those that had to be read were lifted last.
-        lifted.sort_by_key(|(chosen, ..)| places[&chosen.home.index]);
+        lifted.sort_by_key(|Held { chosen, .. }| places[&chosen.home.index]);
         let mut homes: BTreeMap<u64, Home> =
-            lifted.iter().map(|(chosen, ..)| (chosen.home.index, chosen.home)).collect();
+            lifted.iter().map(|Held { chosen, .. }| (chosen.home.index, chosen.home)).collect();
         let found = homes.len() as u64;
         self.land(&moved, lifted).await;
         let fates = std::mem::take(&mut *moved.fates.lock());
@@ -163,7 +171,7 @@ impl Broker {
         let mut ahead: Vec<(Held, BTreeMap<u16, Vec<QueueId>>)> = Vec::new();
         for held in lifted {
             let mut shards: BTreeMap<u16, Vec<QueueId>> = BTreeMap::new();
-            for queue in &held.0.queues {
+            for queue in &held.chosen.queues {
                 shards.entry(self.shard_of(*queue)).or_default().push(*queue);
             }
             ahead.push((held, shards));
@@ -190,11 +198,12 @@ impl Broker {
 }
 
 /// A message as it arrives.
-fn landing((chosen, message, deaths): &Held, queues: Vec<QueueId>, is_last: bool) -> Landing {
+fn landing(held: &Held, queues: Vec<QueueId>, is_last: bool) -> Landing {
+    let Held { chosen, message, deaths, has_record } = held;
     let address = Address { exchange: &chosen.exchange, routing_key: &chosen.routing_key };
     let message = message.rewritten(&mut Vec::new(), address, &message.properties());
     let deaths = deaths.as_ref().map(|deaths| Arc::new(deaths.moved()));
-    Landing { index: chosen.home.index, queues, message, deaths, is_last }
+    Landing { index: chosen.home.index, queues, message, deaths, ends_record: is_last && *has_record }
 }
 
 impl Move {

@@ -48,6 +48,22 @@ impl Stored {
         stored
     }
 
+    fn empty() -> Self {
+        Self { fifo: Fifo::new(Arc::default(), Durability::Durable, Timestamp(0)), messages: BTreeMap::new() }
+    }
+
+    fn publish(&mut self, expiration_ms: Option<u64>) {
+        let number = self.fifo.next_index();
+        let message = message_of(&number.to_string(), 0, Some(2), 100);
+        self.messages.insert(number, message.clone());
+        self.apply(Command::Enqueue(Publish {
+            message,
+            expiration_ms,
+            origin: PublishOrigin::Untracked,
+            deaths: None,
+        }));
+    }
+
     /// Carries a command out, and loads what the queue asks for.
     fn apply(&mut self, command: Command) -> Reply {
         let mut effects = Vec::new();
@@ -81,7 +97,7 @@ impl Stored {
                 break lifted;
             }
         };
-        let Lifted::Message(message, _) = lifted else { panic!("{lifted:?} at {home:?}") };
+        let Lifted::Message { message, .. } = lifted else { panic!("{lifted:?} at {home:?}") };
         self.fifo.shed();
         assert_eq!(message.routing_key(), home.index.to_string().as_bytes());
         assert!(matches!(self.fifo.lift(Timestamp(0), MOVER, home, &mut Vec::new()), Lifted::Gone));
@@ -217,14 +233,8 @@ fn a_queue_is_not_empty_while_a_message_is_being_moved() {
 
 #[test]
 fn a_message_that_comes_back_between_blocks_that_are_being_read_is_not_taken_for_lost() {
-    let fifo = Fifo::new(Arc::default(), Durability::Durable, Timestamp(0));
-    let mut stored = Stored { fifo, messages: BTreeMap::new() };
-    for number in 1..=512 {
-        let message = message_of(&number.to_string(), 0, Some(2), 100);
-        stored.messages.insert(number, message.clone());
-        let origin = PublishOrigin::Untracked;
-        stored.apply(Command::Enqueue(Publish { message, expiration_ms: None, origin, deaths: None }));
-    }
+    let mut stored = Stored::empty();
+    (0..512).for_each(|_| stored.publish(None));
     let home = stored.walk(&mut Random::new(1), 255)[0];
     stored.lift(home);
     stored.fifo.flushed(MessageIndex(512));
@@ -239,4 +249,30 @@ fn a_message_that_comes_back_between_blocks_that_are_being_read_is_not_taken_for
     assert_eq!(loads.iter().filter(|effect| matches!(effect, Effect::Load { .. })).count(), 2);
     stored.load(loads);
     assert_eq!(stored.walk(&mut Random::new(1), 0).len(), 512);
+}
+
+#[test]
+fn a_message_that_is_put_back_does_not_hide_that_those_behind_it_expire() {
+    for count in [1, 600] {
+        let mut stored = Stored::empty();
+        stored.publish(None);
+        let home = stored.walk(&mut Random::new(1), 0)[0];
+        stored.lift(home);
+        (0..count).for_each(|_| stored.publish(Some(10)));
+        stored.put_back(home);
+        stored.fifo.apply(Timestamp(20), Command::Tick, &mut OpenGate, &mut Vec::new());
+        assert_eq!(stored.fifo.counts().ready, 1);
+    }
+}
+
+#[test]
+fn one_that_was_delivered_after_the_look_is_put_back_as_such() {
+    let (mut stored, get) = (Stored::empty(), Command::Get { holder: HOLDER, no_ack: false });
+    stored.publish(None);
+    let home = stored.walk(&mut Random::new(1), 0)[0];
+    stored.apply(get.clone());
+    stored.apply(Command::Settle { consumer: HOLDER, indexes: vec![MessageIndex(1)], outcome: SettleOutcome::Requeue });
+    stored.lift(home);
+    stored.put_back(home);
+    assert!(matches!(stored.apply(get), Reply::Got { redelivered: true, .. }));
 }

@@ -622,7 +622,7 @@ impl Fifo {
             return Reply::InUse;
         }
         // What is being moved may come back.
-        if if_empty && self.unacked.iter().any(|(_, unacked)| unacked.hold == Hold::Lifted) {
+        if if_empty && self.unacked.iter().any(|(_, unacked)| matches!(unacked.hold, Hold::Lifted { .. })) {
             return Reply::NotEmpty;
         }
         let ready = self.ready.len();

@@ -38,7 +38,10 @@ pub(super) enum Hold {
     /// Its holder acknowledges nothing, and is a client of another node: until that has it, it must not be lost with this one.
     InTransit,
     /// It is being moved. It may go back into a block, so it stays whole.
-    Lifted,
+    Lifted {
+        /// It was among those that had been delivered and given back.
+        came_back: bool,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -71,7 +74,7 @@ impl UnackedMap {
     pub(super) fn shed(&mut self, may: impl Fn(u64, &Entry) -> bool) {
         let window = (self.base..).zip(&mut self.window).filter_map(|(index, slot)| Some((index, slot.as_mut()?)));
         for (index, unacked) in window.chain(self.stragglers.iter_mut().map(|(index, unacked)| (*index, unacked))) {
-            if unacked.hold != Hold::Lifted && may(index, &unacked.entry) {
+            if !matches!(unacked.hold, Hold::Lifted { .. }) && may(index, &unacked.entry) {
                 self.census.shed(&mut unacked.entry);
             }
         }

@@ -18,7 +18,7 @@ use crate::queue::{Command, Lifted, Publish, PublishOrigin};
 
 use super::super::envelope::Arrival;
 use super::super::link::LinkGate;
-use super::super::moving::{Chosen, Fate, Landing, Move};
+use super::super::moving::{Chosen, Fate, Held, Landing, Move};
 use super::super::outbox::Outbox;
 use super::super::topology::Topology;
 use super::Shard;
@@ -52,8 +52,8 @@ impl Shard {
         let mut lifted = Vec::new();
         lifting.wanted.retain(|chosen| {
             match owned.machine.lift(now, lifting.moved.holder, chosen.home, &mut self.effects) {
-                Lifted::Message(message, deaths) => {
-                    lifted.push((chosen.clone(), message, deaths));
+                Lifted::Message { message, deaths, has_record } => {
+                    lifted.push(Held { chosen: chosen.clone(), message, deaths, has_record });
                     false
                 }
                 Lifted::Later => true,
@@ -104,7 +104,8 @@ impl Shard {
         for landing in landings {
             let mut fate = moved.fates.lock().remove(&landing.index).unwrap_or_default();
             let arrival = self.land_one((&landing, &mut fate), now, topology);
-            let record = (fate.has_arrived() && landing.is_last).then_some((moved.source, MessageIndex(landing.index)));
+            let record =
+                (fate.has_arrived() && landing.ends_record).then_some((moved.source, MessageIndex(landing.index)));
             if let Arrival::Waits(number) = arrival {
                 moved.awaited.fetch_add(1, Ordering::Relaxed);
                 self.owe(number, Some(Owed::Move(Arc::clone(&moved.outbox), record)), now, topology);

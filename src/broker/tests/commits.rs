@@ -73,3 +73,31 @@ fn it_is_whole_although_its_client_goes() {
     let answers = pass_on(|bench| assert!(submit(bench, vec![Request::CloseChannel(bench.channel)]).is_empty()));
     assert!(matches!(answers[..], [Event::Answer { answer: Answer::ChannelClosed, .. }]));
 }
+
+#[test]
+fn a_move_settles_no_index_that_the_log_has_never_had() {
+    use std::task::{Context, Poll, Waker};
+
+    use crate::broker::moving::Chosen;
+    use crate::model::browse::{Home, Spot};
+    for (properties, is_written) in [(&[0, 0][..], false), (&[0x10, 0, 2], true)] {
+        let mut bench = Bench::new(2);
+        bench.declare("from", true, &[]);
+        bench.declare("to", false, &[]);
+        let publish = bench.request("", "from", properties);
+        submit(&mut bench, vec![publish]);
+        let home = Home { spot: Spot { lane: 0, at: 1 }, index: 1, redelivered: false };
+        let chosen = Chosen { home, queues: vec![bench.id_of("to")], exchange: Vec::new(), routing_key: Vec::new() };
+        let mut moving = std::pin::pin!(bench.broker.move_messages(bench.id_of("from"), vec![chosen]));
+        let mut bytes = 0;
+        let moved = loop {
+            if let Poll::Ready(moved) = moving.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                break moved;
+            }
+            while bench.broker.finish_turns(NOW) {}
+            bytes += bench.broker.journal.bytes();
+            bench.write();
+        };
+        assert_eq!((moved.arrived, bytes > 0), (1, is_written));
+    }
+}

@@ -1,5 +1,7 @@
 //! Messages that are taken out of the middle of a backlog and may come back to their places.
 
+use std::iter;
+
 use super::super::weight::Weight;
 use super::{Backlog, Block, Entry, HotBlock, Slot};
 use crate::model::ids::Timestamp;
@@ -22,19 +24,21 @@ impl Backlog {
     }
 
     /// Puts a message back that was here. No cold block is around its place. If it has no record, and the others of its block
-    /// have some only so that they can leave memory, those are `forgotten`.
+    /// have some only so that they can leave memory, those are `forgotten`. Expiry and index of those behind it that may have to be
+    /// noted now, as they expire earlier.
     pub(in crate::queue) fn put_back(
         &mut self,
         index: u64,
         entry: Entry,
         is_logged: impl Fn(&Entry) -> bool,
         forgotten: impl FnMut(u64),
-    ) {
+    ) -> Vec<(Timestamp, u64)> {
         let expires = entry.expires;
         let place = self.block_of(index);
         let is_hot = |at: &usize| self.blocks.get(*at).is_some_and(|block| block.hot().is_some());
         let at = [Some(place), place.checked_sub(1)].into_iter().flatten().find(is_hot).unwrap_or_else(|| {
-            self.blocks.insert(place, Block::Hot(HotBlock::default()));
+            let latest = place.checked_sub(1).map_or(Timestamp(0), |before| *self.blocks[before].latest_mut());
+            self.blocks.insert(place, Block::Hot(HotBlock { latest, ..HotBlock::default() }));
             place
         });
         if let Block::Hot(block) = &mut self.blocks[at] {
@@ -45,13 +49,18 @@ impl Backlog {
             block.put_back(index, entry);
         }
         self.latest = self.latest.max(expires);
-        for block in self.blocks.range_mut(at..) {
+        let mut early = Vec::new();
+        for (block, is_own) in self.blocks.range_mut(at..).zip(iter::once(true).chain(iter::repeat(false))) {
+            let behind = block.hot().into_iter().flat_map(HotBlock::entries).filter(|(other, _)| *other > index);
+            early.extend(behind.map(|(other, entry)| (entry.expires, other)).filter(|(other, _)| *other < expires));
             let latest = block.latest_mut();
-            if *latest >= expires {
+            // What comes behind one that expires as late is noted already. In its own block that may be a message which has left.
+            if *latest >= expires && !is_own {
                 break;
             }
-            *latest = expires;
+            *latest = expires.max(*latest);
         }
+        early
     }
 }
 

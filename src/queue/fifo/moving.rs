@@ -15,7 +15,7 @@ use crate::model::message::Message;
 #[derive(Clone, Debug)]
 pub enum Lifted {
     /// It is held until its holder settles it.
-    Message(Message, Option<Arc<DeathHistory>>),
+    Message { message: Message, deaths: Option<Arc<DeathHistory>>, has_record: bool },
     /// It is in the log only: to be asked again after the next `Loaded`.
     Later,
     /// It has left the queue.
@@ -30,12 +30,15 @@ impl Fifo {
             return Lifted::Gone;
         }
         self.renew_lease(now);
+        let came_back = self.ready.has_come_back(home);
         match self.ready.take_at(home, effects) {
             TakenAt::Entry(mut entry) => {
                 self.records.unrecord(home.index, &mut entry.message);
-                let lifted = Lifted::Message(entry.message.clone(), entry.deaths.clone());
+                let has_record = self.records.is_logged(&entry.message);
+                let lifted =
+                    Lifted::Message { message: entry.message.clone(), deaths: entry.deaths.clone(), has_record };
                 let slot = self.consumers.getter(holder, None);
-                self.hold(now, slot, home.index, entry, Hold::Lifted);
+                self.hold(now, slot, home.index, entry, Hold::Lifted { came_back });
                 lifted
             }
             TakenAt::Later => {
@@ -54,9 +57,10 @@ impl Fifo {
             self.request_loads(effects);
             return false;
         }
-        if let Some(Unacked { entry, .. }) = self.unacked.remove(home.index, slot) {
+        if let Some(Unacked { entry, hold, .. }) = self.unacked.remove(home.index, slot) {
             self.consumers.settled(slot, 1);
-            self.ready.put_back(home, entry, &mut self.records);
+            let redelivered = home.redelivered || hold == Hold::Lifted { came_back: true };
+            self.ready.put_back(Home { redelivered, ..home }, entry, &mut self.records);
             // There may be too many now.
             self.untrimmed = true;
         }

@@ -43,6 +43,11 @@ impl Ready {
         TakenAt::Later
     }
 
+    /// Whether a message waits among those that have come back. A look may have found it before it was delivered.
+    pub(in crate::queue) fn has_come_back(&self, home: Home) -> bool {
+        self.lanes.get(usize::from(home.spot.lane)).is_some_and(|lane| lane.returned.contains_key(&home.index))
+    }
+
     /// Whether a message can be put back now. If its neighbours are in the log only, they are loaded first.
     pub(in crate::queue) fn has_room_at(&mut self, home: Home) -> bool {
         let lane = self.lanes.get(usize::from(home.spot.lane));
@@ -70,7 +75,10 @@ impl Ready {
             } else {
                 let durability = self.durability;
                 let is_logged = |entry: &Entry| durability.logs(&entry.message);
-                lane.backlog.put_back(index, entry, is_logged, |index| records.settle_one(index));
+                let early = lane.backlog.put_back(index, entry, is_logged, |index| records.settle_one(index));
+                if self.rules.expiry == ExpiryRule::Anywhere {
+                    self.notes.extend(early.into_iter().map(|(expires, index)| Reverse((expires, index, number))));
+                }
             }
             (number, index)
         };
