@@ -588,6 +588,25 @@ impl Overflowing {
     }
 }
 
+#[test]
+fn a_limit_gets_its_messages_although_the_head_is_read_again_and_again() {
+    let options = |max_length| QueueOptions {
+        quorum: Some(QuorumOptions::default()),
+        dead_letter: Some(DeadLetterTarget { exchange: "x".into(), routing_key: None }),
+        max_length,
+        ..QueueOptions::default()
+    };
+    let mut queue = Overflowing::new(options(None));
+    (0..2300).for_each(|number| queue.publish(if number < 2000 { 5 } else { 1 }, 1024));
+    queue.fifo.page_out(u64::MAX, Reach::Window);
+    queue.apply(Command::Configure(Arc::new(options(Some(2100)))));
+    for _ in 0..100 {
+        queue.answer();
+        queue.fifo.page_out(u64::MAX, Reach::Window);
+    }
+    assert_eq!(queue.dropped.len(), 200);
+}
+
 fn enqueue(fifo: &mut Fifo, priority: u8, size: usize) {
     let message = message_of("m", priority, Some(2), size);
     let publish = Publish { message, expiration_ms: None, origin: PublishOrigin::Untracked, deaths: None };

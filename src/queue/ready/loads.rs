@@ -194,22 +194,29 @@ impl Ready {
     /// Starts loads for messages that are to expire, and for the head of the queue when somebody needs it. `load` is told
     /// the indexes and the memory they will take.
     pub(in crate::queue) fn request_loads(&mut self, for_head: ForHead, reach: Reach, mut load: impl FnMut(Requested)) {
+        // Reading ahead all the time would keep wanted blocks waiting for ever: while one waits, only the head itself goes before it.
+        let loads_max = match self.loads.under_way.len() {
+            count @ 1.. if !self.loads.wanted.is_empty() => {
+                LOADS_MAX.min(count + usize::from(self.is_head_cold() && !self.is_head_loading()))
+            }
+            _ => LOADS_MAX,
+        };
         let Self { lanes, loads, .. } = self;
-        while for_head == ForHead::Needed && loads.under_way.len() < LOADS_MAX {
+        // One at a time: of two the later may be there first, and its dead letters would be, too.
+        while loads.under_way.is_empty() {
+            let Some((number, first)) = loads.wanted.pop_front() else { break };
+            let Some(lane) = lanes.get_mut(usize::from(number)) else { continue };
+            let Some(requested) = lane.backlog.request_wanted(first) else { continue };
+            loads.under_way.push((number, requested.range));
+            load(requested);
+        }
+        while for_head == ForHead::Needed && loads.under_way.len() < loads_max {
             let mut window = Window::of(reach);
             let requested = lanes
                 .present()
                 .rev()
                 .find_map(|(number, lane)| Some((number, lane.backlog.request_ahead(&mut window)?)));
             let Some((number, requested)) = requested else { break };
-            loads.under_way.push((number, requested.range));
-            load(requested);
-        }
-        // One at a time: of two the later may be there first, and its dead letters would be, too.
-        while loads.under_way.is_empty() {
-            let Some((number, first)) = loads.wanted.pop_front() else { break };
-            let Some(lane) = lanes.get_mut(usize::from(number)) else { continue };
-            let Some(requested) = lane.backlog.request_wanted(first) else { continue };
             loads.under_way.push((number, requested.range));
             load(requested);
         }
