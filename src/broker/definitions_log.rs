@@ -80,13 +80,15 @@ pub(super) struct Replayed {
     pub(super) is_complete: bool,
     /// The log is shared, and lacks changes that this node has read from its files.
     pub(super) is_behind_files: bool,
+    /// The queues that they had before those were removed that end with a leader.
+    pub(super) known: BTreeSet<u64>,
 }
 
 impl Replayed {
     /// Of no log.
     pub(super) fn given(metadata: Metadata, is_shared: bool) -> Self {
         let definitions = DefinitionsLog { next_index: 1, is_shared, ..DefinitionsLog::default() };
-        Self { metadata, definitions, is_complete: true, is_behind_files: false }
+        Self { metadata, definitions, is_complete: true, is_behind_files: false, known: BTreeSet::new() }
     }
 
     /// Of a broker that is alone: its newest snapshot, and what the log has beyond that.
@@ -112,7 +114,7 @@ impl Replayed {
             is_due: since_snapshot > 0 && through > 0 && is_complete,
             ..DefinitionsLog::default()
         };
-        Ok(Self { metadata, definitions, is_complete, is_behind_files: false })
+        Ok(Self { metadata, definitions, is_complete, is_behind_files: false, known: BTreeSet::new() })
     }
 
     /// As the log has them that several nodes keep. Where this node was alone, the files of
@@ -180,7 +182,7 @@ impl Replayed {
         // How old the files are is not known; but they may be all that is left of what is missing here.
         definitions.is_due = is_complete;
         definitions.mending = if is_complete { Mending::Possible } else { Mending::Impossible };
-        Ok(Self { metadata, definitions, is_complete, is_behind_files })
+        Ok(Self { metadata, definitions, is_complete, is_behind_files, known: BTreeSet::new() })
     }
 
     /// Of a log that has lost something: messages of no queue may be those of one whose declaration was the last change. No gap tells of

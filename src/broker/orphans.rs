@@ -12,11 +12,11 @@ use super::{memos, tell};
 const DIRECTORY: &str = "damaged";
 const PREFIX: &str = "log-";
 
-/// Takes those out of the logs without a queue that are to stay.
+/// Takes those out of the logs without a queue that are to stay. Of some it is known that their queue `has_ended`.
 pub(super) fn keep(
     disk: &dyn Storage,
     logs: &mut BTreeMap<u64, RecoveredLog>,
-    is_complete: bool,
+    has_ended: impl Fn(u64) -> bool,
     metadata: &mut Metadata,
 ) -> Result<(), LogError> {
     let failed = |action| move |error| LogError::Io { path: format!("the directory {DIRECTORY}/"), action, error };
@@ -26,7 +26,7 @@ pub(super) fn keep(
         metadata.pass_over(QueueId(log));
         let name = format!("{PREFIX}{log}");
         if !noted.contains(&name) {
-            if is_complete || logs[&log].chunks.is_empty() {
+            if has_ended(log) || logs[&log].chunks.is_empty() {
                 continue;
             }
             disk.create(&format!("{DIRECTORY}/{name}")).map_err(failed("write"))?;

@@ -162,6 +162,7 @@ impl Broker {
         claims.drop_contested(&queues.map(|queue| queue.id).collect());
         // Listeners that stay are to hear of what has ended with the last leader.
         metadata.tell_news_of_bindings();
+        replayed.known = queues_of(metadata.topology()).iter().map(|queue| queue.id.0).collect();
         let has_removed_transient = metadata.end_transient(&claims);
         let (is_behind_files, taken) = (replayed.is_behind_files, Taken::of(&claims.connections));
         let found = Found { replayed, log, logs, journal, claims, known, recalled: None };
@@ -208,7 +209,7 @@ impl Broker {
         now: Timestamp,
     ) -> Result<Arc<Self>, OpenError> {
         let Found { replayed, log, logs, journal, claims, known, recalled } = found;
-        let Replayed { mut metadata, definitions, is_complete, .. } = replayed;
+        let Replayed { mut metadata, definitions, is_complete, known: were_known, .. } = replayed;
         let (count, is_shared) = (settings.shards.max(1), definitions.is_shared());
         let mut logs: BTreeMap<u64, RecoveredLog> = logs.into_iter().map(|log| (log.log.0, log)).collect();
         logs.remove(&METADATA.0);
@@ -221,7 +222,7 @@ impl Broker {
         let unused = hand_out(queues, (&log, recalled.is_some()), &mut logs, (&claims, &mut shards), now)?;
         // What is left are queues whose deletion is in the definitions, and whose records were still there at the end.
         let mut unknown = Batch::default();
-        orphans::keep(&*disk, &mut logs, is_complete, &mut metadata)?;
+        orphans::keep(&*disk, &mut logs, |log| is_complete || were_known.contains(&log), &mut metadata)?;
         if is_shared {
             logs.keys().for_each(|log| unknown.drop_log(LogId(*log)));
         } else {

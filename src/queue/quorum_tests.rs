@@ -481,6 +481,7 @@ fn no_message_waits_longer_than_it_may_for_a_clock_that_was_ahead() {
         queue.apply(Command::Tick);
         assert_eq!(queue.fifo.counts().delayed, delayed);
     }
+    queue.restart();
     assert!(queue.get().is_some());
 }
 

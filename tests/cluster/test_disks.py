@@ -742,7 +742,11 @@ def test_messages_are_kept_and_named_whose_queue_was_the_last_definition_and_is_
             assert ctl(node, "force_boot").returncode == 0
         for starts in (1, 2):
             start()
-            patiently(node).close()
+            with patiently(node) as connection:
+                # It ends with the node, and is not lost.
+                (channel := connection.channel()).confirm_delivery()
+                channel.queue_declare("passing")
+                channel.basic_publish("", "passing", b"passing", PERSISTENT)
             eventually(lambda: cluster.says("a").count("has messages, and no queue is known for it"), starts)
             node.end(signal.SIGTERM)
         assert len(list(node.data.glob("damaged/log-*"))) == 1

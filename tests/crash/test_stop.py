@@ -143,6 +143,20 @@ def test_messages_come_back_as_they_were(broker, name, how):
 
 
 @both_ends
+def test_a_new_message_is_not_taken_for_one_that_went_straight_through(broker, name, how):
+    queue, urgent, got = name("ranked"), pika.BasicProperties(delivery_mode=2, priority=3), []
+    channel = confirming(connection := connect(broker))
+    channel.queue_declare(queue, durable=True, arguments={"x-max-priority": 5})
+    channel.basic_consume(queue, lambda *message: got.append(message), auto_ack=True)
+    fill(channel, queue, [b"through"] * 20, urgent)
+    while len(got) < 20:
+        connection.process_data_events(time_limit=1)
+    channel = confirming(restart(broker, how, connection))
+    fill(channel, queue, [b"new"], urgent)
+    assert not take(channel, queue, 1)[0][0].redelivered
+
+
+@both_ends
 @pytest.mark.timeout(120)
 def test_large_messages_come_back(broker, name, how):
     queue = name("large")

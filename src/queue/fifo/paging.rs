@@ -30,7 +30,9 @@ impl Fifo {
         let mut chunks = queue.chunks;
         chunks.iter_mut().for_each(|chunk| fifo.park_recovered(now, chunk));
         let highest = fifo.ready.recover(chunks, queue.delivered_through, fifo.records.marks());
-        fifo.next_index = queue.next_index.max(queue.delivered_through + 1).max(highest + 1);
+        // Messages that went straight through have moved marks, and had no records.
+        let marked = fifo.records.marks().into_iter().map(|(_, index)| index).fold(queue.delivered_through, u64::max);
+        fifo.next_index = queue.next_index.max(marked.max(highest) + 1);
         fifo.delivered_through = queue.delivered_through;
         fifo.flushed = fifo.next_index - 1;
         fifo.records.set_persistent(fifo.unheld() + queue.held.len() as u64);
@@ -72,9 +74,13 @@ impl Fifo {
         // It may have been delayed by a clock that was ahead.
         let retry = self.options.quorum.and_then(|rules| rules.delayed_retry);
         let latest = retry.map_or(NEVER, |retry| now.plus(retry.max_ms.max(retry.min_ms)));
-        for (index, Attempts { died, not_before, .. }) in parked {
-            let not_before = not_before.min(latest);
-            match died {
+        for (index, attempts) in parked {
+            let not_before = attempts.not_before.min(latest);
+            if not_before < attempts.not_before {
+                // Or it would wait anew after each restart.
+                self.records.note_attempts(index, Attempts { not_before, ..attempts });
+            }
+            match attempts.died {
                 Some(reason) => self.letters.get_or_insert_default().push(index, reason).insert_cold(index, weight),
                 None if may_expire => self.delayed.get_or_insert_default().push_unread(not_before, index, weight),
                 None => self.delayed.get_or_insert_default().push(not_before, index, stub.clone()),
