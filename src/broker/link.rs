@@ -125,8 +125,8 @@ impl Link {
     /// Where the next event goes that waits for the log, and that nothing may overtake.
     pub(super) fn next_held(&mut self, turns: Turns) -> &mut Vec<Event> {
         if self.waits_for < turns.current {
-            // What came before it in this turn would come after it otherwise.
-            self.held.append(&mut self.events);
+            // What came before it in this turn would come after it otherwise. That goes first, as it would have: what is held may be its end.
+            self.held.splice(..0, self.events.drain(..));
             self.waits_for = turns.current;
         }
         &mut self.held

@@ -81,10 +81,12 @@ impl Shard {
                     if consumer.connection.is_relayed() {
                         origins::note_cancelled(&mut self.output.origins, consumer);
                     }
-                    // Behind the answer to whoever deletes the queue, which may wait for the log.
-                    if let Some(definition) = self.definition(queue).cloned() {
-                        let event = Event::ConsumerCancelled { consumer, tag };
-                        self.answer(&definition, consumer.connection, event);
+                    // Behind the answer to whoever deletes the queue, which may wait for the log; and behind the consumer's own.
+                    let event = Event::ConsumerCancelled { consumer, tag };
+                    match self.definition(queue).map(|it| it.durable || self.common.is_shared) {
+                        Some(true) => self.tell_in_order(consumer.connection, event),
+                        Some(false) => self.tell(consumer.connection, event),
+                        None => {}
                     }
                 }
                 Effect::ConsumerTimeout { consumer, ended } => self.consumer_timeout(queue, consumer, ended),

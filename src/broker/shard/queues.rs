@@ -104,7 +104,10 @@ impl Shard {
             return self.command_stream(queue, command, ask, now, topology);
         };
         if owned.leaving.is_some() {
-            // Who asks is answered when it is gone. For others there is nothing left to do.
+            // Who asks is answered when it is gone, unless he goes first: a client that comes back asks again. For others there is nothing left to do.
+            if let Some(link) = ask.as_ref().and_then(|asker| self.links.get_mut(&asker.channel.connection)) {
+                link.holdings.note_queue(queue);
+            }
             return owned.waiting.extend(ask.map(|asker| (command, Some(asker))));
         }
         let channel = ask.as_ref().map(|asker| asker.channel);
@@ -126,17 +129,16 @@ impl Shard {
             owned.recorded = true;
             owned.machine.note_consumed();
         }
-        let deleted = matches!(reply, Reply::Deleted(_));
+        let (deleted, definition) = (matches!(reply, Reply::Deleted(_)), Arc::clone(&owned.definition));
         if deleted && owned.dying > 0 {
             let effects = mem::take(&mut self.effects);
             owned.leaving = Some(Box::new(Leaving { user: None, answer: Some((reply, ask)), effects }));
             let user = self.user_of(channel);
             if let Some(before) = before {
-                self.note_consumers(queue, &before, deleted);
+                self.note_consumers(&definition, &before, deleted);
             }
             return self.remove(queue, user);
         }
-        let definition = Arc::clone(&owned.definition);
         if topology.has_tracing
             && let (Reply::Got { message, redelivered, .. }, Some(channel)) = (&reply, channel)
         {
@@ -151,7 +153,7 @@ impl Shard {
         self.after(queue, now, topology);
         rejecter.inspect(|connection| self.note_rejection(queue, *connection));
         if let Some(before) = before {
-            self.note_consumers(queue, &before, deleted);
+            self.note_consumers(&definition, &before, deleted);
         }
         if deleted {
             self.remove(queue, self.user_of(channel));

@@ -166,12 +166,14 @@ impl Shard {
         self.touch_stream(queue);
         self.after(queue, now, topology);
         if let Some(before) = before {
-            self.note_consumers(queue, &before, is_deleted);
+            self.note_consumers(&definition, &before, is_deleted);
         }
         if is_deleted {
+            // Such as that a reader is overdue, which the stream does not have any more.
+            self.tell_told(queue);
             for connection in connections {
                 let gone = StreamEvent::Gone { stream: definition.name.clone(), id: queue };
-                self.tell_durably(connection, Event::Stream(Box::new(gone)));
+                self.tell_in_order(connection, Event::Stream(Box::new(gone)));
             }
             self.remove_stream(queue, self.user_of(channel), now);
         }

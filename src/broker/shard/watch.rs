@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::consumer::ConsumerView;
+use crate::model::entity::Queue;
 use crate::model::ids::{ChannelRef, ConnectionId, ConsumerId, QueueId, Timestamp};
 use crate::model::message::Message;
 use crate::model::names::UserName;
@@ -90,14 +91,13 @@ impl Shard {
         }
     }
 
-    /// Tells which consumers a queue has now and did not have before, and the other way round.
-    pub(super) fn note_consumers(&mut self, queue: QueueId, Before(watched, before): &Before, is_deleted: bool) {
-        let Some(definition) = self.definition(queue).cloned() else { return };
-        let after = if is_deleted { Vec::new() } else { self.consumers_of(queue, *watched) };
+    /// Tells which consumers a queue has now and did not have before, and the other way round. It may have gone with its last one.
+    pub(super) fn note_consumers(&mut self, definition: &Queue, Before(watched, before): &Before, is_deleted: bool) {
+        let after = if is_deleted { Vec::new() } else { self.consumers_of(definition.id, *watched) };
         let [were, are] = [before, &after].map(|views| views.iter().map(|view| view.consumer).collect::<BTreeSet<_>>());
         for view in before.iter().filter(|view| !are.contains(&view.consumer)) {
             if let Some(link) = self.links.get(&view.consumer.connection) {
-                self.output.notices.push(described::consumer_deleted(&definition, view, &link.record));
+                self.output.notices.push(described::consumer_deleted(definition, view, &link.record));
             }
         }
         for view in after.iter().filter(|view| !were.contains(&view.consumer)) {
@@ -105,7 +105,7 @@ impl Shard {
             if let Some(link) =
                 self.links.get(&view.consumer.connection).filter(|it| !it.record.facts.lock().is_returning)
             {
-                self.output.notices.push(described::consumer_created(&definition, view, &link.record));
+                self.output.notices.push(described::consumer_created(definition, view, &link.record));
             }
         }
     }

@@ -79,7 +79,11 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(broker: &Arc<Broker>) -> Self {
-        let id = broker.new_connection_id();
+        Self::with_id(broker, broker.new_connection_id())
+    }
+
+    /// As one has it that comes back from another node.
+    pub(super) fn with_id(broker: &Arc<Broker>, id: ConnectionId) -> Self {
         let outbox = Arc::new(Outbox::new(PUBLISH_CREDIT, DELIVERY_CREDIT).sharing(broker.credit_pool()));
         let mut session = Session::new(broker, &outbox, id, PEER, id.0);
         let mechanism =

@@ -391,6 +391,20 @@ fn a_consumer_ends_with_its_connection() {
 }
 
 #[test]
+fn the_last_consumer_of_a_queue_that_goes_with_it_ends_too() {
+    let broker = broker(2, Limits::default());
+    let mut watcher = Client::new(&broker, "/");
+    watcher.listen("events", EVENT, &["consumer.*"]);
+    let mut client = Client::new(&broker, "/");
+    let (queue, arguments) = ("jobs".into(), FieldTable::default());
+    let (passive, durable, exclusive, auto_delete) = (false, true, false, true);
+    client.ask(Ask::DeclareQueue(DeclareQueue { queue, passive, durable, exclusive, auto_delete, arguments }));
+    client.consume("jobs");
+    client.session.abandon(NOW);
+    assert_eq!(watcher.keys("events"), ["consumer.created", "consumer.deleted"]);
+}
+
+#[test]
 fn administration_is_told_of_with_who_did_it() {
     let broker = broker(1, Limits::default());
     let mut watcher = Client::new(&broker, "/");

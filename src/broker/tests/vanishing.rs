@@ -7,18 +7,12 @@ use super::client::{Client, Mode, Oracle};
 use super::fan_out::Bench;
 use crate::model::ids::{ConsumerId, MessageIndex};
 use crate::model::message::{Envelope, Message, Properties};
-use crate::model::request::{Ask, ConsumeRequest, PublishRequest, Request};
+use crate::model::request::{Answer, Ask, ConsumeRequest, DeclareQueue, Event, PublishRequest, Request, SettleOutcome};
 use crate::model::statistics::WalNumber;
 use crate::model::table::{FieldTable, FieldValue};
 
-/// A client that has asked to consume from `q`, and has not heard yet that the queue it meant is gone; there is another `q` by now.
-fn consumer_that_came_too_late(bench: &mut Bench) -> Client {
-    bench.declare("q", false, &[]);
-    let mut late = Client::new(&bench.broker);
-    late.open(1, Mode::Plain);
-    let consumer = ConsumerId { connection: late.id, serial: late.next_serial(), channel: 1 };
-    late.channels.get_mut(&1).unwrap().consumers.insert(consumer, (false, MessageIndex(0)));
-    let request = ConsumeRequest {
+fn consuming(consumer: ConsumerId) -> ConsumeRequest {
+    ConsumeRequest {
         consumer,
         queue: "q".into(),
         tag: "tag".into(),
@@ -27,10 +21,19 @@ fn consumer_that_came_too_late(bench: &mut Bench) -> Client {
         exclusive: false,
         arguments: FieldTable::default(),
         resumes: false,
-    };
-    late.ask(1, Ask::Consume(request));
+    }
+}
+
+/// A client that has asked to consume from `q`, and has not heard yet that the queue it meant is gone; there is another `q` by now.
+fn consumer_that_came_too_late(bench: &mut Bench) -> Client {
+    bench.declare("q", false, &[]);
+    let mut late = Client::new(&bench.broker);
+    late.open(1, Mode::Plain);
+    let consumer = ConsumerId { connection: late.id, serial: late.next_serial(), channel: 1 };
+    late.channels.get_mut(&1).unwrap().consumers.insert(consumer, (false, MessageIndex(0)));
+    late.ask(1, Ask::Consume(consuming(consumer)));
     late.session.gather(&mut late.requests, &mut Vec::new(), NOW);
-    bench.ask(Ask::DeleteQueue { queue: "q".into(), if_unused: false, if_empty: false });
+    bench.ask(delete("q"));
     bench.declare("q", false, &[]);
     late.session.submit(&mut Vec::new(), &mut Vec::new(), NOW);
     late
@@ -76,7 +79,7 @@ fn what_comes_to_a_stream_in_the_turn_of_its_deletion_is_written_before_that() {
     let address = Envelope { exchange: b"", routing_key: b"s" };
     let (channel, message) = (bench.channel, Message::new(&mut Vec::new(), address, &Properties::default(), &BODY));
     let publish = PublishRequest { channel, message, mandatory: false, sequence: None, transactional: false };
-    let ask = Ask::DeleteQueue { queue: "s".into(), if_unused: false, if_empty: false };
+    let ask = delete("s");
     bench.client.session.submit(
         &mut vec![Request::Publish(publish), Request::Ask { channel, ask }],
         &mut Vec::new(),
@@ -92,7 +95,6 @@ fn what_comes_to_a_stream_in_the_turn_of_its_deletion_is_written_before_that() {
 #[test]
 fn a_question_for_the_log_is_answered_whose_stream_goes_in_the_same_turn() {
     use crate::broker::Broker;
-    use crate::model::request::Event;
     use crate::model::stream::{OffsetSpec, StreamAnswer, StreamEvent, StreamOrder, StreamQuestion, StreamRefusal};
     let disk = crate::log::memory::MemoryDisk::default();
     let open = || Broker::open(super::settings(1), Arc::new(disk.clone()), super::OPTIONS, NOW).unwrap();
@@ -112,7 +114,7 @@ fn a_question_for_the_log_is_answered_whose_stream_goes_in_the_same_turn() {
     let broker = Arc::clone(&bench.broker);
     let busy = broker.shards[0].state.lock();
     asker.session.submit(&mut vec![Request::OrderOfStream { stream: queue, order }], &mut Vec::new(), NOW);
-    bench.client.ask(1, Ask::DeleteQueue { queue: "s".into(), if_unused: false, if_empty: false });
+    bench.client.ask(1, delete("s"));
     bench.client.work(&mut Oracle::default());
     drop(busy);
     while broker.finish_turns(NOW) || broker.serve_load(std::time::Duration::ZERO).unwrap() {}
@@ -121,4 +123,77 @@ fn a_question_for_the_log_is_answered_whose_stream_goes_in_the_same_turn() {
     asker.outbox.take(&mut events);
     let refused = StreamEvent::Answer { number: 7, answer: StreamAnswer::Refused(StreamRefusal::NoStream) };
     assert!(matches!(&events[..], [Event::Stream(event)] if **event == refused), "{events:?}");
+}
+
+fn delete(queue: &str) -> Ask {
+    Ask::DeleteQueue { queue: queue.into(), if_unused: false, if_empty: false }
+}
+
+#[test]
+fn what_was_asked_of_a_queue_that_is_leaving_is_not_answered_to_a_client_that_has_come_back() {
+    let mut bench = Bench::new(2);
+    bench.declare("q", true, &[("x-dead-letter-exchange", FieldValue::string("amq.fanout"))]);
+    bench.declare("dead", true, &[]);
+    bench.bind("dead");
+    let publish = bench.request("", "q", &[0x10, 0, 2]);
+    bench.client.session.submit(&mut vec![publish], &mut Vec::new(), NOW);
+    bench.write();
+    let (broker, queue, home) = (Arc::clone(&bench.broker), bench.id_of("q"), bench.shard_of("q"));
+    let consumer = ConsumerId { connection: bench.client.id, serial: 9, channel: 9 };
+    for command in [
+        crate::queue::Command::Get { holder: consumer, no_ack: false },
+        crate::queue::Command::Settle { consumer, indexes: vec![MessageIndex(1)], outcome: SettleOutcome::Reject },
+        crate::queue::Command::Delete { if_unused: false, if_empty: false },
+    ] {
+        broker.post(home, crate::broker::envelope::Envelope::Command { queue, command, ask: None });
+    }
+    let id = broker.new_connection_id();
+    let declare = || {
+        let mut client = Client::with_id(&broker, id);
+        client.open(1, Mode::Plain);
+        let (queue, arguments) = ("q".into(), FieldTable::default());
+        let (passive, durable, exclusive, auto_delete) = (true, true, false, false);
+        client.ask(1, Ask::DeclareQueue(DeclareQueue { queue, passive, durable, exclusive, auto_delete, arguments }));
+        client.session.submit(&mut client.requests, &mut Vec::new(), NOW);
+        while broker.finish_turns(NOW) {}
+        client
+    };
+    declare().session.lose_node(NOW);
+    let (back, mut events) = (declare(), Vec::new());
+    back.outbox.take(&mut events);
+    assert!(events.is_empty(), "its letter is not written yet: {events:?}");
+    while broker.write_log().unwrap() || broker.finish_turns(NOW) {}
+    back.outbox.take(&mut events);
+    assert_eq!(events.len(), 1, "{events:?}");
+}
+
+#[test]
+fn a_consumer_is_not_cancelled_before_it_is_told_that_it_has_begun() {
+    let mut bench = Bench::new(1);
+    bench.declare("q", true, &[]);
+    bench.declare("other", true, &[("x-queue-type", FieldValue::string("quorum"))]);
+    let publish = bench.request("", "other", &[0, 0]);
+    bench.client.session.submit(&mut vec![publish], &mut Vec::new(), NOW);
+    bench.write();
+    bench.verdicts();
+    let (broker, mut client) = (Arc::clone(&bench.broker), Client::new(&bench.broker));
+    let busy = broker.shards[0].state.lock();
+    let [consumer, holder] = [1, 2].map(|channel| {
+        client.open(channel, Mode::Plain);
+        ConsumerId { connection: client.id, serial: client.next_serial(), channel }
+    });
+    let ask = |client: &mut Client, channel, ask| {
+        client.ask(channel, ask);
+        client.session.submit(&mut client.requests, &mut Vec::new(), NOW);
+    };
+    ask(&mut client, 1, Ask::Consume(consuming(consumer)));
+    ask(&mut bench.client, 1, delete("q"));
+    ask(&mut client, 2, Ask::Get { queue: "other".into(), no_ack: false, holder });
+    drop(busy);
+    while broker.finish_turns(NOW) || broker.write_log().unwrap() {}
+    let mut events = Vec::new();
+    client.outbox.take(&mut events);
+    let is_right =
+        matches!(events[..], [Event::Answer { answer: Answer::Done, .. }, Event::ConsumerCancelled { .. }, _]);
+    assert!(is_right, "{events:?}");
 }
