@@ -554,7 +554,13 @@ impl Connection {
             }
         };
         match self.state {
-            State::Closing | State::Draining | State::Ending | State::Starting => self.close_silently(text, now),
+            State::Draining => {
+                // The broker's word that ends a connection is not heeded from here on, so nothing that follows it may reach a channel.
+                self.drop_channels();
+                requests.push(Request::CloseConnection);
+                self.close_silently(text, now);
+            }
+            State::Closing | State::Ending | State::Starting => self.close_silently(text, now),
             State::Header
             | State::LoggingIn
             | State::Tuning

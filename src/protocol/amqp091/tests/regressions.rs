@@ -142,6 +142,23 @@ fn a_shutdown_while_the_client_closes_still_answers_close_ok() {
 }
 
 #[test]
+fn no_channel_outlives_a_bad_frame_behind_the_close() {
+    let mut connection = running();
+    let channel = open(&mut connection, 1);
+    let mut bad = method(0, (10, 50), &[0, 200, 0, 0, 0, 0, 0]);
+    let input = [method(1, (90, 10), &[]), method(1, (90, 20), &[]), bad.clone()].concat();
+    *bad.last_mut().unwrap() = 0;
+    let mut requests = Vec::new();
+    connection.receive(&[input, bad].concat(), NOW, &mut requests);
+    assert!(matches!(requests[..], [Request::Ask { .. }, Request::CloseConnection]), "{requests:?}");
+    connection.handle(Event::ForceClose { text: "refused".into() }, NOW, &mut Vec::new());
+    for _ in 0..3 {
+        connection.handle(Event::Answer { channel, answer: Answer::Done }, NOW, &mut Vec::new());
+    }
+    assert!(!methods(&written(&mut connection)).contains(&(1, 90, 21)));
+}
+
+#[test]
 fn a_client_that_closes_has_time_to_read_a_large_delivery() {
     let mut connection = running();
     connection.output().append_shared(&vec![0; 14 << 20].into());
