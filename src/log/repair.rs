@@ -267,7 +267,7 @@ impl Shared {
             let read = if let Some(file) = file {
                 let read =
                     self.read_chunk(log, file, Range { first: first.max(file.first), last }).or(Err(Unreadable))?;
-                read.reports.first().inspect(|_| self.repair.note_file(log, file));
+                read.reports.first().inspect(|_| self.note_damaged_file(log, file));
                 read
             } else if extents.is_empty() {
                 let first = first.max(through.saturating_add(1));

@@ -28,9 +28,11 @@ impl Shared {
         bytes_max: u64,
         cache: Cache,
     ) -> Result<Read, LogError> {
-        let range = Range { first: range.first.max(file.first), last: range.last.min(file.last) };
+        // Damage in what has been dropped is none, and other nodes may never have had that.
+        let dead = self.state.lock().index.files(log).map_or(0, |files| files.filed.dead);
+        let range = Range { first: range.first.max(file.first).max(dead + 1), last: range.last.min(file.last) };
         let mut read = self.read_chunks(log, Name::OfStream(log, file), range, bytes_max, cache);
-        if !read.as_ref().is_ok_and(|read| read.reports.is_empty()) && self.has_replicas() {
+        if !read.as_ref().is_ok_and(|read| read.reports.is_empty()) && self.has_replicas() && self.has_file(log, file) {
             // Nothing is called lost for a scrub while nodes that may have it can come back.
             if cache == Cache::Used || !self.lacks_dependents() {
                 read = self.read_replacing(log, file, range, bytes_max).map(|(read, _)| read);
@@ -41,10 +43,10 @@ impl Shared {
                 other => matches!(other, LogError::Damaged { .. }),
             };
             if read.as_ref().map_or_else(is_to_be_repaired, is_damaged) {
-                self.repair.note_file(log, file);
+                self.note_damaged_file(log, file);
             }
         }
-        if self.state.lock().index.file_from(log, file.last) != Some(file) {
+        if !self.has_file(log, file) {
             return Ok(Read::default());
         }
         let read = match read {
@@ -59,6 +61,18 @@ impl Shared {
         }
         self.check(&read.reports)?;
         Ok(read)
+    }
+
+    /// Whether something lives in a file. One that has died may be removed under its readers.
+    fn has_file(&self, log: LogId, file: StreamFile) -> bool {
+        self.state.lock().index.file_from(log, file.last) == Some(file)
+    }
+
+    /// Has a file repaired that could not be read well, unless it has died.
+    pub(in crate::log) fn note_damaged_file(&self, log: LogId, file: StreamFile) {
+        if self.has_file(log, file) {
+            self.repair.note_file(log, file);
+        }
     }
 
     fn load_file(&self, name: Name) -> Result<Arc<Load>, LogError> {

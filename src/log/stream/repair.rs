@@ -56,6 +56,11 @@ impl Shared {
 
     /// Adds to what was read at the beginning of a range, and was damaged, what other nodes have; how many entries. None if nobody can be asked.
     fn fill_chunk(&self, log: LogId, range: Range, read: &mut Read) -> Result<Option<u64>, LogError> {
+        if self.has_gap(range, &read.entries) == Some(false) {
+            // The damage is before these, where nothing may live, or behind them, where the next read meets it.
+            note_unneeded(&mut read.reports);
+            return Ok(Some(0));
+        }
         let will_do = |excerpt: &Excerpt| {
             let has_gap = || self.has_gap(range, &union(&read.entries, slice::from_ref(excerpt))) == Some(true);
             excerpt.is_whole && !excerpt.entries.is_empty() && !has_gap()

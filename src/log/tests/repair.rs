@@ -72,7 +72,7 @@ fn largest(disk: &MemoryDisk) -> String {
 }
 
 /// Flips a bit of an entry.
-fn rot(disk: &MemoryDisk, log: u64, index: u64) {
+pub(super) fn rot(disk: &MemoryDisk, log: u64, index: u64) {
     let wanted = payload(log, index, 64);
     let place = |path: String| Some((disk.bytes(&path)?.windows(64).position(|it| it == wanted)?, path));
     let (offset, path) = disk.paths().into_iter().filter(|path| !path.starts_with("wal/")).find_map(place).unwrap();

@@ -5,7 +5,9 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use super::super::memory::{MemoryDisk, Operation};
+use super::super::stream::Cache;
 use super::super::{Batch, CommitError, Copies, Head, Log, LogError, LogId, Opened, Options, Range, Storage, verify};
+use super::repair::{among, rot};
 use super::{KEEP_ALL, OPTIONS, commit, flush, head, losses, payload, settle};
 use crate::model::random::Random;
 use crate::model::seeds;
@@ -69,6 +71,30 @@ fn a_stream_by_itself_is_not_copied_and_several_are_taken_apart() {
         let some = log.read(LogId(1), all[10], all[298]).unwrap().entries;
         assert!(some.iter().map(|entry| &entry.head.index).eq(&all[10..=298]));
     }
+}
+
+#[test]
+fn damage_in_what_a_stream_has_dropped_needs_no_other_node() {
+    let (disk, all) = written(1, 300);
+    let Opened { log, mut writer, .. } = open(&disk);
+    settle(&mut writer, 1, 1, all[0]);
+    rot(&disk, 1, all[0]);
+    among(&log, &[&open(&MemoryDisk::new()).log]);
+    assert_eq!([1, all[0] + 1].map(|from| read(&log, 1, from)), [(all[1..].to_vec(), 0), (all[1..].to_vec(), 0)]);
+}
+
+#[test]
+fn a_file_that_is_removed_under_its_reader_is_not_damaged() {
+    let (disk, all) = written(1, 300);
+    let Opened { log, mut writer, .. } = open(&disk);
+    let file = log.shared().state.lock().index.file_from(LogId(1), 1).unwrap();
+    among(&log, &[&open(&disk.copy()).log]);
+    let mut batch = Batch::default();
+    batch.drop_log(LogId(1));
+    commit(&mut writer, &batch);
+    flush(&log, &mut writer);
+    let read = log.shared().read_file((LogId(1), file), Range { first: 1, last: all[1] }, 1, Cache::Used).unwrap();
+    assert_eq!((files(&disk).len(), read.entries.len(), log.damaged_files()), (0, 0, 0));
 }
 
 #[test]

@@ -570,7 +570,8 @@ impl Stream {
             Found::Chunks { from, chunks } => {
                 // What has left memory since, the read may not have seen yet.
                 let asked = self.loading.extract_if(.., |loading| loading.start == from).last();
-                let there = chunks.first().map(|chunk| chunk.first()).or(asked.map(|it| it.end)).unwrap_or(from);
+                let end = asked.map_or(from, |asked| asked.end);
+                let there = chunks.first().map_or(end, |chunk| chunk.first());
                 // Readers go on behind what is not there.
                 let gap = from.max(self.first)..there;
                 for reader in self.readers.iter_mut() {
@@ -578,7 +579,8 @@ impl Stream {
                         reader.place = Place::At(there);
                     }
                 }
-                lost = gap.end.saturating_sub(gap.start);
+                // A replica that was being filled has not heard yet what was dropped, and the log tells of damage itself.
+                lost = if self.is_replica { 0 } else { gap.end.saturating_sub(gap.start) };
                 for chunk in chunks.into_iter().filter(|chunk| chunk.first() >= self.first) {
                     if let Entry::Vacant(place) = self.loaded.entry(chunk.first()) {
                         self.loaded_memory += place.insert(chunk).memory();

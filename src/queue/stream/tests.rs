@@ -810,6 +810,13 @@ fn an_empty_answer_says_nothing_of_what_has_left_memory_since_the_question() {
 }
 
 #[test]
+fn a_gap_in_a_replica_is_no_loss() {
+    let mut stream = Stream { is_replica: true, ..read_at(100, [3]) };
+    assert_eq!(stream.found(Found::Chunks { from: 3, chunks: vec![large_chunk(52)] }), 0);
+    assert!(stream.readers.iter().filter_map(Reader::offset).eq([52]));
+}
+
+#[test]
 fn more_readers_than_reads_take_turns() {
     let (offsets, mut asked) = ((0..6).map(|reader| reader * 100_000), VecDeque::new());
     let mut stream = read_at(1_000_000, offsets.clone());
