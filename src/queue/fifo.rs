@@ -662,14 +662,7 @@ impl Fifo {
         }
         let held = self.held_by(holding.iter().map(|(slot, _)| *slot));
         for (slot, consumer) in holding {
-            if self.is_automatic(slot) {
-                // They were in transit: nobody has tried them, so nothing is counted or delayed, and their order stays.
-                for (index, entry) in held[&slot].iter().rev().map(|index| self.unacked.take(*index, slot)) {
-                    self.ready.give_back_first(index, entry);
-                }
-            } else {
-                self.take_all_back(now, (slot, &held[&slot]), how, effects);
-            }
+            self.take_all_back(now, (slot, &held[&slot]), how, effects);
             self.released(now, slot, consumer, held[&slot].len(), gate);
         }
         self.trim_returned(now, gate, effects);

@@ -76,6 +76,8 @@ pub(super) struct Letters {
     weight: Weight,
     /// When all that are unroutable are tried again.
     round_at: Timestamp,
+    /// The letters before this place have their turn first: a round that takes longer than its pause would keep new ones waiting for ever.
+    round_end: u64,
     is_stuck: bool,
 }
 
@@ -110,7 +112,8 @@ impl Letters {
             (line.under_way, line.retry_at) = (line.under_way + 1, now);
             line.waiting.pop_first().expect("it was looked at")
         });
-        if from == Awaits::Unroutable && self.round_at <= now {
+        if from == Awaits::Unroutable && self.round_at <= now && self.is_round_over() {
+            self.round_end = self.next_place;
             let mut all = self.change(from, |line| mem::take(&mut line.waiting));
             self.round_at = now.plus((PAUSE_MAX_MS + all.len() as u64).min(ROUND_MAX_MS));
             self.change(Awaits::New, |line| line.waiting.append(&mut all));
@@ -118,6 +121,11 @@ impl Letters {
         self.weight += Weight::of(&entry);
         let letter = Letter { index, entry, reason };
         Some(&self.under_way.entry(index).or_insert(UnderWay { from, place, letter }).letter)
+    }
+
+    fn is_round_over(&self) -> bool {
+        let first = self.lines.get(&Awaits::New).and_then(|line| line.waiting.keys().next());
+        first.is_none_or(|place| *place >= self.round_end)
     }
 
     /// Whether a letter that is under way would overtake others that wait until a queue has room.

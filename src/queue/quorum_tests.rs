@@ -465,6 +465,26 @@ fn headers_tell_how_often_a_message_was_delivered_also_after_a_restart() {
 }
 
 #[test]
+fn a_get_without_acknowledgement_that_never_reached_its_client_is_no_failure() {
+    struct Relayed;
+    impl super::Gate for Relayed {
+        fn admits(&mut self, _: ConsumerId) -> bool {
+            true
+        }
+        fn sends_receipts(&self, _: ConsumerId) -> bool {
+            true
+        }
+        fn spend(&mut self, _: ConsumerId, _: usize, _: super::AckMode) {}
+        fn settled(&mut self, _: ConsumerId, _: usize) {}
+    }
+    let mut queue = Queue::new(quorum(Some(0)));
+    queue.publish("a", None);
+    queue.fifo.apply(Timestamp(0), Command::Get { holder: HOLDER, no_ack: true }, &mut Relayed, &mut Vec::new());
+    queue.apply(Command::ConnectionDown(HOLDER.connection));
+    assert!(queue.get().is_some_and(|(.., message)| header(&message, "x-delivery-count").is_none()));
+}
+
+#[test]
 fn no_message_waits_longer_than_it_may_for_a_clock_that_was_ahead() {
     let (of, backoff) = (RetriedReturns::All, RetryBackoff::Linear);
     let retry = DelayedRetry { of, min_ms: 1000, max_ms: 2000, backoff, jitter: false };
@@ -628,7 +648,27 @@ fn parked(options: QueueOptions, outcome: SettleOutcome) -> Queue {
     queue
 }
 
-/// The same, delayed until now.
+#[test]
+fn rounds_of_letters_that_are_slow_to_read_hold_up_no_new_one_for_ever() {
+    let mut queue = at_least_once(None);
+    queue.unroutable = (1..=100).collect();
+    for _ in 0..100 {
+        let (message, origin) = (message("a", 4, 100_000), PublishOrigin::Untracked);
+        queue.apply(Command::Enqueue(Publish { message, expiration_ms: None, origin, deaths: None }));
+        let (index, ..) = queue.get().unwrap();
+        queue.settle(index, SettleOutcome::Reject);
+    }
+    queue.fifo.flushed(MessageIndex(100));
+    for second in 0..500 {
+        queue.fifo.page_out(u64::MAX, super::Reach::Window);
+        queue.now += 1000;
+        queue.load();
+        queue.reject(usize::from(second == 3));
+    }
+    assert_eq!(queue.arrived, [101]);
+}
+
+/// The same as [`parked`], delayed until now.
 fn delayed(options: QueueOptions, jitter: bool) -> Queue {
     let (of, backoff) = (RetriedReturns::All, RetryBackoff::Linear);
     let retry = DelayedRetry { of, min_ms: 1000, max_ms: 1000, backoff, jitter };

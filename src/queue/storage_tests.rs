@@ -109,7 +109,7 @@ proptest! {
                 },
                 Bulk::Pop(_) => {
                     let held = unacked.held_by(1..3, |_| 0);
-                    let entries: Vec<_> = held[&1].iter().map(|index| unacked.take(*index, 1)).collect();
+                    let entries: Vec<_> = held[&1].iter().map(|index| (*index, unacked.remove(*index, 1).unwrap().entry)).collect();
                     let held: Vec<u64> = expected.keys().copied().filter(|index| index % 3 == 1).collect();
                     prop_assert_eq!(&entries.iter().map(|(index, _)| *index).collect::<Vec<_>>(), &held);
                     expected.retain(|index, _| index % 3 != 1);

@@ -180,11 +180,6 @@ impl UnackedMap {
         slot.and_then(Option::as_ref).or_else(|| self.stragglers.get(&index))
     }
 
-    /// Takes out a message of which it is known who holds it.
-    pub(super) fn take(&mut self, index: u64, holder: u32) -> (u64, Entry) {
-        (index, self.remove(index, holder).expect("it was among those of its holder").entry)
-    }
-
     /// All messages, in no particular but always the same order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Unacked)> {
         let window = (self.base..).zip(&self.window).filter_map(|(index, slot)| Some((index, slot.as_ref()?)));

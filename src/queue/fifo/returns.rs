@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::super::backlog::Entry;
 use super::super::memos::Attempts;
+use super::super::unacked::{Hold, Unacked};
 use super::super::{Effect, Gate, Reason};
 use super::{DROPS_MAX, Fifo};
 use crate::model::browse::Deliveries;
@@ -50,10 +51,18 @@ impl Fifo {
         how: Return,
         effects: &mut Vec<Effect>,
     ) {
-        for index in held {
-            let message = self.unacked.take(*index, slot);
-            self.take_back(now, message, how, effects);
+        let mut in_transit = Vec::new();
+        for &index in held {
+            let Unacked { entry, hold, .. } =
+                self.unacked.remove(index, slot).expect("it is among those of its holder");
+            if hold == Hold::InTransit || self.is_automatic(slot) {
+                in_transit.push((index, entry));
+            } else {
+                self.take_back(now, (index, entry), how, effects);
+            }
         }
+        // Nobody has tried them, so nothing is counted or delayed, and their order stays.
+        in_transit.into_iter().rev().for_each(|(index, entry)| self.ready.give_back_first(index, entry));
     }
 
     /// Applies the limits after messages have come back. As in RabbitMQ, consumers of a quorum queue first take what they can, and
