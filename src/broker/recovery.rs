@@ -127,7 +127,7 @@ impl Broker {
         let claims = Claims::default();
         let found =
             Found { replayed, log: opened.log, logs: opened.logs, journal, claims, known: None, recalled: None };
-        Self::begin(settings, disk, found, now)
+        Self::begin(settings, disk, found, now).inspect(|broker| broker.log().forget_loss())
     }
 
     /// Goes on with what the log has that this node keeps with others, whom it leads from now on, and with what clients say that

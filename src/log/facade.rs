@@ -277,17 +277,6 @@ impl Log {
         self.shared.state.lock().index.group(group).is_some_and(|group| group.known.is_broken)
     }
 
-    /// Whether it was found at the start that something is lost, until that is forgotten. The last entries of a log leave no gap then.
-    #[must_use]
-    pub fn has_lost(&self) -> bool {
-        self.shared.has_lost.load(Ordering::Relaxed)
-    }
-
-    /// A broker has taken account of that.
-    pub fn forget_loss(&self) {
-        self.shared.has_lost.store(false, Ordering::Relaxed);
-    }
-
     /// A number of the commit that waits for the disk at this moment, if one does; no other has the same.
     #[must_use]
     pub fn commit_under_way(&self) -> Option<u64> {

@@ -74,8 +74,12 @@ pub(super) struct Absent {
 
 impl Absent {
     pub(super) fn of(disk: &dyn Storage) -> Result<Self, LogError> {
-        // One that cannot be opened is named by whoever reads it.
-        let (lists, there) = (load(disk)?, present(disk, |wal| Ok(wal::is_empty(disk, wal).unwrap_or(false)))?);
+        // One that cannot be opened is named by whoever reads it, unless that passes.
+        let is_empty = |wal| match wal::is_empty(disk, wal) {
+            Err(LogError::Io { error, .. }) if !is_shortage(&error) => Ok(false),
+            known => known,
+        };
+        let (lists, there) = (load(disk)?, present(disk, is_empty)?);
         let is_unknown = lists.as_ref().is_none_or(|lists| lists.was_damaged);
         let Listed { numbers, ended } = lists.unwrap_or_default().listed;
         Ok(Self { numbers: [0, 1].map(|kind| &numbers[kind] - &there[kind]), ended, is_unknown })

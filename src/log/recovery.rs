@@ -15,6 +15,7 @@ use super::flush::{self, FlushSource};
 use super::group::{Place, Position};
 use super::handles::Handles;
 use super::index::Index;
+use super::lost;
 use super::manifest::{Absent, Manifest};
 use super::peers;
 use super::proposal::{Assembled, Assembly, Proposal, add_change, ranges};
@@ -66,7 +67,7 @@ fn recover(
     // The next start may not find the damage any more.
     let is_broken = |log: &&LogId| adopted.index.group(**log).is_some_and(|group| group.known.is_broken);
     let broken: Vec<LogId> = adopted.index.logs.keys().filter(is_broken).copied().collect();
-    let has_lost = AtomicBool::new(!broken.is_empty() || has_loss(reports));
+    let has_lost = AtomicBool::new(lost::note(&*disk, !broken.is_empty() || has_loss(reports))?);
     adopted.changed.extend(broken);
     let shared = Shared {
         has_peers: Mutex::new(peers::are_noted(&*disk)?),

@@ -10,6 +10,8 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use crate::log::storage::is_shortage;
+
 /// For a name. The system gives each of its name servers five seconds, twice.
 const LOOKUP: Duration = Duration::from_secs(31);
 /// For an address, before the next one is tried as well.
@@ -31,6 +33,10 @@ impl Failures {
             return Err(io::Error::other(text.clone()));
         }
         lookup.await.inspect_err(|error| {
+            // That says nothing of the name, and callers have to know it for what it is.
+            if is_shortage(error) {
+                return;
+            }
             let (mut failures, now) = (self.0.lock(), Instant::now());
             failures.retain(|_, (until, _)| now < *until);
             failures.insert(name.to_owned(), (now + UNKNOWN, error.to_string()));

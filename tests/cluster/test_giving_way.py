@@ -193,7 +193,9 @@ def test_both_sides_say_that_one_has_a_secret_and_the_other_a_certificate():
         node, other = one_that(cluster, "follows"), cluster.leader()
         node.end()
         node.environment = {}
+        assert ctl(node, "force_boot").returncode == 0
         cluster.start(node.name)
+        eventually(lambda: "force_boot is cancelled" in cluster.says(node.name), True)
         for one, has, lacks in (node, "secret", "certificate_file"), (other, "certificate_file", "secret"):
             for how in "cannot be spoken with", "was refused":
                 text = f"{how}: it is no node of a cluster, or one that has a cluster.{lacks} in place of a cluster.{has}"

@@ -201,6 +201,26 @@ fn what_is_removed_of_them_is_no_loss_at_the_next_start() {
 }
 
 #[test]
+fn a_shortage_at_the_start_hides_no_loss() {
+    let disk = MemoryDisk::new();
+    append(&mut open(&disk).writer, 7, 1..4, 100);
+    disk.kill();
+    disk.paths().iter().filter(|path| path.starts_with("wal/")).for_each(|path| _ = disk.truncate(path, 0));
+    for (operation, after) in (0..20).flat_map(|after| [(Operation::Open, after), (Operation::Create, after)]) {
+        let disk = disk.copy();
+        disk.fail_next_with(operation, 23, after);
+        let log = (0..2).find_map(|_| Log::open(Arc::new(disk.clone()), OPTIONS).ok()).unwrap().log;
+        assert!(log.has_lost(), "{operation:?} after {after}");
+    }
+    for (is_known, is_heeded) in [(true, false), (true, true), (false, false)] {
+        let log = open(&disk).log;
+        assert_eq!(log.has_lost(), is_known);
+        is_heeded.then(|| log.forget_loss());
+        disk.kill();
+    }
+}
+
+#[test]
 fn chunks_tell_classes_costs_and_deadlines() {
     let disk = MemoryDisk::new();
     let mut opened = open(&disk);

@@ -69,9 +69,17 @@ pub(super) fn open_log(
     if is_noted(data_dir, log::PEERS)? && log::missing_wal(&**disk).is_some() {
         note_damage(data_dir).map_err(|error| LogError::Io { path: DAMAGED.to_owned(), action: "write", error })?;
     }
-    let mut waiting = Waiting::default();
+    let (mut waiting, mut was_lost) = (Waiting::default(), false);
     let Opened { log, mut writer, reports, logs } = loop {
-        let opened = Log::open(Arc::clone(disk) as _, options).inspect_err(|it| waiting.tell_found(&it.reports));
+        let opened = Log::open(Arc::clone(disk) as _, options).inspect_err(|unopened| {
+            waiting.tell_found(&unopened.reports);
+            // The next attempt may not find it: on a full disk the manifest goes.
+            was_lost |= unopened.reports.iter().any(|report| report.severity == log::Severity::Loss);
+        });
+        if was_lost && is_noted(data_dir, log::PEERS).is_ok_and(|is_noted| is_noted) {
+            // For the next start. Without room for it, it is tried again with each attempt.
+            let _ = note_damage(data_dir);
+        }
         match opened.map_err(|unopened| unopened.error) {
             Err(LogError::Io { error, .. })
                 if is_full(&error) && log::release_reserve(&**disk)
@@ -110,7 +118,7 @@ pub(super) fn open_log(
         // Until it is known who is there, nothing that is damaged is given up.
         log.set_copies(Copies::Away);
     }
-    if is_shared && is_noted(data_dir, DAMAGED)? {
+    if is_shared && (was_lost || is_noted(data_dir, DAMAGED)?) {
         log.give_up(ALL);
     }
     let is_damaged = is_shared && log.group(ALL).is_some_and(|group| group.is_broken);
@@ -255,7 +263,7 @@ pub(in crate::server) fn note_damage(data_dir: &Path) -> io::Result<()> {
 pub(super) fn remove_all(data_dir: &Path) -> io::Result<()> {
     std::fs::File::create(data_dir.join(log::PEERS))?;
     note_damage(data_dir)?;
-    for name in ["wal", "segments", log::STREAMS, "definitions", DIVERGED, DAMAGED, log::PEERS] {
+    for name in ["wal", "segments", log::STREAMS, "definitions", log::LOST, DIVERGED, DAMAGED, log::PEERS] {
         let path = data_dir.join(name);
         match if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) } {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::log::storage::is_shortage;
 use crate::management::ClusterNode;
 use crate::raft::{ALL, Node};
 
@@ -130,10 +131,13 @@ impl Cluster {
                     let greeting = || Greeting::new(cluster.introduction(), Purpose::Order, None);
                     match links::ask_at(&cluster, &address, greeting).await {
                         Ok((_, reply)) => Ok(Some(reply.from).filter(|from| from.name == name)),
-                        Err(error @ (HelloError::Secret | HelloError::Certificate(_))) => Err(format!(
+                        Err(error @ (HelloError::Secret | HelloError::Certificate(_) | HelloError::OtherKind { .. })) => Err(format!(
                             "a node answers at {address}, where {name} is, and may lead, but {error}; correct that, or keep \
                              this node from reaching it and say force_boot again"
                         )),
+                        Err(HelloError::Io(error)) if is_shortage(&error) => {
+                            Err(format!("{name} cannot be asked whether it is there: {error}; say force_boot again"))
+                        }
                         Err(_) => Ok(None),
                     }
                 });

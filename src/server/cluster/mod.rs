@@ -245,9 +245,8 @@ impl Cluster {
         let (diverged, links) = (Mutex::new(data::diverged(data_dir).map_err(failed)?), Links::default());
         let (node, process) = (Node(number_of(name)), getrandom::u64().map_err(ServerError::Random)?);
         let founder = Members::founding(process, &[(node, &label(name, &address))]);
-        let founding = acquaintances.founding(name, is_reset);
-        let opened = open_log(data_dir, disk, options, &founder, founding).map_err(failed)?;
-        let (log, writer, is_damaged) = opened.ok_or_else(|| was_alone(data_dir))?;
+        let opened = open_log(data_dir, disk, options, &founder, acquaintances.founding(name, is_reset));
+        let (log, writer, is_damaged) = opened.map_err(failed)?.ok_or_else(|| was_alone(data_dir))?;
         let keys = Keys::first(&config.cluster).await.map(ArcSwap::from_pointee).map_err(ServerError::Cluster)?;
         let run = |itself: &Weak<Self>| Self::errands(itself.clone(), links.clone(), Handle::current());
         let cluster = Arc::new_cyclic(|itself: &Weak<Self>| Self {
