@@ -238,7 +238,14 @@ impl Log {
     #[must_use]
     pub fn founding(&self, group: LogId, members: &Bytes) -> Batch {
         let base = Position { term: 1, index: 1 };
-        let logs = self.shared().state.lock().outcomes(group);
+        let state = self.shared().state.lock();
+        let mut logs = state.outcomes(group);
+        for (log, outcome) in &mut logs {
+            // Indexes of last entries that were lost are not used again here, so not by the others either.
+            let known = state.index.logs.get(log).filter(|known| known.live.max() <= Some(known.through));
+            outcome.through =
+                known.map_or(outcome.through, |known| known.through.max(known.next_index.saturating_sub(1)));
+        }
         let outcome = Outcome { base, settled: 1, terms: vec![base], members: members.clone(), logs };
         let mut batch = Batch::default();
         batch.promise(group, Promise::of_term(1));

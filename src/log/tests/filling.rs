@@ -350,6 +350,28 @@ fn a_group_is_founded_on_all_that_was_there() {
 }
 
 #[test]
+fn a_founder_that_has_lost_last_entries_goes_on_with_the_same_index_as_the_others() {
+    let (disk, id) = (MemoryDisk::new(), GROUP.0 + 1);
+    let Opened { log, mut writer, .. } = open(&disk);
+    maintain(&log);
+    append(&mut writer, id, 1..11, 100);
+    log.seal();
+    append(&mut writer, id, 11..21, 100);
+    maintain(&log);
+    disk.kill();
+    let wanted = payload(id, 20, 64);
+    let place = |path: String| Some((disk.bytes(&path)?.windows(64).position(|it| it == wanted)?, path));
+    let (offset, path) = disk.paths().into_iter().find_map(place).unwrap();
+    disk.flip_bit(&path, offset as u64, 0);
+    let Opened { log, mut writer, .. } = open(&disk);
+    commit(&mut writer, &log.founding(GROUP, &Bytes::new()));
+    flush(&log, &mut writer);
+    let mut member = Member::new(KEPT);
+    member.fill_from(&log, usize::MAX);
+    assert_eq!([&log, &member.log].map(|log| log.next_entries(GROUP).of(LogId(id))), [21, 21]);
+}
+
+#[test]
 fn a_member_with_room_keeps_what_it_had_until_the_outcome() {
     for (capacity, keeps) in [(1 << 30, true), (4 << 20, false)] {
         let ((from, _), mut to, mut records) =
