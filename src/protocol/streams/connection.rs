@@ -416,7 +416,7 @@ impl Connection {
                 self.state = State::Tuning;
             }
             Event::LoginRefused => self.refuse_slowly(code::AUTHENTICATION_FAILURE, "login refused", now),
-            Event::VhostOpened => {
+            Event::VhostOpened if self.state == State::OpeningVhost => {
                 let (host, port) = self.address.clone();
                 self.respond(self.awaited, code::OK, |out| {
                     put_map(out, &[("advertised_host", &host), ("advertised_port", &port.to_string())]);
@@ -449,6 +449,7 @@ impl Connection {
                 (self.reason, self.state) = (Some(text), State::Closed)
             }
             Event::LoggedIn
+            | Event::VhostOpened
             | Event::KnownByName
             | Event::Incarnations(_)
             | Event::Reads { .. }

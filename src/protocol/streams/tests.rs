@@ -47,6 +47,14 @@ impl Client {
 
     /// A client that has logged in and opened a vhost.
     fn open() -> Self {
+        let mut client = Self::opening();
+        client.hears(Event::VhostOpened);
+        client.requests.clear();
+        client
+    }
+
+    /// One that has asked for that.
+    fn opening() -> Self {
         let mut client = Self::new();
         client.says("00000043001100010000000100000003000770726f64756374000973747265616d726566000776657273696f6e000131000f636f6e6e656374696f6e5f6e616d65000472656331");
         client.says("000000080012000100000002");
@@ -54,8 +62,6 @@ impl Client {
         client.hears(Event::LoggedIn);
         client.says("0000000c80140001001000000000003c");
         client.says("0000000e0015000100000004000473726566");
-        client.hears(Event::VhostOpened);
-        client.requests.clear();
         client
     }
 
@@ -391,4 +397,11 @@ fn logins_that_are_repeated_at_once_are_answered_one_after_the_other() {
         assert!(matches!(std::mem::take(&mut client.requests)[..], [Request::UpdateSecret(_)]));
         assert_eq!(client.hears(Event::SecretUpdated), format!("0000000a80130001000000{number:02x}0001"));
     }
+}
+
+#[test]
+fn a_connection_that_was_closed_is_not_opened_by_an_answer_on_its_way() {
+    let mut client = Client::opening();
+    client.hears(Event::ForceClose { text: "closed by an operator".into() });
+    assert_eq!(client.hears(Event::VhostOpened), "");
 }
