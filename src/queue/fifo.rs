@@ -929,7 +929,8 @@ impl Fifo {
         }
         self.delayed = None;
         self.letters = None;
-        self.ready.clear(&mut self.records);
+        // Its end may not get into the log: what that is told meanwhile is what has happened before.
+        self.ready.clear(&mut Records::new(self.records.durability()));
         self.records.finish();
         self.unacked = UnackedMap::default();
         self.consumers = Consumers::new(Serving { activity: Activity::All, ..Serving::of(&self.options) });

@@ -485,6 +485,17 @@ fn a_get_without_acknowledgement_that_never_reached_its_client_is_no_failure() {
 }
 
 #[test]
+fn the_end_of_a_queue_settles_what_was_acknowledged_and_nothing_else() {
+    let mut queue = Queue::new(quorum(None));
+    ["a", "b"].into_iter().for_each(|name| _ = queue.publish(name, None));
+    let indexes = vec![queue.get().unwrap().0];
+    let ack = Command::Settle { consumer: HOLDER, indexes, outcome: SettleOutcome::Ack };
+    queue.fifo.apply(Timestamp(0), ack, &mut OpenGate, &mut Vec::new());
+    queue.apply(Command::Delete { if_unused: false, if_empty: false });
+    assert_eq!(queue.disk.logged(), [2]);
+}
+
+#[test]
 fn no_message_waits_longer_than_it_may_for_a_clock_that_was_ahead() {
     let (of, backoff) = (RetriedReturns::All, RetryBackoff::Linear);
     let retry = DelayedRetry { of, min_ms: 1000, max_ms: 2000, backoff, jitter: false };

@@ -341,11 +341,9 @@ impl Records {
         self.settled.take(into);
     }
 
-    /// The queue is gone, and all its records with it.
+    /// The queue is gone, and keeps no message that has just come.
     pub(super) fn finish(&mut self) {
-        self.settled = Settled::default();
         self.arriving = 0;
-        self.memos = None;
     }
 }
 

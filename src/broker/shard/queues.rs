@@ -130,9 +130,8 @@ impl Shard {
             owned.machine.note_consumed();
         }
         let (deleted, definition) = (matches!(reply, Reply::Deleted(_)), Arc::clone(&owned.definition));
-        if deleted && owned.dying > 0 {
-            let effects = mem::take(&mut self.effects);
-            owned.leaving = Some(Box::new(Leaving { user: None, answer: Some((reply, ask)), effects }));
+        if deleted && let Some(leaving) = self.begin_leaving(queue, now, topology) {
+            leaving.answer = Some((reply, ask));
             let user = self.user_of(channel);
             if let Some(before) = before {
                 self.note_consumers(&definition, &before, deleted);
@@ -158,6 +157,19 @@ impl Shard {
         if deleted {
             self.remove(queue, self.user_of(channel));
         }
+    }
+
+    /// Sends the letters of what has died as a queue was deleted. While any are under way nobody is told of its end, which is not in the log.
+    fn begin_leaving(&mut self, queue: QueueId, now: Timestamp, topology: &Topology) -> Option<&mut Leaving> {
+        let ends = self.effects.extract_if(.., |effect| matches!(effect, Effect::ConsumerCancelled { .. }));
+        let mut effects: Vec<Effect> = ends.collect();
+        self.after(queue, now, topology);
+        let owned = self.queues.get_mut(&queue).expect("its end is yet to be carried out");
+        if owned.dying == 0 {
+            self.effects.append(&mut effects);
+            return None;
+        }
+        Some(owned.leaving.insert(Box::new(Leaving { effects, ..Leaving::default() })))
     }
 
     /// Gives a queue what was read for it, and goes on with what has waited for that.

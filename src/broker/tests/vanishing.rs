@@ -11,7 +11,7 @@ use crate::model::request::{Answer, Ask, ConsumeRequest, DeclareQueue, Event, Pu
 use crate::model::statistics::WalNumber;
 use crate::model::table::{FieldTable, FieldValue};
 
-fn consuming(consumer: ConsumerId) -> ConsumeRequest {
+pub(super) fn consuming(consumer: ConsumerId) -> ConsumeRequest {
     ConsumeRequest {
         consumer,
         queue: "q".into(),
@@ -196,4 +196,35 @@ fn a_consumer_is_not_cancelled_before_it_is_told_that_it_has_begun() {
     let is_right =
         matches!(events[..], [Event::Answer { answer: Answer::Done, .. }, Event::ConsumerCancelled { .. }, _]);
     assert!(is_right, "{events:?}");
+}
+
+#[test]
+fn a_deletion_is_not_answered_while_letters_are_under_way_that_it_has_caused_itself() {
+    let (mut bench, later) = (Bench::new(2), NOW.plus(2000));
+    let dying =
+        [("x-message-ttl", FieldValue::I32(1000)), ("x-dead-letter-exchange", FieldValue::string("amq.fanout"))];
+    bench.declare("q", true, &dying);
+    bench.declare("dead", true, &[]);
+    bench.bind("dead");
+    for _ in 0..21 {
+        let mut publishes = (0..100).map(|_| bench.request("", "q", &[0x10, 0, 2])).collect();
+        bench.client.session.submit(&mut publishes, &mut Vec::new(), NOW);
+        bench.write();
+    }
+    bench.verdicts();
+    let broker = Arc::clone(&bench.broker);
+    let busy = broker.shards[usize::from(bench.shard_of("q"))].state.lock();
+    bench.client.ask(1, delete("q"));
+    bench.client.session.submit(&mut bench.client.requests, &mut Vec::new(), NOW);
+    drop(busy);
+    let mut events = Vec::new();
+    for _ in 0..1000 {
+        (0..2).for_each(|shard| broker.drive(shard, later));
+        broker.write_log().unwrap_or_else(|_| broker.maintain_log().unwrap());
+        bench.client.outbox.take(&mut events);
+        if !events.is_empty() {
+            return assert!(!broker.topology().vhost(&"/".into()).unwrap().queues.contains_key("q"));
+        }
+    }
+    panic!("no answer");
 }

@@ -64,9 +64,6 @@ impl Fifo {
 
     /// The letters of a message that died are in their queues, so its record is needed no more.
     pub fn letters_kept(&mut self, index: MessageIndex) {
-        if self.finished {
-            return;
-        }
         match self.letters.as_mut().and_then(|letters| letters.arrived(index.0)) {
             Some(letter) => {
                 self.tally.letters_arrived += 1;
