@@ -78,6 +78,8 @@ pub(super) enum Envelope {
     Resume(ConnectionId),
     /// Ends a consumer, whichever queue it is on.
     CancelConsumer(ConsumerId),
+    /// Ends the consumers that acknowledge nothing, of a channel whose end has to wait. Others give back what they get, in its order, with that.
+    CancelAutomatic(ChannelRef),
     /// Ends a consumer whose user may not read from the queue any more, and reports `ConsumerCancelled`.
     RevokeConsumer {
         consumer: ConsumerId,

@@ -120,6 +120,7 @@ fn is_search(envelope: &Envelope) -> bool {
         envelope,
         Envelope::ChannelDown(_)
             | Envelope::CancelConsumer(_)
+            | Envelope::CancelAutomatic(_)
             | Envelope::Limit { .. }
             | Envelope::Command { command: Command::Subscribe(_) | Command::Purge, .. }
     )

@@ -8,6 +8,7 @@ use crate::model::ids::Timestamp;
 use crate::model::request::{Ask, Event, PublishRequest, Request, Settlement};
 use crate::model::stream::StreamOrder;
 
+use super::super::envelope::Envelope;
 use super::super::headroom::{Earmark, Waiter};
 use super::super::topology::Topology;
 use super::{Pacing, Session, Transaction};
@@ -164,6 +165,12 @@ impl Session {
             Some(needs) => self.handle_if_it_fits(request, needs, events),
             None => Some(request),
         };
+        if let Some(Request::CloseChannel(channel)) = left {
+            // The front end drops what comes for it, and returns the credit: a queue would be emptied into nothing meanwhile.
+            for shard in self.attached_shards().collect::<Vec<_>>() {
+                self.send(shard, Envelope::CancelAutomatic(channel));
+            }
+        }
         if let Some(request) = left {
             self.deferred.get_or_insert_with(|| Box::new(Deferred::new(self.broker.headroom().wait()))).push(request);
         }

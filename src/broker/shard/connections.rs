@@ -199,6 +199,21 @@ impl Shard {
         true
     }
 
+    pub(super) fn cancel_automatic(&mut self, channel: ChannelRef, now: Timestamp, topology: &Topology) {
+        let Some(link) = self.links.get(&channel.connection) else { return };
+        let is_automatic = |(holder, queue): &(ConsumerId, QueueId)| {
+            link.consumers.contains_key(holder)
+                && self.queues.get(queue).is_some_and(|owned| owned.machine.acknowledges_nothing(*holder))
+        };
+        for (consumer, _) in link.holdings.of_channel(channel.number).filter(is_automatic).collect::<Vec<_>>() {
+            self.cancel(consumer, now, topology);
+            self.work += 1;
+            if self.has_worked_enough() {
+                return self.unfinished.push_front(Envelope::CancelAutomatic(channel));
+            }
+        }
+    }
+
     /// Ends a consumer, and says so to its connection.
     pub(super) fn revoke(&mut self, consumer: ConsumerId, tag: ConsumerTag, now: Timestamp, topology: &Topology) {
         if self.cancel(consumer, now, topology) {

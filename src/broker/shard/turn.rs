@@ -152,6 +152,7 @@ impl Shard {
             }
             Envelope::Resume(connection) => self.resume(connection, now, topology),
             Envelope::CancelConsumer(consumer) => _ = self.cancel(consumer, now, topology),
+            Envelope::CancelAutomatic(channel) => self.cancel_automatic(channel, now, topology),
             Envelope::ChannelDown(channel) => self.channel_down(channel, now, topology),
             Envelope::ConnectionDown(connection) => self.connection_down(connection, now, topology),
             Envelope::NodeLost(connection) => self.node_lost(connection, now, topology),

@@ -4,7 +4,8 @@ use super::super::Pending;
 use super::NOW;
 use super::fan_out::Bench;
 use crate::model::exception::ReplyCode;
-use crate::model::request::{Ask, Event, PublishRequest, Request};
+use crate::model::ids::ConsumerId;
+use crate::model::request::{Ask, ConsumeRequest, Event, PublishRequest, Request};
 use crate::model::table::{FieldTable, FieldValue};
 
 const STREAMS: usize = 20;
@@ -55,6 +56,21 @@ fn a_message_waits_until_there_is_space_for_the_copies_of_all_its_streams() {
     assert!(bench.broker.headroom().is_awaited());
     assert_eq!(run(&mut bench, 1_300_000, Vec::new()).1, 40);
     assert!(!bench.broker.headroom().is_awaited());
+}
+
+#[test]
+fn a_channel_whose_end_waits_behind_a_publish_keeps_no_consumer_that_would_lose_messages() {
+    let mut bench = Bench::new(1);
+    ["q", "other"].into_iter().for_each(|queue| bench.declare(queue, true, &[]));
+    for no_ack in [true, true, false] {
+        let consumer = ConsumerId { connection: bench.client.id, serial: bench.client.next_serial(), channel: 1 };
+        bench.ask(Ask::Consume(ConsumeRequest { no_ack, ..super::vanishing::consuming(consumer) }));
+    }
+    let requests = vec![large(&mut bench, ("", "other"), NO_PROPERTIES, 30_000), Request::CloseChannel(bench.channel)];
+    run(&mut bench, 10_000, requests);
+    assert!(bench.client.session.defers());
+    let counts = bench.broker.shards[0].state.lock().counts(bench.id_of("q"));
+    assert_eq!(counts.unwrap().consumers, 1);
 }
 
 #[test]

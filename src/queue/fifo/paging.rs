@@ -115,6 +115,12 @@ impl Fifo {
         self.consumers.find(holder).is_some() || self.consumers.returning() == Some(holder)
     }
 
+    /// Whether somebody is a consumer whose deliveries are gone as they are made.
+    #[must_use]
+    pub fn acknowledges_nothing(&self, holder: ConsumerId) -> bool {
+        self.consumers.find(holder).is_some_and(|slot| self.is_automatic(slot))
+    }
+
     /// How many deliveries to somebody the gate will be told of when they are settled.
     #[must_use]
     pub fn unacked_of(&self, holder: ConsumerId) -> usize {
