@@ -415,11 +415,17 @@ impl State {
 
     /// Also of logs on which a group is about to be founded.
     fn outcomes(&self, group: LogId) -> BTreeMap<LogId, LogOutcome> {
-        // The member is not to drop a log of which it will get entries, as none ever comes back: one that is dropped behind them, or one
-        // whose beginning is committed elsewhere and not here yet.
-        let coming =
-            self.index.group(group).into_iter().flat_map(|group| &group.tail).flat_map(|placed| &placed.entries);
-        let mut logs: BTreeMap<_, _> = coming.map(|(log, _)| (*log, LogOutcome::default())).collect();
+        // The member is not to drop a log of which it will get entries, as none ever comes back.
+        let mut logs = BTreeMap::new();
+        if let Some(group) = self.index.group(group) {
+            for placed in &group.tail {
+                for (log, Range { first, .. }) in &placed.entries {
+                    // One that is dropped behind them has nothing before them. The beginning of another may be committed elsewhere, or void.
+                    let through = if placed.position.index <= group.known.commit { first.saturating_sub(1) } else { 0 };
+                    logs.entry(*log).or_insert_with(|| LogOutcome { through, ..LogOutcome::default() });
+                }
+            }
+        }
         for log in self.index.logs_of_group(group) {
             let state = &self.index.logs[&log];
             let (through, delivered, mut live) =

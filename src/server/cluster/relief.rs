@@ -19,6 +19,8 @@ use super::stall::{QUICK_MS, SLOW_MS};
 use super::timekeeping::ERROR_MIN_MS;
 use super::{BEAT, Cluster, HAND_OVER, House, OVERSIGHT, RETRY, links, number_of, short_name};
 
+/// Bytes of a watermark below which the budgets of clients stay as they are.
+const WATERMARK_MIN: u64 = 32 << 20;
 /// Between two attempts to have another one lead.
 const RELIEF: Duration = Duration::from_secs(5);
 /// For so long a node that could not open a broker is not chosen: two such would hand the lead to each other, and never to a third. And
@@ -135,7 +137,8 @@ impl Cluster {
         // All that comes in here goes there.
         self.clients.intakes.limit(if is_short_there { u64::MAX } else { used }, own.facts.memory_limit);
         self.clients.intakes.limit_backlog(self.house().is_none().then_some(own.facts.memory_limit));
-        if let watermark @ 1.. = own.facts.memory_limit {
+        // One that is next to nothing is meant to block publishers, while consumers go on.
+        if let watermark @ WATERMARK_MIN.. = own.facts.memory_limit {
             self.clients.kept.limit(watermark);
             self.clients.large.limit(watermark);
             self.reading.limit(watermark);
