@@ -191,12 +191,16 @@ impl Session {
                 let refused = || Event::Exception { channel: None, exception: vhost_refusal(&user.name, &login.vhost) };
                 events.push(if may_stay { Event::SecretUpdated } else { refused() });
             }
-            Authority::Remote(service) if self.expires.is_none() => {
+            Authority::Remote(service) => {
                 service.forget();
+                if self.expires.is_some() {
+                    // With `oauth2+http` it is a token that says who it is, and it ends.
+                    return self.ask_whose(&user.name, secret);
+                }
                 self.ask_whether_to_stay(Identity { user, authority: self.authority.clone(), expires: self.expires });
             }
-            // With `oauth2+internal` and `oauth2+http` it is a token that says who it is, and it ends.
-            Authority::Internal | Authority::Remote(_) | Authority::Token(_) => self.ask_whose(&user.name, secret),
+            // With `oauth2+internal` it is a token that says who it is, and it ends.
+            Authority::Internal | Authority::Token(_) => self.ask_whose(&user.name, secret),
             Authority::Ended => events.push(secret_refused()),
         }
     }

@@ -44,6 +44,7 @@ impl Authenticate for Handle {
         let authority = Authority::Remote(Arc::new(self.clone()));
         let outcome = match &*credentials.secret {
             b"right" => Ok(Identity::outside(credentials.user, Vec::new(), authority, Some(NOW.plus(500)))),
+            b"lasting" => Ok(Identity::outside(credentials.user, Vec::new(), authority, None)),
             _ => Err("wrong".into()),
         };
         Box::pin(std::future::ready(outcome))
@@ -104,8 +105,12 @@ impl Client {
 
     /// One who is logged in, and has a channel.
     fn open() -> Self {
+        Self::open_with("right")
+    }
+
+    fn open_with(secret: &str) -> Self {
         let mut client = Self::new();
-        let events = client.run(vec![login("right")]);
+        let events = client.run(vec![login(secret)]);
         assert!(matches!(events[..], [Event::LoggedIn]), "{events:?}");
         let events = client.run(vec![Request::OpenVhost("/".into()), Request::OpenChannel(client.channel)]);
         assert!(matches!(events[..], [Event::VhostOpened]), "{events:?}");
@@ -304,7 +309,15 @@ fn an_allowed_route_is_asked_for_again_after_a_while() {
 
 #[test]
 fn any_new_secret_has_the_service_asked_anew() {
-    let mut client = Client::open();
+    renew(Client::open_with("lasting"), "another");
+}
+
+#[test]
+fn so_has_a_new_token() {
+    renew(Client::open(), "right");
+}
+
+fn renew(mut client: Client, second: &str) {
     let consumer = ConsumerId { connection: ConnectionId(0), serial: 0, channel: 0 };
     let check =
         |queue: &str| Request::CheckConsumer { consumer, tag: ConsumerTag::new("t"), queue: QueueName::new(queue) };
@@ -313,7 +326,7 @@ fn any_new_secret_has_the_service_asked_anew() {
     client.asked();
     client.run(vec![check("q")]);
     assert!(client.asked().is_empty(), "it is remembered");
-    for secret in ["right", "another"] {
+    for secret in ["right", second] {
         let events = client.run(vec![Request::UpdateSecret(secret.into()), check("q")]);
         assert!(matches!(events[..], [Event::SecretUpdated]), "{events:?}");
         assert_eq!(client.asked(), ["q"]);
