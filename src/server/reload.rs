@@ -140,7 +140,7 @@ pub(super) fn read_again<'a>(
     Config::load(&sources)
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
         .and_then(take)
-        .inspect_err(|error| tracing::error!(error, "the configuration was read again, and stays as it is"))
+        .inspect_err(|error| tracing::error!(error, "the configuration cannot be used and stays as it is"))
 }
 
 fn take_over(loaded: &mut Loaded, new: Loaded, logging: &Logging) -> Result<Reloaded, String> {
