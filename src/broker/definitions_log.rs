@@ -175,8 +175,10 @@ impl Replayed {
             definitions.since_snapshot += weight(1, &entry.payload);
         }
         is_complete &= !report_gap(expected, next_index);
-        // With the only file of a log it is lost that there was one.
-        is_complete &= definitions.next_index > 1 || logs.iter().all(|log| log.log == ORIGINS || log.chunks.is_empty());
+        // With the only file of a log it is lost that there was one. A gap tells whoever leads next.
+        if definitions.next_index == 1 && logs.iter().any(|log| log.log != ORIGINS && !log.chunks.is_empty()) {
+            (is_complete, definitions.next_index) = (false, 2);
+        }
         // A broker that has lost its users is no new one, which would get the default user.
         definitions.has_snapshot = through > 0 || !is_complete;
         // How old the files are is not known; but they may be all that is left of what is missing here.

@@ -100,6 +100,8 @@ struct Found {
     /// What clients have who are still there; none where no other node led.
     claims: Claims,
     known: Option<Known>,
+    /// Of one that leads: for whom it keeps what they had held before.
+    taken: Option<Taken>,
     /// Of a stand-in.
     recalled: Option<Recalled>,
 }
@@ -125,8 +127,16 @@ impl Broker {
         }
         let journal = Arc::new(Journal::new(opened.writer));
         let claims = Claims::default();
-        let found =
-            Found { replayed, log: opened.log, logs: opened.logs, journal, claims, known: None, recalled: None };
+        let found = Found {
+            replayed,
+            log: opened.log,
+            logs: opened.logs,
+            journal,
+            claims,
+            known: None,
+            taken: None,
+            recalled: None,
+        };
         Self::begin(settings, disk, found, now).inspect(|broker| broker.log().forget_loss())
     }
 
@@ -164,14 +174,13 @@ impl Broker {
         metadata.tell_news_of_bindings();
         replayed.known = queues_of(metadata.topology()).iter().map(|queue| queue.id.0).collect();
         let has_removed_transient = metadata.end_transient(&claims);
-        let (is_behind_files, taken) = (replayed.is_behind_files, Taken::of(&claims.connections));
-        let found = Found { replayed, log, logs, journal, claims, known, recalled: None };
+        let (is_behind_files, taken) = (replayed.is_behind_files, Some(Taken::of(&claims.connections)));
+        let found = Found { replayed, log, logs, journal, claims, known, taken, recalled: None };
         let broker = Self::begin(settings, disk, found, now)?;
         // Not before: an attempt that has failed is made again.
         broker.log().forget_loss();
         broker.resumption.lock().wait_for(returning);
         broker.resumption.lock().has_removed_transient = has_removed_transient;
-        broker.note_leading(&taken, now);
         broker.log_definitions(&mut broker.metadata.lock());
         if is_behind_files {
             // Nobody else has the files.
@@ -198,7 +207,7 @@ impl Broker {
         // Nothing is taken out of a log that others have, but through the journal.
         let replayed = Replayed::given(metadata, recalled.is_some());
         let (journal, claims) = (Arc::new(Journal::new(writer)), Claims::default());
-        let found = Found { replayed, log, logs, journal, claims, known: None, recalled };
+        let found = Found { replayed, log, logs, journal, claims, known: None, taken: None, recalled };
         Self::begin(settings, disk, found, now)
     }
 
@@ -208,7 +217,7 @@ impl Broker {
         found: Found,
         now: Timestamp,
     ) -> Result<Arc<Self>, OpenError> {
-        let Found { replayed, log, logs, journal, claims, known, recalled } = found;
+        let Found { replayed, log, logs, journal, claims, known, taken, recalled } = found;
         let Replayed { mut metadata, definitions, is_complete, known: were_known, .. } = replayed;
         let (count, is_shared) = (settings.shards.max(1), definitions.is_shared());
         let mut logs: BTreeMap<u64, RecoveredLog> = logs.into_iter().map(|log| (log.log.0, log)).collect();
@@ -218,11 +227,12 @@ impl Broker {
         let common = if is_shared { Common::shared(settings.replicate_transient, known) } else { Common::default() };
         common.tracking.set_limit(settings.limits.tracking_bytes);
         let mut shards: Vec<Shard> = (0..count).map(|index| Shard::new(index, count, shares, common.clone())).collect();
+        let has_renumbered = recalled.is_none() && orphans::avoid_remains(&log, &logs, &mut metadata);
         let queues = queues_of(metadata.topology());
         let unused = hand_out(queues, (&log, recalled.is_some()), &mut logs, (&claims, &mut shards), now)?;
         // What is left are queues whose deletion is in the definitions, and whose records were still there at the end.
         let mut unknown = Batch::default();
-        orphans::keep(&*disk, &mut logs, |log| is_complete || were_known.contains(&log), &mut metadata)?;
+        orphans::keep(&*disk, &mut logs, |log| is_complete || were_known.contains(&log))?;
         if is_shared {
             logs.keys().for_each(|log| unknown.drop_log(LogId(*log)));
         } else {
@@ -264,11 +274,22 @@ impl Broker {
             vhost_defaults: ArcSwap::from_pointee(settings.vhost_defaults.clone()),
             settings,
         });
-        if !unknown.is_empty() {
-            broker.submit(Submission { batch: unknown, ..Submission::default() });
-        }
+        broker.log_beginning(taken, has_renumbered, unknown, now);
         (0..count).for_each(|shard| broker.drive(shard, now));
         Ok(broker)
+    }
+
+    /// In this order: a claim is void before its queues end, a queue ends before its log does, and has a new id before any message.
+    fn log_beginning(&self, taken: Option<Taken>, has_renumbered: bool, drops: Batch, now: Timestamp) {
+        if let Some(taken) = taken {
+            self.note_leading(&taken, now);
+        }
+        if has_renumbered || !drops.is_empty() {
+            self.log_definitions(&mut self.metadata.lock());
+        }
+        if !drops.is_empty() {
+            self.submit(Submission { batch: drops, ..Submission::default() });
+        }
     }
 }
 

@@ -113,6 +113,58 @@ fn messages_whose_queue_is_lost_stay_until_somebody_lets_them_go() {
     assert_eq!(kept_by_a_start(), 0);
 }
 
+/// Drops a log behind the back of the definitions, as the last steps of catching up do.
+fn drop_log(disk: &MemoryDisk, log: crate::log::LogId) {
+    let mut batch = crate::log::Batch::default();
+    batch.drop_log(log);
+    crate::log::Log::open(Arc::new(disk.clone()), OPTIONS).unwrap().writer.commit(&[&batch]).unwrap();
+}
+
+#[test]
+fn a_queue_that_has_outlived_its_log_never_gets_its_former_messages_for_new_ones() {
+    let disk = MemoryDisk::default();
+    let start = || Broker::open(settings(1), Arc::new(disk.clone()), OPTIONS, NOW).unwrap();
+    let publish = |bench: &mut fan_out::Bench, key| {
+        while bench.client.work(&mut client::Oracle::default()) {}
+        let request = bench.request("amq.fanout", key, &[0x10, 0, 2]);
+        bench.client.session.submit(&mut vec![request], &mut Vec::new(), NOW);
+        bench.write();
+    };
+    let broker = start();
+    define_guest(&broker);
+    let mut bench = fan_out::Bench::of(broker);
+    for queue in ["q", "other"] {
+        bench.declare(queue, true, &[]);
+        bench.bind(queue);
+    }
+    publish(&mut bench, "former");
+    let (former, other) = (bench.id_of("q"), bench.id_of("other"));
+    drop_log(&disk, crate::log::LogId(former.0));
+
+    let mut bench = fan_out::Bench::of(start());
+    let id = bench.id_of("q");
+    assert!(id != former && bench.id_of("other") == other);
+    publish(&mut bench, "new");
+    let bench = fan_out::Bench::of(start());
+    assert_eq!((bench.id_of("q"), bench.ready("q"), bench.ready("other")), (id, 1, 2));
+}
+
+#[test]
+fn no_new_queue_gets_the_number_of_a_dropped_log_that_the_definitions_have_not_heard_of() {
+    use crate::log::{Batch, Log, LogId, entry};
+    let (disk, mut batch) = (MemoryDisk::default(), Batch::default());
+    for log in [16, 17] {
+        batch.append(&entry::control(LogId(log), 1), &[b"former"], &[]);
+    }
+    Log::open(Arc::new(disk.clone()), OPTIONS).unwrap().writer.commit(&[&batch]).unwrap();
+    drop_log(&disk, LogId(17));
+    let broker = Broker::open(settings(1), Arc::new(disk), OPTIONS, NOW).unwrap();
+    define_guest(&broker);
+    let mut bench = fan_out::Bench::of(broker);
+    bench.declare("q", true, &[]);
+    assert_eq!(bench.id_of("q").0, 18);
+}
+
 #[test]
 fn a_user_whom_the_configuration_limits_to_this_host_is_so_before_any_leader_has_stored_that() {
     let disk = MemoryDisk::default();

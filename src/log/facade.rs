@@ -1,5 +1,6 @@
 //! The log as its users see it: shared by readers and by whoever maintains it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -318,6 +319,13 @@ impl Log {
         state.index.unnoted.extend(unknown.iter().map(|log| (*log, ())));
         unknown.retain(|log| state.index.drop_log(*log));
         unknown
+    }
+
+    /// Logs that were dropped, and of which files still have something. Nothing may be appended under their numbers: once the note
+    /// that they were dropped is merged away, a start would take the old entries for the new ones.
+    #[must_use]
+    pub fn remains(&self) -> BTreeSet<LogId> {
+        self.shared.state.lock().index.remains()
     }
 
     #[must_use]

@@ -468,6 +468,13 @@ impl Index {
         self.dropped_files.contains_key(&log) || others.any(|(_, segment)| segment.logs.contains(log.0))
     }
 
+    /// The logs that were dropped and are mentioned.
+    pub(super) fn remains(&self) -> BTreeSet<LogId> {
+        let mentioned: RoaringTreemap = self.segments.values().map(|segment| &segment.logs).union();
+        let logs = mentioned.iter().map(LogId).chain(self.dropped_files.keys().copied());
+        logs.filter(|log| !self.logs.contains_key(log)).collect()
+    }
+
     /// Whether a segment has entries or a checkpoint of a log.
     pub(super) fn has_something_of(&self, segment: u64, log: LogId) -> bool {
         self.segments.get(&segment).is_some_and(|segment| segment.logs.contains(log.0))

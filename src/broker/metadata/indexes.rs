@@ -30,7 +30,7 @@ pub(super) struct Placed {
 #[derive(Default)]
 pub(super) struct Indexes {
     pub(super) by_source: BTreeMap<ExchangeName, BTreeMap<BindingKey, Placed>>,
-    by_destination: BTreeMap<Destination, BTreeMap<BindingKey, Arc<Binding>>>,
+    pub(super) by_destination: BTreeMap<Destination, BTreeMap<BindingKey, Arc<Binding>>>,
     next_place: u64,
     pub(super) exclusive: BTreeMap<ConnectionId, BTreeSet<QueueName>>,
 }

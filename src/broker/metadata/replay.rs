@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::model::claim::Claims;
 use crate::model::entity::{Binding, Destination, Exchange, Queue};
+use crate::model::ids::QueueId;
 use crate::model::names::VhostName;
 
 use super::super::definitions::{Change, FIRST_QUEUE, QueueDefinition, ReplayError, survives};
@@ -138,8 +139,29 @@ impl Metadata {
     }
 
     /// No queue is to get this id: the log has had it.
-    pub(in crate::broker) fn pass_over(&mut self, queue: crate::model::ids::QueueId) {
+    pub(in crate::broker) fn pass_over(&mut self, queue: QueueId) {
         self.next_queue = self.next_queue.max(queue.0 + 1);
+        if self.next_queue > self.reserved_queues {
+            // Whoever leads next may have nothing of it any more, while a third node has.
+            self.reserve_anew();
+        }
+    }
+
+    /// Gives a queue that has no messages another id. It keeps its bindings.
+    pub(in crate::broker) fn renumber(&mut self, queue: &Queue) {
+        let (vhost, id) = (&queue.vhost, self.new_queue_id());
+        let destination = Destination::Queue(queue.name.clone());
+        let to = self.indexes.get(vhost).and_then(|indexes| indexes.by_destination.get(&destination));
+        let bindings = to.into_iter().flat_map(BTreeMap::values).filter(|binding| self.is_durable(vhost, binding));
+        let mut changes = vec![Change::AddQueue {
+            vhost: vhost.clone(),
+            queue: QueueDefinition { id, ..QueueDefinition::of(queue) },
+        }];
+        changes.extend(bindings.map(|binding| Change::Bind { vhost: vhost.clone(), binding: Arc::clone(binding) }));
+        for change in changes {
+            self.replay(change.clone()).expect("the vhost is there, and the id is new");
+            self.changes.push(change);
+        }
     }
 
     /// Removes what ends with its clients, unless they are still there; and all that does not outlive the broker, unless it goes
