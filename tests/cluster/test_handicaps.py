@@ -12,6 +12,7 @@ from pika.exceptions import ConnectionClosedByBroker
 
 from nodes import Cluster, Node, fetch, get, send
 from test_commands import LED, QUORUM
+from test_joining import join, start_by_itself, wait_until_it_serves
 from test_operation import UNAVAILABLE, check, ctl, eventually, facts, one_that
 from test_streams import resident_mib
 from test_trust import is_let_in
@@ -142,8 +143,12 @@ def test_a_node_that_was_started_with_a_wrong_clock_expires_nothing_by_it():
         a, b, c = cluster.nodes.values()
         for node in b, c:
             set_clock(node, "+1h")
-        for name in cluster.nodes:
-            cluster.start(name)
+        for node in a, b, c:
+            start_by_itself(node)
+            wait_until_it_serves(node)
+        # One by one: had all begun together, the first might have taken the time of the other two before it served.
+        for node in b, c:
+            join(node, a)
         cluster.wait_for_voters(3)
         (channel := connect(a.amqp).channel()).confirm_delivery()
         channel.queue_declare("q", durable=True, arguments=QUORUM | {"x-message-ttl": 1_800_000})
